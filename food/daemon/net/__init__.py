@@ -1,1 +1,1 @@
-"""The daemon's sockets (transport.py), who may connect (authenticator.py), and the nodes' messages (wire.py)."""
+"""The daemon's sockets (transport.py), connection authentication (authenticator.py) and peer encoding (wire.py)."""

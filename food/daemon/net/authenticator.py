@@ -1,9 +1,8 @@
-"""Decides who may connect to the tcp ports, and counts who was refused.
+"""Authenticates connections to the daemon's TCP ports, and counts the refused ones.
 
-ZeroMQ asks about every connection that completes its CURVE handshake (ZAP, RFC 27); the answers are given in the
-daemon's own loop, without a thread. ZeroMQ itself turns away clients without a key or with a key for another server.
-All that is known of those is an event with the connection's file descriptor, from which the address can be read if the
-connection is still open by then.
+ZeroMQ sends a ZAP request (RFC 27) for every connection that completes its CURVE handshake. The daemon replies from its
+event loop, without a thread. ZeroMQ itself rejects clients that have no key or another server's key. For those, there
+is only a monitor event with the file descriptor, which gives the address if the connection is still open.
 """
 
 from __future__ import annotations
@@ -35,19 +34,19 @@ from food.shared.curve import (
 from food.shared.encryption_keys import DaemonKeys
 
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"  # fixed by RFC 27
-PEERS, CLIENTS = b"peers", b"clients"  # ZAP domains: a request names that of the port
+PEERS, CLIENTS = b"peers", b"clients"  # ZAP domains; each request carries that of its port
 KINDS_MAX = 40
 RECENT_S, RECENT_MAX = 600.0, 1_000
 UNKNOWN = "an unknown address"
 
-Admits = Callable[[str, int], bool]  # a new connection, by its address and by how many are open
+Admits = Callable[[str, int], bool]  # (address, number of open connections) -> whether to accept a new one
 
 
 class Listener:
-    """Follows the connections to one listening socket until their handshakes are over."""
+    """Tracks the connections to one listening socket, to find out why a handshake failed and from which address."""
 
     def __init__(self, port: str, encrypted: bool, admits: Admits | None = None, number: int = 0):
-        self._admits, self._number = admits, number  # the port's
+        self._admits, self._number = admits, number  # `number` is the TCP port number
         self._port = port
         self._encrypted = encrypted
         self._opened: dict[int, tuple[str, int]] = {}  # descriptor: (address, value of `_finished` at that time)
@@ -56,9 +55,9 @@ class Listener:
         self._hung_up: set[int] = set()
 
     def on_event(self, event: int, value: int) -> tuple[str, str] | None:
-        """Returns (reason, address and port) once a connection was refused.
+        """Handle a socket monitor event. Return (reason, origin) if it completes a refusal, otherwise None.
 
-        ZeroMQ reports a failure without the connection, and then the disconnect with it, one right after the other.
+        ZeroMQ first reports a failure without naming the connection, and immediately afterward the disconnect with it.
         """
         if event == ACCEPTED:
             self._opened[value] = (address := _address(value), self._finished)
@@ -67,7 +66,7 @@ class Listener:
                 self._hung_up.add(value)
                 _hang_up(value, self._number)
                 return ConnectionRefusal.TOO_MANY, f"from {address} on the {self._port}"
-        elif event in (SUCCEEDED, FAILED_AUTH):  # FAILED_AUTH is our own refusal, which is counted already
+        elif event in (SUCCEEDED, FAILED_AUTH):  # FAILED_AUTH is our own refusal, which was already counted
             self._finished += 1
         elif event == FAILED_PROTOCOL and value == MISMATCH:
             self._reason = ConnectionRefusal.NO_KEY if self._encrypted else ConnectionRefusal.WANTS_KEY
@@ -79,7 +78,7 @@ class Listener:
         elif event == DISCONNECTED:
             address, finished = self._opened.pop(value, (UNKNOWN, -1))
             reason, self._reason = self._reason, ""
-            if value in self._hung_up:  # it was counted then
+            if value in self._hung_up:  # already counted when we closed it
                 self._hung_up.remove(value)
                 return None
             if not reason and finished == self._finished:
@@ -90,23 +89,26 @@ class Listener:
 
 
 class Authenticator:
-    """`refused` counts refusals until somebody empties it; `recent_refusals` are those of the last ten minutes."""
+    """The ZAP handler that decides which keys may connect to which port, and counts refused connections.
+
+    `refused` accumulates until its reader clears it. `recent_refusals` covers the last ten minutes.
+    """
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]]):
         self.refused: Counter[str] = Counter()
-        self._lately: deque[tuple[float, str]] = deque()  # when, and the reason
-        self._lately_by_reason: Counter[str] = Counter()
+        self._recent: deque[tuple[float, str]] = deque()  # (time, reason)
+        self._recent_by_reason: Counter[str] = Counter()
         self._context = context
         self._admitted: Mapping[bytes, Set[bytes]] = {}  # public keys by ZAP domain
         self._client_key = b""
         self.is_users_key: Callable[[bytes], bool] = lambda _: False  # the daemon replaces it
-        self.listeners: dict[zmq.Socket[bytes], tuple[SocketMonitor, Listener]] = {}  # by the socket of their events
+        self.listeners: dict[zmq.Socket[bytes], tuple[SocketMonitor, Listener]] = {}  # keyed by the monitor socket
         self.zap = context.socket(zmq.ROUTER)
         self.zap.setsockopt(zmq.LINGER, 0)
         self.zap.bind(ZAP_ENDPOINT)
 
     def set_keys(self, keys: DaemonKeys | None) -> None:
-        """Admits nodes at every port, and clients at the clients' port only. To be called before any bind."""
+        """Allow the node key on every port, and the client key on the client port only. Call this before binding."""
         if keys is None:
             self._admitted = {}
             return
@@ -116,7 +118,7 @@ class Authenticator:
     def watch(
         self, socket: zmq.Socket[bytes], port: str, encrypted: bool, admits: Admits | None = None, number: int = 0
     ) -> zmq.Socket[bytes]:
-        """Counts refusals at a listening socket, from before its bind. Returns the socket that must be polled."""
+        """Start counting refusals on a listening socket, and return the monitor socket to poll. Call before binding."""
         events = SocketMonitor(self._context, socket, ACCEPTED | SUCCEEDED | FAILED | DISCONNECTED)
         self.listeners[events.socket] = events, Listener(port, encrypted, admits, number)
         return events.socket
@@ -127,12 +129,12 @@ class Authenticator:
         self.listeners.clear()
 
     def handle(self, ready: Set[object]) -> Set[object]:
-        """Handles what arrived at the authenticator's own sockets, and returns those of `ready` that are its own."""
+        """Process ZAP requests and monitor events, and return the authenticator's own sockets in `ready`."""
         if self.zap not in ready and ready.isdisjoint(self.listeners):
             return frozenset()
         own = {socket for socket in (self.zap, *self.listeners) if socket in ready}
         if self.zap in own:
-            self._answer_requests()
+            self._handle_zap_requests()
         for socket, (events, listener) in self.listeners.items():
             if socket in own:
                 for event, value, _ in events.take():
@@ -140,7 +142,7 @@ class Authenticator:
                         self._count(*refusal)
         return own
 
-    def _answer_requests(self) -> None:
+    def _handle_zap_requests(self) -> None:
         for _ in range(EVENTS_PER_ITERATION):
             try:
                 frames = self.zap.recv_multipart(zmq.NOBLOCK)
@@ -156,38 +158,47 @@ class Authenticator:
                     ConnectionRefusal.NOT_ADMITTED,
                     f"from {address.decode(errors='replace')} on the {domain.decode()}' ports{whose}",
                 )
-            user_id = key.hex().encode() if admitted else b""  # each request then has it: identities.py
+            user_id = key.hex().encode() if admitted else b""  # attached to each request; see identities.py
             self.zap.send_multipart([route, empty, version, request, status, text, user_id, b""], zmq.NOBLOCK)
 
     @property
     def recent_refusals(self) -> Counter[str]:
-        """By reason. An old refusal is no news, and must not hide a new one."""
-        while self._lately and self._lately[0][0] < time.monotonic() - RECENT_S:
-            self._forget_oldest()
-        return +self._lately_by_reason
+        """The number of connections refused in the last ten minutes, by reason.
 
-    def _forget_oldest(self) -> None:
-        _, reason = self._lately.popleft()
-        self._lately_by_reason[reason] -= 1
+        Older refusals expire, so that they cannot hide new ones.
+        """
+        while self._recent and self._recent[0][0] < time.monotonic() - RECENT_S:
+            self._drop_oldest()
+        return +self._recent_by_reason
+
+    def _drop_oldest(self) -> None:
+        _, reason = self._recent.popleft()
+        self._recent_by_reason[reason] -= 1
 
     def _count(self, reason: str, where: str) -> None:
-        if len(self._lately) == RECENT_MAX:
-            self._forget_oldest()
-        self._lately.append((time.monotonic(), reason))
-        self._lately_by_reason[reason] += 1
+        if len(self._recent) == RECENT_MAX:
+            self._drop_oldest()
+        self._recent.append((time.monotonic(), reason))
+        self._recent_by_reason[reason] += 1
         text = f"{where}: {reason}"
         self.refused[text if text in self.refused or len(self.refused) < KINDS_MAX else f"elsewhere: {reason}"] += 1
 
 
 def _hang_up(descriptor: int, port: int) -> None:
-    """ZeroMQ has no call for it, and may have closed the descriptor already. At worst another client connects again."""
+    """Shut down a client's TCP connection on `port` by its descriptor, because ZeroMQ has no call for that.
+
+    ZeroMQ may already have closed and reused the descriptor. At worst, another client has to reconnect.
+    """
     with suppress(OSError), sockets.fromfd(descriptor, sockets.AF_INET6, sockets.SOCK_STREAM) as copy:
         if copy.getsockname()[1:2] == (port,) and copy.getpeername():  # a listener has no peer
             copy.shutdown(sockets.SHUT_RDWR)
 
 
 def _address(descriptor: int) -> str:
-    """The peer's address. The descriptor belongs to ZeroMQ, which may have closed it: it must not be closed here."""
+    """Return a connection's remote address, or UNKNOWN.
+
+    ZeroMQ owns the descriptor and may already have closed it. It must not be closed here.
+    """
     try:
         borrowed = sockets.socket(fileno=descriptor)
     except OSError:
@@ -201,9 +212,9 @@ def _address(descriptor: int) -> str:
 
 
 def encrypt_listener(socket: zmq.Socket[bytes], keys: DaemonKeys, domain: bytes) -> None:
-    """Call it before `bind`. The authenticator (a ZAP handler) decides who may connect; `domain` tells it the port."""
+    """Make a socket a CURVE server that the authenticator guards under ZAP `domain`. Call this before `bind`."""
     socket.setsockopt(zmq.CURVE_SERVER, 1)
     socket.setsockopt(zmq.CURVE_SECRETKEY, keys.node)
     socket.setsockopt(zmq.ZAP_DOMAIN, domain)
-    # Without this option ZeroMQ admits everybody while no authenticator runs.
+    # Without this option, ZeroMQ accepts every client while no ZAP handler is running.
     socket.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)

@@ -1,5 +1,4 @@
-"""Counts the frames that the daemon drops, and logs the counts once a minute: a flood of bad frames must not fill the
-log."""
+"""Counts the frames that the daemon drops, and logs the counts once a minute so that a flood cannot fill the log."""
 
 from __future__ import annotations
 
@@ -19,10 +18,10 @@ class DroppedFrames:
 
     def count(self, what: str) -> None:
         known = what in self.counts or len(self.counts) < KINDS_MAX
-        self.counts[what if known else "of yet other kinds"] += 1
+        self.counts[what if known else "of other kinds"] += 1
 
     def log(self, warn: Callable[[str], None], refused: Counter[str], now_ms: int) -> None:
-        """Logs these counts and those of refused connections, and begins anew."""
+        """Log and reset the counts of dropped frames and refused connections, at most once per LOG_EVERY_MS."""
         if (self.counts or refused) and now_ms - self._logged_ms >= LOG_EVERY_MS:
             self._logged_ms = now_ms
             for what, count in self.counts.most_common():

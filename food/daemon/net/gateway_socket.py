@@ -1,7 +1,8 @@
-"""gateway.sock: this node's gateway asks without ZeroMQ, whose threads add four wake-ups to a lone request.
+"""gateway.sock: the fast channel for the local gateway's requests.
 
-food/gateway/backend/fast_channel.py is the other end. Only root and the daemon's own user can connect. Nothing is
-queued here: an answer that the kernel does not take is lost, and the gateway asks again at client.sock.
+It bypasses ZeroMQ, whose threads add four wake-ups to a single request. food/gateway/backend/fast_channel.py is the
+other end. Only root and the daemon's user can connect. Nothing is queued: a reply that the kernel does not accept is
+lost, and the gateway retries on client.sock.
 """
 
 from __future__ import annotations
@@ -16,13 +17,15 @@ CONNECTIONS_MAX = 8
 
 
 class GatewaySocket:
+    """The listening socket gateway.sock and its accepted connections."""
+
     def __init__(self, epoll: select.epoll):
         self._epoll = epoll
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         self.by_descriptor = {self._listener.fileno(): self._listener}
 
     def listen(self, path: Path) -> None:
-        """Raises OSError."""
+        """Listen on `path`, accessible only to the owner, and register with epoll. Raises OSError."""
         path.unlink(missing_ok=True)
         self._listener.bind(str(path))
         path.chmod(0o600)  # before anybody can connect
@@ -30,13 +33,16 @@ class GatewaySocket:
         self._epoll.register(self._listener, select.EPOLLIN)
 
     def receive(self, connection: socket.socket) -> list[bytes]:
-        """One packet, as the frames of client.sock: route, claim, request. epoll reports the next one."""
+        """Read one packet and return it as client.sock's frames: route, credential and request.
+
+        Return an empty list after accepting or closing a connection. epoll reports any further packets.
+        """
         try:
             if connection is self._listener:
                 self._admit(connection.accept()[0])
                 return []
             packet = connection.recv(PACKET_BYTES_MAX)
-        except OSError:  # after a reset, the next call finds the end
+        except OSError:  # after a reset, the next call reads EOF
             return []
         if not packet:
             self.by_descriptor.pop(connection.fileno()).close()

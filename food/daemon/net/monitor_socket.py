@@ -40,7 +40,7 @@ class MonitorSocket:
             raise InvalidFrame("only monitor requests with a reply address are accepted")
 
         def reply(frame: bytes) -> None:
-            with suppress(OSError):  # the agent has given up
+            with suppress(OSError):  # the agent stopped waiting
                 self._socket.sendto(json.dumps(unpack(frame, len(frame))).encode(), sender)
 
         return pack(request), reply

@@ -1,11 +1,11 @@
-"""What ZeroMQ still holds of the answers to each client, in bytes. ZeroMQ itself counts only messages.
+"""Tracks how many bytes of replies ZeroMQ still holds for each client. ZeroMQ itself counts only messages.
 
-It says when it has freed a message that was sent without a copy. That costs too much for every answer, but answers to
-one client leave in order. So one is tracked for every MARK_BYTES, and stands for those before it.
+ZeroMQ reports when it frees a zero-copy message. Tracking every reply would cost too much, but replies to one client
+leave in order. So one reply per MARK_BYTES is tracked (a mark), and it represents those before it.
 
-All clients share `bytes_max`. One gets more only while it has less than what is still free (Choudhury and Hahne,
-Dynamic Queue Length Thresholds for Shared-Memory Packet Switches, 1998): alone it gets half, and a few that do not read
-always leave some for the others.
+All clients share `bytes_max`. A client gets more only while it holds less than what is still free (Choudhury and Hahne,
+Dynamic Queue Length Thresholds for Shared-Memory Packet Switches, 1998). A single client thus gets half, and a few
+clients that do not read always leave some capacity for the others.
 """
 
 from __future__ import annotations
@@ -24,41 +24,46 @@ from typing import NamedTuple
 import zmq
 
 MARK_BYTES = 64 * 1024
-MESSAGE_BYTES = 200  # of memory that ZeroMQ takes for a message besides its content
-CLIENTS_MAX = 20_000  # that are remembered although they have nothing unread; nobody says when one has gone
-COUNT_EVERY_S = 0.002  # a look at all that are behind, as long as there is no room
-STALLED_S = 5.0  # as the kernel does for tcp: DEAD_CLIENT_MS in transport.py
+MESSAGE_BYTES = 200  # ZeroMQ's memory overhead per message
+CLIENTS_MAX = 20_000  # clients without a backlog are pruned at this count, because disconnects are not reported
+COUNT_EVERY_S = 0.002  # how often all backlogs are recounted while there is no capacity
+STALLED_S = 5.0  # matches the kernel's timeout for TCP clients: DEAD_CLIENT_MS in transport.py
 BYTES_ACKED = struct.Struct("120xQ")  # in Linux's struct tcp_info
 
 
 class Mark(NamedTuple):
+    """A tracked reply that represents itself and the untracked replies sent before it."""
+
     tracker: zmq.MessageTracker
-    size: int  # of the answers that it stands for
-    end: int  # the kernel has all of it no sooner than `_taken` says so
+    size: int  # total bytes of the replies that it represents
+    end: int  # the kernel cannot have all of it before `_bytes_written` reaches this value
 
 
 @dataclass(slots=True, eq=False)
 class ClientBacklog:
-    """One client's connection."""
+    """The unsent replies and reserved bytes of one client connection."""
 
-    descriptor: int = -1  # ZeroMQ's
-    origin: zmq.Frame = field(default_factory=zmq.Frame)  # of the request that is being handled: identities.py
+    descriptor: int = -1  # owned by ZeroMQ
+    origin: zmq.Frame = field(default_factory=zmq.Frame)  # a frame of the current request; see identities.py
     unmarked: int = 0  # bytes sent since the last mark
     marks: deque[Mark] = field(default_factory=deque)
-    held: int = 0  # bytes of the marks, and of what is reserved
+    held: int = 0  # bytes in marks, plus reserved bytes
     moved_s: float = 0.0  # when the oldest mark became the oldest
 
 
 class ReplyBacklog:
+    """Accounts for the reply bytes queued for all clients, and decides whether a client may get more."""
+
     def __init__(self, bytes_max: int):
         self.bytes_max = bytes_max
-        self.bytes = 0  # what all readers hold
+        self.bytes = 0  # total held for all clients
         self._readers: dict[tuple[object, bytes], ClientBacklog] = {}  # by socket and routing id
-        self._behind: set[ClientBacklog] = set()  # those with marks
+        self._backlogged: set[ClientBacklog] = set()  # those with marks
         self._counted_s = 0.0
         self._refused = False  # since the last `tick`
 
     def reader(self, socket: object, identity: bytes) -> ClientBacklog:
+        """Return the backlog of the client with this routing ID, creating it if necessary."""
         found = self._readers.get((socket, identity))
         if found is None:
             if len(self._readers) % CLIENTS_MAX == CLIENTS_MAX - 1:
@@ -66,10 +71,13 @@ class ReplyBacklog:
             found = self._readers[socket, identity] = ClientBacklog()
         return found
 
-    # --- Is there room? ---
+    # --- Capacity ---
 
     def has_capacity(self, reader: ClientBacklog, size: int) -> bool:
-        """Whether the client may get `size` more. One answer may pass the bound, or a large one would never fit."""
+        """Return whether `size` more bytes may be queued for the client.
+
+        One reply may exceed the limit; otherwise a large one would never fit.
+        """
         if not reader.held and size <= MARK_BYTES:
             return True
         if reader.held + self.bytes >= self.bytes_max:
@@ -81,24 +89,27 @@ class ReplyBacklog:
         return fits
 
     def is_over_limit(self, reader: ClientBacklog, times: float = 1.5) -> bool:
-        """Whether the client is behind, and what could not be refused has gone far beyond the bound."""
+        """Return whether the client has a backlog while the total has reached `times` the limit.
+
+        The total can get there through replies that could not be refused.
+        """
         if self.bytes < times * self.bytes_max or not reader.marks:
             return False
         return not self.has_capacity(reader, 0) and self.bytes >= times * self.bytes_max
 
     def is_over_hard_limit(self, reader: ClientBacklog) -> bool:
-        """Whether even refusals have piled up, so that nothing more is sent."""
+        """Return whether the client has a backlog while the total is twice the limit, so not even "busy" is sent."""
         return self.is_over_limit(reader, 2)
 
     def reserve(self, reader: ClientBacklog, size: int) -> None:
-        """For what is not sent yet. A negative size gives it back."""
+        """Reserve `size` bytes for a reply that has not been sent yet. A negative size releases them."""
         reader.held += size
         self.bytes += size
 
     # --- Counting ---
 
     def outgoing(self, reader: ClientBacklog, frame: bytes) -> bytes | zmq.Frame:
-        """What to give ZeroMQ for this answer."""
+        """Count a reply toward the client's backlog, and return the frame to send: a tracked one every MARK_BYTES."""
         reader.unmarked += len(frame) + MESSAGE_BYTES
         if reader.unmarked < MARK_BYTES:
             return frame
@@ -106,16 +117,19 @@ class ReplyBacklog:
         assert tracked.tracker is not None
         if not reader.marks:
             reader.moved_s = time.monotonic()
-            self._behind.add(reader)
-        begin = reader.marks[-1].end if reader.marks else _taken(reader.descriptor) or 0
+            self._backlogged.add(reader)
+        begin = reader.marks[-1].end if reader.marks else _bytes_written(reader.descriptor) or 0
         reader.marks.append(Mark(tracked.tracker, reader.unmarked, begin + len(frame)))
         self.reserve(reader, reader.unmarked)
         reader.unmarked = 0
         return tracked
 
     def _count(self, reader: ClientBacklog) -> None:
-        """CURVE frees a message once it has made an encrypted copy, which stays until the kernel has taken it. So a
-        mark counts until the next one is freed, too, or until the kernel has taken as much."""
+        """Release the client's marks whose replies have left ZeroMQ.
+
+        CURVE frees a message after making an encrypted copy, which stays until the kernel accepts it. So a mark counts
+        until the next one is also freed, or until the kernel has accepted that many bytes.
+        """
         marks = reader.marks
         while marks and marks[0].tracker.done:
             if not (len(marks) > 1 and marks[1].tracker.done) and _holds_copy(reader):
@@ -123,35 +137,41 @@ class ReplyBacklog:
             self.reserve(reader, -marks.popleft().size)
             reader.moved_s = time.monotonic()
         if not marks:
-            self._behind.discard(reader)
+            self._backlogged.discard(reader)
 
     def _count_all(self) -> None:
-        for reader in [*self._behind]:
+        for reader in [*self._backlogged]:
             self._count(reader)
         self._counted_s = time.monotonic()
 
     def tick(self, local_path: str) -> int:
-        """If answers were refused, disconnects clients of the socket at `local_path` that have stopped reading: many of
-        them would leave nothing for the others, for ever. Returns how many."""
+        """Recount all backlogs, disconnect stalled local clients if necessary, and return how many were disconnected.
+
+        Clients of the socket at `local_path` that have stopped reading are disconnected only after replies were
+        refused. Enough of them would otherwise starve the other clients forever.
+        """
         self._count_all()
         refused, self._refused = self._refused, False
         if not refused or self.bytes < self.bytes_max * 3 // 4:
             return 0
-        stalled = [reader for reader in self._behind if self._counted_s - reader.moved_s >= STALLED_S]
+        stalled = [reader for reader in self._backlogged if self._counted_s - reader.moved_s >= STALLED_S]
         return sum(_disconnect(reader.descriptor, local_path) for reader in stalled)
 
 
 def _holds_copy(reader: ClientBacklog) -> bool:
-    """ZeroMQ writes a little to each connection in turn, so one that has room may not have got the message yet. That
-    does not last: the descriptor may be another connection's by now."""
+    """Return whether ZeroMQ may still hold an encrypted copy of the client's oldest marked reply.
+
+    ZeroMQ writes a little to each connection in turn, so even a writable one may not have the message yet. That
+    assumption expires after STALLED_S, because the descriptor may belong to another connection by then.
+    """
     if _is_full(reader.descriptor):
         return True
-    taken = _taken(reader.descriptor)
+    taken = _bytes_written(reader.descriptor)
     return taken is not None and taken < reader.marks[0].end and time.monotonic() - reader.moved_s < STALLED_S
 
 
-def _taken(descriptor: int) -> int | None:
-    """How many bytes were written to a TCP connection so far; None for any other descriptor."""
+def _bytes_written(descriptor: int) -> int | None:
+    """Return how many bytes have been written to a TCP connection, or None for any other descriptor."""
     with (
         contextlib.suppress(OSError, struct.error),
         sockets.fromfd(descriptor, sockets.AF_INET, sockets.SOCK_STREAM) as copy,
@@ -163,7 +183,7 @@ def _taken(descriptor: int) -> int | None:
 
 
 def _is_full(descriptor: int) -> bool:
-    """Whether the connection is open, and takes no more."""
+    """Return whether the connection is open and its send buffer is full."""
     if descriptor < 0:
         return False
     poller = select.poll()
@@ -172,8 +192,11 @@ def _is_full(descriptor: int) -> bool:
 
 
 def _disconnect(descriptor: int, local_path: str) -> bool:
-    """ZeroMQ has no call for it. It may have closed the descriptor, whose number is then another file's: so only a full
-    connection of that socket is shut down. ZeroMQ takes that for the client's end, and frees what it holds."""
+    """Shut down a stalled connection to the Unix socket at `local_path`, and return whether that was done.
+
+    ZeroMQ has no call for this, and may have closed the descriptor, whose number could now be another file's. So only a
+    full connection of that socket is shut down. ZeroMQ sees a client disconnect and frees its queue.
+    """
     with contextlib.suppress(OSError), sockets.fromfd(descriptor, sockets.AF_UNIX, sockets.SOCK_STREAM) as copy:
         if copy.getsockname() == local_path and _is_full(copy.fileno()):
             copy.shutdown(sockets.SHUT_RDWR)

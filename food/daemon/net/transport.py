@@ -1,4 +1,4 @@
-"""The daemon's ZeroMQ sockets. Moves frames and decodes none.
+"""The daemon's ZeroMQ sockets. They send and receive frames without decoding them.
 
     published      SUB     connected to the PUB socket of every node, tcp base port: what the primary publishes
     peers          ROUTER  tcp base port + 1: messages from one node; a DEALER for each node sends them
@@ -45,52 +45,53 @@ from food.shared.curve import FAILED_AUTH, FAILED_PROTOCOL, SocketMonitor, encry
 from food.shared.encryption_keys import ClientKeys, DaemonKeys
 from food.shared.keepalive import enable_keepalive
 
-# What is received from one socket in a turn. A turn must end long before the guardian's watchdog loses patience.
+# Limits on what one loop iteration receives from a socket. An iteration must end well before the watchdog timeout.
 BATCH_MAX = 1_000
 BATCH_BYTES_MAX = 4 * 1024 * 1024
 PEER_QUEUE_MAX = 1_000
-CLIENT_QUEUE_MAX = 50_000  # of answers. They are bounded in bytes: reply_backlog.py
-# ZeroMQ cannot bound requests and published entries in bytes. So a connection queues as many of them as would fit into
-# this part of the memory if each had the largest size, but within these numbers. The rest waits in the kernel.
+CLIENT_QUEUE_MAX = 50_000  # replies; reply_backlog.py also limits them in bytes
+# ZeroMQ cannot limit queued requests and published entries in bytes. So a connection queues as many maximum-size
+# messages as fit into 1/QUEUE_PART of the memory, clamped to these bounds. The rest waits in the kernel.
 QUEUE_PART, QUEUE_MIN, QUEUE_MAX = 16, 8, 128
-CONNECTIONS_MIN, CONNECTION_BYTES = 1_500, 256 * 1024  # at the clients' port: one for so much of the memory
-PUBLISHED_BETWEEN_LOOKS = 4
-FETCHED_QUEUE_MAX = 4  # large messages to one node. It asks for one at a time, so more are only repetitions
-ROUTE_PARTS_MAX, ROUTE_PART_BYTES_MAX = 16, 255  # in front of a message. Each proxy adds one, a routing id
+CONNECTIONS_MIN, CONNECTION_BYTES = 1_500, 256 * 1024  # the client port allows one connection per this much memory
+PUBLISHED_BETWEEN_POLLS = 4
+FETCHED_QUEUE_MAX = 4  # large messages queued per peer; it fetches one at a time, so more would be duplicates
+ROUTE_PARTS_MAX, ROUTE_PART_BYTES_MAX = 16, 255  # routing frames before a message; each proxy adds one
 TRACKER_STACK_BYTES = 256 * 1024
 AGENT_QUEUE_MAX = 100
-POLLED_MAX = 3  # this many messages are polled for; after them more are likely, and receiving until it fails is cheaper
+POLLED_MAX = 3  # poll before each of the first messages; after that, receiving until EAGAIN is cheaper
 BIND_PATIENCE_S = 3.0
 BACKLOG = 1024
-# Under load the loop polls this long before it sleeps. Waking a processor that went idle between two steps of a write
-# costs more than the step, above all in a virtual machine. Other processes go first (sched_yield).
+# Under load, the loop busy-polls this long before it sleeps. Waking a CPU that went idle between two steps of a write
+# costs more than the step, especially in a VM. Other processes take precedence (sched_yield).
 SPIN_S = 0.000_2
-LOADED_WAITS, SHORT_WAIT_S = 8, 0.001  # load is so many short waits in a row: a heartbeat and its answers are none
-# A message wakes a process that sleeps, but one that has yielded waits for the end of the other's time slice.
+LOADED_WAITS, SHORT_WAIT_S = 8, 0.001  # this many short waits in a row mean load; a heartbeat round has fewer
+# How long to stop busy-polling after losing the CPU. A message wakes a sleeping process, but one that has yielded must
+# wait for the other process's time slice to end.
 SPIN_PAUSE_S = 0.25
-EVENTS_MAX = 32  # from epoll at a time: more than there are descriptors
-RECONNECT_MS = 1_000  # how often failed handshakes are looked for; ZeroMQ does not repeat them
+EVENTS_MAX = 32  # per epoll call; more than the number of descriptors
+RECONNECT_MS = 1_000  # how often failed handshakes are retried; ZeroMQ does not retry them
 
-# The handshakes of all clients at once take this long on a busy machine. With a shorter limit all would be given up and
-# begin again, and none would ever succeed.
+# On a busy machine, simultaneous handshakes of all clients take this long. With a shorter timeout, they would all be
+# aborted and restarted, and none would ever succeed.
 HANDSHAKE_MS = 8_000
-# A connection is closed when it has been dead for so long, or the other end has not read for so long.
+# A connection is closed after it has been dead, or the other end has not read, for this long.
 DEAD_PEER_MS, DEAD_CLIENT_MS = 1_500, 5_000
-DEAD_LINK_MS = 700  # sooner if there is another link: a primary is isolated after 1,500 ms, and should keep its role
-SPARE_RECONNECT_MS = 2_000  # for all links but the first, which should be the first one back when a node has restarted
+DEAD_LINK_MS = 700  # shorter if there is another link, so that a primary switches before it is isolated (1,500 ms)
+SPARE_RECONNECT_MS = 2_000  # for all links but the first, so that the first reconnects first after a restart
 
 # Linux's options for binding to an address that this machine does not have yet. Python has no names for them.
 IP_FREEBIND, IPV6_FREEBIND = 15, 78
-LAST_MESSAGES_MS = 100  # how long a daemon that ends waits until they have left
+LAST_MESSAGES_MS = 100  # how long an exiting daemon waits for its last messages to be sent
 
-# As plain numbers: a third of the time to receive a message was spent in pyzmq's enumerations.
+# Plain integers: pyzmq's enums took a third of the time to receive a message.
 _NOBLOCK = int(zmq.NOBLOCK)
 _MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 _SRCFD, _NO_ORIGIN = int(zmq.SRCFD), zmq.Frame()
 _EVENTS, _READABLE, _WRITABLE, _RCVMORE = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.POLLOUT), int(zmq.RCVMORE)
 
-# For a LAN: an attempt to connect is given up early, so that a repaired network is used at once and not after TCP's
-# growing delays.
+# Tuned for a LAN: connection attempts time out early, so that a repaired network is used at once instead of after TCP's
+# exponential backoff.
 _SOCKET_OPTIONS = {
     zmq.LINGER: 0,
     zmq.CONNECT_TIMEOUT: 1000,
@@ -103,29 +104,34 @@ ClientSocket: TypeAlias = "zmq.Socket[bytes] | sockets.socket"
 
 
 class CannotListen(Exception):
-    """An address cannot be bound. The text names it and the remedy."""
+    """An address cannot be bound. The message names the address and the remedy."""
 
 
 class Transport:
+    """Owns the daemon's sockets to peers, clients, the gateway and the agent, and waits for input on them."""
+
     def __init__(
         self, address: str, port: int, run_dir: Path, *, keys: DaemonKeys | None, budget: MemoryBudget = LARGE
     ):
-        """`address` is this node's, or several with commas, one for each link. Without `keys` everything is plaintext.
+        """Open and bind all sockets.
+
+        `address` is this node's address, or a comma-separated list with one per link. Without `keys`, all traffic is
+        plaintext.
 
         Raises CannotListen.
         """
         _start_tracker()
         self._context = zmq.Context()
-        # Before pyzmq's own handler, which frees tracked messages even if ZeroMQ is still sending them.
+        # Run before pyzmq's own exit handler, which frees tracked messages even if ZeroMQ is still sending them.
         atexit.register(self._context.destroy, 0)
         self.reply_backlog = ReplyBacklog(budget.replies)
         self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, budget.memory // QUEUE_PART // FRAME_BYTES_MAX))
         self._connections_max = max(CONNECTIONS_MIN, budget.memory // CONNECTION_BYTES)
         self._published = 0
-        self._fetched: dict[str, list[zmq.MessageTracker]] = {}  # by node: the large messages that have not left
+        self._fetched: dict[str, list[zmq.MessageTracker]] = {}  # by node: large messages not yet sent
         self._local_path = str(run_dir / "client.sock")
         self._epoll = select.epoll()
-        self._short_waits = 0  # in a row
+        self._short_waits = 0  # consecutive
         self._spins_from_s = 0.0
         self._watched: dict[int, zmq.Socket[bytes] | int] = {}
         self._unchecked: set[zmq.Socket[bytes]] = set()  # sockets that may hold messages without a signal (`wait`)
@@ -133,11 +139,11 @@ class Transport:
         self._port = port
         self.endpoint = f"{_bracketed(self._links[0])}:{port + 2}"  # where clients reach this node
         self._own_addresses = [*self._links] if address.startswith("127.") else [*self._links, "127.0.0.1"]
-        self._client_addresses: set[str] = set()  # further ones, for clients only
+        self._client_addresses: set[str] = set()  # additional addresses, for clients only
         self._peer_links: dict[str, list[str]] = {}  # by node: its address on each link
         self._address_in_use: dict[str, str] = {}  # by node
         self._reconnected_ms = 0
-        # Before any bind: while no authenticator is there, ZeroMQ would admit everybody.
+        # Create this before any bind: without an authenticator, ZeroMQ would accept every client.
         self.authenticator = Authenticator(self._context)
         self._watch(int(self.authenticator.zap.FD), self.authenticator.zap)
         self.local_clients = self._router(CLIENT_QUEUE_MAX, self._queue_max)
@@ -160,7 +166,7 @@ class Transport:
             self._watch(int(socket.FD), socket)
 
     def _open_tcp(self, keys: DaemonKeys | None) -> None:
-        """Raises CannotListen."""
+        """Create and bind the TCP sockets, encrypted with `keys` if there are any. Raises CannotListen."""
         self.keys = keys
         self.authenticator.set_keys(keys)
         self._dealers: dict[tuple[str, str], tuple[zmq.Socket[bytes], SocketMonitor]] = {}  # by node and address
@@ -192,13 +198,16 @@ class Transport:
             self._watch(int(socket.FD), socket)
 
     def _admits(self, address: str, connections: int) -> bool:
-        """The nodes always get in: their gateways, and root's foodctl. Another client tries again by itself."""
+        """Return whether to accept a new client connection from `address`, given the number that are open.
+
+        Cluster nodes (their gateways and root's foodctl) are exempt from the limit. Other clients retry automatically.
+        """
         if connections <= self._connections_max or address in ("127.0.0.1", *self._own_addresses):
             return True
         return any(address in links for links in self._peer_links.values())
 
     def change_keys(self, keys: DaemonKeys | None) -> list[str]:
-        """Closes and reopens every tcp socket. Answers on their way to clients are lost.
+        """Close and reopen every TCP socket with new keys. Replies still in flight to clients are lost.
 
         Raises CannotListen. Returns errors as `set_client_addresses` does.
         """
@@ -221,11 +230,11 @@ class Transport:
 
     # --- Opening sockets ---
 
-    def _router(self, answers_max: int, requests_max: int) -> zmq.Socket[bytes]:
-        socket = self._socket(zmq.ROUTER, answers_max, FRAME_BYTES_MAX)
+    def _router(self, replies_max: int, requests_max: int) -> zmq.Socket[bytes]:
+        socket = self._socket(zmq.ROUTER, replies_max, FRAME_BYTES_MAX)
         socket.setsockopt(zmq.RCVHWM, requests_max)
         enable_keepalive(socket, DEAD_CLIENT_MS)
-        socket.setsockopt(zmq.ROUTER_MANDATORY, 1)  # an answer that cannot be delivered is an error, which is counted
+        socket.setsockopt(zmq.ROUTER_MANDATORY, 1)  # raise on an undeliverable reply, so that it is counted
         return socket
 
     def _socket(self, kind: int, queue_max: int, frame_bytes_max: int) -> zmq.Socket[bytes]:
@@ -240,12 +249,16 @@ class Transport:
         return socket
 
     def _bind_tcp(self, socket: zmq.Socket[bytes], address: str, port: int) -> None:
-        """Tries for a while: the kernel may not have freed the port of a daemon that was just killed."""
+        """Bind a socket to a TCP address, or raise CannotListen.
+
+        Retry for up to BIND_PATIENCE_S, because the kernel may not have freed the port of a daemon that was just
+        killed.
+        """
         deadline = time.monotonic() + BIND_PATIENCE_S
         while True:
             try:
                 if len(self._links) > 1:
-                    _bind_ahead(socket, address, port)  # the interface of one of them may be down
+                    _bind_nonlocal(socket, address, port)  # the interface of one of them may be down
                 else:
                     socket.setsockopt(zmq.IPV6, int(":" in address))
                     socket.bind(f"tcp://{_bracketed(address)}:{port}")
@@ -264,9 +277,9 @@ class Transport:
             raise CannotListen(f"cannot listen on {path}: {error}; the run directory must be writable") from None
 
     def set_links(self, address: str) -> list[str]:
-        """This node's addresses have changed. Returns what went wrong, and never waits.
+        """Listen on any new addresses of this node, without blocking. Return an error message for each failure.
 
-        It goes on listening on the former ones, because the other nodes learn of the change at other moments.
+        The former addresses stay bound, because the peers learn of the change at different times.
         """
         links, errors = address.split(","), []
         self.endpoint = f"{_bracketed(links[0])}:{self._port + 2}"
@@ -275,7 +288,7 @@ class Transport:
             serves_clients = link in (*self._own_addresses, *self._client_addresses)
             try:
                 for offset, socket in enumerate((self._publisher, self.peers, self.clients)[: 3 - serves_clients]):
-                    _bind_ahead(socket, link, self._port + offset)
+                    _bind_nonlocal(socket, link, self._port + offset)
             except (zmq.ZMQError, OSError) as error:
                 errors.append(_bind_error(link, self._port + offset, error))
                 continue
@@ -285,20 +298,21 @@ class Transport:
         return errors
 
     def set_client_addresses(self, addresses: Sequence[str]) -> list[str]:
-        """Listens for clients on these addresses as well, and no longer on earlier ones. Returns what went wrong.
+        """Replace the additional addresses on which clients are served. Return an error message for each failure.
 
-        The machine need not have the addresses yet. Never waits, because the daemon may be running.
+        The machine need not have the addresses yet. This never blocks, because the daemon may be serving.
         """
         port, errors = self._port + 2, []
         wanted = set(addresses) - set(self._own_addresses)
         self._unchecked.add(self.clients)
         for address in sorted(self._client_addresses - wanted):
-            self.clients.setsockopt(zmq.IPV6, int(":" in address))  # else ZeroMQ knows an address by one spelling only
+            # Otherwise ZeroMQ matches only one spelling of an address.
+            self.clients.setsockopt(zmq.IPV6, int(":" in address))
             self.clients.unbind(f"tcp://{_bracketed(address)}:{port}")
             self._client_addresses.discard(address)
         for address in sorted(wanted - self._client_addresses):
             try:
-                _bind_ahead(self.clients, address, port)
+                _bind_nonlocal(self.clients, address, port)
                 self._client_addresses.add(address)
             except (zmq.ZMQError, OSError) as error:
                 errors.append(_bind_error(address, port, error))
@@ -307,9 +321,9 @@ class Transport:
     # --- Connections to other nodes ---
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
-        """Connects to every node in `addresses`, and disconnects from all others.
+        """Connect to every node in `addresses`, and disconnect from all others.
 
-        By node: its IP address, or several, separated by commas.
+        `addresses` maps a node name to its IP address, or to several separated by commas.
         """
         wanted = {node: links.split(",") for node, links in addresses.items()}
         for node in [node for node, links in self._peer_links.items() if wanted.get(node) != links]:
@@ -325,7 +339,7 @@ class Transport:
                 self._use(node, links[0])
 
     def _use(self, node: str, address: str | None) -> None:
-        """From now on this node is reached at this address. None: not at all."""
+        """Send to and subscribe to `node` at `address` from now on. None stops using the node."""
         former = self._address_in_use.pop(node, None)
         # A new node may have the address of a member that it replaces, and both share one subscription.
         if former and former not in self._address_in_use.values():
@@ -361,17 +375,19 @@ class Transport:
         try:
             self.published.disconnect(f"tcp://{_bracketed(address)}:{self._port}")
         except zmq.ZMQError as error:
-            if error.errno != errno.ENOENT:  # ZeroMQ has already given this connection up
+            if error.errno != errno.ENOENT:  # ZeroMQ has already dropped this connection
                 raise
 
     def reconnect_failed(self, now_ms: int) -> None:
-        """Connects again where a handshake failed. ZeroMQ does not try again, but the other node may only be a moment
-        behind with a change of keys."""
+        """Reconnect to the peers whose handshake failed, at most once per RECONNECT_MS.
+
+        ZeroMQ does not retry, but the peer may only be slightly behind in a key change.
+        """
         if now_ms - self._reconnected_ms < RECONNECT_MS:
             return
         self._reconnected_ms = now_ms
         for (node, address), (dealer, events) in list(self._dealers.items()):
-            dealer.getsockopt(_EVENTS)  # frees what ZeroMQ keeps of lost connections, also on a link that is not in use
+            dealer.getsockopt(_EVENTS)  # makes ZeroMQ free lost connections, even on an unused link
             if list(events.take()):
                 self._disconnect(node, address)
                 self._connect(node, address)
@@ -383,16 +399,17 @@ class Transport:
                 self._unchecked.add(self.published)
 
     def client_endpoint(self, node: str) -> str | None:
-        """Where clients reach `node`, if its address is known.
+        """Return the host:port at which clients reach `node`, or None if its address is unknown.
 
-        That is the first link that works, whichever one is in use: a later one is often a cable between the nodes.
+        This is the first working link, not necessarily the one in use: later links are often direct cables between
+        nodes.
         """
         if node not in self._peer_links:
             return None
         return f"{_bracketed(self._working_link(node) or self._peer_links[node][0])}:{self._port + 2}"
 
     def _working_link(self, node: str) -> str | None:
-        """The first of the node's addresses whose connection would take a message."""
+        """Return the node's first address whose connection is writable, or None."""
         for address in self._peer_links[node]:
             if int(self._dealers[node, address][0].getsockopt(_EVENTS)) & _WRITABLE:
                 return address
@@ -401,7 +418,7 @@ class Transport:
     # --- Receiving ---
 
     def watch(self, descriptor: int) -> None:
-        """From now on `wait` also reports this file descriptor."""
+        """Add a file descriptor to those that `wait` reports."""
         self._watch(descriptor, descriptor)
 
     def _watch(self, descriptor: int, reported: zmq.Socket[bytes] | int) -> None:
@@ -416,11 +433,11 @@ class Transport:
         self._unchecked.discard(socket)
 
     def wait(self, wait_s: float) -> set[zmq.Socket[bytes] | int]:
-        """Sleeps until something arrives, or for `wait_s`. Returns the sockets and descriptors that may be readable.
+        """Wait up to `wait_s` for input, and return the sockets and descriptors that may be readable.
 
-        Also lets the authenticator do its work. This costs a tenth of zmq.Poller, which asks every socket twice. The
-        price: a socket's descriptor signals new messages only once, and any call on the socket may swallow the signal.
-        So every socket that was used since the last call is asked before the sleep.
+        This also runs the authenticator. It costs a tenth as much as zmq.Poller, which queries every socket twice.
+        However, a ZeroMQ descriptor is edge-triggered, and any call on the socket may consume the signal. So every
+        socket used since the last call is checked before sleeping.
         """
         unchecked = self._unchecked = {*filter(_readable, self._unchecked)}
         found: set[zmq.Socket[bytes] | int] = {*unchecked}
@@ -430,30 +447,33 @@ class Transport:
                 unchecked.add(one)
         return found - self.authenticator.handle(found)
 
-    def receive(self, socket: zmq.Socket[bytes], unread: ReplyBacklog | None = None) -> Iterator[list[bytes]]:
-        """As the function. A socket that was found empty will signal its next message, so `wait` need not ask it."""
-        if (yield from receive(socket, unread)):
+    def receive(self, socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> Iterator[list[bytes]]:
+        """Yield a batch of the messages waiting on a socket.
+
+        A socket that was found empty will signal its next message, so `wait` need not check it.
+        """
+        if (yield from receive(socket, backlog)):
             self._unchecked.discard(socket)
 
     def _poll(self, wait_s: float) -> list[tuple[int, int]]:
-        """epoll's events. Under load it polls for a moment before it sleeps."""
+        """Wait up to `wait_s` and return epoll's events. Under load, busy-poll briefly before sleeping."""
         poll, began_s, events = self._epoll.poll, time.monotonic(), []
         if self._short_waits >= LOADED_WAITS and began_s >= self._spins_from_s:
             spin_until_s = began_s + min(SPIN_S, wait_s)
             while not (events := poll(0, EVENTS_MAX)) and time.monotonic() < spin_until_s:
                 os.sched_yield()
-            if time.monotonic() - began_s > SHORT_WAIT_S:  # another program has taken the processor, and kept it
+            if time.monotonic() - began_s > SHORT_WAIT_S:  # another process kept the CPU after we yielded
                 self._spins_from_s = began_s + SPIN_PAUSE_S
         events = events or poll(wait_s, EVENTS_MAX)
         self._short_waits = self._short_waits + 1 if time.monotonic() - began_s < SHORT_WAIT_S else 0
         return events
 
-    # --- Sending: never waits ---
+    # --- Sending (non-blocking) ---
 
     def reply(
         self, socket: ClientSocket, route: list[bytes], frame: bytes, reader: ClientBacklog | None = None
     ) -> bool:
-        """Answers a request that came with `route`. Returns False if the client is gone or does not read."""
+        """Send a reply along the request's `route`. Return False if the client is disconnected or not reading."""
         if isinstance(socket, sockets.socket):
             return gateway_socket.reply(socket, frame)
         if socket.closed:
@@ -468,20 +488,21 @@ class Transport:
         return _send(socket, [*route, self.reply_backlog.outgoing(reader, frame)])
 
     def disconnect_stalled(self) -> int:
-        """To be called every tick. Returns how many clients it has disconnected."""
+        """Disconnect local clients whose unread replies starve others, and return their number. Call every tick."""
         return self.reply_backlog.tick(self._local_path)
 
     def publish(self, frame: bytes) -> None:
         self._published += 1
-        if self._published % PUBLISHED_BETWEEN_LOOKS == 0:
-            # Else the socket learns only once a millisecond what has left, and takes its short queue for full.
+        if self._published % PUBLISHED_BETWEEN_POLLS == 0:
+            # Otherwise the socket learns only once per millisecond what was sent, and considers its short queue full.
             self._publisher.getsockopt(_EVENTS)
         _send(self._publisher, [frame])
 
     def send(self, node: str, frame: bytes) -> str | None:
-        """Drops the frame if the connection does not take it. If another link works then, returns its address.
+        """Send a frame to a peer, or drop it if the connection is not writable.
 
-        That one is used from now on, until it fails, too: going back would only lose messages again.
+        After a drop, switch to another working link if there is one, and return its address; otherwise return None. The
+        new link stays in use until it fails too, because switching back would only lose more messages.
         """
         address = self._address_in_use.get(node)
         if address is None:
@@ -502,7 +523,7 @@ class Transport:
         return other
 
     def close(self) -> None:
-        """Gives the last messages to other nodes a moment to leave."""
+        """Close all sockets, waiting briefly for the last messages to peers to be sent."""
         self._epoll.close()
         self.gateway.close()
         self.monitor.close()
@@ -513,31 +534,33 @@ class Transport:
 
 
 def _start_tracker() -> None:
-    """Starts pyzmq's thread for tracked messages: later, memory may be short. A limit on data counts threads' stacks,
-    so it gets a small one, and a context without a thread for the network."""
+    """Start pyzmq's thread for tracked messages now, because memory may be short later.
+
+    A data size limit counts thread stacks, so the thread gets a small stack and a context without an I/O thread.
+    """
     if not garbage.gc.is_alive():
         garbage.gc.context = zmq.Context(io_threads=0)
-        usual = threading.stack_size(TRACKER_STACK_BYTES)
+        default_size = threading.stack_size(TRACKER_STACK_BYTES)
         zmq.Frame(b"first", track=True, copy=False)
-        threading.stack_size(usual)
+        threading.stack_size(default_size)
 
 
-def _bind_ahead(socket: zmq.Socket[bytes], address: str, port: int) -> None:
-    """Binds to an address that this machine may get later, such as a virtual one.
+def _bind_nonlocal(socket: zmq.Socket[bytes], address: str, port: int) -> None:
+    """Bind to an address that this machine may not have yet, such as a virtual IP (IP_FREEBIND).
 
-    ZeroMQ has no option for that, but takes a listener that was made with it.
+    ZeroMQ has no such option, but accepts a listening socket that was created with it.
     """
-    six = ":" in address
-    with sockets.socket(sockets.AF_INET6 if six else sockets.AF_INET, sockets.SOCK_STREAM) as listener:
+    is_ipv6 = ":" in address
+    with sockets.socket(sockets.AF_INET6 if is_ipv6 else sockets.AF_INET, sockets.SOCK_STREAM) as listener:
         listener.setsockopt(sockets.SOL_SOCKET, sockets.SO_REUSEADDR, 1)
-        if six:
+        if is_ipv6:
             listener.setsockopt(sockets.IPPROTO_IPV6, IPV6_FREEBIND, 1)
         else:
             listener.setsockopt(sockets.IPPROTO_IP, IP_FREEBIND, 1)
         listener.bind((address, port))
         listener.listen(BACKLOG)
         listener.setblocking(False)
-        socket.setsockopt(zmq.IPV6, int(six))
+        socket.setsockopt(zmq.IPV6, int(is_ipv6))
         socket.setsockopt(zmq.USE_FD, listener.fileno())
         try:
             socket.bind(f"tcp://{_bracketed(address)}:{port}")
@@ -552,10 +575,10 @@ def _connect_tcp(socket: zmq.Socket[bytes], address: str, port: int) -> None:
 
 
 def _send(socket: zmq.Socket[bytes], frames: list[bytes | zmq.Frame]) -> bool:
-    """Returns False if there is no room for the message, or nobody to take it.
+    """Send a multipart message without blocking. Return False if the queue is full or the recipient is unreachable.
 
-    Sends part by part, which costs half as much as send_multipart. Only the first part can find no room. If a later one
-    ever did, the next message would go to the wrong client: that error is not caught, and ends the process.
+    Sending part by part costs half as much as send_multipart. Only the first part can hit a full queue. If a later one
+    ever did, the next message would go to the wrong client, so that error is not caught and terminates the process.
     """
     last = len(frames) - 1
     try:
@@ -569,19 +592,19 @@ def _send(socket: zmq.Socket[bytes], frames: list[bytes | zmq.Frame]) -> bool:
     return True
 
 
-def receive(socket: zmq.Socket[bytes], unread: ReplyBacklog | None = None) -> Generator[list[bytes], None, bool]:
-    """The messages that have arrived, up to a batch. One with too long a route is dropped, and yielded as [b""].
+def receive(socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> Generator[list[bytes], None, bool]:
+    """Yield up to one batch of the messages waiting on a socket, and return whether the socket is now empty.
 
-    ZeroMQ has all parts of such a message in memory before it shows the first. `unread` learns clients' connections.
-    Returns whether the socket is empty.
+    A message whose route is too long is dropped and yielded as [b""]; ZeroMQ has all its parts in memory before it
+    delivers the first. If `backlog` is given, each client's descriptor and current request frame are recorded in it.
     """
     recv, get = socket.recv, socket.getsockopt
     size = 0
-    if get(_RCVMORE) and not _skip(socket):  # the last turn did not get to its end
+    if get(_RCVMORE) and not _skip(socket):  # the last iteration did not finish discarding a message
         return False
     for number in range(BATCH_MAX):
-        # Receiving from an empty socket raises an exception, which costs as much as asking a few times. So a socket
-        # that holds one or two messages is asked after each.
+        # Receiving from an empty socket raises an exception, which costs as much as several polls. So poll after each
+        # of the first messages.
         if 0 < number < POLLED_MAX and not _readable(socket):
             return True
         try:
@@ -589,14 +612,14 @@ def receive(socket: zmq.Socket[bytes], unread: ReplyBacklog | None = None) -> Ge
         except zmq.Again:
             return True
         reader = None
-        if unread is not None:
+        if backlog is not None:
             # The first part is the routing id, which libzmq 4.3.4 may give without its connection's properties.
-            second, reader = recv(_NOBLOCK, copy=False), unread.reader(socket, frames[0])
+            second, reader = recv(_NOBLOCK, copy=False), backlog.reader(socket, frames[0])
             frames.append(second.bytes)
             reader.descriptor, reader.origin = second.get(_SRCFD), second
         while get(_RCVMORE):
             if len(frames) > ROUTE_PARTS_MAX or len(frames[-1]) > ROUTE_PART_BYTES_MAX:
-                while not _skip(socket) and unread is None:
+                while not _skip(socket) and backlog is None:
                     pass  # ZeroMQ aborts if we close a connection in the middle of a message, as we do with peers'
                 yield [b""]
                 return False
@@ -605,7 +628,7 @@ def receive(socket: zmq.Socket[bytes], unread: ReplyBacklog | None = None) -> Ge
             yield frames
         finally:
             if reader:
-                reader.origin = _NO_ORIGIN  # or each client that has ever asked would keep its last request in memory
+                reader.origin = _NO_ORIGIN  # otherwise every client's last request would stay in memory
         size += len(frames[-1])
         if size >= BATCH_BYTES_MAX:
             break
@@ -613,7 +636,7 @@ def receive(socket: zmq.Socket[bytes], unread: ReplyBacklog | None = None) -> Ge
 
 
 def _skip(socket: zmq.Socket[bytes]) -> bool:
-    """Drops a batch of the present message's parts. Returns whether that was all."""
+    """Discard up to BATCH_MAX parts of the current message, and return whether its end was reached."""
     for _ in range(BATCH_MAX):
         socket.recv(_NOBLOCK, copy=False)
         if not socket.getsockopt(_RCVMORE):
@@ -631,7 +654,7 @@ def _bracketed(address: str) -> str:
 
 def _bind_error(address: str, port: int, error: zmq.ZMQError | OSError) -> str:
     if error.errno == zmq.EADDRINUSE:
-        remedy = "another program, or another resource's food, has that port: choose another `port`"
+        remedy = "another program, or another food resource, is using that port: choose another `port`"
     elif error.errno == zmq.EADDRNOTAVAIL:
         remedy = "that address is not one of this node's: check `address` or Corosync's node list"
     else:

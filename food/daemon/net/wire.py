@@ -1,10 +1,12 @@
-"""Encodes the messages between nodes, and decodes them with a check of every field.
+"""Encodes the messages between peers, and validates every field when decoding them.
 
-A frame is msgpack [version, cluster, node, store, code, fields…]. The cluster is "" until it is founded. Log entries
-are grouped into runs of one epoch, [[number, candidate], [[kind, data]…]], because neighbours mostly have the same one.
+A frame is msgpack [version, cluster, node, store, code, fields…]. The cluster is "" until it is bootstrapped. Log
+entries are grouped into runs of one epoch, [[number, candidate], [[kind, data]…]], because adjacent entries usually
+share it.
 
-A newer food may add fields at the end of a message. Here they are ignored, so that both versions work together. The
-first release refuses them instead, so an Answer has its later fields only for a process whose name ends with LENIENT.
+A newer version may append fields to a message. Unknown fields are ignored, so that mixed versions work together. The
+first release rejects them instead, so a PollReply includes its later fields only for a process whose incarnation ends
+with LENIENT.
 """
 
 from __future__ import annotations
@@ -45,12 +47,12 @@ from food.shared.unpack import NUMBER_MAX, new
 
 WIRE_VERSION = 1
 LENIENT = "+"
-ANSWER_FIELDS_FIRST = PollReply._fields.index("verdict")  # those that every version has
+POLL_REPLY_LEGACY_FIELDS = PollReply._fields.index("verdict")  # the number of fields that every version has
 _KINDS = {int(kind): kind for kind in Kind}  # a dict, because `Kind(number)` would double the cost of an entry
 HASH_MAX = 2**64 - 1
-MARKS_MAX = 64  # of a Digest: (index, hash of the state there)
+MARKS_MAX = 64  # (index, state hash) pairs in one Digest
 PEER_FRAME_BYTES_MAX = 8 * 1024 * 1024
-PEER_ITEMS_MAX = 36 * 1024  # in one array: more than one Append has entries (food/core/primary.py)
+PEER_ITEMS_MAX = 36 * 1024  # per array; more than the entries in one Append (food/core/primary.py)
 
 
 class Envelope(NamedTuple):
@@ -65,12 +67,12 @@ def encode(cluster: str, sender: Member, message: Message) -> bytes:
     if isinstance(message, (Append, FetchReply)):
         fields = (message.epoch, message.prev, pack_runs(message.entries), message.commit)
     elif isinstance(message, PollReply) and not message.incarnation.endswith(LENIENT):
-        fields = message[:ANSWER_FIELDS_FIRST]
+        fields = message[:POLL_REPLY_LEGACY_FIELDS]
     return pack([WIRE_VERSION, cluster, sender.node, sender.store, code, *fields])
 
 
 def decode(frame: bytes) -> Envelope:
-    """Raises InvalidFrame, whose text says what is wrong."""
+    """Decode and validate a frame from a peer. Raise InvalidFrame with the reason if it is malformed."""
     match unpack(frame, PEER_FRAME_BYTES_MAX, PEER_ITEMS_MAX):  # patterns such as `str(node)` would double the time
         case [version, *_] if isinstance(version, int) and version != WIRE_VERSION:
             raise InvalidFrame(f"protocol version {version}, this node speaks {WIRE_VERSION}: update the older one")
@@ -91,7 +93,7 @@ def pack_runs(entries: Sequence[Entry]) -> list[Any]:
 
 
 def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
-    """The entries that follow index `prev`. Raises ValueError or TypeError."""
+    """Decode runs of log entries, numbering them from `prev` + 1. Raises ValueError or TypeError."""
     entries: list[Entry] = []
     index, epoch = prev, NO_EPOCH
     for epoch_fields, run in runs:
@@ -112,25 +114,25 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
 
 def _int(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= NUMBER_MAX:
-        raise ValueError(f"{short_repr(value)} where a whole number belongs")
+        raise ValueError(f"{short_repr(value)} is not a valid whole number")
     return value
 
 
 def _text(value: Any) -> str:
     if type(value) is not str:
-        raise ValueError(f"{short_repr(value)} where text belongs")
+        raise ValueError(f"{short_repr(value)} is not a string")
     return value
 
 
 def _bool(value: Any) -> bool:
     if type(value) is not bool:
-        raise ValueError(f"{short_repr(value)} where true or false belongs")
+        raise ValueError(f"{short_repr(value)} is not a boolean")
     return value
 
 
 def _bytes(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise ValueError(f"{short_repr(value)} where bytes belong")
+        raise ValueError(f"{short_repr(value)} is not a byte string")
     return value
 
 
@@ -138,7 +140,7 @@ def _texts(value: Any) -> tuple[str, ...]:
     return tuple(_text(name) for name in value)
 
 
-def _troubles(value: Any) -> tuple[tuple[str, str], ...]:
+def _conditions(value: Any) -> tuple[tuple[str, str], ...]:
     return tuple((_text(kind), _text(text)) for kind, text in value)
 
 
@@ -167,7 +169,7 @@ def _marks(value: Any) -> tuple[tuple[int, int], ...]:
 
 def _hash(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= HASH_MAX:
-        raise ValueError(f"{short_repr(value)} where a hash belongs")
+        raise ValueError(f"{short_repr(value)} is not a valid hash")
     return value
 
 
@@ -185,7 +187,7 @@ def _append(fields: list[Any]) -> Append:
 
 
 def _heartbeat(fields: list[Any]) -> Heartbeat:
-    """This and `_ack` are written out, because every read waits for both."""
+    """Decode a Heartbeat. Like `_ack`, this avoids the generic decoder because every read waits for it."""
     epoch, last, commit, round_, *_ = fields
     return Heartbeat(_epoch(epoch), _position(last), _int(commit), _int(round_))
 
@@ -195,14 +197,17 @@ def _ack(fields: list[Any]) -> Ack:
     return Ack(_epoch(epoch), _int(matched), _int(round_))
 
 
-def _range(fields: list[Any]) -> FetchReply:
+def _fetch_reply(fields: list[Any]) -> FetchReply:
     return FetchReply(*_append(fields))
 
 
 def _decoder(
     message: Callable[..., Message], *parts: Callable[[Any], Any], later: Sequence[Callable[[Any], Any]] = ()
 ) -> Callable[[list[Any]], Message]:
-    """`later` are the fields at the end, which an older food does not send."""
+    """Build a decoder that validates a message's fields with `parts`, one function per field.
+
+    `later` validates the optional trailing fields, which older versions do not send.
+    """
 
     def decode_fields(fields: list[Any]) -> Message:
         if len(fields) < len(parts):
@@ -234,7 +239,7 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
             _int,
             _text,
             _incarnation,
-            later=(_int, _bool, _text, _int, _optional_int, _int, _bool, _troubles, _text, _texts),
+            later=(_int, _bool, _text, _int, _optional_int, _int, _bool, _conditions, _text, _texts),
         ),
     ),
     (3, Seal, _decoder(Seal, _epoch)),
@@ -244,7 +249,7 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
     (7, Heartbeat, _heartbeat),
     (8, Ack, _ack),
     (9, Fetch, _decoder(Fetch, _epoch, _int)),
-    (10, FetchReply, _range),
+    (10, FetchReply, _fetch_reply),
     (11, FetchChunk, _decoder(FetchChunk, _epoch, _position, _int)),
     (12, Chunk, _decoder(Chunk, _epoch, _position, _int, _bool, _bytes)),
     (13, Digest, _decoder(Digest, _marks, _bool)),
