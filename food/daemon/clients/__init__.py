@@ -1,1 +1,1 @@
-"""Clients' requests: requests.py takes them to the core; the rest says who asks, and bounds the memory for them."""
+"""Client request handling: requests.py passes requests to the core; the rest identifies callers and limits memory."""

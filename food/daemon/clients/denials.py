@@ -1,4 +1,4 @@
-"""Counts the requests that users were refused, and logs them: a flood must not fill the log."""
+"""Counts the requests denied for lack of permission, and logs them in summaries so that a flood cannot fill the log."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ KINDS_MAX = 20
 
 class Denials:
     def __init__(self) -> None:
-        self.total = 0  # since this process began
+        self.total = 0  # since this process started
         self._counts: Counter[str] = Counter()
         self._logged_ms = -LOG_EVERY_MS
 
     def count(self, text: str) -> None:
-        """`text` is the refusal's. It names the user and the keys, and never a value."""
+        """Count one denied request by its error message, which names the user and the keys but never a value."""
         self.total += 1
         what = denial_without_remedy(text)
-        self._counts[what if what in self._counts or len(self._counts) < KINDS_MAX else "for yet other reasons"] += 1
+        self._counts[what if what in self._counts or len(self._counts) < KINDS_MAX else "for other reasons"] += 1
 
     def log(self, warn: Callable[[str], None], now_ms: int) -> None:
         if self._counts and now_ms - self._logged_ms >= LOG_EVERY_MS:

@@ -1,6 +1,6 @@
-"""Finds out who has sent a request: by the key of its connection, or by its uid at client.sock, and by its claim.
+"""Identifies the caller of a request from its connection's key (or its uid on client.sock) and its credential.
 
-Never by the routing id, which a client may choose.
+The routing ID is never used, because a client can choose it.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from food.shared.encryption_keys import KEY_BYTES, SALT, DaemonKeys, hkdf
 from food.shared.unpack import is_uint63
 
 KNOWN_MAX = 10_000
-CLAIM_BYTES_MAX = 255
+CREDENTIAL_BYTES_MAX = 255
 ROOTS_ADDRESS = "localhost:0::"  # as ZeroMQ describes a local peer
 
 
 class Identities:
-    """For one set of keys."""
+    """Resolves and caches the callers of requests. An instance is valid for one set of daemon keys."""
 
     def __init__(self, keys: DaemonKeys | None):
         self.keys = keys
@@ -33,35 +33,44 @@ class Identities:
         self._known: dict[tuple[bool, str, bytes], Caller] = {}
 
     def caller(self, local: bool, origin: zmq.Frame | None, credential: bytes) -> Caller:
-        """`origin` is a frame of the request; None at gateway.sock. `credential` is the whole frame, or empty."""
+        """Return the authenticated caller of a request.
+
+        `origin` is one of the request's frames, or None on gateway.sock. `credential` is the whole credential frame, or
+        empty.
+        """
         sender = local, ROOTS_ADDRESS if origin is None else self._peer(local, origin), credential
         found = self._known.get(sender)
         if found is None:
             if len(self._known) >= KNOWN_MAX:
                 self._known.clear()
-            found = self._known[sender] = self._work_out(*sender)
+            found = self._known[sender] = self._resolve(*sender)
         return found
 
     def is_trusted(self, origin: zmq.Frame) -> bool:
-        """Of a request at client.sock."""
+        """Return whether a request on client.sock comes from root or from the daemon's own user."""
         return _is_trusted(self._peer(True, origin))
 
     def _peer(self, local: bool, origin: zmq.Frame) -> str:
-        """ZeroMQ sets both before it takes a client's own properties. Without keys, nobody sets the second."""
+        """Return a local client's Peer-Address or a TCP client's User-Id (its public key), or "" if unavailable.
+
+        ZeroMQ sets both before it accepts a client's own properties. Without keys, nothing sets User-Id, so it is
+        ignored.
+        """
         try:
             return str(origin.get("Peer-Address" if local else "User-Id")) if local or self.keys else ""
         except zmq.ZMQError:
             return ""
 
-    def _work_out(self, local: bool, peer: str, credential: bytes) -> Caller:
+    def _resolve(self, local: bool, peer: str, credential: bytes) -> Caller:
         trusted = local and _is_trusted(peer)
         if credential:
             proof, value = credential[len(credentials.MAGIC) :][: credentials.PROOF_BYTES], _value(credential)
             if type(value) is bytes and len(value) == KEY_BYTES and local:
                 return self._of_key(public_key_of(value))
             if trusted or compare_digest(proof, self.proof or b"none"):
-                return _claimed(value)
-            # A gateway must never count as its own key. A user's key must, or a claim would undo its withdrawal.
+                return _caller_from_credential(value)
+            # A gateway must never fall back to its own key's identity. A user's key must, or sending a credential would
+            # undo the key's revocation.
             if local or not peer or bytes.fromhex(peer) in self._own:
                 return callers.ANONYMOUS
         if local:
@@ -73,7 +82,7 @@ class Identities:
 
 
 def _is_trusted(address: str) -> bool:
-    """The daemon's own user could change the store's files anyway."""
+    """Return whether a local peer address belongs to root or to the daemon's user, who can edit the store anyway."""
     match address.split(":"):
         case ["localhost", uid, _, _]:
             return uid in ("0", str(os.geteuid()))
@@ -82,12 +91,12 @@ def _is_trusted(address: str) -> bool:
 
 def _value(credential: bytes) -> object:
     try:
-        return unpack(credential[len(credentials.MAGIC) + credentials.PROOF_BYTES :], CLAIM_BYTES_MAX, 2)
+        return unpack(credential[len(credentials.MAGIC) + credentials.PROOF_BYTES :], CREDENTIAL_BYTES_MAX, 2)
     except InvalidFrame:
         return False
 
 
-def _claimed(value: object) -> Caller:
+def _caller_from_credential(value: object) -> Caller:
     match value:
         case None:
             return callers.ROOT

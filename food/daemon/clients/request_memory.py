@@ -1,7 +1,8 @@
-"""The memory for large requests on their way here. ZeroMQ takes in one from each connection before the daemon sees any.
+"""Limits the memory used by large incoming requests.
 
-So a client asks before it sends one, and all clients share `bytes_max` until their writes are applied: only then does
-the daemon see what memory they have taken. An older client does not ask.
+ZeroMQ buffers one request from each connection before the daemon sees any. So a client reserves memory before it sends
+a large one. All clients share `bytes_max` until their writes are applied, because only then does the daemon see how
+much memory they used. Legacy clients make no reservation.
 """
 
 from __future__ import annotations
@@ -10,10 +11,10 @@ from typing import NamedTuple
 
 from food.shared.codec import FRAME_BYTES_MAX
 
-KEPT_MS = 5_000  # for a client that sends nothing after all
-PROMISES_MAX = 256
-UNAPPLIED_FREE_BYTES = 64 * 1024  # small writes, of which some are always under way, must not bar a large one
-COPIES = 8  # of a write are in memory on its way to the disk, the other nodes and the state
+KEPT_MS = 5_000  # a reservation expires if the client does not send its request
+RESERVATIONS_MAX = 256
+UNAPPLIED_FREE_BYTES = 64 * 1024  # some small writes are always in flight, and must not block a large one
+COPIES = 8  # copies of a write that are in memory on its way to the disk, the peers and the state
 
 
 class Reservation(NamedTuple):
@@ -23,28 +24,33 @@ class Reservation(NamedTuple):
 
 
 class RequestMemory:
+    """Grants clients short-lived memory reservations for large writes."""
+
     def __init__(self, bytes_max: int):
         self._bytes_max = bytes_max
         self.reservations: list[Reservation] = []
-        self.memory_left = COPIES * bytes_max  # by how much the process can still grow
+        self.memory_left = COPIES * bytes_max  # bytes by which the process can still grow
 
     def try_reserve(self, client: object, size: int, now_ms: int, unapplied: int = 0) -> bool:
-        """Whether the client may send a command of this size now. `unapplied`: bytes of the commands in the log."""
-        self.reservations = promises = [promise for promise in self.reservations if promise.until_ms > now_ms]
-        taken, most = sum(promise.size for promise in promises), min(self._bytes_max, self.memory_left // COPIES)
+        """Reserve memory for a client's command of `size` bytes, and return whether that succeeded.
+
+        `unapplied` is the total size of the commands that are in the log but not yet applied.
+        """
+        self.reservations = active = [reservation for reservation in self.reservations if reservation.until_ms > now_ms]
+        taken, most = sum(reservation.size for reservation in active), min(self._bytes_max, self.memory_left // COPIES)
         is_alone = not taken and unapplied <= UNAPPLIED_FREE_BYTES
         if (
             size > FRAME_BYTES_MAX
-            or len(promises) >= PROMISES_MAX
+            or len(active) >= RESERVATIONS_MAX
             or not (is_alone or taken + unapplied + size <= most)
         ):
             return False
-        promises.append(Reservation(client, size, now_ms + KEPT_MS))
+        active.append(Reservation(client, size, now_ms + KEPT_MS))
         return True
 
     def on_command(self, client: object, size: int) -> None:
-        """From here on it counts as unapplied."""
-        for at, promise in enumerate(self.reservations):
-            if promise.client is client and promise.size == size:
+        """Release the client's reservation for a command that has arrived. It now counts as unapplied instead."""
+        for at, reservation in enumerate(self.reservations):
+            if reservation.client is client and reservation.size == size:
                 del self.reservations[at]
                 return

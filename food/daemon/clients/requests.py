@@ -1,14 +1,14 @@
-"""Takes clients' requests to the core, and the answers back.
+"""Passes client requests to the core, and sends the replies back.
 
-A request is msgpack [id, kind, body], where the kind is one letter; the answer is [id, status, value]. The core answers
-when it can, in any order, and passes the request back with each answer.
+A request is msgpack [id, kind, body], where the kind is one letter. The reply is [id, status, value]. The core replies
+when it can, in any order, and passes the request back with each reply.
 
-A batch is [id, "b", [request…]]. Its parts are handled as if each had come alone, but small answers that follow one
-another share the message [id, 0, [answer…]].
+A batch is [id, "b", [request…]]. Its parts are handled as separate requests, but consecutive small replies share one
+message, [id, 0, [reply…]].
 
-A client that has too much unread (reply_backlog.py) is told "busy", which promises that nothing was executed. So a
-read's answer can be replaced by it at the last moment, whereas a write must reserve room for its answer before it is
-taken.
+A client whose reply backlog is too large (reply_backlog.py) gets "busy", which guarantees that nothing was executed. A
+read's reply can therefore be replaced by "busy" at the last moment, whereas a write must reserve capacity for its reply
+before it is accepted.
 """
 
 from __future__ import annotations
@@ -50,16 +50,16 @@ WRONG_FORM = (
     " m and [op, list, node, store, force], [found, nodes] or [survive], i and a number or nil, k and nil,"
     f" or b and up to {BATCH_PARTS_MAX} requests of the kinds w, r and s"
 )
-SMALL_BYTES = 1_024  # an answer of this size is worth no refusal, and a request no reservation
-# A client that looks for the primary asks every 100 ms. A node that becomes primary tells it without that delay.
+SMALL_BYTES = 1_024  # replies up to this size are never refused, and requests need no reservation
+# A client that is looking for the primary polls every 100 ms. A node that becomes primary notifies it at once.
 SEEKING, SEEKING_MS, SEEKERS_MAX = 1, 150, 1_000
-REPEATABLE = frozenset("rse")  # the kinds that change nothing
+REPEATABLE = frozenset("rse")  # the read-only request kinds
 UNREAD = Result("busy", {"text": "too many answers wait at this node until their clients read them: try again"})
 NO_MEMORY = Result("busy", {"text": "too many large writes are on their way to this node: try again"})
 
 
 class ClientRequest(NamedTuple):
-    """Where an answer has to go, and what is counted then."""
+    """A client request in progress: where to send its reply, and what to account for at that point."""
 
     socket: ClientSocket
     route: list[bytes]
@@ -68,32 +68,37 @@ class ClientRequest(NamedTuple):
     received_s: float = 0.0
     reader: ClientBacklog | None = None
     caller: bytes = callers.UNKNOWN
-    reserved: int = 0  # bytes, until it is answered
-    batch: ClientRequest | None = None  # of which it is a part
+    reserved: int = 0  # bytes of the reply backlog, held until the reply is sent
+    batch: ClientRequest | None = None  # the batch that this request belongs to
 
 
 Handlers = Mapping[str, Callable[[ClientRequest, Any, int], None]]
 
 
 class ClientRequests:
+    """Decodes client requests, dispatches them to the core, and encodes and sends the replies."""
+
     def __init__(self, replica: Replica, transport: Transport, store: Store, dropped: DroppedFrames):
         self._replica = replica
         self._transport = transport
-        self._unread = transport.reply_backlog
+        self._backlog = transport.reply_backlog
         self._identities = Identities(transport.keys)
         self.denials = Denials()
-        self._token_ends = TokenExpiries()
+        self._token_expiries = TokenExpiries()
         self._store = store
         self.memory = RequestMemory(replica.local.budget.replies)
         self._dropped = dropped
-        self._answered = {"w": Latency(), "r": Latency()}  # by kind, without what was refused
-        self._received_s = self._answering_s = 0.0
-        self._seekers: deque[tuple[int, ClientRequest]] = deque(maxlen=SEEKERS_MAX)  # and when they asked
-        self.expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port's certificates, as the gateway tells them
-        self.failures = 0  # of food on this node, as the guardian counts them
-        self._turns_status: Result | None = None
-        self._applied_bytes: int | None = None  # of the log's `appended_bytes`, in this turn
-        self._joining: ClientRequest | None = None  # the batch whose answers were the last ones
+        self._latencies = {"w": Latency(), "r": Latency()}  # by request kind; successful requests only
+        self._received_s = self._replied_s = 0.0
+        self._primary_waiters: deque[tuple[int, ClientRequest]] = deque(
+            maxlen=SEEKERS_MAX
+        )  # (time of request, request)
+        self.expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port's certificates, from the gateway
+        self.failures = 0  # food's failures on this node, as counted by the guardian
+        self._cached_status: Result | None = None
+        # The applied part of the log's `appended_bytes`, cached per iteration.
+        self._applied_bytes: int | None = None
+        self._joining: ClientRequest | None = None  # the batch whose replies are being collected
         self._joined: list[bytes] = []
         self._joined_bytes = 0
         self._part_handlers = {"w": self._write, "r": self._read, "s": self._read_stale}
@@ -102,22 +107,25 @@ class ClientRequests:
             "e": self._watch,
             "m": self._change_members,
             "i": self._report_status,
-            "k": self._give_keys,
+            "k": self._send_keys,
         }
 
     def begin_iteration(self) -> None:
-        """All requests of a turn arrive at one time and all answers leave at one: reading it for each would be slow."""
-        self._received_s, self._answering_s = time.monotonic(), 0.0
+        """Record one arrival time for all requests of this loop iteration, and reset the shared reply time.
+
+        Reading the clock for each request would be slow.
+        """
+        self._received_s, self._replied_s = time.monotonic(), 0.0
 
     def handle(self, socket: ClientSocket, frames: list[bytes], now_ms: int) -> int:
-        """Returns how many requests the message had."""
+        """Decode and dispatch one client message, and return the number of requests that it contained."""
         route = frames[:-1]
         if not route:
-            self._dropped.count("from a client: a request with too many parts, or too large ones, in front")
+            self._dropped.count("from a client: a request with too many or too large routing frames")
             return 1
-        reader = self._unread.reader(socket, route[0])
+        reader = self._backlog.reader(socket, route[0])
         credential = route.pop() if len(route) > 1 and route[-1].startswith(MAGIC) else b""
-        caller = callers.UNKNOWN  # finding out takes a twentieth of a write's time
+        caller = callers.UNKNOWN  # identifying the caller takes 5 % of a write's time
         if self._replica.local.state.log_version >= ON_DEMAND_VERSION:
             origin = None if type(socket) is sockets.socket else reader.origin
             local = origin is None or socket is self._transport.local_clients
@@ -138,16 +146,19 @@ class ClientRequests:
             or not 0 < len(body) <= BATCH_PARTS_MAX
             or not all(map(_is_request, body))
         ):
-            self._take(request, self._handlers, body, size, now_ms)
+            self._dispatch(request, self._handlers, body, size, now_ms)
             return 1
         size //= len(body)
         for number, kind, part in body:
             one = new(ClientRequest, (socket, route, number, kind, now_s, reader, caller, 0, request))
-            self._take(one, self._part_handlers, part, size, now_ms)
+            self._dispatch(one, self._part_handlers, part, size, now_ms)
         return len(body)
 
-    def _take(self, request: ClientRequest, handlers: Handlers, body: Any, size: int, now_ms: int) -> None:
-        """Until it is answered, a read holds its own `size`, and a write the room for its answer."""
+    def _dispatch(self, request: ClientRequest, handlers: Handlers, body: Any, size: int, now_ms: int) -> None:
+        """Run the handler for one request, or reply "busy" if the client's reply backlog has no capacity.
+
+        Until its reply is sent, a large read reserves its own `size`, and a write the expected size of its reply.
+        """
         kind = request.kind
         try:
             handler = handlers.get(kind) if type(kind) is str else None
@@ -158,10 +169,10 @@ class ClientRequests:
             if size <= SMALL_BYTES or not (kind == "w" or kind in REPEATABLE):
                 return handler(request, body, now_ms)
             assert request.reader
-            if not self._unread.has_capacity(request.reader, size):
+            if not self._backlog.has_capacity(request.reader, size):
                 return self.reply(request, UNREAD)
             handler(request._replace(reserved=size), body, now_ms)
-            return self._unread.reserve(request.reader, size)
+            return self._backlog.reserve(request.reader, size)
         except InvalidFrame as error:
             return self._refuse(request, error)
 
@@ -187,16 +198,16 @@ class ClientRequests:
 
     def _read_stale(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         op, *args = _nonempty_list(body)
-        if op == "tokens" and len(args) == 1 and request.caller == callers.GATEWAY:  # no part of the replicated state
-            self._token_ends.merge(args[0], time.time())
-            self.reply(request, Result(0, self._token_ends.pack()))
+        if op == "tokens" and len(args) == 1 and request.caller == callers.GATEWAY:  # not replicated state
+            self._token_expiries.merge(args[0], time.time())
+            self.reply(request, Result(0, self._token_expiries.pack()))
         elif op == "defragment":
             self.reply(request, self._defragment(request.caller, begins=args == ["begin"]))
         else:
             self._replica.read_stale(request, op, args, request.caller)
 
     def _defragment(self, caller: bytes, begins: bool) -> Result:
-        """The answer says whether it is still under way."""
+        """Start defragmenting if `begins` is set, and return a result that says whether it is still in progress."""
         if refusal := self._replica.local.check_read_access(caller, "may", ["administer"]):
             return refusal
         if begins:
@@ -225,32 +236,38 @@ class ClientRequests:
         if type(body) is int and body > SEEKING:
             return self._grant_memory(request, body, now_ms)
         if body == SEEKING and self._replica.role != Role.PRIMARY:
-            self._seekers.append((now_ms, request))
-        self._turns_status = self._turns_status or self._status(now_ms)  # clients that wait ask ten times a second
-        return self.reply(request, self._turns_status)
+            self._primary_waiters.append((now_ms, request))
+        self._cached_status = self._cached_status or self._status(now_ms)  # waiting clients poll ten times a second
+        return self.reply(request, self._cached_status)
 
     def _grant_memory(self, request: ClientRequest, size: int, now_ms: int) -> None:
-        """For a command of this size. An older daemon answers with its status, which clients take for a yes."""
+        """Handle a client's request to reserve memory for a command of `size` bytes.
+
+        A legacy daemon replies with its status instead, which clients treat as a grant.
+        """
         if not self._replica.primary:
-            return self._replica.read(request, "", [], now_ms)  # which names the primary
+            return self._replica.read(request, "", [], now_ms)  # the refusal names the primary
         log, applied = self._replica.local.log, self._replica.local.commit
-        if self._applied_bytes is None:  # once in a turn: hundreds may ask while thousands of entries wait
+        if self._applied_bytes is None:  # once per iteration: hundreds may ask while thousands of entries wait
             waiting = log.between(applied, log.last.index)
             self._applied_bytes = log.appended_bytes - sum(len(entry.data) for entry in waiting)
         fits = self.memory.try_reserve(request.reader, size, now_ms, log.appended_bytes - self._applied_bytes)
         return self.reply(request, Result(0, None) if fits else NO_MEMORY)
 
     def notify_primary_waiters(self, now_ms: int) -> None:
-        """Call it every tick, and when the role has changed."""
-        while self._seekers and now_ms - self._seekers[0][0] > SEEKING_MS:
-            self._seekers.popleft()
-        if self._seekers and self._replica.role == Role.PRIMARY:
+        """Send the status to clients that recently looked for the primary, if this node has become primary.
+
+        Call this every tick and after a role change.
+        """
+        while self._primary_waiters and now_ms - self._primary_waiters[0][0] > SEEKING_MS:
+            self._primary_waiters.popleft()
+        if self._primary_waiters and self._replica.role == Role.PRIMARY:
             status = self._status(now_ms)
-            while self._seekers:
-                self.reply(self._seekers.popleft()[1], status)
+            while self._primary_waiters:
+                self.reply(self._primary_waiters.popleft()[1], status)
 
     def _status(self, now_ms: int) -> Result:
-        saves, writes, reads = self._store.saves, self._answered["w"], self._answered["r"]
+        saves, writes, reads = self._store.saves, self._latencies["w"], self._latencies["r"]
         status = replace(
             node_status(self._replica, self._transport, now_ms),
             saves=saves.total,
@@ -264,8 +281,11 @@ class ClientRequests:
         )
         return Result(0, to_wire(status))
 
-    def _give_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:
-        """Only local clients get the keys, which make them the same user at other nodes as they are here."""
+    def _send_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+        """Send the client keys to a local client, so that it has the same identity on other nodes.
+
+        Remote clients are refused.
+        """
         if request.socket is not self._transport.local_clients:
             raise InvalidFrame("keys are given on a node's own client.sock only")
         keys = self._transport.keys
@@ -276,6 +296,7 @@ class ClientRequests:
         self.reply(request, Result(0, given))
 
     def reply(self, request: ClientRequest, result: Result) -> None:
+        """Encode a result and send it to the request's client, subject to the limits on its reply backlog."""
         status, value = result
         if isinstance(value, MemberList):
             value = value[:3]  # clients read a list of three: number, cluster, members
@@ -286,21 +307,21 @@ class ClientRequests:
             value = value | self._primary_hint()
         frame, reader = pack([request.id, status, value]), request.reader
         if reader and request.reserved:
-            self._unread.reserve(reader, -request.reserved)
+            self._backlog.reserve(reader, -request.reserved)
         if reader and status == 0 and len(frame) > SMALL_BYTES:
-            if request.kind in REPEATABLE and not self._unread.has_capacity(reader, len(frame)):
+            if request.kind in REPEATABLE and not self._backlog.has_capacity(reader, len(frame)):
                 return self.reply(request._replace(reserved=0), UNREAD)
-            if request.kind == "w" and len(frame) > request.reserved and self._unread.is_over_limit(reader):
-                frame = pack([request.id, 0, [*value[:2], None]])  # a transaction, as it is answered when repeated
-        if status == 0 and (answered := self._answered.get(request.kind)):
-            self._answering_s = self._answering_s or time.monotonic()
-            answered.observe(self._answering_s - request.received_s)
+            if request.kind == "w" and len(frame) > request.reserved and self._backlog.is_over_limit(reader):
+                frame = pack([request.id, 0, [*value[:2], None]])  # omit the reads, as for a retried transaction
+        if status == 0 and (latency := self._latencies.get(request.kind)):
+            self._replied_s = self._replied_s or time.monotonic()
+            latency.observe(self._replied_s - request.received_s)
         if request.batch and len(frame) < BATCH_BYTES:
             self._join(request.batch, frame)
         elif not self._send(request, frame):
             return None
         if result is UNREAD:
-            self._dropped.count("for clients that have too much unread, which were told to ask again")
+            self._dropped.count("for clients with too many unread replies, which were told to retry")
         return None
 
     def _join(self, batch: ClientRequest, frame: bytes) -> None:
@@ -311,7 +332,7 @@ class ClientRequests:
         self._joined_bytes += len(frame)
 
     def end_iteration(self) -> None:
-        self._turns_status = self._applied_bytes = None
+        self._cached_status = self._applied_bytes = None
         self._send_joined()
 
     def _send_joined(self) -> None:
@@ -321,11 +342,11 @@ class ClientRequests:
 
     def _send(self, request: ClientRequest, frame: bytes) -> bool:
         if not (sent := self._transport.reply(request.socket, request.route, frame, request.reader)):
-            self._dropped.count("for a client that is gone or does not read")
+            self._dropped.count("for a client that has disconnected or does not read")
         return sent
 
     def _primary_hint(self) -> dict[str, str]:
-        """Tells the client where to go instead."""
+        """Return the fields of a "not_primary" reply: this node's name and, if known, the primary's endpoint."""
         backup = self._replica.backup
         endpoint = backup and self._transport.client_endpoint(backup.primary.node)
         return {"node": self._replica.local.member.node} | ({"primary": endpoint} if endpoint else {})
