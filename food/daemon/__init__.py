@@ -1,5 +1,5 @@
-"""The daemon (user food): the loop around the core. Begin with daemon.py.
+"""The daemon: the event loop and I/O around the pure core. It runs as the user food. Start with daemon.py.
 
-net/ has its sockets, storage/ its disk, clients/ the clients' requests. The modules beside them talk to the agent and
-the guardian, describe the node to operators, and keep the time.
+net/ contains the sockets, storage/ the on-disk store, and clients/ the handling of client requests. The other modules
+talk to the agent and the guardian, report the node's status, and keep time.
 """

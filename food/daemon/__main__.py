@@ -1,6 +1,7 @@
-"""The daemon's command line and process set-up. Only the guardian starts it, with a pipe and a held lock.
+"""The daemon's entry point and process setup.
 
-The daemon ends with the reason for its end as the last packet to the guardian, which reports it to Pacemaker.
+The guardian starts the daemon with a pipe and a held lock. If the daemon fails, its last packet to the guardian carries
+the exit reason, which the guardian reports to Pacemaker.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from pathlib import Path
 if __name__ == "__main__" and not __package__:  # run as a file, which the parameter `daemon` may name
     sys.path[0] = str(Path(__file__).resolve().parents[2])
 
-EXIT_INSTALLED = 5  # OCF's code for a machine that lacks something
+EXIT_INSTALLED = 5  # OCF_ERR_INSTALLED: a dependency is missing on this node
 
 try:
     import msgpack
@@ -37,10 +38,10 @@ except ImportError as error:
     print(f"ImportError: {error}", file=sys.stderr)  # the guardian reports this line as the exit reason
     sys.exit(EXIT_INSTALLED)
 
-VERSIONS_MIN = {"pyzmq": (24, 0, 1), "msgpack": (1, 0, 3)}  # Debian 12's: food was not tried with older ones
-FILES_MAX = 524_288  # systemd's own limit; connections that say nothing take one each for HANDSHAKE_MS
-# New objects are collected soon, while they are few. Old ones are never looked at again: food makes no reference
-# cycles, and a search through a large state would stop the loop for longer than the watchdog waits.
+VERSIONS_MIN = {"pyzmq": (24, 0, 1), "msgpack": (1, 0, 3)}  # Debian 12's versions; older ones are untested
+FILES_MAX = 524_288  # systemd's limit; each silent connection holds a descriptor for HANDSHAKE_MS
+# Collect young objects early, while they are few, and never scan old ones: food creates no reference cycles, and
+# scanning a large state would block the loop beyond the watchdog timeout.
 GC_THRESHOLD = (3_000, 1, 1_000_000)
 PR_SET_PDEATHSIG = 1  # prctl(2)
 
@@ -53,7 +54,7 @@ def main() -> int:
     parser.add_argument("--guardian-fd", type=int, required=True)
     parser.add_argument("--lock-fd", type=int, required=True, help="held for as long as this process lives")
     arguments = parser.parse_args()
-    if not end_with_parent():
+    if not exit_with_parent():
         return 1
     os.umask(0o077)
     raise_file_limit()
@@ -68,8 +69,8 @@ def main() -> int:
     return EXIT_INSTALLED if outdated else int(reason is not None)
 
 
-def end_with_parent() -> bool:
-    """Has the kernel kill this process when the guardian ends. Returns False if the guardian is gone already.
+def exit_with_parent() -> bool:
+    """Ask the kernel to kill this process when its parent exits. Return False if the parent already has.
 
     The guardian has arranged this already (food/guardian/daemon_process.py); `food dev` has not.
     """
@@ -79,7 +80,7 @@ def end_with_parent() -> bool:
 
 
 def raise_file_limit() -> None:
-    """Every client takes a file descriptor; the usual limit of 1024 is too low."""
+    """Raise the soft limit on open files: each client needs a descriptor, and the default of 1024 is too low."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != resource.RLIM_INFINITY:
         limit = FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, FILES_MAX)
@@ -87,22 +88,22 @@ def raise_file_limit() -> None:
 
 
 def outdated_package() -> str | None:
-    """Names a package that is too old, and the remedy."""
+    """Return an error message if pyzmq or msgpack is older than the supported minimum, otherwise None."""
     found = {"pyzmq": zmq.pyzmq_version_info(), "msgpack": msgpack.version}
     for name, minimum in VERSIONS_MIN.items():
         if (version := tuple(found[name][:3])) < minimum:
-            words = [".".join(map(str, numbers)) for numbers in (version, minimum)]
-            return f"{name} {words[0]} of {sys.executable} is too old: install {words[1]} or newer"
+            versions = [".".join(map(str, numbers)) for numbers in (version, minimum)]
+            return f"{name} {versions[0]} of {sys.executable} is too old: install {versions[1]} or newer"
     return None
 
 
 def serve(pipe: GuardianPipe) -> str | None:
-    """Runs the daemon until it is told to stop. Returns None then, and otherwise the reason why it cannot go on."""
+    """Run the daemon. Return None after a clean shutdown, or the exit reason after a failure."""
     daemon: Daemon | None = None
     try:
         hello = pipe.receive_hello()
-        with start_marker(Path(hello["settings"]["run_dir"])) as last_one_died:
-            daemon = Daemon(pipe, hello, low_memory=last_one_died)
+        with start_marker(Path(hello["settings"]["run_dir"])) as last_start_failed:
+            daemon = Daemon(pipe, hello, low_memory=last_start_failed)
         gc.freeze()
         gc.set_threshold(*GC_THRESHOLD)
         hugepages.start()
@@ -111,7 +112,7 @@ def serve(pipe: GuardianPipe) -> str | None:
         return None
     except DeclaredDead as error:
         assert daemon is not None
-        daemon.send_goodbye()  # the other one may have had no answer yet, and must learn that its proof was false
+        daemon.send_goodbye()  # the peer may not know yet that its proof of our termination was false
         daemon.close()
         return str(error)
     except (StoreUnusable, StoreCorrupt) as error:
@@ -121,17 +122,17 @@ def serve(pipe: GuardianPipe) -> str | None:
     except MemoryError:
         return NO_MEMORY
     except ImportError as error:
-        return f"{sys.executable} is incomplete: {error}: reinstall what that names"
+        return f"{sys.executable} is incomplete: {error}: reinstall the package that this error names"
     except AssertionError as error:
-        return f"a broken invariant, please report it: {error or 'no text'} ({_place(error)})"
+        return f"a broken invariant, please report it: {error or 'no text'} ({_raise_location(error)})"
     except GuardianExited:
         raise
     except Exception as error:
-        return f"an unforeseen error, please report it: {type(error).__name__}: {error} ({_place(error)})"
+        return f"an unforeseen error, please report it: {type(error).__name__}: {error} ({_raise_location(error)})"
 
 
-def _place(error: BaseException) -> str:
-    """The file and line where the error was raised."""
+def _raise_location(error: BaseException) -> str:
+    """Return "file:line" for the place where the exception was raised."""
     trace = error.__traceback__
     while trace and trace.tb_next:
         trace = trace.tb_next

@@ -1,11 +1,11 @@
-"""Answers the OCF resource agent: monitor, promote, demote, notify, reload, adopt and release.
+"""Handles the OCF resource agent's requests: monitor, promote, demote, notify, reload, adopt and release.
 
-Most requests are answered at once. The others take several turns and are pending actions meanwhile, at the end of this
-file. A promote, for example: `handle` reads the request, `_promote` starts the promotion in the core, and after every
-turn `Promote.outcome` looks whether it is over.
+Most requests get an immediate reply. The others span several loop iterations and are tracked as a `PendingAction`. For
+a promote, `handle` parses the request, `_promote` starts the promotion in the core, and `Promote.outcome` is polled
+until it has finished.
 
-A daemon that was started outside Pacemaker (`external`) replicates from the start. To the agent it is not running until
-the guardian says that a resource has adopted it.
+A daemon started outside Pacemaker (`external`) replicates from the start, but reports "not running" to the agent until
+the guardian confirms that a resource has adopted it.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ OCF_DEGRADED, OCF_DEGRADED_PROMOTED = 190, 191
 VERSION = 1
 FRAME_BYTES_MAX = 8 * 1024
 TIMEOUT_MS_MAX = 24 * 3600 * 1000
-PENDING_MAX = 16  # Pacemaker asks for one action at a time
-# Parts of an action's timeout:
-PROMOTE_SHARE = 0.8  # for the promotion itself; the rest is for writing the score, or for giving up in good order
-HANDOVER_SHARE = 0.6  # for taking the other one of two members back in before a demote; writes go on meanwhile
+PENDING_MAX = 16  # Pacemaker runs one action at a time
+# Fractions of an action's timeout:
+PROMOTE_SHARE = 0.8  # for the promotion; the rest is for writing the score or aborting cleanly
+HANDOVER_SHARE = 0.6  # for letting the peer of a two-node cluster rejoin before a demote; writes continue
 DRAIN_SHARE = 0.2  # for writes in flight when a primary is demoted
-ANSWER_SHARE = 0.95  # after this the agent gets an answer in any case, before Pacemaker kills it
+REPLY_SHARE = 0.95  # the agent always gets a reply by then, before Pacemaker kills it
 DRAIN_MS_MAX = 2_000
 
 Reply = Callable[[bytes], None]
@@ -49,30 +49,32 @@ class Request(NamedTuple):
     reply: Reply
 
     @property
-    def ordered(self) -> str:
-        """By whom, for the log."""
+    def origin_text(self) -> str:
+        """A phrase for the log that says whether Pacemaker or an operator sent the request."""
         return "ordered by hand, not by the cluster" if self.fields.get("by_hand") else "ordered by the cluster"
 
 
 class AgentRequests:
+    """Dispatches the resource agent's requests and tracks the actions that are still in progress."""
+
     def __init__(
         self,
         replica: Replica,
         pipe: GuardianPipe,
-        orders: GuardianClient,
+        guardian: GuardianClient,
         log: Callable[[str, str], None],
         *,
         external: bool = False,
     ):
         self.replica = replica
         self.pipe = pipe
-        self.guardian = orders
+        self.guardian = guardian
         self.adopted = not external
-        self.degraded = False  # the parameter: whether monitors report degraded states
+        self.degraded = False  # the resource parameter: whether monitor returns the OCF degraded codes
         self._external = external
         self._log = log
         self._pending: list[PendingAction] = []
-        self._resource_parameters: dict[str, str | None] | None = None  # from the last request that named them
+        self._resource_parameters: dict[str, str | None] | None = None  # from the last request that included them
         self._handlers: dict[str, Callable[[Request, int], None]] = {
             "monitor": self._monitor,
             "promote": self._promote,
@@ -87,26 +89,26 @@ class AgentRequests:
 
     @property
     def busy(self) -> bool:
-        """Whether the agent waits for an action that takes several turns."""
+        """Whether the agent is waiting for a promote, demote, adopt or release to finish."""
         return bool(self._pending)
 
     def handle(self, frame: bytes, reply: Reply, now_ms: int) -> None:
-        """Handles one request. `reply` is called now, or after a later turn."""
+        """Parse and dispatch one agent request. `reply` is called now or in a later loop iteration."""
         try:
-            request = _read(frame, reply)
+            request = _parse_request(frame, reply)
         except InvalidFrame as error:
             send_reply(reply, OCF_ERR_GENERIC, f"the daemon refused the request: {error}")
             return
         action = request.fields.get("action")
         handler = self._handlers.get(action) if isinstance(action, str) else None
         if handler is None:
-            send_reply(reply, OCF_ERR_GENERIC, f"the daemon knows no action {short_repr(action)}")
+            send_reply(reply, OCF_ERR_GENERIC, f"the daemon does not support action {short_repr(action)}")
             return
         if action in ("promote", "demote", "adopt", "release") and len(self._pending) >= PENDING_MAX:
             send_reply(reply, OCF_ERR_GENERIC, f"{PENDING_MAX} promotes and demotes are already waiting")
             return
         if "trouble" in request.fields:
-            self._note_trouble(request.fields["trouble"])
+            self._record_misconfiguration(request.fields["trouble"])
         if action in ("monitor", "promote", "demote") and not request.fields.get("by_hand"):
             self._record_agent_fault(request.fields.get("agent_fault"))
         handler(request, now_ms)
@@ -116,40 +118,46 @@ class AgentRequests:
         fault = Code.AGENT_BROKEN(detail=detail) if isinstance(detail, str) else None
         self.replica.environment = self.replica.environment._replace(agent_fault=fault)
 
-    def _note_trouble(self, trouble: object) -> None:
-        """Only the agent knows how the resource is set up: whether it is a promotable clone, for example."""
+    def _record_misconfiguration(self, trouble: object) -> None:
+        """Record or clear the resource misconfiguration that the agent reports.
+
+        Only the agent sees the resource's configuration, for example whether it is a promotable clone.
+        """
         known = isinstance(trouble, str) and trouble
         self.guardian.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=trouble) if known else None
 
-    # --- Requests that take several turns ---
+    # --- Requests that span several loop iterations ---
 
     def _promote(self, request: Request, now_ms: int) -> None:
         if not self.adopted:
             send_reply(request.reply, OCF_NOT_RUNNING, Code.NOT_ADOPTED().text)
             return
-        self._log("notice", f"promote {request.ordered}")
+        self._log("notice", f"promote {request.origin_text}")
         for action in self._pending:
-            if isinstance(action, Demote):  # the later order counts
+            if isinstance(action, Demote):  # this promote supersedes a demote that is still waiting
                 action.handover = None
         self.replica.promote(now_ms, now_ms + int(request.timeout_ms * PROMOTE_SHARE), time.time_ns() // 1_000_000)
         self._pending.append(Promote(request, now_ms))
 
     def _demote(self, request: Request, now_ms: int) -> None:
-        self._log("notice", f"demote {request.ordered}")
+        self._log("notice", f"demote {request.origin_text}")
         demote = Demote(request, now_ms, Handover(self.replica, now_ms))
         self._pending.append(demote)
         if node := self._step_down_if_due(demote, now_ms):
             self._log("notice", f"demote: serving until {node} can take over")
 
     def _step_down_if_due(self, demote: Demote, now_ms: int) -> str:
-        """Returns the node that the demote still waits for, or ""."""
+        """Step down once the peer can take over or the handover has timed out.
+
+        Return the name of the node that the demote is still waiting for, or "".
+        """
         if demote.handover is None:
             return ""
         node = demote.handover.awaited_node(now_ms)
         if node and now_ms < demote.step_down_ms:
             return node
         if node:
-            self._log("warning", f"demote: {node} cannot take over yet, and the time is up")
+            self._log("warning", f"demote: {node} cannot take over yet, but the handover timed out")
         demote.handover = None
         self._step_down(demote.request, now_ms)
         return ""
@@ -159,42 +167,42 @@ class AgentRequests:
 
     def _adopt(self, request: Request, now_ms: int) -> None:
         if not self._external:
-            self._refuse_handover(request)
+            self._refuse_not_external(request)
             return
         if any(isinstance(action, Release) for action in self._pending):
-            send_reply(request.reply, OCF_ERR_GENERIC, "a release is under way")
+            send_reply(request.reply, OCF_ERR_GENERIC, "a release is in progress")
             return
-        order = self.pipe.request(adopt=request.fields["settings"])
-        self._pending.append(Adopt(request, now_ms, order))
+        request_number = self.pipe.request(adopt=request.fields["settings"])
+        self._pending.append(Adopt(request, now_ms, request_number))
 
     def _release(self, request: Request, now_ms: int) -> None:
-        """Pacemaker forgets this node, which goes on without it. A primary steps down first."""
+        """Start detaching an externally started daemon from Pacemaker. It keeps running; a primary steps down."""
         if not self._external:
-            self._refuse_handover(request)
+            self._refuse_not_external(request)
             return
-        self._log("notice", f"release {request.ordered}")
-        self.guardian.enabled = False  # the guardian deletes what Pacemaker has: nothing may be written after that
+        self._log("notice", f"release {request.origin_text}")
+        self.guardian.enabled = False  # the guardian deletes this node's attributes, so write no more of them
         self._step_down(request, now_ms)
         self._pending.append(Release(request, now_ms))
 
     @staticmethod
-    def _refuse_handover(request: Request) -> None:
+    def _refuse_not_external(request: Request) -> None:
         send_reply(request.reply, OCF_ERR_ARGS, "started by Pacemaker, not outside: it cannot be adopted or released")
 
     def _allow_promotion(self, allowed: bool) -> None:
         self.replica.environment = self.replica.environment._replace(adopted=allowed)
 
     def on_adopted(self, name: str | None) -> None:
-        """The guardian says which resource this daemon belongs to from now on. After a release it is none."""
+        """Handle the guardian's notice that resource `name` adopted this daemon, or released it (None)."""
         self.adopted = name is not None
         self._allow_promotion(self.adopted)
-        self._log("notice", f"adopted by resource {name}" if name else "released: goes on without Pacemaker")
+        self._log("notice", f"adopted by resource {name}" if name else "released: continuing without Pacemaker")
         if name is None:
             self.guardian.enabled = False
         else:
             self.guardian.begin(name)
 
-    # --- Requests that are answered at once ---
+    # --- Requests with an immediate reply ---
 
     def _monitor(self, request: Request, now_ms: int) -> None:
         if request.fields.get("probe") is True:
@@ -202,8 +210,8 @@ class AgentRequests:
             self.guardian.resend_score()
         settings = request.fields.get("settings")
         if settings is not None:
-            # New values mean that Pacemaker forgot a reload, because it computed a new transition in between.
-            # That may have happened before the first monitor, and only the guardian knows the values of the start.
+            # Changed values mean that Pacemaker dropped a reload because it computed a new transition. That may have
+            # happened before the first monitor, and only the guardian knows the values used at startup.
             if self._resource_parameters is None:
                 self.pipe.send(monitored=settings)
             elif self._resource_parameters != settings:
@@ -212,6 +220,7 @@ class AgentRequests:
         send_reply(request.reply, *self.monitor(now_ms), role=self.replica.role)
 
     def monitor(self, now_ms: int) -> Outcome:
+        """Return the OCF exit code and reason for a monitor action."""
         replica = self.replica
         if not self.adopted:
             return OCF_NOT_RUNNING, Code.NOT_ADOPTED().text
@@ -230,7 +239,7 @@ class AgentRequests:
         return (OCF_DEGRADED, summary(replica, now_ms)) if self.degraded and not healthy else (OCF_SUCCESS, "")
 
     def _notify(self, request: Request, now_ms: int) -> None:
-        """Only logged, so that the daemon's log shows what Pacemaker was doing."""
+        """Log a clone notification, so that the daemon's log shows what Pacemaker was doing."""
         match request.fields:
             case {"type": str(kind), "operation": str(operation)}:
                 nodes = request.fields.get(operation)
@@ -239,21 +248,22 @@ class AgentRequests:
         send_reply(request.reply, OCF_SUCCESS)
 
     def _reload(self, request: Request, now_ms: int) -> None:
-        """The guardian checks the parameters, and sends back the settings that follow from them."""
+        """Forward new resource parameters to the guardian, which validates them and sends back the settings."""
         self._resource_parameters = request.fields["settings"]
         self.pipe.send(reload=self._resource_parameters)
         send_reply(request.reply, OCF_SUCCESS)
 
     def _status(self, request: Request, now_ms: int) -> None:
-        """Only tests ask this."""
+        """Reply with the node's one-line state summary. Only tests send this request."""
         send_reply(request.reply, OCF_SUCCESS, status=summary(self.replica, now_ms))
 
-    # --- After every turn ---
+    # --- Completing pending actions ---
 
     def reply_to_finished(self, now_ms: int) -> None:
-        self._pending = [action for action in self._pending if not self._answered(action, now_ms)]
+        """Reply to the agent for each pending action that has finished or timed out."""
+        self._pending = [action for action in self._pending if not self._reply_if_finished(action, now_ms)]
 
-    def _answered(self, action: PendingAction, now_ms: int) -> bool:
+    def _reply_if_finished(self, action: PendingAction, now_ms: int) -> bool:
         if isinstance(action, Demote) and self._step_down_if_due(action, now_ms):
             return False
         outcome = action.outcome(self, late=now_ms >= action.deadline_ms)
@@ -264,22 +274,22 @@ class AgentRequests:
 
 
 class PendingAction:
-    """An action that the agent waits for."""
+    """An agent action that is in progress and has not been replied to yet."""
 
     def __init__(self, request: Request, now_ms: int):
         self.reply = request.reply
-        self.deadline_ms = now_ms + int(request.timeout_ms * ANSWER_SHARE)
+        self.deadline_ms = now_ms + int(request.timeout_ms * REPLY_SHARE)
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        """None while the action goes on. `late`: the agent must have an answer now."""
+        """Return the action's OCF result, or None if it is still running. `late` means that its deadline passed."""
         raise NotImplementedError
 
 
 class Promote(PendingAction):
-    """Over once the node has its new role, and Pacemaker the score that belongs to it.
+    """A pending promote, which finishes once the node has its new role and the matching score is written.
 
-    If the agent got its answer before the score is written, the role would move back as soon as `pcs resource move`
-    removes its constraint.
+    If the agent got its reply before the score was written, the role would move back as soon as `pcs resource move`
+    removed its constraint.
     """
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
@@ -288,17 +298,20 @@ class Promote(PendingAction):
             return OCF_SUCCESS, ""
         if late or (role == Role.BACKUP and settled):
             agent.guardian.on_failure()
-            return OCF_ERR_GENERIC, agent.replica.failure or "not promoted in the time given"
+            return OCF_ERR_GENERIC, agent.replica.failure or "not promoted within the timeout"
         return None
 
 
 class Demote(PendingAction):
-    """Waits for the score for the same reason. Before that, it may wait for a successor."""
+    """A pending demote, which finishes once the node is a backup and the matching score is written.
 
-    def __init__(self, request: Request, now_ms: int, hand_over: Handover):
+    Before stepping down, it may wait for the peer to become able to take over.
+    """
+
+    def __init__(self, request: Request, now_ms: int, handover: Handover):
         super().__init__(request, now_ms)
         self.request = request
-        self.handover: Handover | None = hand_over  # None once that wait is over
+        self.handover: Handover | None = handover  # None once that wait is over
         self.step_down_ms = now_ms + int(request.timeout_ms * HANDOVER_SHARE)
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
@@ -307,34 +320,36 @@ class Demote(PendingAction):
 
 
 class Adopt(PendingAction):
-    def __init__(self, request: Request, now_ms: int, order: int):
+    """A pending adopt, which finishes when the guardian confirms that the resource owns this daemon."""
+
+    def __init__(self, request: Request, now_ms: int, request_number: int):
         super().__init__(request, now_ms)
-        self._order = order
+        self._request_number = request_number
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        if agent.pipe.is_pending(self._order) and not late:
+        if agent.pipe.is_pending(self._request_number) and not late:
             return None
         if agent.adopted:
             return OCF_SUCCESS, ""
-        why = agent.pipe.error(self._order) or "not in the time given"
+        why = agent.pipe.error(self._request_number) or "timed out"
         return OCF_ERR_GENERIC, f"adopt was not carried out: {why}"
 
 
 class Release(PendingAction):
-    """The guardian gets its order once the node is a backup."""
+    """A pending release, which sends its request to the guardian once the node has become a backup."""
 
     def __init__(self, request: Request, now_ms: int):
         super().__init__(request, now_ms)
-        self._order = 0
+        self._request_number = 0
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        if not self._order and agent.replica.role == Role.BACKUP:
-            self._order = agent.pipe.request(release=True)
-        if not late and (not self._order or agent.pipe.is_pending(self._order)):
+        if not self._request_number and agent.replica.role == Role.BACKUP:
+            self._request_number = agent.pipe.request(release=True)
+        if not late and (not self._request_number or agent.pipe.is_pending(self._request_number)):
             return None
         if not agent.adopted:
             return OCF_SUCCESS, ""
-        why = agent.pipe.error(self._order) or "not in the time given"
+        why = agent.pipe.error(self._request_number) or "timed out"
         return OCF_ERR_GENERIC, f"release was not carried out: {why}"
 
 
@@ -342,8 +357,8 @@ def send_reply(reply: Reply, code: int, reason: str = "", **more: Any) -> None:
     reply(pack({"v": VERSION, "rc": code, "reason": reason, **more}))
 
 
-def _read(frame: bytes, reply: Reply) -> Request:
-    """Raises InvalidFrame."""
+def _parse_request(frame: bytes, reply: Reply) -> Request:
+    """Decode and validate an agent request. Raise InvalidFrame if it is malformed."""
     found = unpack(frame, FRAME_BYTES_MAX, REQUEST_ITEMS_MAX)
     if not isinstance(found, dict) or found.get("v") != VERSION:
         raise InvalidFrame(f"a request is a map with v: {VERSION}; agent and daemon are of different versions")
@@ -355,5 +370,5 @@ def _read(frame: bytes, reply: Reply) -> Request:
         if not isinstance(settings, dict) or not all(
             type(name) is str and (value is None or type(value) is str) for name, value in settings.items()
         ):
-            raise InvalidFrame("settings must be a map of texts")
+            raise InvalidFrame("settings must be a map of strings")
     return Request(found, timeout_ms, reply)

@@ -1,4 +1,4 @@
-"""The time that the core sees."""
+"""The monotonic clock that the daemon passes to the core."""
 
 from __future__ import annotations
 
@@ -12,16 +12,17 @@ def monotonic_ms() -> int:
 
 
 class Clock:
-    """Monotonic time in which a pause of this process counts for ITERATION_MS_MAX at most.
+    """A monotonic clock that advances by at most ITERATION_MS_MAX between two reads.
 
-    After a pause (a slow disk, a stopped virtual machine) the messages that other nodes sent meanwhile are still in the
-    sockets. Measured in real time, those nodes would seem silent. The guardian's watchdog and the agent use real time.
+    After a pause (a slow disk, a suspended VM), the peers' messages are still waiting in the sockets. Measured in real
+    time, those peers would appear silent. The guardian's watchdog and the agent use real time.
     """
 
     def __init__(self) -> None:
         self._real_ms = self.now_ms = monotonic_ms()
 
     def read(self) -> int:
+        """Advance the clock and return the current time in milliseconds."""
         real_ms = monotonic_ms()
         self.now_ms += min(real_ms - self._real_ms, ITERATION_MS_MAX)
         self._real_ms = real_ms

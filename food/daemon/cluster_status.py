@@ -1,10 +1,10 @@
-"""Finds out whether Pacemaker would promote this backup, and why it promotes nobody if that is so. Both for operators.
+"""Explains to operators why Pacemaker would not promote this backup, or why it is promoting no node at all.
 
-The daemon alone cannot tell a constraint from a slow failover, or from a fencing that takes its time. So a backup that
-has a score has the guardian ask Pacemaker now and then (food/guardian/controllers/cluster_status.py), and more often
-while it could lead and nobody does.
+The daemon alone cannot distinguish a constraint from a slow failover or slow fencing. A backup that has a promotion
+score therefore asks the guardian to poll the cluster status (food/guardian/controllers/cluster_status.py), and polls
+more often while it could be primary and no node is.
 
-Pure: the time is passed in, and the core is only read.
+This module does no I/O: the time is passed in, and the core is only read.
 """
 
 from __future__ import annotations
@@ -17,107 +17,126 @@ from food.core.replica import Replica
 from food.shared.deliberate_bans import is_deliberate_ban
 from food.shared.roles import Role
 
-IDLE_INTERVAL_MS = 10_000  # from the end of a survey to the next one, so that a slow tool does not run all the time
-# While the role is vacant, and before the first survey then: an ordinary failover costs none. Also while this node is
-# barred, so that the warning ends soon after a move or a short maintenance.
+IDLE_INTERVAL_MS = 10_000  # measured from the end of a poll, so that a slow crm_mon does not run continuously
+# The interval while there is no primary. The first poll is delayed by it too, so a normal failover causes none. It also
+# applies while promotion is blocked, so that the warning clears soon after a move or a short maintenance.
 INTERVAL_MS = 2_000
-LONG_MS = 60_000  # after this, IDLE_INTERVAL_MS holds again
+LONG_MS = 60_000  # after this long, polling slows to IDLE_INTERVAL_MS again
 
 
 class ClusterStatus(NamedTuple):
-    """What Pacemaker shows at one moment."""
+    """Pacemaker's view of the cluster and of food's clone, as returned by one poll."""
 
     clone: str  # the promotable clone that has an instance of food on this node; "" if there is none
     managed: bool  # neither that instance nor the promoted one is unmanaged or in maintenance
-    busy: bool  # an action or a fencing is awaited, a node joins, or the nodes have no coordinator yet
+    busy: bool  # an action or fencing is pending, a node is joining, or no DC has been elected
     quorum: bool
     promoted: bool  # an instance counts as promoted, on any node
-    ban: str  # the id of a constraint that forbids the role on this node
+    ban: str  # the ID of a constraint that bans the Promoted role from this node
 
 
 class ClusterStatusPoller:
+    """Schedules cluster status polls and derives this node's promotion blockers from their results."""
+
     def __init__(self, replica: Replica, now_ms: int):
         self.promotion_blocker: Condition | None = (
             None  # why Pacemaker would not promote this node if the primary were lost
         )
         self.unpromoted: Condition | None = None  # why Pacemaker promotes nobody although this node is ready
         self._replica = replica
-        self._asked_ms = now_ms
-        self._vacant_ms: int | None = None  # since when this node has been ready, and nobody has led
-        self._barred_ms: int | None = None  # since when something has barred it that an operator may lift
-        self._found: Condition | None = None  # what `unpromoted` would be by the last survey alone
+        self._polled_ms = now_ms
+        self._no_primary_since_ms: int | None = None  # since when this node has been ready while there is no primary
+        self._blocked_since_ms: int | None = (
+            None  # since when promotion has been blocked by something an operator may lift
+        )
+        self._last_unpromoted: Condition | None = None  # the value of `unpromoted` according to the last poll alone
 
     def due(self, now_ms: int) -> bool:
-        """Call this at every tick. If it returns True, order a survey, and pass its result to `on_result`."""
+        """Return whether to poll the cluster status now. Call this every tick, and pass results to `on_result`."""
         replica = self._replica
-        if not _eligible(replica) or not _could_lead(replica, now_ms) or _somebody_leads(replica, now_ms):
-            self.unpromoted, self._found, self._vacant_ms = None, None, None
-        elif self._vacant_ms is None:
-            self._vacant_ms = self._asked_ms = now_ms
+        if not _eligible(replica) or not _could_lead(replica, now_ms) or _has_primary_or_candidate(replica, now_ms):
+            self.unpromoted, self._last_unpromoted, self._no_primary_since_ms = None, None, None
+        elif self._no_primary_since_ms is None:
+            self._no_primary_since_ms = self._polled_ms = now_ms
         if not _eligible(replica):
-            self.promotion_blocker, self._barred_ms, self._asked_ms = None, None, now_ms
-        urgent = any(since is not None and now_ms - since < LONG_MS for since in (self._vacant_ms, self._barred_ms))
-        if now_ms - self._asked_ms < (INTERVAL_MS if urgent else IDLE_INTERVAL_MS):
+            self.promotion_blocker, self._blocked_since_ms, self._polled_ms = None, None, now_ms
+        urgent = any(
+            since is not None and now_ms - since < LONG_MS
+            for since in (self._no_primary_since_ms, self._blocked_since_ms)
+        )
+        if now_ms - self._polled_ms < (INTERVAL_MS if urgent else IDLE_INTERVAL_MS):
             return False
-        self._asked_ms = now_ms
+        self._polled_ms = now_ms
         return True
 
-    def on_result(self, survey: ClusterStatus | None, now_ms: int) -> None:
-        """None: Pacemaker's tool failed, so what it said before may no longer be true."""
+    def on_result(self, status: ClusterStatus | None, now_ms: int) -> None:
+        """Update the promotion blockers from a poll's result.
+
+        None means that the poll failed, so the previous result may no longer be true.
+        """
         node = self._replica.local.member.node
-        self._asked_ms = now_ms
-        self.promotion_blocker = _why_barred(survey, node) if survey else None
-        if survey:  # a failure must not begin the quick surveys anew: they may be what overloads the machine
-            if not self.promotion_blocker or (survey.managed and is_deliberate_ban(survey.ban)):
-                self._barred_ms = None
-            elif self._barred_ms is None:
-                self._barred_ms = now_ms
-        if self._vacant_ms is not None:
-            found = _why_unpromoted(survey, node) if survey else None
-            if found == self._found:  # twice in a row: between two steps of a failover Pacemaker looks idle, too
+        self._polled_ms = now_ms
+        self.promotion_blocker = _promotion_blocker(status, node) if status else None
+        if status:  # a failed poll must not restart fast polling, which may be what overloads the machine
+            if not self.promotion_blocker or (status.managed and is_deliberate_ban(status.ban)):
+                self._blocked_since_ms = None
+            elif self._blocked_since_ms is None:
+                self._blocked_since_ms = now_ms
+        if self._no_primary_since_ms is not None:
+            found = _why_unpromoted(status, node) if status else None
+            if (
+                found == self._last_unpromoted
+            ):  # require two equal results: Pacemaker also looks idle between failover steps
                 self.unpromoted = found
-            self._found = found
+            self._last_unpromoted = found
 
 
 def _eligible(replica: Replica) -> bool:
-    """Whether Pacemaker knows this node as a backup with a score."""
+    """Return whether Pacemaker sees this node as a backup that has a promotion score."""
     backup = replica.role == Role.BACKUP and not replica.promoted
     return backup and replica.desired_score.score is not None and not replica.environment.cib_update_error
 
 
 def _could_lead(replica: Replica, now_ms: int) -> bool:
-    """A score says so, but for one of two members, which keeps its score while it waits for the other one's end."""
+    """Return whether this backup, which has a promotion score, could become primary now.
+
+    In a two-node cluster, a backup keeps its score while it still waits for proof that its silent peer terminated.
+    """
     silent = replica.pair.silent_peer(now_ms)
     return silent is None or bool(replica.pair.termination_cause(silent)) or replica.pair.forced_membership is not None
 
 
-def _somebody_leads(replica: Replica, now_ms: int) -> bool:
+def _has_primary_or_candidate(replica: Replica, now_ms: int) -> bool:
     if replica.backup and now_ms - replica.backup.received_ms <= RESPONSIVE_MS:
         return True
     return any(peer.reply.role != Role.BACKUP for peer in replica.peers.recent(now_ms, RESPONSIVE_MS).values())
 
 
-def _why_barred(survey: ClusterStatus, node: str) -> Condition | None:
-    if not survey.clone:  # the agent says what is wrong with such a resource
+def _promotion_blocker(status: ClusterStatus, node: str) -> Condition | None:
+    """Return why Pacemaker would not promote `node` (unmanaged clone or a ban), or None."""
+    if not status.clone:  # the agent reports this misconfiguration itself
         return None
-    if not survey.managed:
-        return Code.BLOCKED_UNMANAGED(clone=survey.clone)
-    if not survey.ban:
+    if not status.managed:
+        return Code.BLOCKED_UNMANAGED(clone=status.clone)
+    if not status.ban:
         return None
-    if is_deliberate_ban(survey.ban):
+    if is_deliberate_ban(status.ban):
         return Code.BLOCKED_NEVER_LEADS(node=node)
-    left_by_move = survey.ban.startswith("cli-")
-    command = f"pcs resource clear {survey.clone}" if left_by_move else f"pcs constraint delete {survey.ban}"
-    return Code.BLOCKED_BANNED(constraint=survey.ban, node=node, command=command)
+    left_by_move = status.ban.startswith("cli-")
+    command = f"pcs resource clear {status.clone}" if left_by_move else f"pcs constraint delete {status.ban}"
+    return Code.BLOCKED_BANNED(constraint=status.ban, node=node, command=command)
 
 
-def _why_unpromoted(survey: ClusterStatus, node: str) -> Condition | None:
-    """Pacemaker neither fences for an unmanaged clone nor notices that its promoted instance has died."""
-    if not survey.clone or (survey.managed and (survey.busy or survey.promoted)):
+def _why_unpromoted(status: ClusterStatus, node: str) -> Condition | None:
+    """Return the reason why Pacemaker is promoting no node, or None if there is nothing to report.
+
+    Pacemaker neither fences for an unmanaged clone nor notices that its promoted instance has died.
+    """
+    if not status.clone or (status.managed and (status.busy or status.promoted)):
         return None
-    if survey.managed and not survey.quorum:
+    if status.managed and not status.quorum:
         return Code.UNPROMOTED_NO_QUORUM()
-    if survey.managed and is_deliberate_ban(survey.ban):  # the nodes that may lead say why they do not
+    if status.managed and is_deliberate_ban(status.ban):  # the promotable nodes report their own reasons
         return None
-    cause = _why_barred(survey, node)
-    return Code.UNPROMOTED_BLOCKED(cause=cause) if cause else Code.UNPROMOTED(clone=survey.clone)
+    cause = _promotion_blocker(status, node)
+    return Code.UNPROMOTED_BLOCKED(cause=cause) if cause else Code.UNPROMOTED(clone=status.clone)

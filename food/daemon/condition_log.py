@@ -8,11 +8,13 @@ from food.conditions.catalog import Condition
 from food.conditions.entry import Severity
 
 LOG_LEVELS = {Severity.WARNING: "warning", Severity.CRITICAL: "error"}
-# Every start and every failover passes through conditions that end by themselves. Those are not worth a warning.
+# Every start and failover passes through transient conditions. Only those that last this long are logged.
 LASTING_MS = 1_500
 
 
 class ConditionLog:
+    """Logs a health condition once it has lasted LASTING_MS, and again when it clears."""
+
     def __init__(self, log: Callable[[str, str], None]) -> None:
         self._log = log
         self._since_ms: dict[Condition, int] = {}

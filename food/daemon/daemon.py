@@ -1,7 +1,7 @@
-"""The daemon's loop, in one thread: receive everything that has arrived, step the core, publish, save, send, answer.
+"""The daemon's single-threaded event loop: receive, step the core, publish, save, send and reply.
 
-Around it are the sockets, the store and the guardian's pipe. There is no recovery from a broken disk or a broken
-invariant: the process ends with a reason, and the next one starts from what is on the disk.
+It connects the core to the sockets, the store and the guardian's pipe. It does not recover from a disk failure or a
+violated invariant: the process exits with a reason, and the next one starts from what is on disk.
 """
 
 from __future__ import annotations
@@ -51,30 +51,34 @@ from food.shared.guardian_packets import Hello, Keys
 from food.shared.logger import Logger
 from food.shared.plurals import pluralize
 
-BEAT_EVERY = 16  # requests or answers of clients; each may take a millisecond
-REMIND_MS = 3_000  # well within a donor's SOURCE_IDLE_MS
+BEAT_EVERY = 16  # client requests or replies between watchdog heartbeats; each may take a millisecond
+REMIND_MS = 3_000  # how often to tell the donor that its snapshot is still loading; well within its idle timeout
 MIB = 1024 * 1024
-SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after this time, or this much of writing
+SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after this time or this many written bytes
 SPACE_CHECK_IDLE_MS = 1_000  # if nothing was written
-CALM_BYTES_MAX = 64 * 1024  # of writing between two measurements. Beyond it, ticks keep the quota up to date
+# Writing more between two space checks ends idle mode, so that ticks keep the quota current.
+IDLE_WRITE_BYTES_MAX = 64 * 1024
 
 
 class Daemon:
-    """Carries out the core's effects (`Shell` in food/core/iteration.py)."""
+    """The event loop that feeds the core and performs its I/O (implements `Shell` in food/core/iteration.py)."""
 
     def __init__(self, pipe: GuardianPipe, hello: Hello, *, low_memory: bool = False):
-        """`hello` is the guardian's first packet. `low_memory` is the Store's. Raises StoreBroken, CannotListen."""
+        """Open the store and the sockets, using the settings in `hello`, the guardian's first packet.
+
+        `low_memory` opens the store without its history. Raises StoreBroken or CannotListen.
+        """
         self._settings = hello["settings"]
         self._node = hello["node"]
         self._addresses = hello["nodes"]  # of the cluster's nodes, and of members that left Corosync
         self._logger = Logger(self._settings["id"], "daemon", self._settings["log_level"])
         self._pipe = pipe
         self._stopping = False
-        self._handled = 0  # clients' requests and answers, since the last beat
+        self._handled = 0  # client requests and replies since the last watchdog heartbeat
         self._dropped = DroppedFrames()
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
         self._data_dir = Path(self._settings["data_dir"])
-        self._limits, self._ceiling = memory.limits(), MemoryPressure()
+        self._limits, self._memory_pressure = memory.limits(), MemoryPressure()
         self._warn_below_history_mib = float("inf")
         if low_memory:
             self._logger.warning("the last start did not finish, perhaps for lack of memory: starting without history")
@@ -96,11 +100,11 @@ class Daemon:
         )
         environment = environment._replace(recovery_commands=self._former.recovery_commands)
         local = ReplicaState(recovered, secrets.token_hex(8) + LENIENT, environment, self._store.budget)
-        self._members = local.log.members  # the list that `_addresses` was made for
+        self._members = local.log.members  # the membership that `_addresses` was last updated for
         self.replica = Replica(local, now_ms)
         self._ticks = TickScheduler(self.replica, now_ms)
         self._rounds = ReadRounds(local)
-        local.feed_watchdog = self._feed_watchdog  # not while it replays the log: that is part of the start
+        local.feed_watchdog = self._feed_watchdog  # set after the log replay, which is part of startup
         self._transport.authenticator.is_users_key = lambda key: key in local.state.access.by_key
         external = bool(self._settings.get("external"))
         log = self._logger.log
@@ -109,7 +113,7 @@ class Daemon:
         self._agent_requests = AgentRequests(self.replica, pipe, self._orders, log, external=external)
         self._client_requests = ClientRequests(self.replica, self._transport, self._store, self._dropped)
         self._client_requests.failures = hello.get("failures", 0)
-        for error in self._apply_settings():  # as after a reload: the others' addresses work
+        for error in self._apply_settings():  # not fatal, as after a reload: the remaining addresses work
             self._logger.error(error)
         keys, last = len(local.state.rows), local.log.last.index
         self._logger.notice(
@@ -119,7 +123,7 @@ class Daemon:
         self._report_keys()
 
     def _open_store(self, low_memory: bool) -> Store:
-        """If the store cannot be trusted, this node starts again as a learner with an empty one."""
+        """Open the store. If it is corrupt, quarantine it and start as a learner with an empty one."""
         try:
             return Store(self._data_dir, self._node, self._feed_watchdog, self._budget(), low_memory=low_memory)
         except StoreCorrupt as error:
@@ -129,7 +133,8 @@ class Daemon:
     def _budget(self) -> MemoryBudget:
         return MemoryBudget.of(self._limits.memory, self._settings.get("quota_mib"), self._settings.get("history_mib"))
 
-    def _share_memory(self) -> MemoryBudget:
+    def _update_memory_budget(self) -> MemoryBudget:
+        """Recompute the memory budget for the current state size, apply it to the core and the store, and return it."""
         local = self.replica.local
         budget = self._budget().for_state_size(growth.size(local.state))
         if self._orders.low_memory:
@@ -149,14 +154,17 @@ class Daemon:
             self._logger.warning(f"{text}: keeping less history; lower history_mib, or give this node more memory")
 
     def _quarantine(self, why: str, empty: bool = False) -> None:
-        place = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
-        self._logger.error(f"{why}; the store was moved to {place}; this node comes back as an empty learner")
+        location = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
+        self._logger.error(f"{why}; the store was moved to {location}; this node restarts as an empty learner")
 
     def _feed_watchdog(self) -> None:
         self._pipe.feed_watchdog(monotonic_ms())
 
     def _count_handled(self, count: int = 1) -> None:
-        """Thousands of large answers in one turn take longer than the guardian's watchdog waits."""
+        """Count handled client messages, and feed the watchdog after every BEAT_EVERY of them.
+
+        Thousands of large replies in one loop iteration can take longer than the watchdog timeout.
+        """
         self._handled += count
         if self._handled >= BEAT_EVERY:
             self._handled = 0
@@ -165,7 +173,7 @@ class Daemon:
     # --- The loop ---
 
     def run(self) -> None:
-        """Runs until SIGTERM."""
+        """Run the event loop until SIGTERM."""
         transport, replica, agent_requests, ticks = self._transport, self.replica, self._agent_requests, self._ticks
         signal.signal(signal.SIGTERM, self._stop)
         urgent = {transport.agent, transport.monitor.descriptor, self._pipe.fileno()}
@@ -173,18 +181,18 @@ class Daemon:
             ready = transport.wait(self._sleep_s())
             now_ms = self._clock.read()
             ticks.begin_iteration(now_ms)
-            if ticks.idle:  # after its long sleep, a save that is slow must have the watchdog's whole time
+            if ticks.idle:  # after a long idle sleep, a slow save must still get the full watchdog timeout
                 self._feed_watchdog()
             self._client_requests.begin_iteration()
             self._receive(ready, now_ms)
-            # A loaded daemon has a thousand turns a second, and most need no tick. The agent's actions do not wait.
+            # Under load there are a thousand iterations a second, and most need no tick. Agent actions always get one.
             ticking = ticks.is_due() or agent_requests.busy or not ready.isdisjoint(urgent)
             if ticking:
                 replica.tick(now_ms)
                 transport.reconnect_failed(now_ms)
                 if stalled := transport.disconnect_stalled():
-                    self._logger.warning(f"disconnected {stalled} local clients that do not read their answers")
-            self._finish_turn(now_ms)
+                    self._logger.warning(f"disconnected {stalled} local clients that do not read their replies")
+            self._finish_iteration(now_ms)
             if replica.local.log.members is not self._members:
                 self._update_addresses()
             if ticking or self._orders.role != replica.role:
@@ -206,20 +214,21 @@ class Daemon:
         self.send_goodbye()
 
     def _sleep_s(self) -> float:
+        """Return how long the loop may sleep: not at all if work was deferred, otherwise until the next timer."""
         if self.replica.local.iteration.budget_exhausted or self.replica.watches.budget_exhausted:
             return 0
         if self._rounds.held:
             return min(self._ticks.sleep_s, max(0, self._rounds.due_ms - self._clock.now_ms) / 1000)
         return self._ticks.sleep_s
 
-    def _finish_turn(self, now_ms: int) -> None:
+    def _finish_iteration(self, now_ms: int) -> None:
         iteration.finish_iteration(self.replica, self, now_ms)
         self._client_requests.end_iteration()
         if self._rounds.held and now_ms >= self._rounds.due_ms:
-            self._spread(self._rounds.held)
+            self._broadcast(self._rounds.held)
 
     def send_goodbye(self) -> None:
-        """The last message: one of two members may now go on alone."""
+        """Tell the peer of a two-node cluster that this process is exiting, so that it may continue alone."""
         for node in self.replica.pair.goodbye_recipients():
             self.send(node, Goodbye(self.replica.local.incarnation))
 
@@ -268,7 +277,7 @@ class Daemon:
         self._logger.notice("stopped")
 
     def quarantine_store(self, why: str) -> str:
-        """Closes the daemon because its store must not vote any more. Returns the reason for the exit."""
+        """Close the daemon and quarantine its store, which must no longer vote. Return the exit reason."""
         self.close()
         try:
             self._quarantine(why, empty=self.replica.local.log.members is None)
@@ -276,9 +285,10 @@ class Daemon:
             return str(error)
         return why
 
-    # --- Messages of other nodes and of the agent ---
+    # --- Messages from peers and from the agent ---
 
     def _step(self, frame: bytes, now_ms: int) -> None:
+        """Decode a peer's frame and pass it to the core, dropping it if it is invalid or from another cluster."""
         try:
             envelope = decode(frame)
         except InvalidFrame as error:
@@ -297,7 +307,7 @@ class Daemon:
     def _handle_agent_request(self, frames: list[bytes], now_ms: int) -> None:
         route = frames[:-1]
         if not route:
-            self._dropped.count("on control.sock: a request with too many parts, or too large ones, in front")
+            self._dropped.count("on control.sock: a request with too many or too large routing frames")
             return
 
         def reply(frame: bytes) -> None:
@@ -310,7 +320,7 @@ class Daemon:
     def _receive_from_guardian(self, now_ms: int) -> None:
         for packet in self._pipe.receive():
             if packet.get("error"):
-                self._logger.warning(f"an order was not carried out: {packet['error']}")
+                self._logger.warning(f"guardian request failed: {packet['error']}")
             if "settings" in packet:
                 self._settings = packet["settings"]
                 for error in self._apply_settings():
@@ -340,12 +350,12 @@ class Daemon:
                 self._change_nodes(nodes)
 
     def _apply_settings(self) -> list[str]:
-        """Applies the settings that can change in a running daemon. Returns what went wrong."""
+        """Apply the settings that can change at runtime. Return an error message for each failed bind."""
         self._logger.set_level(self._settings["log_level"])
         self.replica.environment = self.replica.environment._replace(isolation_ms=self._settings["isolation_ms"])
         self._ticks.watchdog_ms = self._settings.get("watchdog_ms") or LIMIT_MS_MIN
         self._limits, self._warn_below_history_mib = memory.limits(), float("inf")
-        budget = self._share_memory()
+        budget = self._update_memory_budget()
         if budget.quota > budget.default_quota:
             text = f"quota_mib is {budget.quota // MIB}, but the memory here allows {budget.default_quota // MIB}"
             self._logger.warning(f"{text}: a larger store can make food fail on this node")
@@ -368,7 +378,10 @@ class Daemon:
         self._logger.notice(f"the cluster's nodes are now {', '.join(sorted(nodes))}")
 
     def _update_addresses(self) -> None:
-        """Forgets nodes that are neither in Corosync's list nor members. A member that left Corosync still votes."""
+        """Drop the addresses of nodes that are neither in Corosync's node list nor members, and update connections.
+
+        A member that has left Corosync still votes, so its address is kept.
+        """
         self._members = members = self.replica.local.log.members
         voting = {member.node for member in members.members} if members else set[str]()
         known = voting | {*self.replica.local.nodes}
@@ -381,7 +394,10 @@ class Daemon:
     # --- Free space and memory ---
 
     def _check_space(self, now_ms: int) -> None:
-        """Every node checks its own disk. A primary with little space left takes only writes that free some."""
+        """Measure free disk space and memory if a check is due, and pass the results to the core.
+
+        Every node checks its own disk. A primary that is low on space accepts only writes that free some.
+        """
         written_bytes = self._store.written_bytes
         more_bytes = written_bytes - self._space_checked_bytes
         every_ms = SPACE_CHECK_MS if more_bytes or not self._ticks.idle else SPACE_CHECK_IDLE_MS
@@ -389,7 +405,7 @@ class Daemon:
             return
         self._space_checked_ms, self._space_checked_bytes = now_ms, written_bytes
         self._check_memory(now_ms)
-        self._share_memory()
+        self._update_memory_budget()
         environment, space = self.replica.environment, self._store.measure_space()
         if self._store.history.warning:
             self._logger.warning(self._store.history.warning)
@@ -397,43 +413,45 @@ class Daemon:
         left, reserve = space.left_bytes // MIB, space.reserve_bytes // MIB
         text = f"{left} MiB are left for {self._data_dir} on {self._node}, {reserve} are reserved"
         if space.low and not environment.no_space:
-            self._logger.warning(f"no space: {text}: make room; as primary this node takes only deletes")
+            self._logger.warning(f"no space: {text}: free some space; as primary this node accepts only deletes")
         elif environment.no_space and not space.low:
-            self._logger.notice("there is space again: all writes are taken")
+            self._logger.notice("disk space recovered: accepting all writes")
         no_space = f"no space: {text}: make room there, or delete keys" if space.low else ""
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
         self._orders.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
-        if more_bytes > CALM_BYTES_MAX or self._ceiling.size is not None:
+        if more_bytes > IDLE_WRITE_BYTES_MAX or self._memory_pressure.size is not None:
             self._ticks.wake()
 
     def _defragment(self, ticking: bool) -> None:
         self._ticks.wake()
         self._store.defragment_step()
         if ticking and self._store.sweep_due:
-            self._share_memory()
+            self._update_memory_budget()
             self.replica.environment = self.replica.environment._replace(sweep_due=True)
             self.replica.local.flush_soon()
 
     def _check_memory(self, now_ms: int) -> None:
+        """Measure the free memory, limit the store's growth while it is low, and log each change."""
         local, left = self.replica.local, self._limits.headroom(memory.current_usage())
-        self._ceiling.check(local, left, now_ms)
+        self._memory_pressure.check(local, left, now_ms)
         self._client_requests.memory.memory_left = left
-        self._orders.low_memory = now_ms < self._ceiling.low_memory_until_ms
-        before, ceiling = local.environment.low_memory_quota, self._ceiling.size
-        if ceiling is not None and before is None:
+        self._orders.low_memory = now_ms < self._memory_pressure.low_memory_until_ms
+        before, size_limit = local.environment.low_memory_quota, self._memory_pressure.size
+        if size_limit is not None and before is None:
             text = f"{max(0, left) // MIB} of {local.budget.memory // MIB} MiB are left"
-            self._logger.warning(f"short of memory: {text}; the store may not grow beyond {format_mib(ceiling)}")
-        elif ceiling is None and before is not None:
-            self._logger.notice("there is enough memory again")
-        self.replica.environment = local.environment._replace(low_memory_quota=ceiling)
+            self._logger.warning(f"low memory: {text}; the store may not grow beyond {format_mib(size_limit)}")
+        elif size_limit is None and before is not None:
+            self._logger.notice("low memory cleared")
+        self.replica.environment = local.environment._replace(low_memory_quota=size_limit)
 
-    # --- Shell: what the core wants done ---
+    # --- Shell: the effects that the core requests ---
 
     def publish(self, message: Message) -> None:
         self._ticks.on_sent(message)
-        self._spread(message)
+        self._broadcast(message)
 
-    def _spread(self, message: Message) -> None:
+    def _broadcast(self, message: Message) -> None:
+        """Broadcast a message, or send it only to the fastest majority if it is a heartbeat that confirms reads."""
         if nodes := self._rounds.receivers(message, self._clock.now_ms):
             for node in nodes:
                 self.send(node, message)
@@ -442,9 +460,10 @@ class Daemon:
 
     def save(self, save: Save) -> None:
         self._store.save(save)
-        self._feed_watchdog()  # a turn may save several times, and every save may be slow
+        self._feed_watchdog()  # an iteration may save several times, and each save may be slow
 
     def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
+        """Load a newly installed snapshot from disk, resending `reminders` to their nodes while that takes."""
         reminded_ms = monotonic_ms() - REMIND_MS
 
         def between_segments() -> None:
@@ -463,14 +482,14 @@ class Daemon:
             self._logger.warning(f"lost the connection to {node}: using another link, {address}")
 
     def reply(self, request: object, result: Result) -> None:
-        assert isinstance(request, ClientRequest)  # the core does not know what it passes back
-        if result.status == "busy":  # ticks may have to make room, or sort the history
+        assert isinstance(request, ClientRequest)  # opaque to the core, which only passes it back
+        if result.status == "busy":  # ticks may be needed to free capacity or to sort the history
             self._ticks.wake()
         self._client_requests.reply(request, result)
         self._count_handled()
 
     def log_line(self, severity: Severity, text: str) -> None:
-        if severity != "debug":  # the other lines mark a change of state, which may need ticks to go on
+        if severity != "debug":  # other severities mark a state change, which may need ticks to progress
             self._ticks.wake()
         self._logger.log(severity, text)
 
@@ -480,5 +499,5 @@ class Daemon:
 
 
 def _keys(packet: Keys) -> DaemonKeys | None:
-    """None must be explicit in the packet: it means plaintext, never a missing field."""
+    """Parse the keys in a guardian packet. Only an explicit None means plaintext; a missing field never does."""
     return None if packet is None else DaemonKeys.of_packet(packet)

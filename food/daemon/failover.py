@@ -1,7 +1,7 @@
-"""Would a failover work right now? For each member, why writes would stop if its node were lost.
+"""Assesses failover readiness: for each member, whether and why writes would stop if its node were lost.
 
-Only the primary can tell: it knows how far everybody is, and each node's answer says what stands in that node's way.
-Reads the core and changes nothing. The texts hold no numbers that change, because they become labels of a metric.
+Only the primary can do this, because it knows every member's progress and each poll reply carries the sender's failover
+blocker. The core is only read. The texts contain no changing numbers, because they become metric labels.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ def failover_blockers(replica: Replica, now_ms: int) -> dict[str, Condition | No
     if len(members.members) == 1:
         node, away = replica.local.member.node, ", ".join(members.away)
         return {node: Code.BLOCKED_ALONE(node=node, peers=away)}
-    outlook = FailoverAssessment(replica, primary, members, now_ms)
-    stuck = replica.commit_stall.why if replica.commit_stall.has_specific_cause else None
-    return {outlook.name(member): outlook.without(member) or stuck for member in members.members}
+    assessment = FailoverAssessment(replica, primary, members, now_ms)
+    stall_cause = replica.commit_stall.why if replica.commit_stall.has_specific_cause else None
+    return {assessment.name(member): assessment.without(member) or stall_cause for member in members.members}
 
 
 class FailoverAssessment:
-    """What the primary of two or more members knows of them at one moment."""
+    """The primary's assessment, at one moment, of which member losses a cluster of two or more would survive."""
 
     def __init__(self, replica: Replica, primary: Primary, members: MemberList, now_ms: int):
         self._replica = replica
@@ -43,14 +43,14 @@ class FailoverAssessment:
         self._own = replica.local.store
 
     def name(self, member: Member) -> str:
-        """What its node is called now. The member list keeps the former name of a node that was renamed."""
+        """Return the member's current node name. The membership keeps the former name of a renamed node."""
         if member.store == self._own:
             return self._replica.local.member.node
         peer = self._replica.peers.known.get(member.store)
         return peer.member.node if peer else member.node
 
     def without(self, lost: Member) -> Condition | None:
-        """Return why the other members could not continue without this one."""
+        """Return why the remaining members could not continue if `lost` failed, or None if they could."""
         rest = {member: self._why_no_vote(member) for member in self._members.members if member != lost}
         voting = [member.store for member, why in rest.items() if not why]
         missing = [why for why in rest.values() if why]
@@ -59,13 +59,17 @@ class FailoverAssessment:
             return why
         if not one_of_two and not quorum.has_majority(self._members.stores, voting):
             return Code.BLOCKED_NO_MAJORITY(causes="; ".join(map(str, missing)))
-        if lost.store != self._own:  # the primary stays, and of two it must be able to prove the other one's end
+        # The primary survives; with two members it must be able to prove that the peer terminated.
+        if lost.store != self._own:
             return self._replica.failover_blocker(self._now_ms) if one_of_two else None
         first, *others = dict.fromkeys(_why_no_successor(self._replica.peers.known[store]) for store in voting)
         return first.followed_by(*others) if first and all(others) else None
 
     def _why_never_alone(self, member: Member) -> Condition | None:
-        """One of two members is paired only under the name that the member list has for it (food/core/pair.py)."""
+        """Return a blocker if the member's node was renamed, which keeps it from continuing alone.
+
+        In a two-node cluster, a member is paired only under its name in the membership (food/core/pair.py).
+        """
         node = self.name(member)
         return Code.BLOCKED_RENAMED(node=node, former=member.node) if node != member.node else None
 
@@ -95,7 +99,7 @@ class FailoverAssessment:
 
 
 def _why_no_successor(peer: Peer) -> Condition | None:
-    """Return why this backup could not replace the primary. An older version sends no obstacle, only its score."""
+    """Return why this backup could not replace the primary. Legacy peers send only a score, no blocker."""
     if peer.reply.failover_blocker:
         return Condition.parse(peer.reply.failover_blocker_code, peer.reply.failover_blocker)
     return Code.BLOCKED_NO_SCORE(node=peer.member.node) if peer.reply.score is None else None

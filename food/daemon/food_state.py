@@ -1,7 +1,7 @@
-"""Derives a node's conditions from the core, and joins conditions into the node attribute food-state.
+"""Derives a node's conditions from the core, and formats them as the node attribute food-state.
 
-Every condition whose severity is not OK is also a *trouble*. Troubles travel to the other nodes and into the status,
-and from there to `foodctl check`, the doctor and the metrics, so no problem shows in food-state alone.
+Every condition whose severity is not OK is also sent to the peers and listed in the status (as `troubles`). From there
+it reaches `foodctl check`, the doctor and the metrics, so no problem appears only in food-state.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from food.core.messages import Member
 from food.core.replica import Replica
 from food.shared.restore_leases import RESTORE_LEASES
 
-CONDITIONS_MAX, TEXT_CHARS_MAX = 16, 1_000  # they travel with every answer to another node
+CONDITIONS_MAX, TEXT_CHARS_MAX = 16, 1_000  # limits on the conditions sent in every poll reply
 AFTER_COMMA = (Code.QUOTA_REACHED, Code.IMPORT_UNFINISHED, Code.NO_SPACE)  # short enough to continue a clause
 
 
@@ -80,16 +80,19 @@ def _role_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
 
 
 def write_stall_condition(replica: Replica) -> Condition | None:
-    """Return why this primary acknowledges no writes. If members are silent, its score's reason has the remedy."""
-    standstill, reason = replica.commit_stall, replica.desired_score.reason
-    return reason if not standstill.has_specific_cause and reason.kind is Kind.WRITES else standstill.why
+    """Return why this primary cannot acknowledge writes, or None if it can.
+
+    If members are silent, the score's reason is returned, because it includes the remedy.
+    """
+    stall, reason = replica.commit_stall, replica.desired_score.reason
+    return reason if not stall.has_specific_cause and reason.kind is Kind.WRITES else stall.why
 
 
 # --- Members that are away, have left Corosync, or were renamed ---
 
 
 def away_nodes(replica: Replica) -> tuple[str, ...]:
-    """Return the nodes that the member list was changed without. Each rejoins by itself when it returns."""
+    """Return the nodes that the cluster continued without. Each rejoins automatically when it returns."""
     members = replica.local.log.members
     return members.away if members else ()
 
@@ -121,15 +124,15 @@ def renamed_members(replica: Replica) -> dict[str, str]:
 def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, with_remedy: bool = True) -> Condition:
     """Return the condition for a renamed member, with its remedy only if each step would be accepted now.
 
-    The member is removed for a moment, so all others must answer. A primary also needs a successor.
+    The member is removed for a moment, so all others must be responsive. A primary also needs a successor.
     """
     local = replica.local
-    answering = replica.peers.recent(now_ms, replica.environment.isolation_ms)
-    peers = [answering[store] for store in local.voters if store in answering]
+    responsive = replica.peers.recent(now_ms, replica.environment.isolation_ms)
+    peers = [responsive[store] for store in local.voters if store in responsive]
     leaders = [local.member.node] if replica.primary else [peer.member.node for peer in peers if peer.accepts_writes]
     successors = [peer for peer in peers if peer.reply.matched and peer.reply.score]
     has_successor = bool(successors) if replica.primary else local.is_voter
-    can_work = {*local.voters} <= {local.store, *answering} and (node not in leaders or has_successor)
+    can_work = {*local.voters} <= {local.store, *responsive} and (node not in leaders or has_successor)
     first = "move the role away, " if node in leaders else ""
     return Code.MEMBER_RENAMED(node=node, former=former, first=first, with_remedy=with_remedy and can_work)
 

@@ -1,8 +1,8 @@
-"""Orders to the guardian: what Pacemaker is to know of this node, and what this node is to know of another one.
+"""The daemon's requests to the guardian, which reads and updates Pacemaker's state on its behalf.
 
-Pacemaker is told its promotion score, the node attributes that operators read, and a failure if the promoted role stays
-with a node that lost it. An order is sent when something has changed. One of two members also asks what Pacemaker shows
-of the other one (food/core/pair.py), and a backup whether Pacemaker would promote it (cluster_status.py).
+The daemon publishes its promotion score and node attributes when they change, and reports a failure if Pacemaker leaves
+the Promoted role on a deposed primary. A member of a two-node cluster also requests peer checks (food/core/pair.py),
+and a backup requests cluster status polls (cluster_status.py).
 """
 
 from __future__ import annotations
@@ -23,15 +23,18 @@ from food.daemon.status import store_text
 from food.shared import guardian_packets
 from food.shared.roles import Role
 
-ATTRIBUTE_QUIET_MS = 1_500  # an attribute that changes during a transition makes Pacemaker compute a new one
-ATTRIBUTE_LATE_MS = 10_000  # then one that keeps changing is written all the same
+ATTRIBUTE_QUIET_MS = 1_500  # debounce: an attribute change during a transition makes Pacemaker compute a new one
+ATTRIBUTE_LATE_MS = 10_000  # an attribute that keeps changing is written after this long anyway
 ROLE_MOVE_MS = 3_000  # within this time Pacemaker must have moved the role away from a node without a score
 FAIL_AGAIN_MS = 30_000
-RESTART_MS = 30_000  # for so long after a failure its restart is expected. After a cleanup, none may come
+RESTART_MS = 30_000  # how long a restart is expected after a failure; after a resource cleanup, none may come
 
 
 class GuardianClient:
-    """`name` is the resource's, and `keys` says in words which keys are in use."""
+    """Keeps this node's score and attributes in Pacemaker up to date by sending requests to the guardian.
+
+    `name` is the resource's name, and `keys` describes the encryption keys in use.
+    """
 
     def __init__(
         self,
@@ -45,37 +48,41 @@ class GuardianClient:
     ):
         self.keys = ""
         self.guardian_conditions: list[Condition] = []  # from the guardian: parameters, files, backups and the gateway
-        self.low_memory = False  # memory is short, or was lately
+        self.low_memory = False  # memory is low, or was recently
         self.misconfigured: Condition | None = None  # what the agent says is wrong with the resource
         self.links: list[Condition] = []  # links that were added, and that the daemon cannot listen on
         self.inodes: Condition | None = None
         self.enabled = not external  # whether a resource owns the daemon
-        self.role = ""  # as the guardian knows it
+        self.role = ""  # as last sent to the guardian
         self._external = external
         self._replica = replica
         self._pipe = pipe
         self._name = name
         self._log = log
         self._condition_log = ConditionLog(log)
-        self._members: MemberList | None = None  # as the guardian knows them
-        self._score: DesiredScore | None = None  # as ordered last
-        self._score_order = 0
+        self._members: MemberList | None = None  # as last sent to the guardian
+        self._score: DesiredScore | None = None  # as last requested
+        self._score_request = 0
         self._conditions: list[Condition] = []
         self._summary, self._summary_since_ms = "", now_ms
-        self._outdated_ms: int | None = None  # since when Pacemaker has had another one, at least now and then
-        self._attributes = ("", "")  # summary and keys, as ordered last
-        self._will = dict[str, str]()  # what the guardian writes once this daemon has died
-        self._deposed_ms: int | None = None  # since when the role is here without a right to it
-        self._surveys = ClusterStatusPoller(replica, now_ms)
+        # Since when Pacemaker's copy has been out of date, at least intermittently.
+        self._outdated_ms: int | None = None
+        self._attributes = ("", "")  # summary and keys, as last requested
+        self._exit_attributes = dict[str, str]()  # what the guardian writes after this daemon has exited
+        self._deposed_ms: int | None = None  # since when this node has been deposed but still promoted
+        self._status_poller = ClusterStatusPoller(replica, now_ms)
         self._now_ms = self._restart_until_ms = now_ms
 
     def begin(self, name: str) -> None:
-        """The node belongs to this resource now. Everything is ordered again, because a release deleted it."""
+        """Start reporting for resource `name`. The score and attributes are sent again, as a release deleted them."""
         self.enabled = True
-        self._name, self._score, self._attributes, self._will = name, None, ("", ""), {}
+        self._name, self._score, self._attributes, self._exit_attributes = name, None, ("", ""), {}
 
     def on_failure(self) -> None:
-        """Pacemaker is being told of a failure. Between its demote and its stop, this node would look healthy."""
+        """Record that a failure was reported to Pacemaker, so a restart is expected.
+
+        Otherwise this node would look healthy between the demote and the stop.
+        """
         self._restart_until_ms = self._now_ms + RESTART_MS
 
     def resend_score(self) -> None:
@@ -83,32 +90,35 @@ class GuardianClient:
 
     @property
     def score_written(self) -> bool:
-        """Whether Pacemaker has the score that was ordered last."""
-        return not self._pipe.is_pending(self._score_order)
+        """Whether the guardian has finished the most recent request to write the promotion score."""
+        return not self._pipe.is_pending(self._score_request)
 
     def send_changes(self, now_ms: int, acting: bool) -> None:
-        """`acting`: whether Pacemaker waits for a promote, a demote, an adopt or a release."""
+        """Send the guardian any changed role, membership, score and attributes, and request the polls that are due.
+
+        `acting` says whether Pacemaker is waiting for a promote, demote, adopt or release.
+        """
         self._now_ms = now_ms
         self._report_members()
         if self._replica.role != self.role:
             self.role = self._replica.role
             self._pipe.send(role=self.role)
-        self._order_survey(now_ms)
-        self._describe(now_ms)
+        self._poll_cluster_status(now_ms)
+        self._update_conditions(now_ms)
         if self.enabled:
-            self._order_score(self._replica.desired_score)
-            self._order_attributes(now_ms, acting)
+            self._request_score(self._replica.desired_score)
+            self._request_attributes(now_ms, acting)
             self._report_deposed(now_ms, acting)
             if node := self._replica.pair.node_to_check(now_ms):
                 self._pipe.request(look=node, began=self._replica.pair.moment(now_ms))
 
     def on_peer_check(self, found: guardian_packets.PeerCheck | None, now_ms: int) -> None:
-        """The guardian's answer to an order to look at another node. None: one of Pacemaker's tools failed."""
+        """Pass the guardian's peer check (Pacemaker's view of the peer) to the core. None means that it failed."""
         pair = self._replica.pair
         if found is None:
             pair.on_peer_check(None, now_ms)
             return
-        # JSON has made lists of the tuples.
+        # JSON turned the tuples into lists.
         process, former, operation, began = found["process"], found["former"], found["operation"], found["began"]
         look = PeerCheck(
             node=found["node"],
@@ -131,26 +141,32 @@ class GuardianClient:
         pair.on_peer_check(look, now_ms)
 
     def on_cluster_status(self, found: guardian_packets.ClusterStatus | None, now_ms: int) -> None:
-        """The guardian's answer to an order for a survey. None: Pacemaker's tool failed."""
-        self._surveys.on_result(ClusterStatus(**found) if found else None, now_ms)
+        """Handle the result of a cluster status poll from the guardian. None means that the poll failed."""
+        self._status_poller.on_result(ClusterStatus(**found) if found else None, now_ms)
 
-    def _order_survey(self, now_ms: int) -> None:
-        surveys, environment = self._surveys, self._replica.environment
-        if surveys.due(now_ms) and self.enabled:
+    def _poll_cluster_status(self, now_ms: int) -> None:
+        poller, environment = self._status_poller, self._replica.environment
+        if poller.due(now_ms) and self.enabled:
             self._pipe.request(survey=True)
-        barred = surveys.promotion_blocker or self._restart_ahead()
-        if (barred, surveys.unpromoted) != (environment.promotion_blocker, environment.unpromoted):
-            self._replica.environment = environment._replace(promotion_blocker=barred, unpromoted=surveys.unpromoted)
+        blocker = poller.promotion_blocker or self._pending_restart_blocker()
+        if (blocker, poller.unpromoted) != (environment.promotion_blocker, environment.unpromoted):
+            self._replica.environment = environment._replace(promotion_blocker=blocker, unpromoted=poller.unpromoted)
 
-    def _restart_ahead(self) -> Condition | None:
-        """The next process of one of two members cannot go on alone before it has met the other one (T1)."""
+    def _pending_restart_blocker(self) -> Condition | None:
+        """Return a promotion blocker if Pacemaker is about to restart this member of a two-node cluster.
+
+        The restarted process cannot continue alone until it has been in contact with its peer (T1).
+        """
         local = self._replica.local
         if self._now_ms >= self._restart_until_ms or len(local.voters) != 2 or self._external:
             return None
         return Code.BLOCKED_RESTART_PENDING(node=local.member.node)
 
     def _report_members(self) -> None:
-        """The guardian must know who could go on if this daemon stood still (food/guardian/controllers/stall.py)."""
+        """Send the guardian the other voters and how many of them are needed to continue, if the membership changed.
+
+        It needs to know who could take over if this daemon stalled (food/guardian/controllers/stall.py).
+        """
         local = self._replica.local
         members = local.log.members
         if members is None or members is self._members:
@@ -161,16 +177,16 @@ class GuardianClient:
         needed = 1 if one_of_two else quorum.majority(members.stores)
         self._pipe.send(voters=others, needed=needed, away=list(members.away))
 
-    def _order_score(self, score: DesiredScore) -> None:
+    def _request_score(self, score: DesiredScore) -> None:
         last = self._score
         if last and (last.score, last.if_replaceable) == (score.score, score.if_replaceable):
             return
         self._score = score
-        self._score_order = self._pipe.request(score=score.score, why=score.why, if_replaceable=score.if_replaceable)
+        self._score_request = self._pipe.request(score=score.score, why=score.why, if_replaceable=score.if_replaceable)
         self._log("info", f"promotion score {'none' if score.score is None else score.score}: {score.why}")
 
-    def _describe(self, now_ms: int) -> None:
-        """The only source of food-state, and of the troubles."""
+    def _update_conditions(self, now_ms: int) -> None:
+        """Collect this node's conditions and log their changes. This is the only source of the food-state text."""
         replica = self._replica
         candidates = [
             *food_state.core_conditions(replica, now_ms),
@@ -193,7 +209,8 @@ class GuardianClient:
             replica.environment = replica.environment._replace(conditions=food_state.conditions_for_peers(conditions))
         self._condition_log.update(replica.environment.conditions, now_ms)
 
-    def _order_attributes(self, now_ms: int, acting: bool) -> None:
+    def _request_attributes(self, now_ms: int, acting: bool) -> None:
+        """Send changed exit attributes at once, and changed node attributes once they are stable or overdue."""
         text, quiet = self._summary, now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS
         outdated = (text, self.keys) != self._attributes
         if outdated and self._outdated_ms is None:
@@ -202,15 +219,15 @@ class GuardianClient:
             self._outdated_ms = None
         late = self._outdated_ms is not None and now_ms - self._outdated_ms >= ATTRIBUTE_LATE_MS
         local = self._replica.local
-        # A list of two still counts while the list that follows it is not committed.
+        # A two-member configuration still applies until the membership that replaces it is committed.
         one_of_two = len(local.voters) == 2 or local.extra_quorum_stores
         will = {f"{self._name}-store": store_text(local, "ended")} if one_of_two else {}
         if will and self._replica.role == Role.BACKUP:
-            # Pacemaker may stop and start this instance before the primary has looked, so this one outlives the stop.
-            # A primary does without it: the other one is promoted first, and each attribute would delay that.
+            # Pacemaker may restart this instance before the primary's next peer check, so this attribute survives the
+            # stop. A primary omits it: its peer is promoted first, and each attribute write would delay that.
             will[f"{self._name}-ended"] = store_text(local)
-        if will != self._will:  # at once: the other one of two may wait for the proof that this process has ended
-            self._will = will
+        if will != self._exit_attributes:  # no debounce: the peer may be waiting for proof that this process exited
+            self._exit_attributes = will
             self._pipe.request(attributes={}, will=will)
         if outdated and (quiet or late) and not acting:
             self._attributes, self._outdated_ms = (text, self.keys), None
@@ -225,8 +242,10 @@ class GuardianClient:
             self._pipe.request(attributes=attributes, will=will)
 
     def _report_deposed(self, now_ms: int, acting: bool) -> None:
-        """A deposed primary gives its score up at once, so Pacemaker should demote it. If it does not, the node is
-        reported as failed."""
+        """Report a resource failure if Pacemaker has not demoted this deposed primary within ROLE_MOVE_MS.
+
+        A deposed primary clears its score at once, which should normally cause the demote.
+        """
         if not self._replica.deposed or acting or not self.score_written:
             self._deposed_ms = None
         elif self._deposed_ms is None:

@@ -1,7 +1,7 @@
 """The daemon's end of the pipe to its guardian.
 
-The daemon sends heartbeats and orders, such as a new promotion score; the guardian carries the orders out and confirms
-each. food/shared/guardian_packets.py has their fields. Nothing here knows Pacemaker's tools.
+The daemon sends heartbeats and requests, such as a new promotion score. The guardian executes and confirms each
+request. The packets are defined in food/shared/guardian_packets.py, where `order` is a request's number.
 """
 
 from __future__ import annotations
@@ -20,15 +20,17 @@ EXIT_REASON_MS = 500  # how long an exiting daemon waits for a guardian that is 
 
 
 class GuardianExited(Exception):
-    """The guardian has ended. The daemon must not run without one."""
+    """The guardian has exited or stopped reading. The daemon must not run without one."""
 
 
 class GuardianPipe:
+    """The socket to the guardian, which queues outgoing packets and tracks unconfirmed requests."""
+
     def __init__(self, descriptor: int):
         self._socket = socket.socket(fileno=descriptor)
-        self._last_order = 0
+        self._last_request = 0
         self._unconfirmed: set[int] = set()
-        self._failed = (0, "")  # the last order that the guardian could not carry out, and why
+        self._failed = (0, "")  # the number and error of the last request that failed
         self._unsent: list[dict[str, Any]] = []  # in order; filled only while the guardian is slow to read
         self._heartbeat_ms = 0
         self._heartbeats = 0
@@ -39,13 +41,13 @@ class GuardianPipe:
     # --- Receiving ---
 
     def receive_hello(self) -> Hello:
-        """Waits for the first packet: the settings, this node's name, the cluster's nodes and the keys."""
+        """Wait for the guardian's first packet: the settings, this node's name, the cluster's nodes and the keys."""
         hello = self._receive()["hello"]
         self._socket.setblocking(False)
         return hello
 
     def receive(self) -> list[ToDaemon]:
-        """The packets that have arrived. Confirmations among them are noted for `is_pending`."""
+        """Return the packets that have arrived, without blocking, and mark confirmed requests as done."""
         packets: list[ToDaemon] = []
         while True:
             try:
@@ -64,24 +66,24 @@ class GuardianPipe:
         except ConnectionError:
             data = b""
         if not data:
-            raise GuardianExited("the guardian is gone")
+            raise GuardianExited("the guardian has exited")
         packet: ToDaemon = json.loads(data)
         return packet
 
-    # --- Sending: never waits, except for the reason of an exit ---
+    # --- Sending (non-blocking, except for the exit reason) ---
 
     def request(self, **fields: Unpack[GuardianRequest]) -> int:
-        """Sends an order, and returns its number."""
-        self._last_order += 1
-        self._unconfirmed.add(self._last_order)
-        self.send(order=self._last_order, **fields)
-        return self._last_order
+        """Send a request to the guardian, and return its number for `is_pending` and `error`."""
+        self._last_request += 1
+        self._unconfirmed.add(self._last_request)
+        self.send(order=self._last_request, **fields)
+        return self._last_request
 
     def is_pending(self, order: int) -> bool:
         return order in self._unconfirmed
 
     def error(self, order: int) -> str:
-        """Why the guardian could not carry out this order. Known only for the last one that failed."""
+        """Return the guardian's error for this request, or "". Only the most recent failure is kept."""
         failed, why = self._failed
         return why if failed == order else ""
 
@@ -96,7 +98,7 @@ class GuardianPipe:
         self.send(exiting=reason)
 
     def feed_watchdog(self, now_ms: int) -> None:
-        """Tells the guardian's watchdog that the loop goes on. To be called often; sends only when one is due."""
+        """Send the guardian's watchdog a heartbeat if one is due. Call this often."""
         if self._unsent:
             self._flush()
         if now_ms - self._heartbeat_ms >= HEARTBEAT_MS and not self._unsent:
@@ -111,7 +113,7 @@ class GuardianPipe:
             except (BlockingIOError, TimeoutError):
                 return
             except OSError:
-                raise GuardianExited("the guardian is gone") from None
+                raise GuardianExited("the guardian has exited") from None
             self._unsent.pop(0)
 
 

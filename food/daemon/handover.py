@@ -1,8 +1,8 @@
-"""Whether a primary that is to be demoted should serve a little longer, because its only successor is not ready.
+"""Decides whether a primary should delay its demotion because its only successor is not ready.
 
-Pacemaker takes the end of a start for "ready". But only a primary can take the other one of two members back in, and
-that one goes on alone only once it is paired (food/core/pair.py). If the primary stepped down before, nobody could
-follow it. Reads the core and changes nothing; the caller bounds the wait.
+Pacemaker considers a node ready as soon as its start action returns. But in a two-node cluster, only a primary can let
+the peer rejoin, and the peer can continue alone only once it is paired (food/core/pair.py). If the primary stepped down
+earlier, no node could take over. The core is only read; the caller limits the wait.
 """
 
 from __future__ import annotations
@@ -10,37 +10,37 @@ from __future__ import annotations
 from food.core.membership import RESPONSIVE_MS
 from food.core.replica import Replica
 
-# A node whose start has just ended answers within this time: food/daemon/net/transport.py connects every 500 ms.
+# A node that has just started replies within this time, because food/daemon/net/transport.py reconnects every 500 ms.
 FIRST_REPLY_MS = 1_500
-# A member asks as often as it is asked, and one answer pairs it. Counted in questions, because it may be slow.
+# A member polls as often as it is polled, and one reply pairs it. Counted in polls, not time, because it may be slow.
 PAIRING_ROUNDS = 4
 
 
 class Handover:
-    """For one demote."""
+    """Tracks, during one demote of a two-node cluster's primary, whether the peer is ready to take over."""
 
     def __init__(self, replica: Replica, now_ms: int) -> None:
         self._replica = replica
         self._began_ms = now_ms
-        self._member_round: int | None = None  # the first question that the other one answered as a member
+        self._member_round: int | None = None  # the first poll round in which the peer replied as a member
 
     def awaited_node(self, now_ms: int) -> str:
-        """The node that could soon follow this primary, but not yet; "" if there is no reason to wait."""
+        """Return the node that will soon be able to take over but cannot yet, or "" if there is no reason to wait."""
         replica, members = self._replica, self._replica.local.log.members
         if not replica.primary or replica.primary.draining or members is None or len(members.members) > 2:
             return ""
-        answering = replica.peers.recent(now_ms, RESPONSIVE_MS)
+        responsive = replica.peers.recent(now_ms, RESPONSIVE_MS)
         if len(members.members) == 1:
-            returned = [peer.member.node for peer in answering.values() if peer.member.node in members.away]
+            returned = [peer.member.node for peer in responsive.values() if peer.member.node in members.away]
             return ", ".join(returned or (members.away if now_ms - self._began_ms < FIRST_REPLY_MS else ()))
-        peer = next((answering[store] for store in members.stores if store in answering), None)
+        peer = next((responsive[store] for store in members.stores if store in responsive), None)
         if peer is None:
             return ""
-        answer = peer.reply
-        if answer.membership_number != members.number or answer.commit < replica.local.log.members_index:
+        reply = peer.reply
+        if reply.membership_number != members.number or reply.commit < replica.local.log.members_index:
             return peer.member.node
         if self._member_round is None:
-            self._member_round = answer.round
-        # Its obstacle may be that it is not paired yet, or one that no waiting removes.
-        pairing = answer.failover_blocker and answer.round < self._member_round + PAIRING_ROUNDS
+            self._member_round = reply.round
+        # The peer's blocker may be that it is not paired yet, or a permanent one, so wait only a few rounds.
+        pairing = reply.failover_blocker and reply.round < self._member_round + PAIRING_ROUNDS
         return peer.member.node if pairing else ""

@@ -1,9 +1,8 @@
-"""Moves the memory of a large state into huge pages.
+"""Moves the memory of a large state into transparent huge pages.
 
-Among a million scattered keys every step of a write touches another page, and with huge pages the processor finds them
-faster. A thread asks the kernel for it, while the loop goes on: the calls do not hold Python's lock. Kernels before 6.1
-only do it slowly, in the background (khugepaged). If an operator has set transparent_hugepage to `never`, the kernel is
-not asked.
+With a million scattered keys, every step of a write touches a different page, and huge pages reduce TLB misses. A
+background thread calls madvise, which releases the GIL, so the event loop keeps running. Kernels before 6.1 only
+collapse pages slowly, through khugepaged. Nothing is done if transparent_hugepage is set to `never`.
 """
 
 from __future__ import annotations
@@ -20,14 +19,14 @@ HUGE_PAGE_BYTES = 2 * 1024 * 1024  # on x86-64, and on ARM with pages of 4 KiB. 
 MADV_HUGEPAGE, MADV_COLLAPSE = 14, 25  # madvise(2)
 _LIBC = ctypes.CDLL(None)  # loaded once: each CDLL object is a reference cycle
 CHECK_EVERY_S = 10.0
-# The process must have grown by both before its pages are worth another walk.
+# Pages are collapsed again only after the process has grown by this factor plus this many bytes.
 GROWTH_BYTES, GROWTH_FACTOR = 32 * 1024 * 1024, 1.25
 IDLE_FACTOR = 20  # the thread sleeps this many times as long as it works, so that a loaded loop hardly notices it
 ENABLED = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 
 
 def start() -> None:
-    """From now on the memory is collapsed whenever this process has grown much."""
+    """Start a thread that collapses memory into huge pages whenever the process has grown significantly."""
     threading.Thread(target=_run, name="hugepages", daemon=True).start()
 
 
@@ -46,7 +45,7 @@ def resident_bytes() -> int:
 
 
 def collapse() -> None:
-    """Moves all memory into huge pages, which takes some ms for each. Raises OSError if the kernel has none."""
+    """Collapse this process's memory into huge pages, at a few ms each. Raise OSError if the kernel has none."""
     if "[never]" in ENABLED.read_text():
         return
     madvise = _LIBC.madvise
@@ -61,7 +60,7 @@ def collapse() -> None:
 
 
 def _ranges() -> Iterator[tuple[int, int]]:
-    """Address ranges of this process's own memory, cut to whole huge pages."""
+    """Yield the address ranges of this process's private anonymous memory, trimmed to whole huge pages."""
     for line in Path("/proc/self/maps").read_text().splitlines():
         addresses, mode, _, _, inode, *name = line.split(maxsplit=5)
         if mode != "rw-p" or inode != "0" or name == ["[stack]"]:

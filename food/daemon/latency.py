@@ -23,10 +23,10 @@ class Latency:
 
     @property
     def total(self) -> tuple[int, float]:
-        """Return the number of operations, and the seconds that they took together."""
+        """The number of operations and their total duration in seconds."""
         return sum(self.counts), self.seconds
 
     @property
     def buckets(self) -> tuple[tuple[float, int], ...]:
-        """Return each bounded bucket's upper bound in seconds, and the number of operations in that bucket alone."""
+        """Each bounded bucket's upper bound in seconds, with its own (not cumulative) count."""
         return tuple(zip(BOUNDS_S, self.counts, strict=False))

@@ -1,6 +1,6 @@
-"""Stops the store's growth while this process is near its limit of memory, whatever the quota says.
+"""Stops the store from growing while the process is near its memory limit, regardless of the quota.
 
-The quota counts keys. Real memory may be more: what many small keys have left behind is of no use for large ones.
+The quota counts keys, but real usage can be higher: memory freed by many small keys cannot be reused for large ones.
 """
 
 from __future__ import annotations
@@ -8,25 +8,26 @@ from __future__ import annotations
 from food.core.replica_state import ReplicaState
 from food.core.state import growth
 
-STEPS = 8  # of the margin
-LEAN_MS = 600_000  # for so long after a shortage, history and log stay small: they would cause the next one
+STEPS = 8  # the safety margin is divided into this many steps
+LOW_MEMORY_MS = 600_000  # how long history and log stay small after a shortage, so that they do not cause another
 
 
 class MemoryPressure:
-    """`size` is what the store may grow to here; None while there is memory enough.
+    """Computes a temporary limit on the store's size while memory is low.
 
-    It is the store's size at the moment when memory ran short. A process keeps the memory of deleted keys, and uses it
-    again. So after a deletion the store may grow back to that size, unless the process then takes still more.
+    `size` is that limit, or None if there is enough memory. It is the store's size when memory ran low. A process keeps
+    and reuses the memory of deleted keys, so after a deletion the store may grow back to that size, unless the
+    process's usage keeps rising.
     """
 
     def __init__(self) -> None:
         self.size: int | None = None
         self.low_memory_until_ms = 0
-        self._left = 0  # when the size was set
-        self._state = 0  # the id of the state that had it: a reference would keep that in memory after a snapshot
+        self._left = 0  # the free memory when `size` was set
+        self._state = 0  # id() of the measured state; a reference would keep it alive after a snapshot replaced it
 
     def check(self, local: ReplicaState, left: int, now_ms: int = 0) -> None:
-        """`left`: by how many bytes the process can still grow."""
+        """Set, lower or lift the size limit, given that the process can still grow by `left` bytes."""
         margin, state = local.budget.spare // 2, local.state
         step = margin // STEPS
         if left > margin + step:
@@ -37,4 +38,4 @@ class MemoryPressure:
         elif left < self._left - step:
             self.size, self._left = min(self.size, growth.size(state)), left
         if self.size is not None:
-            self.low_memory_until_ms = now_ms + LEAN_MS
+            self.low_memory_until_ms = now_ms + LOW_MEMORY_MS

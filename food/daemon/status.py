@@ -32,20 +32,20 @@ from food.shared.encryption_keys import DaemonKeys
 from food.shared.roles import Role
 from food.shared.status import HashMismatch, Importing, MemberStatus, NodeStatus, PrimaryAddress, Trouble
 
-ESTIMATE_AFTER_MS = 1_000  # of a snapshot; before that its speed says little
+ESTIMATE_AFTER_MS = 1_000  # a snapshot transfer must run this long before its remaining time is estimated
 
 
 def store_text(local: ReplicaState, condition: str = "") -> str:
-    """Names this process in Pacemaker. One of two members reads it of the other one: `parse_store_attribute` in
-    food/guardian/controllers/peer_check.py.
+    """Format the food-store attribute, which identifies this daemon process by store ID and start count.
 
-    `condition` is "external" for a process that was started outside Pacemaker, which a stop does not end, or "ended".
+    `condition` is "ended", or "external" for a process started outside Pacemaker, which survives a stop action. In a
+    two-node cluster, the peer parses it with `parse_store_attribute` (food/guardian/controllers/peer_check.py).
     """
     return f"{local.store}, start {local.starts}" + (f", {condition}" if condition else "")
 
 
 def keys_text(keys: DaemonKeys | None) -> str:
-    """Which keys protect this node's tcp ports."""
+    """Format the food-keys attribute, which says which keys protect this node's TCP ports."""
     return f"keys {keys.name} from {keys.source}" if keys else "PLAINTEXT, anyone can read and write"
 
 
@@ -116,7 +116,7 @@ def _primary(replica: Replica, transport: Transport) -> PrimaryAddress | None:
 
 
 def _nodes(replica: Replica) -> list[Member]:
-    """The voters and learners, then the other nodes of Corosync's list, and those that are away (no store)."""
+    """Return the nodes to list in the status: voters and learners, then other Corosync or away nodes (no store)."""
     local = replica.local
     known = list(local.log.members.members) if local.log.members else [local.member]
     others = (peer.member for peer in replica.peers.known.values() if peer.member.node in local.nodes)
@@ -193,16 +193,16 @@ def _this_node(replica: Replica, endpoint: str, now_ms: int) -> tuple[MemberStat
 
 
 def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus, Condition]:
-    answer = peer.reply
+    reply = peer.reply
     age_ms = now_ms - peer.polled_ms
     sent_keys = replica.donor.snapshot_progress(peer.member.store)
-    # Fetches do not count for this age: the last answer may be from before the node restarted.
+    # Fetches do not count here: the last poll reply may predate a restart of the node.
     recent = age_ms <= replica.environment.isolation_ms
-    in_sync = answer.matched and recent and not sent_keys
+    in_sync = reply.matched and recent and not sent_keys
     if (fetched_ms := replica.donor.last_fetch_ms(peer.member.store)) is not None:
-        age_ms = min(age_ms, now_ms - fetched_ms)  # on a slow link, our questions wait behind the pieces
-    lag = max(0, replica.local.log.last.index - answer.last.index)
-    if replica.primary:  # since that answer, thousands of writes may have been acknowledged
+        age_ms = min(age_ms, now_ms - fetched_ms)  # on a slow link, our polls queue behind snapshot chunks
+    lag = max(0, replica.local.log.last.index - reply.last.index)
+    if replica.primary:  # thousands of writes may have been acknowledged since that reply
         lag = min(lag, replica.primary.lag_entries(peer.member.store))
     state = _with_snapshot(Code.IN_SYNC() if in_sync else Code.CATCHING_UP(), sent_keys, now_ms)
     if differs := _hash_mismatch(replica, peer.member):
@@ -212,15 +212,15 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus
         state = Code.PEER_UNREACHABLE(seconds=age_ms // 1000).followed_by(
             replica.pair.termination_cause(peer), separator=", "
         )
-    row = MemberStatus(answers=answers, epoch=answer.promise.number, last=answer.last.index, lag=lag)
+    row = MemberStatus(answers=answers, epoch=reply.promise.number, last=reply.last.index, lag=lag)
     if recent:  # otherwise its process may have exited, and its role, score and conditions are out of date
         row = replace(
             row,
-            role=answer.role,
-            score=answer.score,
-            since_s=answer.role_age_ms // 1000,
-            troubles=tuple(Trouble(*trouble) for trouble in answer.conditions),
-            trouble_codes=tuple(map(Code.parse, answer.condition_codes)),
+            role=reply.role,
+            score=reply.score,
+            since_s=reply.role_age_ms // 1000,
+            troubles=tuple(Trouble(*trouble) for trouble in reply.conditions),
+            trouble_codes=tuple(map(Code.parse, reply.condition_codes)),
         )
     return row, state
 

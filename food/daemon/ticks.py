@@ -1,8 +1,8 @@
-"""When the loop tells the core the time. Ticks are most of what an idle daemon costs, so it has few while all is calm.
+"""Schedules the core's ticks. They are most of an idle daemon's CPU cost, so an idle daemon ticks less often.
 
-Calm is a member that has seen only routine for a while, and leads or follows all that are not long gone. Whatever a
-failover waits for begins with a message or an order, which ends the calm at once, or with a silence beyond HEARD_MS.
-Heartbeats and questions leave on time in any case, and leases end on time.
+A member is idle if it has seen only routine messages for a while, and is in sync with every node that has not been
+silent for long. Anything that a failover waits for starts with a message or a request, which ends idle mode at once, or
+with a silence longer than HEARD_MS. Heartbeats, polls and lease expiry stay on time in either mode.
 """
 
 from __future__ import annotations
@@ -16,28 +16,30 @@ from food.core.replica import Replica
 
 TICK_MS = 20
 IDLE_TICK_MS = POLL_INTERVAL_MS
-# Between such ticks it looks whether one is needed: in a turn that happens anyway after the first of these times, and
-# after the second at the latest, which lets a heartbeat come first.
+# Between idle ticks, the scheduler checks whether a tick is needed: after the first interval if the loop runs anyway,
+# and after the second at the latest, which lets a heartbeat arrive first.
 LOOK_MS, LOOK_MS_MAX = 80, HEARTBEAT_MS + TICK_MS
 IDLE_AFTER_MS = 1_000
 HEARD_MS = 2 * HEARTBEAT_MS
 GONE_MS = 10_000  # a member that is silent for so long may stay away for days
-LIMIT_MS_MIN = 1_000  # with a shorter watchdog_ms or isolation_ms it is never calm
+LIMIT_MS_MIN = 1_000  # a shorter watchdog_ms or isolation_ms disables idle mode
 ROUTINE = frozenset({Poll, PollReply, Digest, SupportedVersion, Append, Heartbeat, Ack})
 
 
 class TickScheduler:
+    """Decides which loop iterations tick the core, and how long the loop may sleep."""
+
     def __init__(self, replica: Replica, now_ms: int):
         self.watchdog_ms = LIMIT_MS_MIN
-        self.idle = False  # at the last tick
+        self.idle = False  # as of the last tick
         self._replica = replica
-        self._began_ms = self._now_ms = self._stirred_ms = self._looked_ms = self._tick_ms = now_ms
-        self._ask_ms = self._heartbeat_ms = now_ms  # when the next ones are due; in the past if this node sends none
+        self._began_ms = self._now_ms = self._woken_ms = self._checked_ms = self._tick_ms = now_ms
+        self._poll_ms = self._heartbeat_ms = now_ms  # when the next ones are due; in the past if this node sends none
 
     @property
     def sleep_s(self) -> float:
-        """For how long the loop may wait after this turn."""
-        wake_ms = min(self._tick_ms, self._looked_ms + LOOK_MS_MAX)
+        """How long the loop may sleep after this iteration, in seconds."""
+        wake_ms = min(self._tick_ms, self._checked_ms + LOOK_MS_MAX)
         if self._now_ms < self._heartbeat_ms < wake_ms:
             wake_ms = self._heartbeat_ms
         return max(0, wake_ms - self._now_ms) / 1000
@@ -46,22 +48,22 @@ class TickScheduler:
         self._now_ms = now_ms
 
     def is_due(self) -> bool:
-        """Whether this turn has a tick. To be asked after its messages."""
+        """Return whether this loop iteration should tick the core. Call this after handling its messages."""
         now_ms = self._now_ms
         if now_ms >= self._tick_ms:
             return True
-        if now_ms - self._looked_ms < LOOK_MS:
+        if now_ms - self._checked_ms < LOOK_MS:
             return False
-        self._looked_ms, primary = now_ms, self._replica.primary
-        return not self._is_calm() or (primary is not None and primary.leases.needs_tick(now_ms))
+        self._checked_ms, primary = now_ms, self._replica.primary
+        return not self._is_idle() or (primary is not None and primary.leases.needs_tick(now_ms))
 
     def wake(self) -> None:
-        """Something has happened that is not routine, and may need ticks to go on."""
-        self._stirred_ms = self._now_ms
+        """Leave idle mode, because something happened that may need frequent ticks to progress."""
+        self._woken_ms = self._now_ms
         self._tick_ms = min(self._tick_ms, self._now_ms + TICK_MS)
 
     def on_message(self, message: Message) -> None:
-        """Of this node or of another."""
+        """Leave idle mode if a sent or received message is not routine."""
         if type(message) not in ROUTINE:
             self.wake()
 
@@ -69,31 +71,33 @@ class TickScheduler:
         if type(message) is Heartbeat:
             self._heartbeat_ms = self._now_ms + HEARTBEAT_MS
         elif type(message) is Poll:
-            self._ask_ms = self._now_ms + POLL_INTERVAL_MS
+            self._poll_ms = self._now_ms + POLL_INTERVAL_MS
         else:
             self.on_message(message)
 
     def on_tick(self) -> None:
-        """At the end of a turn that had a tick."""
-        self.idle, self._looked_ms = self._is_calm(), self._now_ms
+        """Schedule the next tick. Call this at the end of a loop iteration that ticked the core."""
+        self.idle, self._checked_ms = self._is_idle(), self._now_ms
         self._tick_ms = self._now_ms + (IDLE_TICK_MS if self.idle else TICK_MS)
-        if self._now_ms < self._ask_ms < self._tick_ms:
-            self._tick_ms = self._ask_ms
+        if self._now_ms < self._poll_ms < self._tick_ms:
+            self._tick_ms = self._poll_ms
 
-    def _is_calm(self) -> bool:
+    def _is_idle(self) -> bool:
+        """Return whether nothing is in progress that needs frequent ticks."""
         replica, now_ms = self._replica, self._now_ms
         limit_ms = min(self.watchdog_ms, replica.environment.isolation_ms)
-        if now_ms - self._stirred_ms < IDLE_AFTER_MS or limit_ms < LIMIT_MS_MIN or replica.candidate:
+        if now_ms - self._woken_ms < IDLE_AFTER_MS or limit_ms < LIMIT_MS_MIN or replica.candidate:
             return False
         if primary := replica.primary:
             others = {*replica.local.voters}.difference(primary.in_sync(now_ms - HEARD_MS))
-            return primary.serving and not primary.draining and (not others or self._are_gone(others))
+            return primary.serving and not primary.draining and (not others or self._are_long_silent(others))
         backup = replica.backup
         if backup is not None and now_ms - backup.received_ms < HEARD_MS:
             return not backup.lag_entries
-        return self._are_gone(replica.peers.known)
+        return self._are_long_silent(replica.peers.known)
 
-    def _are_gone(self, stores: Iterable[str]) -> bool:
+    def _are_long_silent(self, stores: Iterable[str]) -> bool:
+        """Return whether the peers with these store IDs have all been silent for GONE_MS."""
         known = self._replica.peers.known
         heard_ms = max((known[store].polled_ms for store in stores if store in known), default=self._began_ms)
         return self._now_ms - heard_ms >= GONE_MS
