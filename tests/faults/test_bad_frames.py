@@ -238,19 +238,21 @@ CONTROL = (
     Frame("nothing", b"", 1, "the daemon refused the request"),
     Frame("another version", pack({"v": 2, "action": "monitor", "timeout_ms": 5}), 1, "of different versions"),
     Frame("no timeout", pack({"v": 1, "action": "monitor"}), 1, "timeout_ms must be a whole number from 1 to"),
-    Frame("an unknown action", pack({"v": 1, "action": "dance", "timeout_ms": 5}), 1, "knows no action 'dance'"),
+    Frame(
+        "an unknown action", pack({"v": 1, "action": "dance", "timeout_ms": 5}), 1, "does not support action 'dance'"
+    ),
     Frame(
         "an action as deep as msgpack reads",
         b"\x83\xa1v\x01\xaatimeout_ms\x05\xa6action" + b"\x91" * 1_015 + b"\xc0",
         1,
-        "knows no action [[[...]]]",
+        "does not support action [[[...]]]",
     ),
     Frame("too long", bytes(9_000), 1, "frame of 9000 bytes, the limit is 8192"),
     Frame(
         "settings of another shape",
         pack({"v": 1, "action": "reload", "timeout_ms": 5, "settings": [1]}),
         1,
-        "settings must be a map of texts",
+        "settings must be a map of strings",
     ),
 )
 
@@ -290,7 +292,7 @@ PEERS = (
     Frame(
         "a field as deep as msgpack reads", FIELD + nested(1_015) + b"\0", None, "message 8 of 'n9': [[[...]]] where"
     ),
-    Frame("a number below nothing", from_peer(9, [1, "s"], -1), None, "-1 where a whole number belongs"),
+    Frame("a number below nothing", from_peer(9, [1, "s"], -1), None, "-1 is not a valid whole number"),
     Frame(
         "another cluster",
         from_peer(9, [1, "s"], 1, cluster="theirs"),
@@ -441,7 +443,7 @@ def memory_while_a_client_does_not_read(served: Served) -> int:
         client.connect(f"ipc://{served.n1.run_dir}/client.sock")
         for number in range(4_000):
             client.send(pack([number, "s", ["get", b"large"]]))
-        eventually("the log says it", lambda: "for clients that have too much unread" in served.log()[logged:])
+        eventually("the log says it", lambda: "for clients with too many unread replies" in served.log()[logged:])
         served.check()
         return served.memory()
 

@@ -381,7 +381,7 @@ def run(name: str, how: Callable[[Path], object]) -> Fault:
 
 ELSEWHERE = "nodelist.node.0.name (str) = n7\nnodelist.node.0.ring0_addr (str) = 10.0.0.7\n"
 TWO = NODES.format("10.0.0.1") + "nodelist.node.1.name (str) = n2\nnodelist.node.1.ring0_addr (str) = 10.0.0.2\n"
-OTHER_PROGRAM = "another program, or another resource's food, has that port: choose another `port`"
+OTHER_PROGRAM = "another program, or another food resource, is using that port: choose another `port`"
 PLACES = (
     Place(
         "the log's port is taken", lambda n: taken(n, 0), GENERIC, f"cannot listen on {ADDRESS}:{PORT}: Address already"
@@ -549,7 +549,7 @@ def test_a_disk_that_fills_stops_writes_before_it_is_full_and_deletes_go_on(node
                 assert client.delete(b"%d" % number)
             eventually("writes again", lambda: not node.report()["self"]["no_space"])
             assert client.put(b"again", bytes(100_000))
-        assert "there is space again" in node.log
+        assert "disk space recovered" in node.log
         assert node("stop") == OK
 
 
@@ -699,7 +699,7 @@ def test_a_damaged_store_is_quarantined_whole_and_the_reason_is_written_down(
         assert node("start") == OK, node.errors
         (aside,) = node.data_dir.glob("set-aside-*")
         assert damage.words in (aside / "why").read_text()
-        assert f"the store was moved to {aside}; this node comes back as an empty learner" in node.log
+        assert f"the store was moved to {aside}; this node restarts as an empty learner" in node.log
         kept = {path.name: path.read_bytes() for path in aside.iterdir() if path.name != "why"}
         assert kept.get("food.db-wal", b"") == before.get("food.db-wal", b"") and kept["food.db"] == before["food.db"]
         assert node.report()["keys"] == 0 and node.report()["last"] == 0

@@ -429,9 +429,9 @@ NOISE = {
     "true for a timeout": (pack({"v": 1, "action": "monitor", "timeout_ms": True}), "timeout_ms must be"),
     "no time at all": (pack({"v": 1, "action": "monitor", "timeout_ms": 0}), "timeout_ms must be"),
     "all the time": (pack({"v": 1, "action": "promote", "timeout_ms": 2**63}), "timeout_ms must be"),
-    "no action": (pack({"v": 1, "timeout_ms": 1}), "knows no action None"),
-    "an unknown action": (pack({"v": 1, "action": "explode", "timeout_ms": 1}), "knows no action 'explode'"),
-    "a list for an action": (pack({"v": 1, "action": ["monitor"], "timeout_ms": 1}), "knows no action"),
+    "no action": (pack({"v": 1, "timeout_ms": 1}), "does not support action None"),
+    "an unknown action": (pack({"v": 1, "action": "explode", "timeout_ms": 1}), "does not support action 'explode'"),
+    "a list for an action": (pack({"v": 1, "action": ["monitor"], "timeout_ms": 1}), "does not support action"),
     "too much": (pack({"v": 1, "action": "x" * 10_000, "timeout_ms": 1}), "the limit is 8192"),
 }
 
@@ -659,6 +659,6 @@ def test_a_demote_serves_until_the_successor_is_ready_but_not_for_ever(
         primary.request("promote")
     primary.wait_ms(400 if ends == "ready" else 900)
     assert primary.replica.role == ("primary" if ends == "promoted" else "backup")
-    assert any("the time is up" in line for line in primary.log) == (ends == "late")
+    assert any("the handover timed out" in line for line in primary.log) == (ends == "late")
     primary.wait_ms(HANDOVER_MS)
     assert ends == "promoted" or reply[0]["rc"] == 0

@@ -171,7 +171,7 @@ def test_a_new_primary_tells_those_who_have_just_looked_for_one(node: Node, monk
 def test_an_answer_that_nobody_takes_is_counted(node: Node) -> None:
     node.reads = False
     node.requests.reply(ClientRequest(node.clients, [b"route"], 1), Result(0, None))
-    assert node.dropped.counts == {"for a client that is gone or does not read": 1}
+    assert node.dropped.counts == {"for a client that has disconnected or does not read": 1}
 
 
 def test_many_requests_in_one_turn_do_not_look_like_a_hang(node: Node) -> None:

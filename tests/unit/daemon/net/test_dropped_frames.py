@@ -25,4 +25,4 @@ def test_many_kinds_share_one_line() -> None:
     dropped = DroppedFrames()
     for number in range(KINDS_MAX + 5):
         dropped.count(f"kind {number}")
-    assert len(dropped.counts) == KINDS_MAX + 1 and dropped.counts["of yet other kinds"] == 5
+    assert len(dropped.counts) == KINDS_MAX + 1 and dropped.counts["of other kinds"] == 5

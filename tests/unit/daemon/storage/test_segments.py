@@ -106,7 +106,7 @@ def test_damage_to_a_segment_is_noticed_when_it_is_swept(tmp_path: Path, monkeyp
     with closing(Store(tmp_path, "n1")) as store:
         store.save(save)
         store._db.execute("UPDATE segments SET data = x'90' WHERE number = 1")
-        with pytest.raises(StoreCorrupt, match="the checksum of segment 1 of the state does not fit"):
+        with pytest.raises(StoreCorrupt, match="the checksum of segment 1 of the state does not match"):
             for index in range(301, 3_000):
                 state.apply(index, put(b"k7", b"%d" % index))
                 store.save(Save(changes=state.take_changes(), commit=300))
