@@ -1,9 +1,9 @@
-"""Who may do what. Every write and every read is judged here, on the state that executes or answers it.
+"""Access control: check each read and write against the users and roles of the state that serves it.
 
 Invariants:
-- While users are on, whatever has no rule here needs the role root.
-- A write is judged when it is applied, so all nodes decide alike, and a repeated one gets the same answer.
-- A refusal depends on no value, and tells none.
+- While authentication is enabled, any operation without a rule here requires the root role.
+- A write is checked when it is applied, so all nodes decide alike, and a retry gets the same result.
+- A refusal neither depends on a stored value nor reveals one.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ from food.core.state.leases import Lease
 from food.core.state.transaction import check_structure, span
 from food.core.state.users import READ, WRITE, Table
 
-CACHED_MAX = 10_000  # callers
-KEY_CHARS_MAX = 120  # in a refusal
-ANYBODY, USER, ROOT, LEASE_READ, LEASE_WRITE = 10, 11, 12, 13, 14  # what is needed, besides READ and WRITE
+CACHED_MAX = 10_000  # callers whose rights are cached
+KEY_CHARS_MAX = 120  # of a key quoted in a refusal
+ANYBODY, USER, ROOT, LEASE_READ, LEASE_WRITE = 10, 11, 12, 13, 14  # kinds of requirement, besides READ and WRITE
 
-Requirement = tuple[int, Any, Any]  # READ or WRITE, from and to; of a lease, its number or None for all
-Refusal = tuple[str, dict[str, str]]  # an answer's status and value
+Requirement = tuple[int, Any, Any]  # (kind, start, end); for LEASE_*, start is the lease ID, or None for all leases
+Refusal = tuple[str, dict[str, str]]  # the status and value of a `Result`
 ONLY_ROOT: list[Requirement] = [(ROOT, None, None)]
 ANY_USER: list[Requirement] = [(USER, None, None)]
 
 
 class Ranges(NamedTuple):
-    """Sorted, and no two touch each other."""
+    """A set of key ranges, sorted and merged so that no two overlap or touch."""
 
     starts: list[bytes]
     ends: list[bytes | None]
@@ -49,22 +49,23 @@ class Ranges(NamedTuple):
         return cls(starts, ends)
 
     def cover(self, start: bytes, end: bytes | None) -> bool:
-        start = start or b"\0"  # the least key
+        """Return whether every key in [start, end) is in this set. An `end` of None is unbounded."""
+        start = start or b"\0"  # the smallest valid key
         if at := bisect_right(self.starts, start):
-            reach = self.ends[at - 1]
-            if reach is None or (end is not None and end <= reach):
+            covered_end = self.ends[at - 1]
+            if covered_end is None or (end is not None and end <= covered_end):
                 return True
         return end is not None and end <= start
 
 
 class Rights(NamedTuple):
-    """A caller's, under one table."""
+    """What one caller may do under the current table of users and roles."""
 
     sender: bytes
     user: str = ""
-    unrestricted: bool = False  # it has the role root, or users are off
-    ranges: tuple[Ranges, ...] = ()  # by READ and WRITE
-    refusal: Refusal | None = None  # it is no user
+    unrestricted: bool = False  # the caller has the root role, or authentication is disabled
+    ranges: tuple[Ranges, ...] = ()  # indexed by READ and WRITE
+    refusal: Refusal | None = None  # set if the caller is not a valid user
 
 
 def _denied(reason: Reason, text: str) -> Refusal:
@@ -73,25 +74,25 @@ def _denied(reason: Reason, text: str) -> Refusal:
 
 NO_USER = _denied(Reason.NO_USER, "users are on, and this request names none: log in, or use a key")
 STALE_LOGIN = _denied(Reason.OLD_LOGIN, "the user has been deleted, or has got another password: log in again")
-WITHDRAWN = _denied(Reason.PERMISSION, "this key has been withdrawn: foodctl client-key --user makes another one")
+KEY_REVOKED = _denied(Reason.PERMISSION, "this key has been withdrawn: foodctl client-key --user makes another one")
 FOREIGN_SESSION = _denied(Reason.PERMISSION, "this session is another client's")
-ASK_AGAIN: Refusal = "busy", {"text": "users have just been turned on: ask again"}
+AUTH_JUST_ENABLED: Refusal = "busy", {"text": "users have just been turned on: ask again"}
 
 
 class AccessControl:
-    """Judges by one table."""
+    """Permission checks against one version of the table of users and roles."""
 
     def __init__(self, table: Table, packed: bytes | None = None):
         self.table = table
         self.packed = packed  # None until the table has changed for the first time
         self.hash = users.hash_of(packed)
         self.by_key = {key: name for name, user in table.users.items() for key in user.keys}
-        self.work = 0  # as `State.work`
+        self.work = 0  # cost of the checks, in the units of `State.work`
         self._rights: dict[bytes, Rights] = {}
 
     @property
     def in_use(self) -> bool:
-        """Whether anybody can be refused. A withdrawn key is, even while users are off."""
+        """Whether any request can be refused. A revoked key is refused even while authentication is disabled."""
         return self.packed is not None
 
     def rights(self, caller: bytes) -> Rights:
@@ -99,22 +100,22 @@ class AccessControl:
         if found is None:
             if len(self._rights) >= CACHED_MAX:
                 self._rights.clear()
-            found = self._rights[caller] = self._work_out(*callers.parse_caller(caller))
+            found = self._rights[caller] = self._compute_rights(*callers.parse_caller(caller))
         return found
 
-    def _work_out(self, sender: bytes, name: str | None, generation: int) -> Rights:
+    def _compute_rights(self, sender: bytes, name: str | None, generation: int) -> Rights:
         table = self.table
         if len(sender) == users.PUBLIC_KEY_BYTES:
             if sender not in self.by_key:
-                return Rights(sender, refusal=WITHDRAWN)
+                return Rights(sender, refusal=KEY_REVOKED)
             name = self.by_key[sender]
         elif sender == callers.SHARED:
             name = users.SHARED
         if not table.enabled or (sender == callers.NODE and name is None):
             return Rights(sender, name or "", unrestricted=True)
         if not name:
-            return Rights(sender, refusal=NO_USER if sender else ASK_AGAIN)
-        # No certificate may stand for the built-in user, who has the role root without anybody's grant.
+            return Rights(sender, refusal=NO_USER if sender else AUTH_JUST_ENABLED)
+        # A certificate must not authenticate as the built-in user, which has the root role by default.
         user = None if name == users.SHARED and sender != callers.SHARED else table.users.get(name)
         if generation and (user is None or user.generation != generation):
             return Rights(sender, refusal=STALE_LOGIN)
@@ -125,7 +126,10 @@ class AccessControl:
         return Rights(sender, name, users.ROOT in user.roles, ranges)
 
     def check(self, rights: Rights, needs: Iterable[Requirement], leases: Mapping[int, Lease]) -> Refusal | None:
-        """Call it unless `rights.free`."""
+        """Return the refusal for the first requirement that `rights` does not meet, or None.
+
+        Do not call this if `rights.unrestricted` is set.
+        """
         for kind, first, end in needs:
             if kind == ANYBODY:
                 continue
@@ -133,17 +137,19 @@ class AccessControl:
                 return rights.refusal
             if kind <= WRITE:
                 if not rights.ranges[kind].cover(first, end):
-                    return _lacks(rights, kind, _range_text(first, end))
+                    return _permission_denied(rights, kind, _range_text(first, end))
             elif kind == ROOT:
                 return _denied(Reason.PERMISSION, f"the user {rights.user!r} needs the role root for this")
             elif kind != USER:
                 right = READ if kind == LEASE_READ else WRITE
                 named = leases.values() if first is None else [leases[first]] if first in leases else []
-                if not all(self._cover_keys(rights.ranges[right], lease.keys) for lease in named):
-                    return _lacks(rights, right, "all keys of " + ("all leases" if first is None else f"lease {first}"))
+                if not all(self._covers_keys(rights.ranges[right], lease.keys) for lease in named):
+                    return _permission_denied(
+                        rights, right, "all keys of " + ("all leases" if first is None else f"lease {first}")
+                    )
         return None
 
-    def _cover_keys(self, ranges: Ranges, keys: set[bytes]) -> bool:
+    def _covers_keys(self, ranges: Ranges, keys: set[bytes]) -> bool:
         self.work += 1 + len(keys) // 16
         if not keys or ranges.cover(min(keys), max(keys) + b"\0"):
             return True
@@ -151,7 +157,7 @@ class AccessControl:
         return all(ranges.cover(key, key + b"\0") for key in keys)
 
 
-def _lacks(rights: Rights, kind: int, what: str) -> Refusal:
+def _permission_denied(rights: Rights, kind: int, what: str) -> Refusal:
     verb = "read" if kind == READ else "write"
     return _denied(Reason.PERMISSION, f"the user {rights.user!r} may not {verb} {what}: foodctl role grant allows it")
 
@@ -169,28 +175,29 @@ def _range_text(first: bytes, end: bytes | None) -> str:
 
 
 def command_requirements(op: str, args: Sequence[Any], sender: bytes) -> Iterable[Requirement]:
-    """What a checked command needs."""
+    """Return the permissions that a validated command requires."""
     if op in ("put", "del"):
         return ((WRITE, args[0], args[0] + b"\0"),)
-    if op == "cas":  # its refusal tells the key's revision
+    if op == "cas":  # requires READ too, because a failed compare reveals the key's revision
         return [(kind, args[0], args[0] + b"\0") for kind in (READ, WRITE)]
     if op == "txn":
-        return dict.fromkeys(chain(ANY_USER, _of_transaction(*args)))  # many puts may name the same lease
+        return dict.fromkeys(chain(ANY_USER, _transaction_requirements(*args)))  # many puts may name the same lease
     if op == "revoke":
         return [(LEASE_WRITE, args[0], None)]
-    # A gateway's sessions serve all its clients. And whoever has lost its rights can still end a write that is open.
+    # A gateway's sessions serve all its clients. A caller that has lost its rights can still close its session, to
+    # end a pending write.
     if op == "close" or (op == "open" and sender == callers.NODE):
         return []
     return ANY_USER if op in ("open", "grant") else ONLY_ROOT
 
 
-def _of_transaction(compares: Sequence[Any], *branches: Sequence[Any]) -> Iterator[Requirement]:
-    """Of both branches, at any depth."""
+def _transaction_requirements(compares: Sequence[Any], *branches: Sequence[Any]) -> Iterator[Requirement]:
+    """Yield the permissions that a transaction's compares and both its branches require, at any depth."""
     for compare in compares:
         yield READ, *span(compare[3:])
     for name, *args in chain(*branches):
         if name == "txn":
-            yield from _of_transaction(*args)
+            yield from _transaction_requirements(*args)
         elif name == "put":
             yield WRITE, *span(args[:1])
             if args[2]:
@@ -204,7 +211,7 @@ def _of_transaction(compares: Sequence[Any], *branches: Sequence[Any]) -> Iterat
 
 
 def as_refused_txn(op: str, args: Sequence[Any]) -> list[Any]:
-    """The arguments of a transaction that needs the same as this put, cas or txn, and that never changes anything."""
+    """Return the arguments of a no-op transaction that requires the same permissions as this put, cas or txn."""
     if op == "txn":
         inner = _without_values(["txn", *args])
     else:
@@ -219,7 +226,7 @@ def _without_values(op: Sequence[Any]) -> Sequence[Any]:
 
 
 def query_requirements(op: object, args: Sequence[Any]) -> Iterable[Requirement]:
-    """What a read needs. Its arguments have not been checked."""
+    """Return the permissions that a query requires. Its arguments have not been validated yet."""
     match op, args:
         case "get", [bytes(key)]:
             return [(READ, key, key + b"\0")]
@@ -238,7 +245,7 @@ def query_requirements(op: object, args: Sequence[Any]) -> Iterable[Requirement]
         case "txn", _:
             try:
                 check_structure(args)
-            except InvalidCommand:  # the answer says what is wrong, and nothing else
+            except InvalidCommand:  # the reply reveals only why the transaction is malformed
                 return ANY_USER
             return command_requirements("txn", args, b"")
         case "leases", [] | ["by end"]:

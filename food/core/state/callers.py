@@ -1,4 +1,4 @@
-"""Who asks: the sender, whom the daemon has recognised, and the user whom a node's own program speaks for."""
+"""The identity behind a request: the sender that the daemon authenticated, and the user that it acts for."""
 
 from __future__ import annotations
 
@@ -9,19 +9,20 @@ NAME_BYTES_MAX = 128
 # Senders besides the public keys of users. A session belongs to its sender.
 NODE = b"node"  # root on a node, or a gateway
 SHARED = b"shared"  # whoever has the clients' shared key, or is in the group of client.sock
-STRANGER = b"stranger"  # without any key, or with a wrong proof
+STRANGER = b"stranger"  # has no key, or sent an invalid proof
 
 
 class Caller(bytes):
-    """In the form in which the primary puts it in front of a command, from log version 4 on."""
+    """An encoded caller identity, which the primary prepends to each command from log version 4 on."""
 
     __slots__ = ()
 
     @classmethod
     def of(cls, sender: bytes, user: str | None = None, generation: int = 0) -> Caller:
-        """Only NODE names a user: "" for a client that has not said who it is, None for itself.
+        """Encode a sender and the user that it acts for.
 
-        `generation` is the user's at the login. 0 is any one: a certificate has named the user.
+        Only NODE names a user: "" for an unauthenticated client, None for itself. `generation` is the user's
+        generation at login; 0 matches any, and means that a certificate identified the user.
         """
         assert sender == NODE or user is None
         packed = msgpack.packb([sender, user, generation])
@@ -29,18 +30,21 @@ class Caller(bytes):
 
 
 ROOT = Caller.of(NODE)
-GATEWAY = Caller.of(NODE, None, 1)  # as ROOT, and its watches are told when the users have changed
+GATEWAY = Caller.of(NODE, None, 1)  # like ROOT, but its watches are also notified when users or roles change
 ANONYMOUS = Caller.of(STRANGER)
-UNKNOWN = Caller.of(b"")  # the daemon has not looked, because nobody had made a user when the request came
+UNKNOWN = Caller.of(b"")  # not authenticated, because no users existed when the request arrived
 
 
 def parse_caller(caller: bytes) -> tuple[bytes, str | None, int]:
-    """The arguments of `Caller.of`."""
+    """Decode a caller into (sender, user, generation)."""
     sender, user, generation = msgpack.unpackb(caller[2:])
     return sender, user, generation
 
 
 def split_caller(entry: bytes) -> tuple[bytes, bytes]:
-    """The caller and the command. There is no caller in older entries, and in those of the primary itself."""
+    """Split a log entry into its caller prefix and its command.
+
+    The prefix is empty in entries from before log version 4, and in those that the primary itself creates.
+    """
     at = 2 + entry[1] if entry[0] == CALLER_MARKER else 0
     return entry[:at], entry[at:]

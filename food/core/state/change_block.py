@@ -1,4 +1,4 @@
-"""A stretch of consecutive changes, which can be searched by key once somebody needs that."""
+"""Blocks of consecutive changes in the history, with an index by key that is built on demand."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 from food.core.state.rows import Row
 
-CHANGE_BYTES = 230  # of memory that a change takes besides its key and the row before, with its share of an index
+CHANGE_BYTES = 230  # memory per change, including its share of an index but not its key and previous row
 
 
 class Change(NamedTuple):
-    """One key's. All changes of one command have the same revision, and it changes a key once at most."""
+    """A change of one key. A command's changes share one revision, and it changes each key at most once."""
 
     revision: int
     key: bytes
@@ -19,16 +19,16 @@ class Change(NamedTuple):
     before: Row | None
 
 
-# A change in a block is a plain tuple: every write makes one, and it is made in half the time.
+# Blocks store changes as plain tuples: every write creates one, and that takes half the time of a NamedTuple.
 PlainChange = tuple[int, bytes, Row | None, Row | None]
 
 
 class KeyIndex(NamedTuple):
-    """What some changes did, in the order of keys."""
+    """A summary of a sequence of changes, sorted by key."""
 
     keys: list[bytes]
-    rows: list[Row | None]  # of those keys, before the first of the changes
-    created: list[bytes]  # a key is here as often as it was created
+    rows: list[Row | None]  # each key's row before its first change
+    created: list[bytes]  # a key appears once for each time it was created
     deleted: list[bytes]
 
     @classmethod
@@ -40,26 +40,26 @@ class KeyIndex(NamedTuple):
         return cls(keys, [*map(first.__getitem__, keys)], created, deleted)
 
     def growth(self, start: bytes, end: bytes | None) -> int:
-        """How many more keys a range has after the changes than before."""
+        """Return the net number of keys that the changes added to [start, end)."""
         return len(index_range(self.created, start, end)) - len(index_range(self.deleted, start, end))
 
 
 def index_range(keys: list[bytes], start: bytes, end: bytes | None) -> range:
-    """Where the keys from `start` on and before `end` are in a sorted list."""
+    """Return the positions of the keys in [start, end) in a sorted list."""
     first = bisect_left(keys, start)
     return range(first, len(keys) if end is None else bisect_left(keys, end, first))
 
 
 class Block:
-    """A revision's changes may lie in several blocks."""
+    """Consecutive changes in the history. One revision's changes may span several blocks."""
 
     __slots__ = ("bytes", "changes", "index", "saved")
 
     def __init__(self, changes: list[PlainChange], size: int = 0, saved: int = 0):
         self.changes = changes
         self.bytes = size
-        self.saved = saved  # so many of the changes were handed to the store
-        self.index: KeyIndex | None = None  # only of a block that is full
+        self.saved = saved  # number of changes already handed to storage
+        self.index: KeyIndex | None = None  # only full blocks are indexed
 
     @property
     def first(self) -> int:

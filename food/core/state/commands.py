@@ -1,9 +1,9 @@
-"""What a command looks like: its parts, their limits, and the first version of the log that may hold it.
+"""The format of commands: their arguments, their limits, and the log version that each requires.
 
 A command is msgpack [session, seq, done, op, args…] (food/client/WIRE.md).
 
-Every member must be able to apply every entry. So the log has a version, which the primary raises by an entry of its
-own, once all members know the next one. Until then newer operations are refused.
+Every member must be able to apply every entry, so the log has a version. The primary raises it with a special entry
+once all members support the next version. Until then, newer operations are refused.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from food.core.state.callers import split_caller
 from food.shared.unpack import unpack_one
 
 KEY_BYTES_MAX = 1024
-VALUE_BYTES_MAX = 1536 * 1024  # as in etcd. Only the primary checks it, so it is no part of the log's version
-PARTS_MAX = 128  # in one list, so also the operations in one list of a transaction
-RAISED_REVISION_MAX = 2**62  # leaves as many for writes
+VALUE_BYTES_MAX = 1536 * 1024  # as in etcd. Only the primary checks it, so changing it needs no new log version
+PARTS_MAX = 128  # items in one list, which also limits the operations in a transaction's branch
+RAISED_REVISION_MAX = 2**62  # leaves as many revisions again for writes
 TTL_MS_MIN, TTL_MS_MAX = 1_000, 10**13  # of a lease
 SCAN_MAX = 10_000  # keys in one page
-GETS_MAX, GETS_VALUE_BYTES_MAX = 128, 16 * 1024  # keys in the query `gets`, and of each value that it shows
+GETS_MAX, GETS_VALUE_BYTES_MAX = 128, 16 * 1024  # keys in a `gets` query, and size of each value it returns
 BATCHED_QUERIES_MAX = 4  # queries in one request, which all see the same state
 
-# The newest version that this food can apply. Whatever changes the effect of a command needs a newer one, even another
-# value of a limit that `State.apply` checks: else nodes of two versions of food come to different states.
+# The newest log version that this release can apply. Any change to a command's effect needs a new version, even a
+# new value of a limit that `State.apply` checks. Otherwise nodes of different releases would diverge.
 LOG_VERSION = 4
-# The primary raises the log to this version only for a command that needs it. Until then a node can go back.
+# The primary raises the log to this version only when a command needs it. Until then, nodes can be downgraded.
 ON_DEMAND_VERSION = 4
-CLUSTER_SESSIONS_VERSION = 3  # from this version on, a session's number depends on the cluster, too
+CLUSTER_SESSIONS_VERSION = 3  # from this version on, session IDs also depend on the cluster ID
 IMPORT_OPS = ("import_begin", "import_rows", "import_end", "import_give_up")  # food/core/state/imports.py
-# The others are as old as version 1.
+# Operations that are not listed exist since version 1.
 MIN_LOG_VERSION = {
     "txn": 2,
     "grant": 2,
@@ -43,7 +43,7 @@ MIN_LOG_VERSION = {
     "auth": 4,
     **dict.fromkeys(IMPORT_OPS, 4),
 }
-# The table of users has its own bound.
+# Operations that are allowed on a full disk. `auth` is one because the table of users has its own size limit.
 NEED_NO_SPACE = ("open", "close", "del", "revoke", "compact", "raise", "auth", "import_end", "import_give_up")
 
 # The types of each operation's arguments.
@@ -70,7 +70,7 @@ _SHAPES: dict[str, list[type]] = {op: [int, int, int, str, *types] for op, types
 
 
 class InvalidCommand(ValueError):
-    """A command that is refused, and changes nothing. `code` is the answer's status.
+    """A command was refused and changed nothing. `code` is the reply's status.
 
     `reason` distinguishes the causes that share a code. Released clients and gateways match some of the texts instead;
     tests/unit/conditions/test_refusals.py pins those.
@@ -79,22 +79,22 @@ class InvalidCommand(ValueError):
     def __init__(self, code: str, text: str, reason: Reason | None = None):
         super().__init__(text)
         self.code = code
-        self.fields = {"text": text, "reason": reason} if reason else {"text": text}  # the answer's value
+        self.fields = {"text": text, "reason": reason} if reason else {"text": text}  # the reply's value
 
 
 class NeedsVersion(InvalidCommand):
-    """A sound command for which the log must first be raised to ON_DEMAND_VERSION."""
+    """A valid command requires the log version to be raised to ON_DEMAND_VERSION first."""
 
     def __init__(self, what: str):
         super().__init__("refused", f"{what} need food 0.2.0 or newer on every member")
 
 
 def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
-    """Splits a command into session, seq, done, op, args. Raises InvalidCommand, saying what is wrong."""
+    """Decode a command into (session, seq, done, op, args). Raise InvalidCommand if it is malformed."""
     try:
         parts = unpack_one(command, PARTS_MAX)
     except ValueError as error:
-        if "max_array_len" in str(error):  # msgpack has no class for that
+        if "max_array_len" in str(error):  # msgpack has no exception class for this error
             text = f"a list in the command has more than {PARTS_MAX} items: split the transaction"
             raise InvalidCommand("too_large", text) from None
         raise InvalidCommand("bad_request", f"the command is not msgpack: {error}") from None
@@ -107,7 +107,7 @@ def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
     ):
         return parts[0], parts[1], parts[2], parts[3], parts[4:]
     match parts:
-        # A bool counts as a number in front of the operation: older logs may hold such commands.
+        # Accept bools for session, seq and done: older logs may hold such commands.
         case [int(session), int(seq), int(done), str(op), *args] if op in OPS:
             if [*map(type, args)] == OPS[op]:
                 return int(session), int(seq), int(done), op, args
@@ -118,13 +118,16 @@ def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
 
 
 def decode_committed(command: bytes) -> tuple[int, int, int, str, list[Any]]:
-    """As `decode`, and faster: the primary checked the command before it entered the log. Skips its caller."""
+    """Decode a command from the log into (session, seq, done, op, args), skipping its caller prefix.
+
+    This is faster than `decode` because it omits validation, which the primary did before appending the command.
+    """
     parts = msgpack.unpackb(split_caller(command)[1])
     return parts[0], parts[1], parts[2], parts[3], parts[4:]
 
 
 def is_valid_gets(keys: Sequence[Any]) -> bool:
-    """The arguments of the query `gets`."""
+    """Return whether `keys` are valid arguments for the `gets` query."""
     return len(keys) <= GETS_MAX and {*map(type, keys)} == {bytes}
 
 
@@ -141,16 +144,16 @@ def check_value(value: bytes) -> None:
 
 
 def needs_space(op: str, args: list[Any]) -> bool:
-    """Whether a command may make the state larger. The others are allowed on a full disk."""
+    """Return whether a command may enlarge the state. Other commands are allowed on a full disk."""
     return has_put(args[1:]) if op == "txn" else op not in NEED_NO_SPACE
 
 
 def has_put(branches: Sequence[Any]) -> bool:
-    """Whether a put is among a transaction's operations, nested ones included."""
+    """Return whether any branch of a transaction contains a put, including in nested transactions."""
     return any(op[0] == "put" or (op[0] == "txn" and has_put(op[2:])) for branch in branches for op in branch)
 
 
 def revoke_command(lease: int) -> bytes:
-    """The command with which a primary ends a lease."""
+    """Return the command that the primary appends to revoke an expired lease."""
     command: bytes = msgpack.packb([0, 0, 0, "revoke", lease])
     return command

@@ -1,7 +1,7 @@
-"""The size of a state as the quota counts it, and by how much a command would raise it.
+"""Compute the state's size as the quota counts it, and how much a command would increase it.
 
-The count is close to the memory that the state takes, but unlike that it is the same on every node, and falls with each
-deletion. Sessions are left out: their number is bounded, and no operator could delete them to make room.
+The size approximates the state's memory use, but is the same on every node and falls with each deletion. Sessions are
+not counted: their number is bounded, and an operator could not delete them to free space.
 """
 
 from __future__ import annotations
@@ -16,19 +16,21 @@ from food.core.state import imports
 from food.core.state.machine import State
 from food.core.state.transaction import span
 
-KEY_BYTES = 320  # of memory for each key, besides its own bytes and its value's
+KEY_BYTES = 320  # memory overhead per key, besides the key and its value
 LEASE_BYTES = 1024
 
 
 class Put(NamedTuple):
     key: bytes
     value: bytes
-    lease: int | None = 0  # None: the key keeps the one that it has
+    lease: int | None = 0  # None keeps the key's current lease
 
 
 class Growth(NamedTuple):
+    """The increase in the state's size that a command would cause."""
+
     size: int  # 0 if the state would shrink
-    offset_by: list[bytes]  # keys that a transaction deletes or shortens, and without which it would grow by more
+    offset_by: list[bytes]  # keys that a transaction deletes or shortens, and whose freed space is deducted from `size`
 
 
 def size(state: State) -> int:
@@ -36,7 +38,7 @@ def size(state: State) -> int:
 
 
 def puts(op: str, args: Sequence[Any]) -> Iterator[Put]:
-    """Every value that a checked command may write, whichever way its compares go."""
+    """Yield every put that a validated command may perform, whatever the outcome of its compares."""
     if op == "txn":
         for name, *more in chain(args[1], args[2]):
             yield from puts(name, more)
@@ -49,25 +51,25 @@ def puts(op: str, args: Sequence[Any]) -> Iterator[Put]:
 
 
 def new_leases(state: State, op: str, args: Sequence[Any]) -> int:
-    """How many a checked command may add."""
+    """Return the number of leases that a validated command may add."""
     if op == imports.ROWS:
         return sum(number not in state.leases for number, _ in msgpack.unpackb(args[1]))
     return op == "grant"
 
 
 def of_import(args: Sequence[Any]) -> int:
-    """The size of the state once the import that these arguments announce has ended."""
+    """Return the state's size after the import that these `import_begin` arguments announce."""
     _, keys, leases, data_bytes, *_ = args
     return int(data_bytes + KEY_BYTES * keys + LEASE_BYTES * leases)
 
 
 def upper_bound(op: str, args: Sequence[Any]) -> int:
-    """By how much a command can raise the size of any state. Quick, because it looks up no key."""
+    """Return the most that a command can add to the size of any state. This is fast because it looks up no key."""
     if op == "put":
         return KEY_BYTES + len(args[0]) + len(args[1])
     if op == "txn":
         most = 0
-        for part in chain(args[1], args[2]):  # as `puts`, which takes five times as long
+        for part in chain(args[1], args[2]):  # `puts` inlined, which is five times as fast
             if part[0] == "txn":
                 most += upper_bound("txn", part[1:])
             elif part[0] == "put" and part[2] is not None:
@@ -80,13 +82,13 @@ def upper_bound(op: str, args: Sequence[Any]) -> int:
 
 
 def of_put(state: State, key: bytes, value_bytes: int) -> int:
-    """Below 0 if the value gets shorter."""
+    """Return the change in the state's size from putting one key. It is negative if the value gets shorter."""
     row = state.rows.get(key)
     return value_bytes - row.size if row else KEY_BYTES + len(key) + value_bytes
 
 
 def of_command(state: State, op: str, args: Sequence[Any]) -> Growth:
-    """Of a transaction, the larger branch counts."""
+    """Return how much a command would grow the state. For a transaction, the larger branch counts."""
     if op == "txn":
         then, otherwise = _of_branch(state, args[1]), _of_branch(state, args[2])
         return Growth(max(then.size, otherwise.size), then.offset_by + otherwise.offset_by)
@@ -94,7 +96,7 @@ def of_command(state: State, op: str, args: Sequence[Any]) -> Growth:
 
 
 def _added(state: State, op: str, args: Sequence[Any]) -> int:
-    """Without regard to what is deleted or shortened."""
+    """Return the bytes that a command's puts add, ignoring what it deletes or shortens."""
     if op == "txn":
         return max(sum(_added(state, name, more) for name, *more in branch) for branch in args[1:])
     return sum(max(0, of_put(state, key, len(value))) for key, value, _ in puts(op, args))
@@ -113,7 +115,10 @@ def _of_branch(state: State, ops: Sequence[Any]) -> Growth:
 
 
 def _freed(state: State, ops: Sequence[Any]) -> Iterator[tuple[bytes, int]]:
-    """What these operations certainly free, by key. A nested transaction may take its other branch."""
+    """Yield (key, bytes) for the space that a transaction branch is certain to free.
+
+    Nested transactions are ignored, because they may take either branch.
+    """
     for name, *args in ops:
         if name == "del":
             for key in state.keys.irange(*span(args), inclusive=(True, False)):

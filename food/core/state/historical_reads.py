@@ -1,4 +1,4 @@
-"""The keys as they were at an older revision: today's, corrected by what has changed since."""
+"""Read keys at an older revision, by undoing the changes since then on the current rows."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from food.core.state.rows import Row
 from food.shared.queries import Page
 
 CORRECTIONS_MAX = 20_000  # for one page: about 10 ms
-SHARES = (1024, 256, 64, 16, 4, 1)  # keys that a page takes from each index, if it cannot take all
-PAGE_KEYS_MIN = 500  # of today's keys that a page looks at: most of them may be new
+SHARES = (1024, 256, 64, 16, 4, 1)  # decreasing limits on keys per index, tried until a page fits CORRECTIONS_MAX
+PAGE_KEYS_MIN = 500  # minimum of current keys examined per page, because most may be newer than the revision
 NOT_SORTED_YET = Result("busy", {"text": "the changes since that revision are being sorted: try again"})
 
 
 class State(Protocol):
-    """What is needed of the replicated state."""
+    """The part of the replicated state that historical reads use."""
 
     revision: int
     compacted: int
@@ -32,12 +32,12 @@ class State(Protocol):
     recent: RecentChanges
 
     def count(self, start: bytes, end: bytes | None) -> int:
-        """How many keys a range has."""
+        """Return the number of keys in [start, end)."""
 
     def page_of(
         self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool
     ) -> tuple[list[Any], bytes | None]:
-        """A page of these keys, and the next key if there are more."""
+        """Return one page of rows for `keys`, and the next page's first key if there are more."""
 
 
 def present_keys(state: State, start: bytes, end: bytes | None) -> Iterator[bytes]:
@@ -48,7 +48,7 @@ def present_keys(state: State, start: bytes, end: bytes | None) -> Iterator[byte
 
 
 def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit: int, keys_only: bool) -> Result:
-    """A page as it was at one revision, and that revision: the next pages can show the same moment.
+    """Return one page of a key range at `revision`, with that revision so that later pages can use it too.
 
     If much has changed since, the page may end early, even before it has found a key.
     """
@@ -56,14 +56,14 @@ def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit:
     if revision == state.revision:
         page: Page = *state.page_of(present, state.rows, limit, keys_only), revision
         return Result(0, page)
-    most = min(SCAN_MAX, max(limit, PAGE_KEYS_MIN))
-    keys = [*islice(present, most + 1)]
-    to = keys[most] if len(keys) > most else end
+    keys_max = min(SCAN_MAX, max(limit, PAGE_KEYS_MIN))
+    keys = [*islice(present, keys_max + 1)]
+    to = keys[keys_max] if len(keys) > keys_max else end
     indexes = _indexes(state, revision, start, to)
     if isinstance(indexes, Result):
         return indexes
-    changed, to, looked_at = _corrections(indexes, start, to)
-    state.work += (len(keys) + looked_at) // 2
+    changed, to, examined = _corrections(indexes, start, to)
+    state.work += (len(keys) + examined) // 2
     rows = {key: state.rows[key] for key in keys if key not in changed and (to is None or key < to)}
     rows |= {key: row for key, row in changed.items() if row}
     found, following = state.page_of(iter(sorted(rows)), rows, limit, keys_only)
@@ -79,7 +79,7 @@ def count_at(state: State, revision: int, start: bytes, end: bytes | None) -> Re
 
 
 def check_revision(state: State, revision: int) -> Result | None:
-    """Why that revision cannot be read."""
+    """Return an error result if `revision` is in the future, compacted or was skipped; otherwise None."""
     recent = state.recent
     if revision > state.revision:
         return Result("future", {"text": f"revision {revision} is still to come: this node is at {state.revision}"})
@@ -93,7 +93,7 @@ def check_revision(state: State, revision: int) -> Result | None:
 
 
 def _indexes(state: State, revision: int, start: bytes, end: bytes | None) -> list[KeyIndex] | Result:
-    """Of the changes since that revision, or why it cannot be read."""
+    """Return the key indexes of the changes after `revision`, or an error result if it cannot be read now."""
     if refused := check_revision(state, revision):
         return refused
     recent = state.recent
@@ -106,19 +106,29 @@ def _indexes(state: State, revision: int, start: bytes, end: bytes | None) -> li
 def _corrections(
     indexes: Sequence[KeyIndex], start: bytes, end: bytes | None
 ) -> tuple[dict[bytes, Row | None], bytes | None, int]:
-    """The keys of a range that have changed, with their rows as they were; None: there was no such key.
+    """Return (former rows of the changed keys in a range, end of the part covered, number of rows examined).
 
-    If those are too many, only the range's beginning is looked at. So the second result is where that ends, which is
-    after `start`. The third is how many rows were looked at.
+    A former row is None if the key did not exist. If too many keys have changed, only the beginning of the range is
+    covered. The returned end is always after `start`.
     """
-    places = [index_range(index.keys, start, end) for index in indexes]
+    positions = [index_range(index.keys, start, end) for index in indexes]
     for share in SHARES:
-        if sum(map(len, places)) <= CORRECTIONS_MAX:
+        if sum(map(len, positions)) <= CORRECTIONS_MAX:
             break
-        cuts = [index.keys[place[share]] for index, place in zip(indexes, places, strict=True) if len(place) > share]
+        cuts = [
+            index.keys[position_range[share]]
+            for index, position_range in zip(indexes, positions, strict=True)
+            if len(position_range) > share
+        ]
         end = min(cuts, default=end)
-        places = [index_range(index.keys, start, end) for index in indexes]
+        positions = [index_range(index.keys, start, end) for index in indexes]
     found: dict[bytes, Row | None] = {}
-    for index, place in zip(reversed(indexes), reversed(places), strict=True):  # the oldest row stays
-        found.update(zip(index.keys[place.start : place.stop], index.rows[place.start : place.stop], strict=True))
-    return found, end, sum(map(len, places))
+    for index, position_range in zip(reversed(indexes), reversed(positions), strict=True):  # the oldest row wins
+        found.update(
+            zip(
+                index.keys[position_range.start : position_range.stop],
+                index.rows[position_range.start : position_range.stop],
+                strict=True,
+            )
+        )
+    return found, end, sum(map(len, positions))

@@ -1,18 +1,18 @@
-"""Imports: an empty store takes another store's keys with their revisions and versions, its leases and its users.
+"""Imports: load another store's keys, leases and users into an empty store, preserving revisions and versions.
 
-    import_begin    name, keys, leases, bytes, revision, users    announces all that will come
-    import_rows     name, packed leases, packed rows              what is there already is skipped
-    import_end      name                                          shows the store
-    import_give_up                                                deletes a part; the last one ends the import
+    import_begin    name, keys, leases, bytes, revision, users    announces the totals
+    import_rows     name, packed leases, packed rows              adds those not yet present
+    import_end      name                                          makes the keys visible
+    import_give_up                                                deletes one batch; the last ends the import
 
 Invariants:
-- An import begins only in a store without keys and leases. While it is under way, nothing else changes or shows them.
+- An import begins only in a store without keys and leases. While it runs, nothing else changes or reads them.
 - The store never holds more than was announced, and an import ends only once it holds exactly that.
-- The end raises the revision above every row's and every former one. Nobody can read or watch from before it.
-- The users come with the end, in the same step. So the keys are never open, and the importer is never locked out.
-- Once giving up has begun, only giving up goes on. It leaves the revision and the users as they were.
+- The end raises the revision above every row's and every earlier one. No read or watch can start before it.
+- The users are loaded atomically with the end, so keys are never unprotected and the importer is never locked out.
+- Once an abort has begun, the import can only be aborted further. That leaves the revision and the users unchanged.
 
-Whatever is known of an import is a record of the state, so it survives restarts, failovers and snapshots.
+An import's progress is a record in the replicated state, so it survives restarts, failovers and snapshots.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ INACTIVE, FILLING, ABORTING = range(3)
 NAME_CHARS_MAX = 128
 ITEMS_MAX = 4_000  # leases, and rows, in one command: about 30 ms on every node
 ROW_TYPES = [bytes, bytes, int, int, int, int]
-KEYLESS_READS = ("may", "auth", "history")  # these go on during an import
+KEYLESS_READS = ("may", "auth", "history")  # queries that are still served during an import
 
 IMPORT_IN_PROGRESS = Result(
     "refused",
@@ -64,16 +64,16 @@ IMPORT_IN_PROGRESS = Result(
 
 
 class Import(NamedTuple):
-    """The import that is under way, or the last one."""
+    """The record of the running import, or of the most recent one."""
 
     phase: int = INACTIVE
-    since: int = 0  # whoever knows an older revision knows other keys: food/core/watches.py
-    name: str = ""  # the importer's for this content; "" after giving up
+    since: int = 0  # earlier revisions belong to the keys from before the import: food/core/watches.py
+    name: str = ""  # identifies the content; chosen by the importer, "" after an abort
     keys: int = 0
     leases: int = 0
-    size: int = 0  # of keys and values
-    revision: int = 0  # the store's after the end
-    users: bytes = b""  # a packed table, until the end; b"": the cluster keeps its own
+    size: int = 0  # total bytes of keys and values
+    revision: int = 0  # the store's revision after the import
+    users: bytes = b""  # a packed table, kept until the end; b"" keeps the cluster's own users
 
     def pack(self) -> bytes:
         packed: bytes = msgpack.packb(self)
@@ -81,7 +81,7 @@ class Import(NamedTuple):
 
     @classmethod
     def unpack(cls, data: bytes) -> Import:
-        """Raises ValueError."""
+        """Decode a packed import record. Raise ValueError if it is malformed."""
         match unpack_one(data, len(cls._fields)):
             case [0 | 1 | 2 as phase, since, str(name), keys, leases, size, revision, bytes(users)] if all(
                 map(is_uint63, (phase, since, keys, leases, size, revision))
@@ -91,7 +91,7 @@ class Import(NamedTuple):
 
     @property
     def hash(self) -> int:
-        """Its part of the state's hash."""
+        """This record's contribution to the state hash."""
         if self == NO_IMPORT:
             return 0
         return int.from_bytes(blake2b(b"import " + self.pack(), digest_size=HASH_BYTES).digest(), "big")
@@ -101,7 +101,7 @@ NO_IMPORT = Import()
 
 
 class State(Protocol):
-    """What an import needs of the replicated state."""
+    """The part of the replicated state that imports use."""
 
     revision: int
     compacted: int
@@ -113,39 +113,41 @@ class State(Protocol):
     imported: Import
 
     def record_import(self, imported: Import) -> None:
-        """Replaces the record."""
+        """Replace the import record."""
 
     def begin_history(self, since: int) -> None:
-        """Forgets all changes."""
+        """Discard the change history, and start a new one after revision `since`."""
 
     def mark_emptied(self) -> None:
-        """The store may drop all rows that it has."""
+        """Record that the state has no keys, so that storage may drop all its rows."""
 
     def load_row(self, key: bytes, row: Row | None) -> None:
-        """Adds a row or takes it away, without a revision or an event."""
+        """Add a row, or remove it if `row` is None, without a new revision or a watch event."""
 
     def load_lease(self, number: int, lease: Lease | None) -> None:
-        """Adds a lease or takes it away."""
+        """Add a lease, or remove it if `lease` is None."""
 
     def change_users(self, index: int, change: str, args: list[Any]) -> None:
-        """Raises InvalidCommand."""
+        """Apply a change to the users and roles. Raise InvalidCommand if it is refused."""
 
-    bytes: int  # last, because it hides the type
+    bytes: int  # declared last, because it shadows the builtin
 
 
 # --- Before a command enters the log ---
 
 
 def check(state: State, op: str, args: Sequence[Any]) -> None:
-    """Raises InvalidCommand. An import that would be refused must not raise the log's version: that bars the way
-    back."""
+    """Validate an import command before it enters the log, and raise InvalidCommand if it is refused.
+
+    An import that would be refused must not raise the log version, because that prevents a downgrade.
+    """
     if op == BEGIN:
         _check_announcement(*args)
     elif op == ROWS:
         _check_items(*args[1:])
     if state.log_version < ON_DEMAND_VERSION:
         if op != BEGIN:
-            raise _none_under_way()
+            raise _no_import_error()
         _require_empty(state, args[0])
         raise NeedsVersion("imports")
 
@@ -159,18 +161,18 @@ def _check_announcement(name: str, keys: int, leases: int, size: int, revision: 
         raise InvalidCommand("bad_request", f"an import can raise the revision to {RAISED_REVISION_MAX} at most")
     if leases > LEASES_MAX:
         raise InvalidCommand("too_large", f"{leases} leases: a store has at most {LEASES_MAX}")
-    if users:  # with the longest numbers that the table may have at the end
+    if users:  # check the table's size with the longest numbers that it may have at the end
         Table(revision=RAISED_REVISION_MAX).with_change(RAISED_REVISION_MAX, "load", [users])
 
 
 def _check_items(leases: bytes, rows: bytes) -> None:
-    for lease in _listed(leases):
+    for lease in _unpack_list(leases):
         match lease:
             case [number, int(ttl_ms)] if is_int64(number) and number and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
                 continue
         text = f"a lease is [number, ttl_ms], with a number other than 0, and {TTL_MS_MIN} to {TTL_MS_MAX} ms to live"
         raise InvalidCommand("bad_request", text)
-    for row in _listed(rows):
+    for row in _unpack_list(rows):
         if type(row) is not list or [*map(type, row)] != ROW_TYPES:
             raise InvalidCommand("bad_request", "a row is [key, value, revision, created, version, lease]")
         key, value, revision, created, version, number = row
@@ -183,7 +185,7 @@ def _check_items(leases: bytes, rows: bytes) -> None:
             raise InvalidCommand("bad_request", text)
 
 
-def _listed(packed: bytes) -> list[Any]:
+def _unpack_list(packed: bytes) -> list[Any]:
     try:
         found = unpack_one(packed, ITEMS_MAX)
     except ValueError:
@@ -198,41 +200,44 @@ def _listed(packed: bytes) -> list[Any]:
 # --- While it is applied ---
 
 
-def allows(under_way: Import, op: str) -> bool:
-    """Whether this command may be executed meanwhile. The end would undo a change of users, if it brings its own."""
-    return op in ("open", "close", *IMPORT_OPS) or (op == "auth" and not under_way.users)
+def allows(running: Import, op: str) -> bool:
+    """Return whether operation `op` may run during an import.
+
+    Changes of users are refused if the import brings its own, because its end would overwrite them.
+    """
+    return op in ("open", "close", *IMPORT_OPS) or (op == "auth" and not running.users)
 
 
 def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
-    """Raises InvalidCommand, and has changed nothing then."""
+    """Apply an import command and return its result. If this raises InvalidCommand, nothing has changed."""
     if op == BEGIN:
         return _begin(state, Import(FILLING, state.revision, *args))
     if op == ROWS:
         return _add(state, args[0], msgpack.unpackb(args[1]), msgpack.unpackb(args[2]))
-    return _end(state, index, args[0]) if op == END else _give_up(state)
+    return _end(state, index, args[0]) if op == END else _abort(state)
 
 
 def _begin(state: State, announced: Import) -> int:
-    """Returns how many keys an earlier attempt has brought."""
+    """Begin or resume an import, and return the number of keys that an earlier attempt has loaded."""
     former = state.imported
     if former.phase:
         _require_filling(state, announced.name)
         if (announced.keys, announced.leases, announced.size) != (former.keys, former.leases, former.size):
             raise _refusal(Reason.OTHER_IMPORT, "this import was begun with other keys: run foodctl restore --give-up")
-        announced = announced._replace(revision=max(announced.revision, former.revision))  # its rows are below that
+        announced = announced._replace(revision=max(announced.revision, former.revision))  # loaded rows are older
     else:
         _require_empty(state, announced.name)
     if announced.users and state.access.table.is_customized:
         raise _refusal(Reason.HAS_USERS, "the cluster has users or roles of its own: restore with --no-users")
     if not former.phase:
-        state.begin_history(state.revision)  # its changes would not fit the rows that come
+        state.begin_history(state.revision)  # earlier changes would be inconsistent with the imported rows
         state.mark_emptied()
     state.record_import(announced)
     return len(state.rows)
 
 
 def _add(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[list[Any]]) -> int:
-    """Returns how many keys the store has."""
+    """Load a batch of leases and rows, skipping existing ones, and return the store's key count."""
     _require_filling(state, name)
     announced = state.imported
     new_leases = {number: ttl_ms for number, ttl_ms in leases if number not in state.leases}
@@ -260,7 +265,7 @@ def _add(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[li
 
 
 def _end(state: State, index: int, name: str) -> int:
-    """Returns the store's revision."""
+    """Complete an import: load its users and raise the revision. Return the new revision."""
     _require_filling(state, name)
     announced = state.imported
     if (len(state.rows), len(state.leases), state.bytes) != (announced.keys, announced.leases, announced.size):
@@ -269,7 +274,8 @@ def _end(state: State, index: int, name: str) -> int:
     if announced.users:
         assert not state.access.table.is_customized, "users were changed during an import that brings its own"
         state.change_users(index, "load", [announced.users])
-    # Clients of etcd watch from the very revision at which they read. So the one before counts, and nobody has seen it.
+    # etcd clients watch from the revision at which they read. So the revision before it must be valid too, and must
+    # be one that no client has seen.
     state.revision = state.compacted = max(announced.revision, state.revision + 2)
     since = state.revision - 1
     state.begin_history(since)
@@ -277,10 +283,10 @@ def _end(state: State, index: int, name: str) -> int:
     return state.revision
 
 
-def _give_up(state: State) -> int:
-    """Returns how many keys are left. At 0 the import is over."""
+def _abort(state: State) -> int:
+    """Delete one batch of an aborted import's keys, and return how many remain. At 0, the abort is complete."""
     if not state.imported.phase:
-        raise _none_under_way()
+        raise _no_import_error()
     for key in [*islice(state.keys.irange(b"", None, inclusive=(True, False)), CHANGED_KEYS_MAX)]:
         state.load_row(key, None)
     if left := len(state.rows):
@@ -305,7 +311,7 @@ def _require_empty(state: State, name: str) -> None:
 
 
 def _require_unfinished(state: State, name: str) -> None:
-    """An importer whose last answer was lost learns in this way that it is done."""
+    """Refuse an import that has already completed, so that an importer whose last reply was lost learns that."""
     if not state.imported.phase and (name, state.revision) == (state.imported.name, state.imported.revision):
         raise _refusal(Reason.IMPORTED, "this snapshot has been imported completely, and no key has changed since")
 
@@ -313,7 +319,7 @@ def _require_unfinished(state: State, name: str) -> None:
 def _require_filling(state: State, name: str) -> None:
     _require_unfinished(state, name)
     if not state.imported.phase:
-        raise _none_under_way()
+        raise _no_import_error()
     if state.imported.phase == ABORTING:
         raise _refusal(Reason.GIVING_UP, "an import is being given up: finish that with foodctl restore --give-up")
     if name != state.imported.name:
@@ -321,7 +327,7 @@ def _require_filling(state: State, name: str) -> None:
         raise _refusal(Reason.OTHER_IMPORT, f"{text}: run that command again, or foodctl restore --give-up")
 
 
-def _none_under_way() -> InvalidCommand:
+def _no_import_error() -> InvalidCommand:
     return _refusal(Reason.NO_IMPORT, "no import is under way")
 
 

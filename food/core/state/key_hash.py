@@ -1,7 +1,7 @@
-"""A hash of the keys as they are, or were at an older revision, for etcd's HashKV: it is equal on all nodes.
+"""Hash the keys at the current or an older revision, for etcd's HashKV. The hash is equal on all nodes.
 
-The state's own hash will not do: leases, users and imports change it without a new revision. A hash of an older
-revision is today's, with all changes since taken back. They may be millions, so the reader fetches them in parts.
+The state hash is unsuitable, because leases, users and imports change it without a new revision. The hash at an older
+revision is the current one with all later changes undone. There may be millions, so the client fetches them in parts.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from food.core.state.result import Result
 from food.shared import queries
 from food.shared.unpack import is_uint63
 
-CHANGES_MAX = 5_000  # in one part, and the rest of the last one's revision
+CHANGES_MAX = 5_000  # per part, plus the remaining changes of the last revision
 
 
 class State(historical_reads.State, Protocol):
@@ -29,6 +29,7 @@ class State(historical_reads.State, Protocol):
 
 
 def query(state: State, args: list[Any]) -> Result:
+    """Return the hash of the current keys for [], or of the changes between two revisions for [after, to]."""
     match args:
         case []:
             state.work += len(state.leases)

@@ -1,18 +1,18 @@
-"""The replicated state: what a committed command does, and what a reader sees.
+"""The replicated state machine: apply committed commands, and serve queries.
 
-Deterministic: the same commands in the same order give the same state on every node. So nothing here knows of roles,
-epochs, time or chance. The interface of `State`: `check` before a command enters the log, `apply` once it is committed,
-`query` for readers, `open_view` and `restore` for snapshots, `take_changes` for the store.
+It is deterministic: the same commands in the same order give the same state on every node. So nothing here depends on
+roles, epochs, time or randomness. The interface of `State` is `check` before a command enters the log, `apply` once it
+is committed, `query` for readers, `open_view` and `restore` for snapshots, and `take_changes` for storage.
 
-commands.py        what a command looks like
+commands.py        the format and limits of commands
 transaction.py     several operations under one revision
-leases.py          keys that are deleted once their holder is no longer heard from
-rows.py            what belongs to a key
+leases.py          keys that are deleted when their holder stops renewing
+rows.py            a key's value and metadata
 recent_changes.py  the history, for watches and for readers of an older revision
-historical_reads.py            the keys as they were at such a revision
+historical_reads.py  reads at an older revision
 users.py           users and roles
-access.py          who may do what
-imports.py         another store's keys, with their revisions
+access.py          permission checks
+imports.py         loading another store's keys, with their revisions
 """
 
 from __future__ import annotations
@@ -73,22 +73,22 @@ from food.shared.unpack import NUMBER_MAX, is_int64, is_uint63, new, unpack_one
 
 SESSIONS_MAX = 10_000
 SESSION_RESULTS_MAX = 256
-RESULT_BYTES_MAX = 1024  # of a transaction's answers that are kept for a client that repeats it
+RESULT_BYTES_MAX = 1024  # of a transaction's results that a session keeps for retries
 SESSION_BASE_MAX = 2**52  # JavaScript's numbers are exact up to 2^53
 SCAN_BYTES_MAX = 1024 * 1024
-OWNER: tuple[list[type], ...] = ([], [bytes])  # the end of a packed session
-TABLE_BYTES_A_WORK = 32
-USERS, IMPORT = 0, NUMBER_MAX  # the numbers of their records
+OWNER: tuple[list[type], ...] = ([], [bytes])  # the types of a packed session's optional last field
+TABLE_BYTES_PER_WORK_UNIT = 32
+USERS, IMPORT = 0, NUMBER_MAX  # record numbers of the user table and the import
 
 
 @dataclass(slots=True)
 class Session:
-    """What makes a client's retries harmless: the results of its latest commands, by their sequence number."""
+    """A client session, which makes retries idempotent by keeping recent results by sequence number."""
 
     seq: int = 0  # of the last command that was applied
     used: int = 0  # index of the last entry that used this session
     results: dict[int, Result] = field(default_factory=dict)
-    owner: bytes = b""  # the sender who opened it, from log version 4 on: the results hold what it has read
+    owner: bytes = b""  # the sender that opened it (log version 4 on), since results may contain values
 
     def pack(self) -> bytes:
         rows = [[seq, result.status, result.value] for seq, result in self.results.items()]
@@ -97,15 +97,15 @@ class Session:
 
     @classmethod
     def unpack(cls, data: bytes) -> Session:
-        """Raises ValueError."""
+        """Decode a packed session. Raise ValueError if it is malformed."""
         match unpack_one(data, max(SESSION_RESULTS_MAX, PARTS_MAX)):
             case [seq, used, [*rows], *owner] if is_uint63(seq) and is_uint63(used) and [*map(type, owner)] in OWNER:
-                return cls(seq, used, dict(map(_result, rows)), *owner)
+                return cls(seq, used, dict(map(_parse_result, rows)), *owner)
         raise ValueError("not a session")
 
 
-def _result(row: Any) -> tuple[int, Result]:
-    """A result as `State.apply` returns it."""
+def _parse_result(row: Any) -> tuple[int, Result]:
+    """Parse one result of a packed session into (seq, Result). Raise ValueError if it is malformed."""
     match row:
         case [number, 0, None | int() as value] if is_uint63(number):
             return number, Result(0, value)
@@ -121,7 +121,7 @@ def _is_flat(fields: dict[Any, Any]) -> bool:
 
 
 class Changes(NamedTuple):
-    """What changed since the last `take_changes`, for the store's tables. None is a deletion.
+    """The changes since the last `take_changes`, for storage to persist. None marks a deletion.
 
     `live` is the whole state, which the store may read only while it saves these changes. `live_bytes` is the size of
     its keys and values.
@@ -133,14 +133,17 @@ class Changes(NamedTuple):
     records: dict[int, bytes | None]  # as in `Records`
     live: Mapping[bytes, Row]
     live_bytes: int
-    emptied: bool = False  # the state has been without keys since, so `rows` has all of them
+    emptied: bool = False  # the state was empty at some point since then, so `rows` has all keys
 
 
 class State:
-    """Invariants: `revision` rises by one for each command that changes a key, and jumps only with `raise`, with a new
-    identity of the cluster, with log version 2 and at the end of an import; `keys` are those of `rows`, sorted; `bytes`
-    is the size of all keys and values; a lease's keys are those whose rows name it; `hash` is the exclusive-or of the
-    hashes of rows, leases, users and the import, so it does not depend on the order of writes."""
+    """The replicated state: keys, leases, sessions, users and the import record.
+
+    Invariants: `revision` rises by one for each command that changes a key. It jumps only with `raise`, with a new
+    cluster identity, with log version 2 and at the end of an import. `keys` holds the keys of `rows`, sorted.
+    `bytes` is the size of all keys and values. A lease's keys are those whose rows name it. `hash` is the XOR of the
+    hashes of rows, leases, users and the import, so it does not depend on the order of writes.
+    """
 
     def __init__(self) -> None:
         self.applied = 0
@@ -156,13 +159,13 @@ class State:
         self.leases: dict[int, Lease] = {}
         self.access = AccessControl(users.Table())
         self.imported = NO_IMPORT
-        self.importing = False  # as `imported` says: every request looks at it
+        self.importing = False  # cached from `imported`, because every request checks it
         self.recent = RecentChanges(0)
-        self.views: list[View] = []  # those that are being read out
-        # So far: one for each key that was read, listed or changed, and for each KiB of values. A measure of time.
+        self.views: list[View] = []  # the open views
+        # A running estimate of processor time: one unit per key read, listed or changed, and per KiB of values.
         self.work = 0
-        self.read_bytes = 0  # so far, of keys and values
-        self._has_written = False  # the command that is being executed
+        self.read_bytes = 0  # running total of key and value bytes read
+        self._has_written = False  # whether the current command has changed a key
         self._changed_rows: dict[bytes, Row | None] = {}
         self._changed_records: set[int] = set()
         self._emptied = False
@@ -174,9 +177,9 @@ class State:
     # --- Commands ---
 
     def check(self, command: bytes) -> tuple[str, list[Any]]:
-        """Raises InvalidCommand if the command must not enter the log. Says nothing about its outcome.
+        """Validate a command before it enters the log, and return its operation and arguments.
 
-        Returns the operation and its arguments.
+        Raise InvalidCommand if it must not be appended. A valid command can still fail when it is applied.
         """
         session, seq, done, op, args = decode(command)
         if op in ("put", "del", "cas"):
@@ -210,17 +213,17 @@ class State:
 
     def _check_auth(self, change: str, args: list[Any]) -> None:
         users.check(change, args)
-        if self.log_version < ON_DEMAND_VERSION:  # a command that would change nothing must not bar the way back
+        if self.log_version < ON_DEMAND_VERSION:  # a no-op must not raise the log version and prevent a downgrade
             if self.access.table.with_change(0, change, args) is self.access.table:
                 raise InvalidCommand("refused", "there are no users, so nothing has changed", Reason.NO_USERS)
             raise NeedsVersion("users and roles")
 
     def apply(self, index: int, command: bytes) -> Result:
-        """Applies the committed command of entry `index`. The result is the same on every node."""
+        """Apply the committed command of entry `index`. The result is the same on every node."""
         assert index > self.applied, f"entry {index} applied twice, or out of order after {self.applied}"
         self.applied = index
         rights = None
-        if command[0] == CALLER_MARKER:  # `split`, written out: every write comes here
+        if command[0] == CALLER_MARKER:  # `split_caller` inlined, because every write passes here
             at = 2 + command[1]
             rights, command = self.access.rights(command[:at]), command[at:]
         number, seq, done, op, *args = msgpack.unpackb(command)
@@ -228,7 +231,7 @@ class State:
             return self._execute_as(rights, index, op, args) if rights else self._execute(index, op, args)
         number, seq = int(number), int(seq)  # `Session.unpack` refuses a bool, which older logs may hold
         session = self.sessions.get(number)
-        if session is None or (rights and rights.sender != session.owner and not self._may_take(rights)):
+        if session is None or (rights and rights.sender != session.owner and not self._may_use_any_session(rights)):
             return Result("session", {"text": f"session {number} is not known or was evicted: outcome unknown"})
         self.sessions[number] = self.sessions.pop(number)  # the most recently used one is the last
         session.used = index
@@ -249,43 +252,42 @@ class State:
         return result
 
     def skip(self, index: int) -> None:
-        """Entry `index` is committed, and changes nothing here: a barrier or a member list."""
+        """Mark entry `index` as applied without changing the state, as for a no-op (barrier) or membership entry."""
         assert index > self.applied
         self.applied = index
 
     def raise_log_version(self, index: int, version: int) -> None:
-        """Entry `index` allows newer operations. Rows that are there stay as they are until they are written again."""
+        """Apply entry `index`, which raises the log version. Existing rows keep their format until rewritten."""
         self.skip(index)
         self.log_version = max(self.log_version, version)  # two primaries may have raised it, one after the other
-        # Etcd's clients read an empty store at revision 1, and then watch from 2 on. So the first write must get 2.
+        # etcd clients read an empty store at revision 1 and then watch from 2, so the first write must get 2.
         self.revision = max(self.revision, 1)
 
     def set_session_base(self, cluster: str) -> None:
-        """New sessions get numbers that no other cluster gives out.
+        """Derive the offset of new session IDs from the cluster ID, so that other clusters do not issue the same IDs.
 
-        An equal index belongs to another entry in another cluster. If sessions had the index alone for a number, a
-        client that outlives its cluster could write into somebody else's session, and one of the two would be told that
-        a write was done that never was.
+        If the ID were only the log index, a client that outlives its cluster could write into another client's
+        session in the new one. One of the two would then get an acknowledgment for a write that never happened.
         """
         digest = blake2b(cluster.encode(), digest_size=8).digest()
         self.session_base = int.from_bytes(digest, "big") % SESSION_BASE_MAX
 
-    def _may_take(self, rights: Rights) -> bool:
-        """Whether the caller may use a session that another sender has opened."""
+    def _may_use_any_session(self, rights: Rights) -> bool:
+        """Return whether the caller may use a session that another sender has opened."""
         return rights.unrestricted or rights.sender == NODE
 
     def _execute_as(self, rights: Rights, index: int, op: str, args: list[Any]) -> Result:
         if op == "put" and rights.ranges and rights.ranges[users.WRITE].cover(args[0], args[0] + b"\0"):
             if self.importing:
                 return imports.IMPORT_IN_PROGRESS
-            self.put(args[0], args[1])  # the commonest command, by its rule in `access.of_command`
+            self.put(args[0], args[1])  # fast path for the most common command; see `access.command_requirements`
             return Result(0, self._finish())
         if not rights.unrestricted and (
             refusal := self._refusal(rights, access.command_requirements(op, args, rights.sender))
         ):
             return refusal
         closed = self.sessions.get(args[0]) if op == "close" else None
-        if closed and closed.owner not in (b"", rights.sender) and not self._may_take(rights):
+        if closed and closed.owner not in (b"", rights.sender) and not self._may_use_any_session(rights):
             return Result(*access.FOREIGN_SESSION)
         result = self._execute(index, op, args)
         if op == "open":
@@ -293,7 +295,7 @@ class State:
         return result
 
     def check_access(self, caller: bytes, needs: Iterable[access.Requirement]) -> Result | None:
-        """None if the caller may do what needs this."""
+        """Return a refusal if the caller does not meet the requirements in `needs`, otherwise None."""
         rights = self.access.rights(caller)
         return None if rights.unrestricted else self._refusal(rights, needs)
 
@@ -303,7 +305,7 @@ class State:
         return Result(*found) if found else None
 
     def _execute(self, index: int, op: str, args: list[Any]) -> Result:
-        # Refused here, and not before the log: a write that is repeated may have been executed before the import.
+        # Refuse here and not before the log: a retried write may have been executed before the import began.
         if self.importing and not imports.allows(self.imported, op):
             return imports.IMPORT_IN_PROGRESS
         if op == "put":
@@ -338,18 +340,18 @@ class State:
                 self.work += transaction.check_compares(self, compares, then, otherwise)
                 chosen = transaction.choose(self, compares, then, otherwise)
                 if self.log_version >= 2 and (values := transaction.creations(self, chosen)):
-                    answers = [self._create(values)] * len(values)
+                    op_results = [self._create(values)] * len(values)
                 else:
                     transaction.check_chosen(self, chosen)
-                    answers = transaction.run(self, chosen)
-                return _txn_result((self._finish(), chosen.succeeded, answers))
+                    op_results = transaction.run(self, chosen)
+                return _txn_result((self._finish(), chosen.succeeded, op_results))
             case "grant", [number, ttl_ms]:
                 return self._grant(number, ttl_ms)
             case "revoke", [number]:
                 return self._revoke(number)
             case "compact", [revision]:
                 return self._compact(revision)
-            case "raise", [revision]:  # before a backup is restored: nobody may see one of its revisions a second time
+            case "raise", [revision]:  # precedes a restore, so that no client sees a revision number twice
                 self.recent.jump(self.revision, revision)
                 self.revision = max(self.revision, revision)
                 return Result(0, self.revision)
@@ -371,7 +373,7 @@ class State:
 
     def change_users(self, index: int, change: str, args: list[Any]) -> None:
         former = self.access
-        self.work += len(former.packed or b"") // TABLE_BYTES_A_WORK
+        self.work += len(former.packed or b"") // TABLE_BYTES_PER_WORK_UNIT
         table = former.table.with_change(index, change, args)
         if table is not former.table:
             self.access = AccessControl(table, table.pack())
@@ -382,7 +384,7 @@ class State:
         if self.sessions.pop(number, None):
             self._changed_records.add(number)
 
-    # --- Writes. All that one command writes has the same revision, the next one. ---
+    # --- Writes. All writes of one command share the next revision. ---
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
         revision, old = self.revision + 1, self.rows.get(key)
@@ -407,7 +409,7 @@ class State:
         return revision
 
     def _create(self, values: dict[bytes, bytes]) -> int:
-        """Has the same effect as `put` for each of these keys, none of which exists, in half the time."""
+        """Create keys that do not exist yet, and return their revision. This is twice as fast as `put` for each."""
         revision = self.revision + 1
         rows, hashes = first_rows(values, revision)
         self._note_created(rows)
@@ -432,7 +434,10 @@ class State:
             self.leases[old.lease].keys.discard(key)
 
     def _note_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
-        """Tells views, the store and watches. It comes before the change, because views keep the row as it is."""
+        """Record a key's change for open views, storage and watches.
+
+        Call this before making the change, because views copy the current row.
+        """
         for view in self.views:
             view.preserve_row(key)
         self._changed_rows[key] = row
@@ -441,23 +446,23 @@ class State:
         self._has_written = True
 
     def _note_created(self, rows: dict[bytes, Row]) -> None:
-        """Tells those that `_note_change` tells."""
+        """Record a batch of new keys for open views, storage and watches, before they are added."""
         for view in self.views:
             for key in rows:
                 view.preserve_row(key)
         self._changed_rows.update(rows)
-        note, revision = self.recent.add, self.revision + 1
+        add_change, revision = self.recent.add, self.revision + 1
         for key, row in rows.items():
-            note(revision, key, row, None)
+            add_change(revision, key, row, None)
 
     def _finish(self) -> int:
-        """Ends a command that may have written. Returns the state's revision."""
+        """Advance the revision if the current command changed a key, and return the revision."""
         if self._has_written:
             self.revision += 1
             self._has_written = False
         return self.revision
 
-    # --- For imports.py, whose `State` says what these do ---
+    # --- For imports.py, whose `State` protocol documents these methods ---
 
     def record_import(self, imported: Import) -> None:
         self.hash ^= self.imported.hash ^ imported.hash
@@ -489,7 +494,7 @@ class State:
         self.work += 1 + (len(row) >> 10)
 
     def _note_placed(self, key: bytes, row: Row | None) -> None:
-        """As `_note_change`, but watches hear nothing."""
+        """Record an imported row's change for open views and storage, but not for watches."""
         for view in self.views:
             view.preserve_row(key)
         self._changed_rows[key] = row
@@ -506,7 +511,7 @@ class State:
     # --- Leases and compaction ---
 
     def check_lease(self, number: int, puts: int) -> None:
-        """Raises InvalidCommand unless the lease is there, and may get so many more keys."""
+        """Raise InvalidCommand unless the lease exists and can hold `puts` more keys."""
         lease = self.leases.get(number)
         if lease is None:
             raise InvalidCommand("no_lease", f"lease {number} does not exist, or has ended")
@@ -522,7 +527,7 @@ class State:
         return Result(0, ttl_ms)
 
     def _revoke(self, number: int) -> Result:
-        """Deletes the lease's keys in their order, all under one revision."""
+        """Remove a lease and delete its keys in sorted order, all at one revision."""
         self.check_lease(number, 0)
         for key in sorted(self.leases[number].keys):
             self.delete(key)
@@ -530,7 +535,7 @@ class State:
         return Result(0, self._finish())
 
     def _compact(self, revision: int) -> Result:
-        """The state as it was at `revision`, and what changed then and later, can still be read."""
+        """Discard the history before `revision`. The state at that revision and its changes remain readable."""
         if revision > self.revision:
             return Result("future", {"text": f"revision {revision} is still to come: the store is at {self.revision}"})
         if revision <= self.compacted:
@@ -544,7 +549,10 @@ class State:
     # --- Readers ---
 
     def query(self, op: object, args: list[Any]) -> Result:
-        """food/client/WIRE.md lists the queries. `together` and `gets` are the gateway's, `range` older clients'."""
+        """Run a read-only query, and return its result.
+
+        food/client/WIRE.md lists the queries. The gateway uses `together` and `gets`; legacy clients use `range`.
+        """
         match op, args:
             case "get", [bytes(key)]:
                 row = self.rows.get(key)
@@ -572,7 +580,7 @@ class State:
                 self.work += len(self.leases) // 4
                 return Result(0, sorted(self.leases))
             case "may", ["read" | "write", bytes(), None | bytes()] | ["log in"] | ["administer"]:
-                return Result(0, self.access.table.enabled)  # whoever may not was refused before
+                return Result(0, self.access.table.enabled)  # unauthorized callers were already refused
             case "auth", ["status"]:
                 status: queries.UsersStatus = self.access.table.enabled, self.access.table.revision
                 return Result(0, status)
@@ -581,13 +589,13 @@ class State:
                 login: queries.Login = self.access.table.enabled, (user.password, user.generation) if user else None
                 return Result(0, login)
             case "auth", []:
-                self.work += len(self.access.packed or b"") // TABLE_BYTES_A_WORK
+                self.work += len(self.access.packed or b"") // TABLE_BYTES_PER_WORK_UNIT
                 return Result(0, self.access.table.to_wire())
             case "together", [*several] if len(several) <= BATCHED_QUERIES_MAX and all(map(_is_single, several)):
                 results = [self.query(query[0], query[1:]) for query in several]
                 refused = next((result for result in results if result.status != 0), None)
                 return refused or Result(0, [result.value for result in results])
-            case "range", [bytes(prefix), int(limit)]:  # older clients ask so, and are not told that there is more
+            case "range", [bytes(prefix), int(limit)]:  # for legacy clients, which are not told about truncation
                 end = prefix.ljust(KEY_BYTES_MAX + 1, b"\xff")  # after all keys with that prefix
                 return Result(0, [row[:3] for row in self.page(prefix, end, limit, False)[0]])
         text = (
@@ -611,7 +619,7 @@ class State:
         return self.revision, found
 
     def _read_txn(self, args: list[Any]) -> Result:
-        """A transaction that cannot write is answered as the command would be, without a place in the log."""
+        """Run a read-only transaction as a query, with the same result as the command but no log entry."""
         try:
             transaction.check_structure(args)
             if not transaction.is_read_only(args[1:]):
@@ -631,7 +639,7 @@ class State:
     def page(
         self, start: bytes, end: bytes | None, limit: int, keys_only: bool, page_bytes: int = 0
     ) -> tuple[list[Any], bytes | None]:
-        """One page: `Row.to_wire` of the keys from `start` on and before `end`, and the next page's first key.
+        """Return one page of the rows in [start, end) in wire format, and the next page's first key.
 
         It ends at the limit, at SCAN_MAX keys, or with the key that takes it beyond SCAN_BYTES_MAX and `page_bytes`.
         """
@@ -648,8 +656,10 @@ class State:
         return found, next(keys, None)
 
     def skip_revisions(self, revisions: int) -> None:
-        """Passes over revisions that a lost store may have given out. It may have given earlier ones to other changes,
-        too, so nobody may go on from any of them."""
+        """Skip revisions that a lost store may have issued, and discard the history.
+
+        The lost store may also have used earlier revisions for other changes, so no client may resume from them.
+        """
         self.revision += revisions
         self.begin_history(self.revision)
 
@@ -658,35 +668,41 @@ class State:
     def pack_records(self) -> Records:
         sessions = {number: session.pack() for number, session in self.sessions.items()}
         others = (*map(record_of, self.leases), USERS, IMPORT)
-        return sessions | {number: packed for number in others if (packed := self._packed(number))}
+        return sessions | {number: packed for number in others if (packed := self._pack_record(number))}
 
     def open_view(self, records: bool = True, start: bytes = b"", end: bytes | None = None) -> View:
-        """Starts reading the state out, with sessions and leases or without. The caller closes the view."""
+        """Open a point-in-time view of a key range, which the caller must close.
+
+        With `records`, it also includes sessions, leases, users and the import record.
+        """
         view = View(self, records, start, end)
         self.views.append(view)
         return view
 
-    def restore(self, applied: int, numbers: StateMetadata, draft: StateBuilder) -> None:
-        """Replaces everything. Takes the draft's rows over. Raises ValueError if the hash does not fit them."""
-        records = sorted(draft.records.items())
+    def restore(self, applied: int, numbers: StateMetadata, builder: StateBuilder) -> None:
+        """Replace the whole state with the builder's contents, taking ownership of its rows.
+
+        Raise ValueError if the contents are inconsistent or do not match the expected hash.
+        """
+        records = sorted(builder.records.items())
         times = (item for record, data in records if record < 0 for item in unpack_record(record, data).items())
-        leases = {number: Lease(ttl_ms, draft.leased.pop(number, set())) for number, ttl_ms in times}
-        imported = Import.unpack(draft.records[IMPORT]) if IMPORT in draft.records else NO_IMPORT
-        packed = draft.records.get(USERS)
-        judge = AccessControl(users.Table() if packed is None else users.Table.unpack(packed), packed)
-        found = draft.hash ^ judge.hash ^ imported.hash
+        leases = {number: Lease(ttl_ms, builder.leased.pop(number, set())) for number, ttl_ms in times}
+        imported = Import.unpack(builder.records[IMPORT]) if IMPORT in builder.records else NO_IMPORT
+        packed = builder.records.get(USERS)
+        access_control = AccessControl(users.Table() if packed is None else users.Table.unpack(packed), packed)
+        found = builder.hash ^ access_control.hash ^ imported.hash
         found = reduce(xor, (lease.hash(number) for number, lease in leases.items()), found)
         if found != numbers.hash:
-            raise ValueError(f"state hash {found:016x} of {draft.added} rows, expected {numbers.hash:016x}")
-        if draft.added != len(draft.rows):
-            raise ValueError(f"{len(draft.rows)} keys of {draft.added} rows")
-        if draft.leased:
-            raise ValueError(f"there are keys of leases that do not exist: {sorted(draft.leased)[:3]}")
-        self.applied, self.access = applied, judge
+            raise ValueError(f"state hash {found:016x} of {builder.added} rows, expected {numbers.hash:016x}")
+        if builder.added != len(builder.rows):
+            raise ValueError(f"{len(builder.rows)} keys of {builder.added} rows")
+        if builder.leased:
+            raise ValueError(f"there are keys of leases that do not exist: {sorted(builder.leased)[:3]}")
+        self.applied, self.access = applied, access_control
         self.imported, self.importing = imported, bool(imported.phase)
         self.revision, self.hash, self.log_version, self.compacted = numbers
-        self.rows, self.bytes, self.views, self.leases = draft.rows, draft.bytes, [], leases
-        self.keys = SortedList(draft.rows)  # fast if the rows are in order
+        self.rows, self.bytes, self.views, self.leases = builder.rows, builder.bytes, [], leases
+        self.keys = SortedList(builder.rows)  # fast if the rows are in order
         sessions = ((number, Session.unpack(data)) for number, data in records if 0 < number < IMPORT)
         self.sessions = dict(sorted(sessions, key=lambda item: (item[1].used, item[0])))
         self.recent = RecentChanges(self.revision)
@@ -696,17 +712,17 @@ class State:
 
     @property
     def changed_keys(self) -> int:
-        """How many the next `take_changes` has."""
+        """The number of changed keys that the next `take_changes` will return."""
         return len(self._changed_rows)
 
     def take_changes(self) -> Changes:
-        """What the store's tables lack. The caller must save it in one transaction, or end the process."""
+        """Return and reset the unsaved changes. The caller must persist them in one transaction, or exit."""
         rows, emptied = self._changed_rows, self._emptied
-        records = {number: self._packed(number) for number in self._changed_records}
+        records = {number: self._pack_record(number) for number in self._changed_records}
         self._changed_rows, self._changed_records, self._emptied = {}, set(), False
         return Changes(self.applied, self.numbers, rows, records, self.rows, self.bytes, emptied)
 
-    def _packed(self, number: int) -> bytes | None:
+    def _pack_record(self, number: int) -> bytes | None:
         if number == USERS:
             return self.access.packed
         if number == IMPORT:
@@ -722,15 +738,18 @@ def _is_single(query: Any) -> bool:
 
 
 def _without_large_reads(result: Result) -> Result:
-    """What is kept for a client that repeats its transaction: always the revision and which list ran."""
+    """Return a transaction's result as its session keeps it for retries, without large per-operation results.
+
+    The revision, and which branch ran, are always kept.
+    """
     if result.status != 0:
         return result
-    revision, succeeded, answers = result.value
-    if len(answers) == 1 and type(answers[0]) is int:
+    revision, succeeded, op_results = result.value
+    if len(op_results) == 1 and type(op_results[0]) is int:
         return result
-    return result if len(msgpack.packb(answers)) <= RESULT_BYTES_MAX else _txn_result((revision, succeeded, None))
+    return result if len(msgpack.packb(op_results)) <= RESULT_BYTES_MAX else _txn_result((revision, succeeded, None))
 
 
-def _txn_result(answer: queries.Txn) -> Result:
-    """A list, as it is after a session's result has been stored and read again."""
-    return Result(0, [*answer])
+def _txn_result(outcome: queries.Txn) -> Result:
+    """Wrap a transaction's outcome as a list, so that it equals the result after a session is stored and loaded."""
+    return Result(0, [*outcome])

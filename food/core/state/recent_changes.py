@@ -1,11 +1,11 @@
-"""The history: the last changes, with the rows as they were before. It serves watches and reads at older revisions.
+"""The history: recent changes with their previous rows. It serves watches and reads at older revisions.
 
-Every member keeps its own. The store gives it back at a start, unless it was damaged, and it begins anew with each
-installed snapshot. So histories differ, and no command's effect or answer may depend on them.
+Each member keeps its own. It is loaded from disk at startup unless it was damaged, and starts over with each installed
+snapshot. Histories therefore differ between nodes, and no command's effect or result may depend on them.
 
 Invariant: every change after the revision `since` is here. Whatever happens to a history can only raise `since`.
 
-A history may have millions of changes, so whatever concerns all of them is done a few blocks at a time.
+A history may hold millions of changes, so work on all of it is done a few blocks at a time.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from food.core.state.change_block import CHANGE_BYTES, Block, Change, KeyIndex, 
 from food.core.state.rows import HASH_BYTES, Row
 
 BLOCK_BYTES_MAX = 1024 * 1024
-BLOCKS_MIN = 16  # of a full history, which loses a block at a time
+BLOCKS_MIN = 16  # in a full history, which is trimmed one block at a time
 DROPPED_BLOCKS_MAX = 8  # in one tick
 INDEXED_CHANGES_MAX = 10_000  # in one tick or for one reader: about 10 ms
 JUMPS_MAX = 1_000
@@ -32,24 +32,24 @@ REVISION_OF_ROW = Struct(f">{HASH_BYTES}xQ").unpack_from
 
 
 class RevisionJump(NamedTuple):
-    """The state's revision went from one to the other in a single step."""
+    """A step in which the state's revision went directly from `start` to `end`."""
 
     start: int
     end: int
 
 
 class UnsavedHistory(NamedTuple):
-    """What the store lacks of the history."""
+    """The part of the history that is not on disk yet."""
 
-    since: int  # the store may forget what changed up to here
-    follows: bool  # whether this goes on where the last one ended. If not, all that the store has is void
+    since: int  # storage may discard changes up to this revision
+    follows: bool  # whether this continues the previous part. If not, the saved history is invalid
     changes: list[PlainChange]
     jumps: list[RevisionJump]
-    revision: int | None  # up to which the store then has everything; None if more is to come
+    revision: int | None  # the saved history is then complete up to here; None if more parts follow
 
 
 class SavedHistory(NamedTuple):
-    """A part of the history, as the store gives it back. It and the later parts have all that is after `since`."""
+    """A part of the history, loaded from disk. With the later parts, it has every change after `since`."""
 
     since: int
     changes: Sequence[tuple[int, bytes, bytes | None]]  # revision, key, the row before; oldest first
@@ -57,17 +57,19 @@ class SavedHistory(NamedTuple):
 
 
 class RecentChanges:
+    """The in-memory history of changes, kept in blocks and limited to `bytes_max`."""
+
     def __init__(self, revision: int, bytes_max: int = LARGE.history):
         self.since = revision
         self.jumps: deque[RevisionJump] = deque()
         self._full: list[Block] = []  # oldest first
         self._full_bytes = 0
         self._open = Block([])
-        self._unsaved: deque[Block] = deque()  # the last of the full ones
-        self._saved: int | None = None  # the revision up to which the store has everything; None if that is void
-        self._skipped = 0  # the store lacks changes of this revision
-        self._wanted: int | None = None  # a reader waits for the indexes of all that is after this revision
-        self.work = 0  # of sorting so far, as `State.work` counts
+        self._unsaved: deque[Block] = deque()  # the newest full blocks, not yet saved
+        self._saved: int | None = None  # the revision up to which the saved history is complete; None if it is invalid
+        self._skipped = 0  # the saved history lacks changes of this revision
+        self._wanted: int | None = None  # a reader is waiting for the indexes of all changes after this revision
+        self.work = 0  # running cost of indexing, in the units of `State.work`
         self.resize(bytes_max)
 
     def resize(self, bytes_max: int) -> None:
@@ -76,11 +78,11 @@ class RecentChanges:
 
     @property
     def size(self) -> int:
-        """In bytes of memory."""
+        """The history's estimated memory use, in bytes."""
         return self._full_bytes + self._open.bytes
 
     def add(self, revision: int, key: bytes, row: Row | None, before: Row | None) -> None:
-        """The arguments are those of `Change`."""
+        """Append a key's change to the history. `row` is None for a deletion, and `before` for a creation."""
         block = self._open
         block.changes.append((revision, key, row, before))
         block.bytes += CHANGE_BYTES + len(key) + len(before or b"")
@@ -89,12 +91,12 @@ class RecentChanges:
             self._unsaved.append(block)
             self._full_bytes += block.bytes
             self._open = Block([])
-            enough = self._full_bytes - block.bytes  # ticks do the rest, if the bound was lowered
+            enough = self._full_bytes - block.bytes  # if the limit was lowered, `tick` drops the rest
             while self._is_too_large() and self._full_bytes > enough:
                 self._drop()
 
     def discard_through(self, revision: int) -> None:
-        """Nobody is told any more what changed up to this revision. Ticks free the memory."""
+        """Stop serving changes up to and including `revision`. Later ticks free their memory."""
         self.since = max(self.since, revision)
 
     def tick(self) -> None:
@@ -108,7 +110,7 @@ class RecentChanges:
         return self._full_bytes + self._block_bytes > self.bytes_max
 
     def _drop(self) -> None:
-        """Other changes of the oldest block's last revision may stay for a while, but nobody is served from them."""
+        """Drop the oldest block. Other changes of its last revision may stay in memory, but are no longer served."""
         block = self._full.pop(0)
         self._full_bytes -= block.bytes
         self.discard_through(block.last)
@@ -117,28 +119,29 @@ class RecentChanges:
             self._saved = None
 
     def after(self, revision: int) -> Iterator[Change]:
-        """What changed after this revision, oldest first."""
+        """Iterate over the changes after `revision`, oldest first."""
         first, *others = self._blocks_after(revision)
         part = islice(first.changes, bisect_right(first.changes, revision, key=REVISION), None)
         return map(Change._make, chain(part, *(block.changes for block in others)))
 
     def _blocks_after(self, revision: int) -> list[Block]:
-        """The first may begin earlier, and the last is not full."""
+        """Return the blocks with the changes after `revision`. The first may start earlier; the last is still open."""
         assert revision >= self.since, f"changes up to {self.since} are gone, asked for those after {revision}"
         return [*self._full[bisect_right(self._full, revision, key=LAST) :], self._open]
 
-    # --- Revisions that were passed over ---
+    # --- Skipped revisions ---
 
     def jump(self, start: int, end: int) -> None:
-        if end - start > 2:  # else `jump_containing` knows no revision
+        if end - start > 2:  # a shorter jump skips no revision that `jump_containing` would report
             self.jumps.append(RevisionJump(start, end))
         if len(self.jumps) > JUMPS_MAX:
             self.discard_through(self.jumps.popleft().end - 1)
 
     def jump_containing(self, revision: int) -> RevisionJump | None:
-        """Who names a revision that this cluster never had has it from another one, and knows other keys.
+        """Return the jump that skipped `revision`, or None.
 
-        The one before a jump's end counts as real: clients of etcd watch from the revision at which they read.
+        A client that names a skipped revision got it from another cluster, with other keys. The revision just before
+        a jump's end counts as real, because etcd clients watch from the revision at which they read.
         """
         at = bisect_right(self.jumps, revision - 1, key=REVISION)
         return self.jumps[at - 1] if at and revision < self.jumps[at - 1].end - 1 else None
@@ -146,9 +149,9 @@ class RecentChanges:
     # --- The state at an older revision ---
 
     def indexes(self, revision: int, start: bytes, end: bytes | None) -> list[KeyIndex] | None:
-        """Of all that changed in a range after this revision, oldest first; they may have other keys, too.
+        """Return key indexes of the changes to a range after `revision`, oldest first. They may cover other keys too.
 
-        None if there is too much to be sorted now. Ticks go on with that: ask again.
+        Return None if too much remains to be indexed. `tick` continues that work, so the caller should retry.
         """
         if not self._index(revision):
             self._wanted = min(revision, revision if self._wanted is None else self._wanted)
@@ -165,7 +168,7 @@ class RecentChanges:
         return found
 
     def _index(self, revision: int) -> bool:
-        """Returns whether all full blocks that begin after this revision have an index."""
+        """Index a bounded number of the full blocks that begin after `revision`, and return whether all are indexed."""
         left = INDEXED_CHANGES_MAX
         for block in reversed(self._full):
             if block.first <= max(revision, self.since):
@@ -181,7 +184,7 @@ class RecentChanges:
     # --- The store ---
 
     def take_unsaved(self, revision: int, bytes_max: int) -> UnsavedHistory:
-        """`revision` is the state's. What is beyond about `bytes_max` is left for the next call."""
+        """Return about `bytes_max` of unsaved changes, and mark them as saved. `revision` is the state's revision."""
         saved, changes, size = self._saved, list[PlainChange](), 0
         since = max(self.since, self._skipped)
         while self._unsaved and size < bytes_max:
@@ -197,16 +200,16 @@ class RecentChanges:
         return UnsavedHistory(since, saved is not None, changes, jumps, revision)
 
     def skip_unsaved(self) -> None:
-        """The store does not get the full blocks that it lacks, so its history begins after them."""
+        """Give up saving the unsaved full blocks, so that the history on disk starts after them."""
         if self._unsaved:
             self._skipped, self._saved = self._unsaved[-1].last, None
             self._unsaved.clear()
 
     def restore(self, parts: Iterable[SavedHistory], rows: Mapping[bytes, Row], compacted: int) -> None:
-        """Fills an empty history. `parts` lead back from the state with these rows, newest first, without a gap.
+        """Fill an empty history from its saved parts, which lead back from the state's `rows`, newest first.
 
-        A change's row is the next one's row before, or the state's. Raises ValueError, and changes nothing, if the
-        revisions in those rows are not the changes'.
+        The parts must have no gap. A change's new row is the previous row of that key's next change, or else the
+        current row. Raise ValueError, and change nothing, if those rows' revisions do not match the changes.
         """
         assert not self.size and not self.jumps, "this history has begun already"
         blocks, jumps, since, size = list[Block](), list[RevisionJump](), None, 0
@@ -214,7 +217,7 @@ class RecentChanges:
         for part in parts:
             since = part.since
             jumps += part.jumps
-            for block in self._rebuilt(part, rows, earlier):
+            for block in self._rebuild_blocks(part, rows, earlier):
                 size += block.bytes
                 if size + self._block_bytes > self.bytes_max or block.last < compacted:
                     since = max(since, block.last)
@@ -230,12 +233,15 @@ class RecentChanges:
         for jump in sorted({*jumps}):
             self.jump(*jump)
 
-    def _rebuilt(
+    def _rebuild_blocks(
         self, part: SavedHistory, rows: Mapping[bytes, Row], earlier: dict[bytes, Row | None]
     ) -> Iterator[Block]:
-        """Newest first. `earlier` has the rows as they were after this part, where `rows` has others."""
-        changes, size, most = list[PlainChange](), 0, self._block_bytes
-        for revision, key, data in reversed(part.changes):  # a million times in a start, so it calls no Python
+        """Yield the blocks of a saved part, newest first.
+
+        `earlier` overrides `rows` with the rows as they were at the end of this part, and is updated along the way.
+        """
+        changes, size, block_bytes = list[PlainChange](), 0, self._block_bytes
+        for revision, key, data in reversed(part.changes):  # hot loop at startup: avoid Python-level calls
             row = earlier[key] if key in earlier else rows.get(key)
             if (REVISION_OF_ROW(row)[0] != revision) if row else not data:
                 raise ValueError(f"the change at revision {revision} does not fit the state")
@@ -247,7 +253,7 @@ class RecentChanges:
                 size += CHANGE_BYTES + len(key)
             earlier[key] = before
             changes.append((revision, key, row, before))
-            if size >= most:
+            if size >= block_bytes:
                 yield Block(changes[::-1], size)
                 changes, size = [], 0
         if changes:

@@ -1,4 +1,4 @@
-"""Keys in memory: one row, a state that is put together, and a state that is read out while it changes."""
+"""The in-memory rows, a builder that loads a state incrementally, and copy-on-write views of a state."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ _META = Struct(">QQQq")  # revision, created, version, lease
 _HASH, _HASH_AND_META = Struct(">Q"), Struct(">QQQQq")  # unpack_from is faster than slicing
 VALUE_AT = HASH_BYTES + _META.size
 VIEW_STRIDE_KEYS = 1_000
-KEPT_BYTES = 200  # of memory that a view takes for a row that it keeps, besides the row and its key
-# For every write, which would feel the cost of a property. The numbers are the hash and those of `_META`.
+KEPT_BYTES = 200  # memory overhead per row that a view preserves, besides the row and its key
+# Faster than Row's properties, for the write path. NUMBERS_OF_ROW returns the hash and the fields of `_META`.
 HASH_OF_ROW, NUMBERS_OF_ROW = _HASH.unpack_from, _HASH_AND_META.unpack_from
 
-# Sessions and leases are kept alike: packed, by number. Leases are below 0 (food/core/state/leases.py). The users have
-# 0, and an import has the greatest number.
+# Packed records by number: sessions are positive, leases are negative (food/core/state/leases.py), the user table is
+# 0, and the import has the largest number.
 Records = dict[int, bytes]
 
 
 class Row(bytes):
-    """What belongs to a key: a hash of everything, the four numbers of `_META`, and the value.
+    """A key's data in one bytes object: a hash, the four numbers of `_META`, and the value.
 
-    They are one object because, with a million keys, most of a write's time goes into reaching memory. The
-    history's files hold rows in this form (food/daemon/storage/history_files.py).
+    One object is used because, with a million keys, memory access dominates the time of a write. The history files
+    store rows in this format too (food/daemon/storage/history_files.py).
 
     The state's hash combines those of all keys, and members compare it. So the hash is part of the protocol. A row that
     was written before log version 2 has version 0 here, and the hash of that time, until the key is written again.
@@ -56,7 +56,7 @@ class Row(bytes):
 
     @property
     def revision(self) -> int:
-        """Of the last write to this key."""
+        """The revision of the last write to this key."""
         number: int = _HASH.unpack_from(self, HASH_BYTES)[0]
         return number
 
@@ -72,7 +72,7 @@ class Row(bytes):
 
     @property
     def lease(self) -> int:
-        """The lease that the key goes with; 0 if none."""
+        """The ID of the key's lease, or 0 if it has none."""
         return int.from_bytes(self[32:40], "big", signed=True)
 
     @property
@@ -80,7 +80,7 @@ class Row(bytes):
         return self[VALUE_AT:]
 
     def value_prefix(self, size: int) -> bytes:
-        """The value's first bytes, without copying the others."""
+        """Return the first `size` bytes of the value, without copying the rest."""
         return self[VALUE_AT : VALUE_AT + size]
 
     @property
@@ -90,18 +90,18 @@ class Row(bytes):
 
     @property
     def stored(self) -> tuple[Any, ...]:
-        """The arguments of `of` after the key: what the disk and a snapshot keep."""
+        """The fields that the disk and snapshots store: the arguments of `Row.of` after the key."""
         revision, created, version, lease = _META.unpack_from(self, HASH_BYTES)
         return (self.value, revision, created, version, lease) if version else (self.value, revision)
 
     def to_wire(self, key: bytes, keys_only: bool = False) -> list[Any]:
-        """For clients: [key, value, revision, created, version, lease]."""
+        """Return the row as clients receive it: [key, value, revision, created, version, lease]."""
         revision, created, version, lease = _META.unpack_from(self, HASH_BYTES)
         return [key, b"" if keys_only else self.value, revision, created, version or 1, lease]
 
 
 def first_rows(values: Mapping[bytes, bytes], revision: int) -> tuple[dict[bytes, Row], int]:
-    """`Row.of` for keys without a lease that this revision creates, and the exclusive-or of their hashes."""
+    """Build the rows for new keys without a lease, created at `revision`. Return them and the XOR of their hashes."""
     meta, rows, digests = _META.pack(revision, revision, 1, 0), {}, []
     for key, value in values.items():
         digests.append(digest := blake2b(b"%d %b%b%b" % (len(key), meta, key, value), digest_size=HASH_BYTES).digest())
@@ -110,7 +110,7 @@ def first_rows(values: Mapping[bytes, bytes], revision: int) -> tuple[dict[bytes
 
 
 def stored_rows(rows: Mapping[bytes, Row | None]) -> Iterator[tuple[Any, ...]]:
-    """(key, *row.stored), or (key, None, 0) without a row. Written out, as `rows_to_wire` is."""
+    """Yield (key, *row.stored) for each row, or (key, None, 0) for a deletion. `Row.stored` is inlined for speed."""
     numbers = _META.unpack_from
     for key, row in rows.items():
         if row is None:
@@ -124,9 +124,9 @@ def stored_rows(rows: Mapping[bytes, Row | None]) -> Iterator[tuple[Any, ...]]:
 def rows_to_wire(
     keys: Iterable[bytes], rows: Mapping[bytes, Row], keys_only: bool, bytes_max: int
 ) -> tuple[list[Any], int]:
-    """`Row.to_wire` of these keys, up to the one that takes keys and values beyond `bytes_max`, and their size.
+    """Return the rows of `keys` in wire format and their total size, stopping once that exceeds `bytes_max`.
 
-    Written out, because a call for each row would take a third of a long list's time.
+    `Row.to_wire` is inlined, because a call per row would take a third of the time for a long list.
     """
     found, size, numbers = [], 0, _META.unpack_from
     for key in keys:
@@ -141,7 +141,7 @@ def rows_to_wire(
 
 
 class StateBuilder:
-    """A state that is put together a few rows at a time, so that no step takes long. Fastest in the order of keys."""
+    """A builder that loads a state a few rows at a time, so that no step blocks. It is fastest in key order."""
 
     def __init__(self) -> None:
         self.rows: dict[bytes, Row] = {}
@@ -151,7 +151,7 @@ class StateBuilder:
         self.hash = 0
 
     def add(self, key: bytes, value: bytes, *numbers: int) -> None:
-        """The arguments are those of `Row.of`."""
+        """Add a row. `numbers` are its revision and, optionally, its creation revision, version and lease."""
         row = self.rows[key] = Row.of(key, value, *numbers)
         row_hash, _, _, _, lease = NUMBERS_OF_ROW(row)
         if lease:
@@ -162,7 +162,7 @@ class StateBuilder:
 
 
 class StateMetadata(NamedTuple):
-    """What the state is besides its rows, sessions and leases."""
+    """The state's scalar fields, which are stored beside its rows and records."""
 
     revision: int
     hash: int
@@ -171,7 +171,7 @@ class StateMetadata(NamedTuple):
 
 
 class Viewed(Protocol):
-    """What a view needs of the state."""
+    """The part of the replicated state that a view uses."""
 
     rows: dict[bytes, Row]
     keys: SortedList
@@ -179,57 +179,57 @@ class Viewed(Protocol):
 
     @property
     def numbers(self) -> StateMetadata:
-        """What there is besides rows, sessions and leases."""
+        """The state's revision, hash, log version and compaction revision."""
 
     def pack_records(self) -> Records:
-        """Sessions and leases."""
+        """Return the packed sessions, leases, user table and import record, by record number."""
 
     def count(self, start: bytes, end: bytes | None) -> int:
-        """How many keys a range has."""
+        """Return the number of keys in [start, end)."""
 
 
 class View:
-    """The state, or a range of keys, as it was at one index. It is read out in the order of keys while writes go on.
+    """A point-in-time view of the state or a key range, which is read in key order while writes continue.
 
-    Copy on write: a row that changes before it was read out is kept first. So a view takes the memory of the rows that
-    change ahead of it. Opening it copies only sessions and leases, and keys are listed a stride at a time.
+    It is copy-on-write: a row that changes before it has been read is preserved first, and only such rows take
+    memory. Opening a view copies only the records, such as sessions and leases. Keys are listed in batches.
     """
 
     def __init__(self, state: Viewed, records: bool, start: bytes, end: bytes | None):
         self.numbers = state.numbers
         self._records = state.pack_records() if records else {}
-        self.size = len(self._records), state.count(start, end)  # how many items of both kinds there are
-        self._left = self.size[1]  # keys that were not read out yet
-        self._mean_bytes = 0  # of the rows that were taken last
+        self.size = len(self._records), state.count(start, end)  # number of records and of keys
+        self._left = self.size[1]  # number of keys not read yet
+        self._mean_bytes = 0  # mean row size in the last batch
         self.is_export = not records
         self.kept_bytes = 0
         self.aborted = False  # it must not be read any more
         self._views = state.views
         self._keys, self._rows = state.keys, state.rows
-        self._next, self._end = start, end  # the keys between these were not read out yet
-        self._kept: dict[bytes, Row | None] = {}  # rows as they were; None: there was none
-        self._kept_keys = SortedList()  # of the rows in `_kept`: they may be deleted from `_keys` by now
+        self._next, self._end = start, end  # the range of keys not read yet
+        self._kept: dict[bytes, Row | None] = {}  # preserved rows; None if the key did not exist
+        self._kept_keys = SortedList()  # keys of the rows in `_kept`, which may have been deleted from `_keys`
 
     @property
     def exhausted(self) -> bool:
-        """Whether all its keys were taken."""
+        """Whether all keys of the view have been read."""
         return not self._left
 
     def close(self) -> None:
-        """Nobody reads on, so no row needs to be kept any more."""
+        """Detach the view from the state, and free its preserved rows."""
         if self in self._views:
             self._views.remove(self)
-        # Its reader may keep it for a while, and must not keep a state in memory that a snapshot has replaced.
+        # The reader may hold on to the view, which must not keep alive a state that a snapshot has replaced.
         self._records, self._kept, self._rows, self.kept_bytes = {}, {}, {}, 0
         self._keys = self._kept_keys = SortedList()
 
     def abort(self) -> None:
-        """Closes it against its reader's will."""
+        """Close the view before its reader has finished, and mark it as aborted."""
         self.close()
         self.aborted = True
 
     def preserve_row(self, key: bytes) -> None:
-        """`key` is about to change."""
+        """Preserve the current row of a key that is about to change, if the view has yet to read it."""
         if key >= self._next and (self._end is None or key < self._end) and key not in self._kept:
             row = self._kept[key] = self._rows.get(key)
             self.kept_bytes += KEPT_BYTES + len(key) + len(row or b"")
@@ -237,13 +237,17 @@ class View:
                 self._kept_keys.add(key)
 
     def items(self) -> Iterator[tuple[Any, ...]]:
-        """(number, packed) of each session and lease, then (key, *row.stored) of each key; () for a key that is new."""
+        """Yield (number, packed) for each record, then (key, *row.stored) for each key, or () for a newer key."""
         yield from self._records.items()
         for key, row in self.rows():
             yield (key, *row.stored) if row else ()
 
     def rows(self) -> Iterator[tuple[bytes, Row | None]]:
-        """The keys in order. None stands for one that is new since: passing over many of them takes time, too."""
+        """Yield (key, row) in key order.
+
+        The row is None for a key created after the view was opened, so that callers can count the time spent
+        skipping.
+        """
         while self._left and (stride := self._stride(VIEW_STRIDE_KEYS)):
             for key in stride:
                 self._next = key + b"\0"
@@ -252,9 +256,10 @@ class View:
                 yield key, row
 
     def take(self, bytes_max: int, row_bytes: int) -> tuple[list[bytes], list[Row | None], int]:
-        """The next keys, their rows as in `rows`, and the size of their keys and values with `row_bytes` more for each.
+        """Read the next batch, and return its keys, their rows and their size, counting `row_bytes` extra per row.
 
-        It ends with the key that takes the size to `bytes_max`, or earlier. No line here runs for each key.
+        A row is None for a key created after the view was opened. The batch ends at the latest with the key that
+        brings the size to `bytes_max`. For speed, no Python code runs per unchanged key.
         """
         assert self._left and not self.aborted, "there is nothing to take"
         assert bytes_max > 0 and row_bytes >= VALUE_AT, "sizes must rise from key to key"
@@ -276,7 +281,7 @@ class View:
         return keys, rows, size_to(last)
 
     def _release(self, key: bytes) -> Row | None:
-        """The row that was kept for this key."""
+        """Remove and return the preserved row for `key`."""
         row = self._kept.pop(key)
         self.kept_bytes -= KEPT_BYTES + len(key) + len(row or b"")
         if row:
@@ -284,7 +289,7 @@ class View:
         return row
 
     def _stride(self, count: int) -> list[bytes]:
-        """The next keys, deleted ones included."""
+        """Return the next batch of keys to read, including those deleted since the view was opened."""
         present, kept = (
             [*islice(keys.irange(self._next, self._end, inclusive=(True, False)), count)]
             for keys in (self._keys, self._kept_keys)
@@ -292,5 +297,5 @@ class View:
         if not kept:
             return present
         to = min((keys[-1] for keys in (present, kept) if len(keys) == count), default=None)
-        found = sorted(present + [key for key in kept if key not in self._rows])  # two runs: it only merges them
+        found = sorted(present + [key for key in kept if key not in self._rows])  # two sorted runs: a cheap merge
         return found if to is None else found[: bisect_right(found, to)]

@@ -1,6 +1,6 @@
 """Transactions: compares decide which of two lists of operations runs, all under one revision.
 
-A transaction works in three passes, so that nothing ever has to be undone. `choose` decides all compares, nested ones
+A transaction runs in three passes, so that nothing ever has to be undone. `choose` decides all compares, nested ones
 too, by the state before the transaction. `check_chosen` refuses what cannot run. `run` carries out the rest.
 
     compare     [target, relation, operand, key]  or  [target, relation, operand, from, to]
@@ -11,7 +11,7 @@ too, by the state before the transaction. `check_chosen` refuses what cannot run
                 ["txn", compares, then, else]
                 ["refuse", text]   nothing at all is changed if this is among what would run
 
-A range begins at the key `from` and ends before `to`, or with the last key if `to` is nil. Etcd's transactions work in
+A range begins at the key `from` and ends before `to`, or with the last key if `to` is nil. etcd's transactions work in
 the same way.
 """
 
@@ -37,49 +37,49 @@ from food.core.state.commands import (
 from food.core.state.rows import Row
 from food.shared.unpack import is_int64, is_uint63
 
-OPS_MAX = 1_000  # of all lists together
-CHANGED_KEYS_MAX = 10_000  # by one command; more would keep every node busy for longer than its watchdog waits
+OPS_MAX = 1_000  # in all lists together
+CHANGED_KEYS_MAX = 10_000  # by one command; more would block every node for longer than its watchdog timeout
 LEASE_KEYS_MAX = CHANGED_KEYS_MAX  # a revoke deletes them all
 COMPARED_KEYS_MAX = CHANGED_KEYS_MAX
-READ_BYTES_MAX = 4 * 1024 * 1024  # of all that a transaction reads, so that a client can take the answer
-READ_ROW_BYTES = 60  # of a row besides its key and value
-KEPT_BYTES_MAX = 8 * 1024 * 1024  # of values that puts keep: each is copied and hashed again, on every node
+READ_BYTES_MAX = 4 * 1024 * 1024  # total reads of a transaction, so that the reply fits a client's limit
+READ_ROW_BYTES = 60  # overhead per row, besides its key and value
+KEPT_BYTES_MAX = 8 * 1024 * 1024  # of existing values that puts keep: every node copies and hashes them again
 TEXT_CHARS_MAX = 200
-CREATIONS_MIN = 8  # fewer are no faster together
+CREATIONS_MIN = 8  # below this number of new keys, bulk creation is no faster
 RELATIONS = {"=": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operator.gt}
 NUMBERS = ("revision", "created", "version", "lease")
 
 
 class State(Protocol):
-    """What a transaction needs of the replicated state."""
+    """The part of the replicated state that transactions use."""
 
     rows: dict[bytes, Row]
     keys: SortedList
     read_bytes: int
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
-        """Returns the revision that all that the transaction writes will have."""
+        """Write a key, and return the revision that all of the transaction's writes share."""
 
     def delete(self, key: bytes) -> None:
-        """The key must be there."""
+        """Delete a key, which must exist."""
 
     def count(self, start: bytes, end: bytes | None) -> int:
-        """How many keys a range has."""
+        """Return the number of keys in [start, end)."""
 
     def page(
         self, start: bytes, end: bytes | None, limit: int, keys_only: bool, page_bytes: int = 0
     ) -> tuple[list[Any], bytes | None]:
-        """Rows, and the next key if there are more. `page_bytes`: bytes, if it may have more than other pages."""
+        """Return one page of rows, and the next key if there are more. `page_bytes` can raise the size limit."""
 
     def check_lease(self, number: int, puts: int) -> None:
-        """Raises InvalidCommand unless the lease may get so many more keys."""
+        """Raise InvalidCommand unless the lease exists and can hold `puts` more keys."""
 
 
-Span = tuple[bytes, bytes | None]  # from this key on, and before that one; None: up to the last key
+Span = tuple[bytes, bytes | None]  # the range [start, end); an end of None is unbounded
 
 
 def span(keys: Sequence[bytes | None]) -> Span:
-    """The keys that [key] or [from, to] names."""
+    """Convert [key] or [from, to] to a half-open key range."""
     first = keys[0]
     assert first is not None
     return first, keys[1] if len(keys) == 2 else first + b"\0"
@@ -90,14 +90,18 @@ def span_contains(covering: Span, key: bytes) -> bool:
     return first <= key and (end is None or key < end)
 
 
-# --- The commonest transaction: Kubernetes writes no other. It has the same outcome on the general way ---
+# --- Fast path for the only transaction that Kubernetes writes. The general path gives the same outcome. ---
 
 GuardedPut = tuple[str, int, bytes, bytes, int]  # the compare's target and operand; key, value and lease
 GUARDED_PUT_TYPES = list, list, int, bytes, bytes, int
 
 
 def guarded_put(args: Sequence[Any]) -> GuardedPut | None:
-    """If it is well formed, compares one number of a key, then puts that key, and otherwise at most gets it."""
+    """Return the fields of a guarded put, or None if the transaction has any other form.
+
+    A guarded put is well formed, compares one numeric field of a key for equality, and puts that key on success. On
+    failure, it at most gets that key.
+    """
     try:
         [compare], [put], otherwise = args
         [target, relation, operand, key], [name, put_key, value, lease] = compare, put
@@ -118,7 +122,7 @@ def guarded_put(args: Sequence[Any]) -> GuardedPut | None:
 
 
 def may_run(state: State, put: GuardedPut) -> bool:
-    """Whether its compare holds. Raises InvalidCommand if its lease is in the way then."""
+    """Return whether a guarded put's compare holds. If so, raise InvalidCommand if its lease is missing or full."""
     target, operand, key, _, lease = put
     row = state.rows.get(key)
     if (getattr(row, target) if row else 0) != operand:
@@ -132,14 +136,14 @@ def may_run(state: State, put: GuardedPut) -> bool:
 
 
 class Written(NamedTuple):
-    """What a list of operations may write."""
+    """The keys that a list of operations may put, and the ranges that it may delete."""
 
     puts: set[bytes]
     deletions: list[Span]
 
 
 def check(state: State, args: Sequence[Any]) -> None:
-    """Raises InvalidCommand if the transaction is malformed, writes a key twice, or keeps too large values."""
+    """Raise InvalidCommand if the transaction is malformed, writes a key twice, or keeps too many value bytes."""
     if guarded_put(args):
         return
     check_structure(args)
@@ -152,19 +156,22 @@ def check(state: State, args: Sequence[Any]) -> None:
 
 
 def check_structure(args: Sequence[Any]) -> None:
-    """Raises InvalidCommand."""
+    """Raise InvalidCommand if a transaction is malformed or has too many operations."""
     count = _check_lists(args, PARTS_MAX)
     if count > OPS_MAX:
         raise InvalidCommand("too_large", f"{count} operations and compares: a transaction has at most {OPS_MAX}")
 
 
 def is_read_only(branches: Sequence[Any]) -> bool:
-    """Of a transaction that is well formed."""
+    """Return whether the branches of a well-formed transaction contain no put or delete."""
     return all(is_read_only(op[2:]) if op[0] == "txn" else op[0] in ("get", "refuse") for op in chain(*branches))
 
 
 def _kept_bytes(state: State, branches: Sequence[Any]) -> int:
-    """The size of the values that puts keep. Writes that are under way may still change it, but hardly by much."""
+    """Return the total size of the existing values that puts with a nil value would rewrite.
+
+    Writes in flight may still change that size, but hardly by much.
+    """
     size = 0
     for op in chain.from_iterable(branches):
         if op[0] == "txn":
@@ -175,9 +182,9 @@ def _kept_bytes(state: State, branches: Sequence[Any]) -> int:
 
 
 def _check_lists(args: Sequence[Any], left: int) -> int:
-    """Returns how many operations and compares there are.
+    """Validate a transaction's three lists, and return the total number of operations and compares.
 
-    As in etcd, each list may have `left` items, and a nested transaction's lists what the longest one here leaves over.
+    As in etcd, each list may have `left` items. A nested transaction gets `left` minus the longest list's length.
     """
     match args:
         case [[*compares], [*then], [*otherwise]]:
@@ -240,11 +247,11 @@ def _check_keys(keys: Sequence[Any]) -> None:
 
 
 def _written(ops: Sequence[Any]) -> Written:
-    """Raises InvalidCommand if a key is put twice, or put and deleted: which of the two should remain?"""
+    """Return what a branch may write. Raise InvalidCommand if a key is put twice, or both put and deleted."""
     puts: set[bytes] = set()
     deletions: list[Span] = []
     for op in ops:
-        if op[0] == "put" and not deletions and op[1] not in puts:  # a restore has little else
+        if op[0] == "put" and not deletions and op[1] not in puts:  # fast path: a restore is mostly plain puts
             puts.add(op[1])
             continue
         match op:
@@ -273,7 +280,7 @@ def _written(ops: Sequence[Any]) -> Written:
 
 
 class Chosen(NamedTuple):
-    """A transaction whose compares are decided."""
+    """The branch of a transaction that its compares selected."""
 
     succeeded: bool
     ops: list[Any]  # nested transactions are Chosen as well
@@ -287,7 +294,7 @@ class Chosen(NamedTuple):
 
 
 def check_compares(state: State, compares: Sequence[Any], *branches: Sequence[Any]) -> int:
-    """Returns how many keys are compared, nested transactions included. Raises InvalidCommand if there are too many."""
+    """Return the number of keys compared, including in nested transactions. Raise InvalidCommand if too many."""
     keys = sum(state.count(*span(compare[3:])) if len(compare) == 5 else 1 for compare in compares)
     keys += sum(check_compares(state, *op[1:]) for branch in branches for op in branch if op[0] == "txn")
     if keys > COMPARED_KEYS_MAX:
@@ -296,19 +303,23 @@ def check_compares(state: State, compares: Sequence[Any], *branches: Sequence[An
 
 
 def choose(state: State, compares: Sequence[Any], then: Sequence[Any], otherwise: Sequence[Any]) -> Chosen:
-    succeeded = all(_is_true(state, compare) for compare in compares)
+    """Evaluate the compares, including nested ones, and return the operations to run."""
+    succeeded = all(_compare_holds(state, compare) for compare in compares)
     chosen = then if succeeded else otherwise
     return Chosen(succeeded, [choose(state, *op[1:]) if op[0] == "txn" else op for op in chosen])
 
 
-def _is_true(state: State, compare: Sequence[Any]) -> bool:
-    """All keys of a range must fulfil a compare. Where there is no key, its numbers are 0, and no value compares."""
+def _compare_holds(state: State, compare: Sequence[Any]) -> bool:
+    """Return whether a compare holds for every key in its range.
+
+    If the range has no keys, numeric fields count as 0, and a value compare fails.
+    """
     target, relation, operand, *keys = compare
     related, found = RELATIONS[relation], False
     for key in _keys(state, span(keys)):
         found = True
         row = state.rows[key]
-        # One byte more than the operand decides. To copy thousands of large values would take seconds.
+        # One byte more than the operand is enough to decide. Copying thousands of large values would take seconds.
         if not related(row.value_prefix(len(operand) + 1) if target == "value" else getattr(row, target), operand):
             return False
     return found or (target != "value" and related(0, operand))
@@ -323,7 +334,10 @@ def _keys(state: State, keys: Span) -> Iterator[bytes]:
 
 
 def creations(state: State, chosen: Chosen) -> dict[bytes, bytes]:
-    """The values by key, if all that runs is many puts of new keys without a lease, as in a restore. None can fail."""
+    """Return the values by key if the chosen branch only creates many keys without a lease; otherwise {}.
+
+    Such puts, which are typical of a restore, cannot fail and can be applied in bulk.
+    """
     ops = chosen.ops
     if len(ops) < CREATIONS_MIN:
         return {}
@@ -332,8 +346,10 @@ def creations(state: State, chosen: Chosen) -> dict[bytes, bytes]:
 
 
 def check_chosen(state: State, chosen: Chosen) -> None:
-    """Raises InvalidCommand if an operation lacks its key or its lease, or refuses, or if too much would change or be
-    read."""
+    """Raise InvalidCommand if the chosen branch cannot run.
+
+    That is the case if a key or lease is missing, if it has a `refuse`, or if it would change or read too much.
+    """
     changed = put_bytes = 0
     refusals = []
     leased: dict[int, int] = {}  # new keys by lease
@@ -364,7 +380,7 @@ def check_chosen(state: State, chosen: Chosen) -> None:
 
 
 def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:
-    """Each of them may also find everything that the transaction puts."""
+    """Raise InvalidCommand if the gets may exceed READ_BYTES_MAX, assuming that each also reads all new values."""
     left = READ_BYTES_MAX - len(gets) * put_bytes
     for first, *more in gets:
         end, limit, keys_only = more or (first + b"\0", 1, False)
@@ -378,16 +394,17 @@ def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:
 
 
 def run(state: State, chosen: Chosen) -> list[Any]:
-    """Returns each operation's answer. A get sees what the operations before it have written.
+    """Execute the chosen branch, and return each operation's result. A get sees the writes before it.
 
-    It has all that `_check_reads` has admitted: what a client would have to read afterwards may be compacted by then.
+    Gets return all that `_check_reads` admitted, even beyond the normal page size, because the revision may be
+    compacted before the client could fetch the rest.
     """
-    return _answers(state, chosen.ops, state.read_bytes + READ_BYTES_MAX)
+    return _run_all(state, chosen.ops, state.read_bytes + READ_BYTES_MAX)
 
 
-def _answers(state: State, ops: Sequence[Any], read_max: int) -> list[Any]:
+def _run_all(state: State, ops: Sequence[Any], read_max: int) -> list[Any]:
     return [
-        [op.succeeded, _answers(state, op.ops, read_max)] if isinstance(op, Chosen) else _run(state, op, read_max)
+        [op.succeeded, _run_all(state, op.ops, read_max)] if isinstance(op, Chosen) else _run(state, op, read_max)
         for op in ops
     ]
 
@@ -396,7 +413,7 @@ def _run(state: State, op: Sequence[Any], read_max: int) -> Any:
     if op[0] == "put":
         _, key, value, lease = op
         if value is None or lease is None:
-            old = state.rows[key]  # check_chosen has looked
+            old = state.rows[key]  # `check_chosen` verified that the key exists
             value, lease = old.value if value is None else value, old.lease if lease is None else lease
         return state.put(key, value, lease)
     name, *args = op

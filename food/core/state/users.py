@@ -1,7 +1,7 @@
 """The table of users and roles, a part of the replicated state. Its rules are etcd's.
 
-A table never changes: a command makes another one. It is no key, so the store's revision stays as it is. A password is
-here only as a hash, which means nothing to the daemon.
+A table is immutable: each change produces a new one. It is not a key, so changes do not advance the store's revision.
+Passwords are stored only as hashes, which are opaque to the daemon.
 
     packed   [enabled, revision, [[user, password, generation, roles, keys], …], [[role, permissions], …]]
 """
@@ -22,9 +22,9 @@ from food.core.state.rows import HASH_BYTES
 from food.shared.unpack import is_uint63, unpack_one
 
 TABLE_BYTES_MAX = 512 * 1024  # each change copies all of it. Thousands of users fit
-ITEMS_MAX = 16_000  # in one of its lists: clients take no longer ones
+ITEMS_MAX = 16_000  # per list: clients reject longer ones
 PASSWORD_BYTES_MAX, PUBLIC_KEY_BYTES = 256, 32
-ROOT = "root"  # a role that may do everything, and the user who must have it before users are turned on
+ROOT = "root"  # the all-powerful role, and the user that must have it before authentication is enabled
 SHARED = "shared"  # the built-in user: whoever has the clients' shared key, or is in the group of client.sock
 READ, WRITE, READ_WRITE = 0, 1, 2
 TO_END = b"\0"
@@ -49,23 +49,25 @@ CHANGES: dict[str, list[type]] = {
 
 
 class Permission(NamedTuple):
-    """As etcd has it."""
+    """A role's access to a key or a range, in etcd's representation."""
 
     key: bytes
-    range_end: bytes  # b"": that key alone. TO_END: all from there on
+    range_end: bytes  # b"" for the key alone; TO_END for all keys from it on
     kind: int
 
 
 @dataclass(slots=True)
 class User:
     password: bytes
-    generation: int  # index of the entry that made the user, or set the password: older logins are void
+    generation: int  # index of the entry that created the user or set the password; older logins are invalid
     roles: list[str] = field(default_factory=list)
-    keys: list[bytes] = field(default_factory=list)  # public ones
+    keys: list[bytes] = field(default_factory=list)  # public keys
 
 
 @dataclass(slots=True)
 class Table:
+    """All users and roles, and whether authentication is enabled."""
+
     enabled: bool = False
     revision: int = 1  # rises with each change but `enable`, as in etcd
     users: dict[str, User] = field(default_factory=lambda: {SHARED: User(b"", 0, [ROOT])})
@@ -73,7 +75,7 @@ class Table:
 
     @property
     def is_customized(self) -> bool:
-        """Whether it has anything that a new cluster's has not."""
+        """Whether the table differs from that of a new cluster, ignoring its revision."""
         return self != Table(revision=self.revision)
 
     def to_wire(self) -> list[Any]:
@@ -87,32 +89,32 @@ class Table:
 
     @classmethod
     def unpack(cls, data: bytes) -> Table:
-        """Raises ValueError."""
+        """Decode a packed table. Raise ValueError if it is malformed."""
         match unpack_one(data, ITEMS_MAX):
             case [bool(enabled), revision, [*users], [*roles]] if is_uint63(revision):
                 table = cls(enabled, revision)
                 for role in roles:
-                    table._take_role(role)
+                    table._parse_role(role)
                 for user in users:
-                    table._take_user(user)
+                    table._parse_user(user)
                 if len({key for user in table.users.values() for key in user.keys}) < table._keys:
                     raise ValueError("not a table of users and roles: a key is there twice")
                 return table
         raise ValueError("not a table of users and roles")
 
-    def _take_role(self, role: Any) -> None:
+    def _parse_role(self, role: Any) -> None:
         match role:
-            case [str(name), [*given]] if all(_fits(one, [bytes, bytes, int]) for one in given):
+            case [str(name), [*given]] if all(_has_types(one, [bytes, bytes, int]) for one in given):
                 self.roles[_name(name, "role")] = [_permission(*one) for one in given]
             case _:
                 raise ValueError("not a role")
 
-    def _take_user(self, user: Any) -> None:
+    def _parse_user(self, user: Any) -> None:
         match user:
             case [str(name), bytes(password), generation, [*roles], [*keys]] if (
                 is_uint63(generation)
                 and all(type(role) is str and (role == ROOT or role in self.roles) for role in roles)
-                and _fits(keys, [bytes] * len(keys))
+                and _has_types(keys, [bytes] * len(keys))
             ):
                 found = User(_password(password), generation, sorted({*roles}), [*map(_public_key, keys)])
                 self.users[_name(name, "user")] = found
@@ -124,7 +126,10 @@ class Table:
         return sum(len(user.keys) for user in self.users.values())
 
     def with_change(self, index: int, change: str, args: Sequence[Any]) -> Table:
-        """The table after the entry `index`. Raises InvalidCommand."""
+        """Return the table after the change in log entry `index`, or this same object if nothing changes.
+
+        Raise InvalidCommand if the change is refused.
+        """
         table = Table.unpack(self.pack())
         getattr(table, f"_{change}")(index, *args)
         if table == self:
@@ -137,7 +142,7 @@ class Table:
             raise InvalidCommand("too_large", text)
         return table
 
-    # --- The changes ---
+    # --- The changes: `with_change` looks these up by the name in the log ---
 
     def _enable(self, index: int) -> None:
         if ROOT not in self.users:
@@ -155,16 +160,16 @@ class Table:
         self.users[name] = User(_password(password), index)
 
     def _delete_user(self, index: int, name: str) -> None:
-        self._keep_root(name)
-        self._own_user(name)
+        self._protect_root(name)
+        self._modifiable_user(name)
         del self.users[name]
 
     def _set_password(self, index: int, name: str, password: bytes) -> None:
-        user = self._own_user(name)
+        user = self._modifiable_user(name)
         user.password, user.generation = _password(password), index
 
     def _add_key(self, index: int, name: str, key: bytes) -> None:
-        user = self._own_user(name)
+        user = self._modifiable_user(name)
         if any(key in other.keys for other in self.users.values()):
             raise _refusal(Reason.KEY_EXISTS, "a user has this key already")
         user.keys.append(_public_key(key))
@@ -183,7 +188,7 @@ class Table:
 
     def _revoke_role(self, index: int, name: str, role: str) -> None:
         if role == ROOT:
-            self._keep_root(name)
+            self._protect_root(name)
         user = self._user(name)
         if role not in user.roles:
             raise _refusal(Reason.ROLE_NOT_GRANTED, f"the user {name!r} does not have the role {role!r:.140}")
@@ -195,11 +200,11 @@ class Table:
         self.roles[name] = []
 
     def _delete_role(self, index: int, name: str) -> None:
-        self._keep_root(name)
+        self._protect_root(name)
         self._role(name)
         del self.roles[name]
         for holder, user in self.users.items():
-            if name in user.roles and (holder, name) != (SHARED, ROOT):  # clients of etcd do not see that user
+            if name in user.roles and (holder, name) != (SHARED, ROOT):  # etcd clients do not see this user
                 user.roles.remove(name)
 
     def _grant(self, index: int, name: str, key: bytes, range_end: bytes, kind: int) -> None:
@@ -227,7 +232,8 @@ class Table:
             raise _refusal(Reason.NO_SUCH_USER, f"there is no user {name!r:.140}")
         return self.users[name]
 
-    def _own_user(self, name: str) -> User:
+    def _modifiable_user(self, name: str) -> User:
+        """Return the named user. Raise InvalidCommand if it is unknown or built in."""
         if name == SHARED:
             raise _refusal(Reason.BUILT_IN, "the user shared is built in: only its roles can be changed")
         return self._user(name)
@@ -237,7 +243,8 @@ class Table:
             raise _refusal(Reason.NO_SUCH_ROLE, f"there is no role {name!r:.140}")
         return self.roles[name]
 
-    def _keep_root(self, name: str) -> None:
+    def _protect_root(self, name: str) -> None:
+        """Refuse a change to the root user or role while authentication is enabled."""
         if self.enabled and name == ROOT:
             raise _refusal(
                 Reason.ROOT_NEEDED, "the user root and its role are needed while users are on: turn them off"
@@ -245,20 +252,20 @@ class Table:
 
 
 def hash_of(packed: bytes | None) -> int:
-    """A table's part of the state's hash. None: there never was a change."""
+    """Return a packed table's contribution to the state hash. It is 0 for None, a table that was never changed."""
     return int.from_bytes(blake2b(b"users " + packed, digest_size=HASH_BYTES).digest(), "big") if packed else 0
 
 
 def check(change: str, args: Sequence[Any]) -> None:
-    """Raises InvalidCommand if it is malformed."""
+    """Raise InvalidCommand if a change of users or roles is unknown or has the wrong argument types."""
     if change not in CHANGES:
         raise InvalidCommand("bad_request", f"auth takes one of {', '.join(CHANGES)}, and a list of arguments")
-    if not _fits(args, CHANGES[change]):
+    if not _has_types(args, CHANGES[change]):
         expected = ", ".join(kind.__name__ for kind in CHANGES[change]) or "no arguments"
         raise InvalidCommand("bad_request", f"{change} takes {expected}")
 
 
-def _fits(values: Any, types: list[type]) -> bool:
+def _has_types(values: Any, types: list[type]) -> bool:
     return type(values) is list and [*map(type, values)] == types
 
 
