@@ -1,13 +1,13 @@
-"""Recognises numeric addresses, and those of this machine itself. It only reads text: no name is looked up."""
+"""Recognize numeric and loopback IP addresses, without any name lookup."""
 
 from socket import AF_INET, AF_INET6, inet_pton
 
-SOCKET_PATH_LIMIT_BYTES = 107  # the kernel's limit for a unix socket: sun_path without its closing zero
+SOCKET_PATH_LIMIT_BYTES = 107  # the kernel's limit for a Unix socket: sun_path without its terminating NUL
 LOOPBACK_V6 = bytes(15) + b"\1"
 
 
 def parse_address(text: str) -> bytes:
-    """The address as bytes; empty if `text` is not a numeric address."""
+    """Return an IP address as packed bytes, or b"" if `text` is not a numeric address."""
     try:
         return inet_pton(AF_INET6 if ":" in text else AF_INET, text)
     except (OSError, ValueError):

@@ -1,29 +1,32 @@
-"""The file in which a scheduled backup tells its node's guardian that it has failed, or when it will be overdue."""
+"""The status file in which a scheduled backup tells the guardian that it failed, or when it will be overdue."""
 
 import json
 import os
 
 BACKUP_STATUS_FILE = "/etc/food/{}.backup-note"  # by the clone's name, on a node that makes backups on a schedule
-BACKUP = "scheduled backup"  # how each text in it begins
-NOTE_BYTES = 2048
+BACKUP = "scheduled backup"  # the prefix of every message; released daemons match it
+STATUS_FILE_BYTES = 2048
 
 
 def write_backup_status(path: str, trouble: str, from_s: float) -> None:
-    """From that time on, food-state shows the trouble. It is overwritten in place, which works on a full disk."""
-    text = "".join(char if char.isascii() and char.isprintable() else "?" for char in trouble[: NOTE_BYTES // 4])
-    data = json.dumps({"trouble": f"{BACKUP} {text}", "from": from_s}).encode().ljust(NOTE_BYTES)
+    """Write the warning that the food-state attribute should show from Unix time `from_s` on.
+
+    The file is overwritten in place, which works on a full disk.
+    """
+    text = "".join(char if char.isascii() and char.isprintable() else "?" for char in trouble[: STATUS_FILE_BYTES // 4])
+    data = json.dumps({"trouble": f"{BACKUP} {text}", "from": from_s}).encode().ljust(STATUS_FILE_BYTES)
     with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644), "wb", buffering=0) as file:
         file.write(data)
         os.fsync(file.fileno())
 
 
 def read_backup_status(path: str) -> tuple[str, float] | None:
-    """None if there is none."""
+    """Return the scheduled backup's warning and the Unix time from which it applies, or None without a file."""
     try:
         with open(path, "rb") as file:
-            note = json.loads(file.read(NOTE_BYTES))
-        return str(note["trouble"]), float(note["from"])
-    except (FileNotFoundError, NotADirectoryError, PermissionError):  # the last: a trial as an ordinary user
+            status = json.loads(file.read(STATUS_FILE_BYTES))
+        return str(status["trouble"]), float(status["from"])
+    except (FileNotFoundError, NotADirectoryError, PermissionError):  # PermissionError: a trial run without root
         return None
     except (OSError, ValueError, LookupError, TypeError):
         return f"{BACKUP}: {path} is unreadable: make a backup, or remove that file", 0.0

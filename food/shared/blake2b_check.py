@@ -1,17 +1,17 @@
-"""Whether this Python computes BLAKE2b, of which the checksums of stores and backups and the state's hash are made.
+"""Check that this Python computes BLAKE2b, which the state hash and all checksums of stores and backups use.
 
-If it does not, every checksum would seem wrong. So whoever is about to judge data by a checksum asks here first.
+Otherwise every checksum would look wrong, so callers run this check before they declare data corrupt.
 """
 
 import hashlib
 import sys
 
-# Of b"food", in the two ways in which food calls it: (bytes of the digest, key, digest).
+# Known digests of b"food", in the two ways that food calls BLAKE2b: (digest size, key, digest).
 KNOWN = ((8, b"1", "613c9336f65e5605"), (16, b"", "269af445fca9dd8e1fa16037a00507c6"))
 
 
 def blake2b_error() -> str:
-    """Why no checksum can be computed on this machine, and the remedy. Empty if they can."""
+    """Return an error message with a remedy if BLAKE2b is unavailable or wrong in this Python, otherwise ""."""
     try:
         right = all(
             hashlib.blake2b(b"food", digest_size=size, key=key).hexdigest() == digest for size, key, digest in KNOWN

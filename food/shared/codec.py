@@ -1,4 +1,4 @@
-"""Packs and unpacks the frames that processes exchange: msgpack, with limits on what a received frame may contain.
+"""Encode and decode the msgpack frames that processes exchange, with limits on received frames.
 
 This module knows msgpack but not what a frame means: the caller checks the shape of what it gets. Every frame gets a
 new decoder, because msgpack's Unpacker must not be used again after it has raised an error.
@@ -19,12 +19,12 @@ FRAME_BYTES_MAX = 2 * 1024 * 1024  # of a request by a client or by the agent, a
 # The most items in one array or map. msgpack allocates them all as soon as it reads the header, and a frame can nest up
 # to a thousand such headers: without these limits a frame of 2 MiB kept Debian's msgpack 1.0.3 busy for five seconds.
 REQUEST_ITEMS_MAX = 1_000
-ITEMS_MAX = 16 * 1024  # in a reply: more than a range has rows
+ITEMS_MAX = 16 * 1024  # in a reply: more than the rows of one page
 # A batch joins small requests, or their replies. It ends with the part that takes it to either limit.
 BATCH_PARTS_MAX, BATCH_BYTES = 128, 64 * 1024
-PACKET_BYTES_MAX = 20 * 1024  # at gateway.sock: a value of 16 KiB, its key twice, and a claim
+PACKET_BYTES_MAX = 20 * 1024  # on gateway.sock: a 16 KiB value, its key twice, and a credential
 PACKER_BYTES_MAX = 64 * 1024  # a Packer keeps its buffer, so it is not used again after a larger frame
-_idle_packers: list[Any] = []  # to make one takes twice as long as to pack a small frame
+_idle_packers: list[Any] = []  # reused, because creating a Packer takes twice as long as packing a small frame
 _SHORT = reprlib.Repr()
 _SHORT.maxlevel = 2
 
@@ -34,10 +34,10 @@ class InvalidFrame(ValueError):
 
 
 def pack(value: Any) -> bytes:
-    """Raises InvalidFrame if msgpack cannot represent the value (an int of more than 64 bits, a set, …)."""
+    """Encode a value as msgpack. Raise InvalidFrame if that is impossible, as for a set or an int over 64 bits."""
     try:
         packer = _idle_packers.pop()
-    except IndexError:  # there are as many as threads have packed at the same time
+    except IndexError:  # the pool grows to the number of threads that pack concurrently
         packer = msgpack.Packer()
     try:
         packed: bytes = packer.pack(value)
@@ -49,12 +49,12 @@ def pack(value: Any) -> bytes:
 
 
 def pack_batch(number: int, kind: str | int, parts: Sequence[bytes]) -> bytes:
-    """[number, kind, [part…]], of parts that are packed already."""
+    """Encode the frame [number, kind, [part, ...]] from parts that are already packed."""
     return b"".join((pack((number, kind, None))[:-1], b"\xdc", len(parts).to_bytes(2), *parts))
 
 
 def unpack(frame: bytes, limit_bytes: int, items_max: int = ITEMS_MAX) -> Any:
-    """Returns the frame's value. Raises InvalidFrame if the frame does not hold exactly one.
+    """Decode a frame. Raise InvalidFrame unless it holds exactly one value within the limits.
 
     The value is nil, a bool, int, float, str, bytes, list, or a map whose keys are str or bytes without duplicates.
     Decoding takes at most about 72 times the frame's size in memory: a frame full of empty maps does.
@@ -63,7 +63,10 @@ def unpack(frame: bytes, limit_bytes: int, items_max: int = ITEMS_MAX) -> Any:
 
 
 def unpack_request(frame: bytes) -> Any:
-    """A client's request, which has no maps: checking 2 MiB of empty ones would take seconds. Raises InvalidFrame."""
+    """Decode a client's request, or raise InvalidFrame.
+
+    Maps are rejected: requests have none, and checking 2 MiB of empty ones would take seconds.
+    """
     try:
         return _unpack(frame, FRAME_BYTES_MAX, _REQUEST)
     except InvalidFrame as error:
@@ -86,12 +89,15 @@ def _unpack(frame: bytes, limit_bytes: int, options: Mapping[str, Any]) -> Any:
 
 
 def short_repr(value: Any, chars_max: int = 40) -> str:
-    """A short text for a received value, to be used in an error. Plain `repr` fails on very deeply nested values."""
+    """Return a truncated repr of a received value, for error messages. Plain `repr` fails on deep nesting."""
     return _SHORT.repr(value)[:chars_max]
 
 
 def _map_without_duplicates(pairs: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
-    """msgpack silently keeps the last of two equal keys; another reader of the same frame might keep the first."""
+    """Build a map from decoded pairs, and raise InvalidFrame for duplicate keys or keys of the wrong type.
+
+    msgpack silently keeps the last of two equal keys; another reader of the same frame might keep the first.
+    """
     items = list(pairs)  # msgpack's pure Python version passes a generator
     found = dict(items)
     if len(found) != len(items):
@@ -111,6 +117,6 @@ _REQUEST = {"max_array_len": REQUEST_ITEMS_MAX, "max_map_len": 0, "max_ext_len":
 
 @cache
 def _options(items_max: int) -> dict[str, Any]:
-    """What msgpack is told. It is kept, because making it takes as long as decoding a small frame."""
+    """Return msgpack's decoding options. They are cached, since building them costs as much as a small frame."""
     maps = {"strict_map_key": True, "object_pairs_hook": _map_without_duplicates}
     return {**_REQUEST, **maps, "max_array_len": items_max, "max_map_len": items_max}

@@ -1,10 +1,11 @@
-"""Claims: how a client says for whom it asks, where its connection alone does not tell.
+"""Credentials, with which a client names the user that it acts for when its connection does not identify one.
 
-A claim is a frame in front of the request: MAGIC, a proof, and one of the values below. An older food takes it for a
-part of the route, and sends it back. So a gateway can always send one, and is never mistaken for its own key.
+A credential is a frame before the request: MAGIC, a proof, and one of the values below. A legacy daemon treats it as
+part of the route and echoes it. So a gateway can always send one, and its clients never get the rights of its own
+key.
 
 The proof is derived from the cluster's secret. A daemon gives it to root and to its own user on client.sock, where
-those two need none. Without it a claim counts as nobody's, unless it is a key or comes with a user's.
+those two need none. Without the proof, a credential is anonymous, unless it is a key or comes with a user's key.
 """
 
 from __future__ import annotations
@@ -22,18 +23,24 @@ def _packed(value: object) -> bytes:
 
 
 def for_user(name: str, generation: int = 0) -> bytes:
-    """`generation` is the user's at the login; 0 if a certificate has named the user."""
+    """Return the credential for a named user, or NOBODY if the name is too long.
+
+    `generation` is the user's generation at login, or 0 if a certificate identified the user.
+    """
     return _packed([name, generation]) if len(name.encode(errors="replace")) <= NAME_BYTES_MAX else NOBODY
 
 
 def for_key(secret: bytes) -> bytes:
-    """For client.sock, which has no CURVE: a client with a key file is the same user at every node."""
+    """Return the credential that presents a secret key on client.sock, which has no CURVE handshake.
+
+    A client with a key file is thus the same user on every node.
+    """
     return _packed(secret)
 
 
 ROOT = _packed(None)
-GATEWAY = _packed([])  # as ROOT, and its watches are told when the users have changed
-NOBODY = _packed(["", 0])  # a gateway's client that has not said who it is
+GATEWAY = _packed([])  # like ROOT, but its watches are also notified when users or roles change
+NOBODY = _packed(["", 0])  # an unauthenticated client of a gateway
 
 
 def frame(credential: bytes, proof: bytes = b"") -> bytes:

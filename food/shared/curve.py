@@ -1,4 +1,4 @@
-"""Sets up CURVE, ZeroMQ's encryption, on sockets, and reports whether handshakes succeed.
+"""Set up CURVE, ZeroMQ's encryption, on sockets, and monitor their handshakes.
 
 The daemon uses this for its listeners and its connections to other nodes, and every client for its connections.
 """
@@ -14,7 +14,7 @@ from zmq.utils import z85
 
 from food.shared.encryption_keys import ClientKeys, DaemonKeys
 
-EVENTS_PER_ITERATION = 200  # read at most so many at once, so that the caller's loop goes on
+EVENTS_PER_ITERATION = 200  # limits each read, so that the caller's event loop is not blocked
 MISMATCH = int(zmq.PROTOCOL_ERROR_ZMTP_MECHANISM_MISMATCH)
 CRYPTOGRAPHIC = int(zmq.PROTOCOL_ERROR_ZMTP_CRYPTOGRAPHIC)
 FAILED_PROTOCOL, FAILED_OTHERWISE, FAILED_AUTH, SUCCEEDED, ACCEPTED, DISCONNECTED = (
@@ -34,24 +34,24 @@ _monitor_numbers = itertools.count()
 
 
 def public_key_of(secret: bytes) -> bytes:
-    """The public CURVE key that belongs to a secret one."""
+    """Return the public CURVE key for a secret key."""
     return z85.decode(zmq.curve_public(z85.encode(secret)))
 
 
 def client_keys(keys: DaemonKeys) -> ClientKeys:
-    """What clients get of the daemon's keys."""
+    """Return the keys that clients need to connect to a daemon with these keys."""
     return ClientKeys(public_key_of(keys.node), keys.client)
 
 
 def encrypt_connection(socket: zmq.Socket[bytes], keys: ClientKeys) -> None:
-    """Call it before `connect`."""
+    """Configure a socket as a CURVE client. Call this before `connect`."""
     socket.setsockopt(zmq.CURVE_SERVERKEY, keys.server)
     socket.setsockopt(zmq.CURVE_SECRETKEY, keys.secret)
     socket.setsockopt(zmq.CURVE_PUBLICKEY, public_key_of(keys.secret))
 
 
 class SocketMonitor:
-    """One socket's events, in order. Their queue has no limit: a full one would block ZeroMQ's I/O thread."""
+    """A reader of one ZeroMQ socket's events. Its queue is unbounded: a full one would block the I/O thread."""
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], socket: zmq.Socket[bytes], events: int):
         name = f"inproc://events-{next(_monitor_numbers)}"
@@ -63,16 +63,16 @@ class SocketMonitor:
         self.socket.connect(name)
 
     def take(self) -> Iterator[tuple[int, int, str]]:
-        """Yields (event, value, endpoint) for what has happened, up to EVENTS_PER_ITERATION."""
+        """Yield (event, value, endpoint) for up to EVENTS_PER_ITERATION pending events."""
         for _ in range(EVENTS_PER_ITERATION):
             try:
-                head, endpoint = self.socket.recv_multipart(zmq.NOBLOCK)
+                header, endpoint = self.socket.recv_multipart(zmq.NOBLOCK)
             except zmq.Again:
                 return
-            event, value = struct.unpack("=hi", head)
+            event, value = struct.unpack("=hi", header)
             yield event & 0xFFFF, value, endpoint.decode(errors="replace")
 
     def close(self) -> None:
-        """Call it before the observed socket is closed."""
+        """Stop monitoring. Call this before closing the monitored socket."""
         self._socket.disable_monitor()
         self.socket.close(0)

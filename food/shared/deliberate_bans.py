@@ -2,5 +2,5 @@
 
 
 def is_deliberate_ban(constraint_id: str) -> bool:
-    """As deploy/recipes/third-machine.pcs.sh names it."""
+    """Return whether a constraint's ID marks an intended ban, as in deploy/recipes/third-machine.pcs.sh."""
     return constraint_id.endswith("-never-leads")

@@ -1,4 +1,4 @@
-"""Reads the cluster's secret and derives all encryption keys from it. Opens no socket; needs only the standard library.
+"""Read the cluster's secret and derive all encryption keys from it, using only the standard library.
 
 The secret is the content of one file, the same on every node. The guardian reads it as root and passes on only what it
 derives by HKDF-SHA256 (RFC 5869): two CURVE secret keys, and a name that reveals nothing about them.
@@ -13,7 +13,7 @@ The resource's name is part of each derivation, so the clients of one clone cann
 import os
 import stat
 
-INSECURE = "insecure-no-keys"  # the value of the parameter `plaintext` that turns keys off
+INSECURE = "insecure-no-keys"  # the value of the `plaintext` parameter that disables encryption
 SECRET_BYTES_MIN = 32
 SECRET_BYTES_MAX = 64 * 1024
 KEY_BYTES = 32  # of Curve25519
@@ -46,7 +46,7 @@ class DaemonKeys:
         self.source = source
 
     def packet(self) -> dict[str, str]:
-        """The form in which the guardian sends the keys to its daemon. Nothing else may use it."""
+        """Return the keys as the guardian sends them to its daemon. The result is secret: use it for nothing else."""
         return {"node": self.node.hex(), "client": self.client.hex(), "name": self.name, "source": self.source}
 
     @staticmethod
@@ -57,7 +57,7 @@ class DaemonKeys:
 
 
 class ClientKeys:
-    """A client's CURVE keys: the servers' public key, and the client's own secret key. `proof`: claims.py."""
+    """A client's CURVE keys: the servers' public key and its own secret key. For `proof`, see credentials.py."""
 
     __slots__ = ("proof", "secret", "server")
 
@@ -77,7 +77,7 @@ class ClientKeys:
 
 
 def hkdf(secret: bytes, salt: bytes, info: bytes, size: int) -> bytes:
-    """RFC 5869 with SHA-256: extract, then expand."""
+    """Derive `size` bytes from a secret with HKDF-SHA256 (RFC 5869)."""
     from hmac import digest  # takes 2 ms, so the guardian imports it only when its daemon is already starting
 
     extracted = digest(salt or bytes(SHA256_BYTES), secret, "sha256")
@@ -89,7 +89,10 @@ def hkdf(secret: bytes, salt: bytes, info: bytes, size: int) -> bytes:
 
 
 def derive(secret: bytes, resource: str, source: str) -> DaemonKeys:
-    """The `1` is the derivation's version. Changing it changes every key: old and new nodes could not connect."""
+    """Derive the daemon's keys for a resource from the cluster's secret.
+
+    The `1` is the derivation's version. Changing it changes every key, so old and new nodes could not connect.
+    """
     node, client, name = (
         hkdf(secret, SALT, f"food 1 {purpose} {resource}".encode(), size)
         for purpose, size in (("CURVE node", KEY_BYTES), ("CURVE client", KEY_BYTES), ("name", 4))
@@ -101,7 +104,10 @@ def derive(secret: bytes, resource: str, source: str) -> DaemonKeys:
 
 
 def read_secret(path: str | None) -> tuple[bytes, str]:
-    """Returns the secret and the file it came from. Raises KeyMissing, KeyUnusable."""
+    """Return the cluster's secret and its file's path, which defaults to Corosync's authkey.
+
+    Raise KeyMissing if the default file does not exist, and KeyUnusable for any other problem.
+    """
     try:
         return _read(path or CLUSTER_SECRET), path or CLUSTER_SECRET
     except FileNotFoundError:
@@ -114,7 +120,7 @@ def read_secret(path: str | None) -> tuple[bytes, str]:
 
 
 def _read(path: str) -> bytes:
-    """Returns the file's content, if no unprivileged user can read or change it."""
+    """Return a key file's content. Raise KeyUnusable if its type, permissions or size are unacceptable."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -148,7 +154,7 @@ def _check_access(path: str, state: os.stat_result) -> None:
 
 
 def _id_of(kind: str, name: str) -> int | None:
-    import grp  # here, because the client imports this file, and Windows has neither
+    import grp  # imported late, because the client uses this module and Windows has neither
     import pwd
 
     try:

@@ -1,4 +1,4 @@
-"""Tells by its first bytes what a file is, when it is not what was asked for."""
+"""Identify a file by its first bytes, to explain why it is not the expected kind."""
 
 COMPRESSED = {b"\x1f\x8b": "gzip", b"\xfd7zXZ": "xz", b"\x28\xb5\x2f\xfd": "zstd", b"BZh": "bzip2"}
 COMPRESSED |= {b"\x04\x22\x4d\x18": "lz4"}
@@ -15,7 +15,10 @@ PAGES = b"<!doctype html", b"<html", b"<?xml"
 
 
 def describe_file_type(beginning: bytes, then: str = "") -> str:
-    """What follows "it is", with a remedy; empty if nothing is known. `then`: what to do with a program's output."""
+    """Return a file's type and a remedy, to follow "it is" in an error message, or "" if the type is unknown.
+
+    `then` is appended to a decompression or decryption command, to say what to do with its output.
+    """
     for magic, program in COMPRESSED.items():
         if beginning.startswith(magic):
             return f"compressed: unpack it with {program} -dc{then}"
@@ -25,5 +28,5 @@ def describe_file_type(beginning: bytes, then: str = "") -> str:
     if beginning.startswith(TAR, TAR_AT) and b"\0" in beginning[:TAR_AT]:
         return "a tar archive: unpack it with tar -x"
     if beginning[:100].lstrip().lower().startswith(PAGES):
-        return "a web page or XML, as a download gives it that has failed: fetch the file again"
+        return "a web page or XML, probably from a failed download: fetch the file again"
     return next((text for magic, text in OTHERS.items() if beginning.startswith(magic)), "")

@@ -1,7 +1,7 @@
-"""The packets between guardian and daemon: each is one JSON object, with some of these fields.
+"""The packets between the guardian and the daemon. Each is a JSON object with some of these fields.
 
-The guardian imports this only for mypy, because `typing` would slow its start. It checks what it gets all the same: the
-daemon runs as another user.
+The guardian imports this module only for mypy, because `typing` would slow its start. It still validates what it
+receives, because the daemon runs as another user. The keys are part of the protocol and must not be renamed.
 """
 
 from collections.abc import Mapping
@@ -12,17 +12,17 @@ AgentParameters = dict[str, str | None]  # as Pacemaker has given them, unchecke
 Addresses = dict[str, str]  # by node: its links, separated by commas
 Keys = dict[str, str] | None  # `DaemonKeys.packet`; None means plaintext
 Process = tuple[str, int]  # a store, and the number of its start
-Moment = tuple[int, int]  # the daemon's time, and its round
+Moment = tuple[int, int]  # the daemon's clock, and its round number
 
 
 # --- To the guardian ---
 
 
 class Report(TypedDict, total=False):
-    beat: int
+    beat: int  # heartbeat
     role: str
-    voters: list[str]  # the other members' nodes; with the next two
-    needed: int  # how many of them could go on without this one
+    voters: list[str]  # the other members' nodes; sent with `needed` and `away`
+    needed: int  # how many of them are needed to continue without this node
     away: list[str]
     had_store: bool
     reload: AgentParameters
@@ -31,23 +31,23 @@ class Report(TypedDict, total=False):
 
 
 class GuardianRequest(TypedDict, total=False):
-    """What is to be done in Pacemaker. Each order is answered, with `done`."""
+    """An action that the daemon requests in Pacemaker. The guardian replies to each request with `done`."""
 
-    score: int | None  # with the next two
+    score: int | None  # sent with `why` and `if_replaceable`
     why: str
     if_replaceable: bool
-    attributes: dict[str, str | None]  # with `will`; None deletes one
-    will: dict[str, str]  # the attributes that are set once the daemon has ended
-    look: str  # at this node; with `began`
+    attributes: dict[str, str | None]  # sent with `will`; None deletes an attribute
+    will: dict[str, str]  # the exit attributes, which are set after the daemon exits
+    look: str  # requests a peer check of this node; sent with `began`
     began: Moment
-    survey: bool
+    survey: bool  # requests a cluster status poll
     fail: str  # the reason
     adopt: AgentParameters
     release: bool
 
 
 class ToGuardian(Report, GuardianRequest, total=False):
-    order: int  # its number
+    order: int  # the request's number
 
 
 # --- To the daemon ---
@@ -65,7 +65,7 @@ class Hello(TypedDict):
 
 
 class PeerCheck(TypedDict):
-    """`PeerCheck` in food/core/proof.py says what each field means."""
+    """The result of a peer check. `PeerCheck` in food/core/proof.py documents the fields."""
 
     node: str
     process: Process | None
@@ -86,7 +86,7 @@ class PeerCheck(TypedDict):
 
 
 class ClusterStatus(TypedDict):
-    """`ClusterStatus` in food/daemon/cluster_status.py says what each field means."""
+    """The result of a cluster status poll. food/daemon/cluster_status.py documents the fields."""
 
     clone: str
     managed: bool
@@ -98,17 +98,17 @@ class ClusterStatus(TypedDict):
 
 class ToDaemon(TypedDict, total=False):
     hello: Hello  # the first packet
-    done: int  # the number of an order; with `error`
+    done: int  # the number of a completed request; sent with `error`
     error: str | None
-    look: PeerCheck | None  # None: one of Pacemaker's tools failed
-    survey: ClusterStatus | None  # the same
-    paused_s: float  # the machine stood still for so long
+    look: PeerCheck | None  # None if a Pacemaker CLI tool failed
+    survey: ClusterStatus | None  # None if a Pacemaker CLI tool failed
+    paused_s: float  # how long the machine was paused
     settings: Settings
     keys: Keys
     nodes: Addresses
-    adopted: str | None  # the resource that has the daemon now
+    adopted: str | None  # the resource that now manages the daemon
     complaints: list[str]  # the texts of the guardian's conditions, for food-state
     complaint_codes: list[str]  # their codes, which a released guardian does not send
-    unreported: str  # what Pacemaker lacks, so that food-state cannot show it
+    unreported: str  # the error of a failed CIB update, which food-state therefore cannot show
     expiries: Any  # of the gateway's certificates
     failures: int

@@ -1,8 +1,7 @@
-"""Lets the kernel notice dead connections.
+"""Detect dead connections with TCP keepalive.
 
-ZeroMQ could do it with heartbeats (ZMQ_HEARTBEAT_IVL), but libzmq up to 4.3.5 then ends the whole process, with
-`Assertion failed: !_io_error`: a heartbeat becomes due on a connection that has ended, while messages from it still
-wait because the process has no time to read them.
+ZeroMQ's heartbeats (ZMQ_HEARTBEAT_IVL) are unsafe: libzmq up to 4.3.5 aborts the process with `Assertion failed:
+!_io_error` if a heartbeat is due on a closed connection whose messages have not been read yet.
 """
 
 from __future__ import annotations
@@ -11,8 +10,12 @@ import zmq
 
 
 def enable_keepalive(socket: zmq.Socket[bytes], within_ms: int) -> None:
-    """Call it before `bind` or `connect`. The kernel counts in seconds: 1,500 ms are 2 s on an idle connection."""
+    """Make the kernel drop a socket's connections after `within_ms` without a response.
+
+    Call this before `bind` or `connect`. Keepalive counts whole seconds, so 1,500 ms means 2 s on an idle
+    connection.
+    """
     socket.setsockopt(zmq.TCP_KEEPALIVE, 1)
     socket.setsockopt(zmq.TCP_KEEPALIVE_IDLE, 1)
     socket.setsockopt(zmq.TCP_KEEPALIVE_INTVL, 1)
-    socket.setsockopt(zmq.TCP_MAXRT, within_ms)  # TCP_USER_TIMEOUT: also for data that nobody confirms
+    socket.setsockopt(zmq.TCP_MAXRT, within_ms)  # TCP_USER_TIMEOUT, which also covers unacknowledged data

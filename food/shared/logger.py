@@ -1,7 +1,7 @@
-"""Writes log lines to journald, else to syslog, else to /var/log/food/ID.log; in the foreground to standard error.
+"""Write log lines to journald, else syslog, else /var/log/food/ID.log; in the foreground, to standard error.
 
 The guardian and the daemon both use it. Logging must never stop the process: the sockets do not block, so a line that
-cannot be sent at once is dropped and counted, and a full disk is not an error here.
+cannot be sent at once is dropped, and a full disk is not an error here.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ def log_file(identity: str) -> str:
 
 
 def sockets() -> list[str]:
-    """The log services of this machine, in the order in which they are tried."""
+    """Return the paths of this machine's logging sockets, in the order in which to try them."""
     found = [path for path in (JOURNAL_SOCKET, SYSLOG_SOCKET) if os.path.exists(path)]
     return [] if "FOOD_LOG_DIRECTORY" in os.environ else found
 
@@ -98,7 +98,7 @@ class Logger:
         os.write(sys.stderr.fileno() if self._foreground else self._file, whole)
 
     def _reconnect(self) -> None:
-        """A restarted journald has a new socket. This tries once; if it fails, the next log line tries again."""
+        """Reconnect to the logging socket, which a restarted journald replaces. On failure, the next line retries."""
         assert self._socket is not None
         path = JOURNAL_SOCKET if self._native else SYSLOG_SOCKET
         with contextlib.suppress(OSError):
@@ -114,5 +114,5 @@ class Logger:
 
 
 def escape_control_chars(text: str) -> str:
-    """Escapes control characters: log lines quote other programs, and a terminal must not obey those."""
+    """Escape control characters, so that text quoted from other programs cannot control a terminal."""
     return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)

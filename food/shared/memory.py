@@ -1,4 +1,4 @@
-"""How much memory this process may take, and how much it has taken."""
+"""Read this process's memory limits and memory usage."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 PROC, MEMINFO = Path("/proc/self"), Path("/proc/meminfo")
 UNLIMITED = 2**63
-# Addresses without memory behind them, which RLIMIT_AS counts, too: libraries, and the threads' stacks and arenas.
+# Address space without memory behind it, which RLIMIT_AS also counts: libraries, thread stacks and malloc arenas.
 UNUSED_ADDRESS_BYTES = 160 * 1024 * 1024
 # Above memory.high the kernel does not kill, but slows the process down until the watchdog does.
 LIMIT_FILES = {"cgroup2": ("memory.max", "memory.high"), "cgroup": ("memory.limit_in_bytes",)}
@@ -27,7 +27,7 @@ class MemoryUsage(NamedTuple):
 
 
 class Limits(NamedTuple):
-    """Bytes, or UNLIMITED."""
+    """This process's memory limits, each in bytes or UNLIMITED."""
 
     resident: int  # the machine's memory, or a cgroup's limit
     data: int  # RLIMIT_DATA
@@ -35,11 +35,11 @@ class Limits(NamedTuple):
 
     @property
     def memory(self) -> int:
-        """The least of them: what `MemoryBudget` shares out."""
+        """The tightest limit in bytes, which `MemoryBudget` divides up."""
         return max(0, min(self.resident, self.data, self.addresses - UNUSED_ADDRESS_BYTES))
 
     def headroom(self, used: MemoryUsage) -> int:
-        """By how much the process can grow before it meets one of them."""
+        """Return how many bytes the process can grow before it reaches any limit."""
         return min(self.resident - used.resident, self.data - used.data, self.addresses - used.addresses)
 
 
@@ -49,18 +49,18 @@ def current_usage() -> MemoryUsage:
 
 
 def limits() -> Limits:
-    """In a container of LXC, the limit may show only in MEMINFO."""
+    """Return this process's memory limits. In an LXC container, the limit may appear only in /proc/meminfo."""
     resident = min([os.sysconf("SC_PHYS_PAGES") * mmap.PAGESIZE, _meminfo("MemTotal"), *_cgroup_limits()])
     return Limits(resident, _rlimit(resource.RLIMIT_DATA), _rlimit(resource.RLIMIT_AS))
 
 
 def available() -> int:
-    """What the machine could still give to any process."""
+    """Return the machine's available memory in bytes (MemAvailable), or UNLIMITED if it is unknown."""
     return _meminfo("MemAvailable")
 
 
 def _meminfo(name: str) -> int:
-    """UNLIMITED if it is not known. Some versions of lxcfs show 0."""
+    """Return a field of /proc/meminfo in bytes, or UNLIMITED if it is missing or 0, as with some lxcfs versions."""
     with contextlib.suppress(OSError, ValueError, IndexError):
         return int(MEMINFO.read_text().partition(f"{name}:")[2].split()[0]) * 1024 or UNLIMITED
     return UNLIMITED
@@ -72,7 +72,7 @@ def _rlimit(kind: int) -> int:
 
 
 def _cgroup_limits() -> Iterator[int]:
-    """Those of this process's cgroup and of all that enclose it, as far as they can be seen from here."""
+    """Yield the memory limits of this process's cgroup and of its visible ancestors."""
     with contextlib.suppress(OSError, ValueError):  # a kernel without cgroups
         for kind, mount_point, inside in _cgroups():
             for directory in (inside, *inside.parents):
@@ -82,7 +82,7 @@ def _cgroup_limits() -> Iterator[int]:
 
 
 def _cgroups() -> Iterator[tuple[str, Path, PurePosixPath]]:
-    """For each mounted hierarchy that may limit memory: its kind, where it is, and this process's cgroup below that."""
+    """Yield (file system type, mount point, this process's relative cgroup path) for each memory hierarchy."""
     own = {}
     for line in (PROC / "cgroup").read_text().splitlines():
         _, controllers, path = line.split(":", 2)

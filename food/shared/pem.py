@@ -23,7 +23,7 @@ PKCS7 = re.compile(rb"-----BEGIN [A-Z0-9 ]+-----\s*MI[A-Za-z0-9+/]{4}YJKoZIhvcNA
 
 
 def read_pem(path: str, kind: str) -> bytes:
-    """Return a file's blocks of this kind as canonical PEM. Raises Unreadable if there is none, or one is damaged."""
+    """Return a file's blocks of this kind as canonical PEM. Raise UnreadableFile if none exists or one is damaged."""
     data, _ = read_bytes(path, FILE_BYTES_MAX)
     labels = [label.decode() for label in re.findall(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----", data)]
     if kind == PRIVATE_KEY and ("ENCRYPTED PRIVATE KEY" in labels or b"Proc-Type: 4,ENCRYPTED" in data):
@@ -33,7 +33,7 @@ def read_pem(path: str, kind: str) -> bytes:
     if any(re.fullmatch(LABELS[kind], label.encode()) for label in labels):
         if blocks := b"".join(_canonical_blocks(data, kind)):
             return blocks
-        raise UnreadableFile(f"its every {kind.lower()} is commented out: remove the # signs")
+        raise UnreadableFile(f"every {kind.lower()} in it is commented out: remove the # signs")
     if labels:
         raise UnreadableFile(f"it has no {kind.lower()} in PEM format, only {', '.join(dict.fromkeys(labels))}")
     if other := describe_file_type(data):
@@ -57,7 +57,7 @@ def find_hidden_block(data: bytes, label: str) -> int | None:
 
 
 def _canonical_blocks(data: bytes, kind: str) -> Iterator[bytes]:
-    """Yield each block without the whitespace that pasting has added or changed. Raises Unreadable."""
+    """Yield each PEM block of this kind with normalized whitespace. Raise UnreadableFile if one is damaged."""
     data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n") + b"\n"
 
     def line(offset: int) -> str:

@@ -2,5 +2,5 @@
 
 
 def pluralize(number: int, noun: str, *, grouped: bool = True) -> str:
-    """1 key, 2,000 keys. Without `grouped`, 2000 keys."""
+    """Format a count with its noun, as in "1 key" or "2,000 keys". `grouped=False` omits thousands separators."""
     return f"{number:{',' if grouped else ''}} {noun}{'' if number == 1 else 's'}"

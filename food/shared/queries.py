@@ -1,4 +1,4 @@
-"""What the gateway asks a daemon, and the form of each answer. food/client/WIRE.md describes those for all clients.
+"""Typed builders for the gateway's requests to a daemon, and their reply types. See food/client/WIRE.md.
 
 On the wire, every tuple is an array. The compares and operations in a transaction have a grammar of their own:
 food/core/state/transaction.py.
@@ -11,20 +11,20 @@ from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
 ReplyT = TypeVar("ReplyT")
 
-Row = list[Any]  # a list, because thousands are in one answer
+Row = list[Any]  # a plain list, because one reply has thousands
 ROW_KEY, ROW_VALUE, ROW_REVISION, ROW_CREATED, ROW_VERSION, ROW_LEASE = range(6)
-Page = tuple[list[Row], bytes | None, int]  # rows, the next page's first key, and the revision that they are of
+Page = tuple[list[Row], bytes | None, int]  # rows, the next page's first key, and the revision that was read
 GetResult = (
     tuple[bytes, int, int, int, int] | Literal[False] | None
 )  # a row without its key; False if large, None if absent
 GetsResult = tuple[int, list[GetResult]]  # the store's revision, and each key's row
-Lease = tuple[int, int, list[bytes]]  # its remaining and its full time in ms, and its keys
-Hash = tuple[int, int, int]  # the store's revision, the hash of its keys, and up to where it is compacted
+Lease = tuple[int, int, list[bytes]]  # remaining time and TTL in ms, and the lease's keys
+Hash = tuple[int, int, int]  # the store's revision, the hash of its keys, and the compaction revision
 ChangesHash = tuple[int, int]  # up to which revision, and the hash of the changes
-UsersStatus = tuple[bool, int]  # whether users are on, and their revision
+UsersStatus = tuple[bool, int]  # whether authentication is enabled, and the user table's revision
 Password = tuple[bytes, int]  # its hash, and the user's generation
-Login = tuple[bool, Password | None]  # whether users are on; None if there is no such user
-Txn = tuple[int, bool, list[Any] | None]  # the revision, whether the compares held, and the answers if still known
+Login = tuple[bool, Password | None]  # whether authentication is enabled; None if there is no such user
+Txn = tuple[int, bool, list[Any] | None]  # the revision, whether the compares held, and the results if still kept
 WatchResult = tuple[str, int, Sequence[Any]]  # the cluster, a revision, and all events up to it
 
 
@@ -34,14 +34,17 @@ class Query(NamedTuple, Generic[ReplyT]):
 
 
 class Command(NamedTuple, Generic[ReplyT]):
-    """It goes through the log. Unless it says otherwise, its answer is the store's revision."""
+    """A write that goes through the log. Unless documented otherwise, its reply is the store's revision."""
 
     op: str
     args: tuple[Any, ...]
 
 
 class Watch(NamedTuple):
-    """Answered with `WatchResult`, and after that the hash of the users if there ever were any."""
+    """A request for the events in a key range after a revision.
+
+    The reply is a `WatchResult`, followed by the user table's hash if that table was ever changed.
+    """
 
     cluster: str
     start: bytes
@@ -54,7 +57,7 @@ class Watch(NamedTuple):
 
 
 def rows(start: bytes, end: bytes | None, limit: int, keys_only: bool, revision: int) -> Query[Page]:
-    """Revision 0 is the newest."""
+    """Build a query for one page of a key range at `revision`, where 0 means the latest."""
     return Query("rows", (start, end, limit, keys_only, revision))
 
 
@@ -63,11 +66,11 @@ def gets(keys: list[bytes]) -> Query[GetsResult]:
 
 
 def count(start: bytes, end: bytes | None, revision: int = 0) -> Query[int]:
-    """An older daemon refuses to count at a revision."""
+    """Build a query for the number of keys in a range. A legacy daemon refuses a nonzero `revision`."""
     return Query("count", (start, end, revision) if revision else (start, end))
 
 
-CURRENT_REVISION = rows(b"", b"", 1, True, 0)  # an empty range: the answer has only the store's revision
+CURRENT_REVISION = rows(b"", b"", 1, True, 0)  # an empty range: the reply has only the store's revision
 
 
 def with_revision(page: Query[Page]) -> Query[tuple[Page, Page]]:
@@ -79,12 +82,12 @@ def with_count_and_revision(page: Query[Page], counted: Query[int]) -> Query[tup
 
 
 def keys_at(versions: Sequence[tuple[bytes, int]]) -> Query[list[Page]]:
-    """Read each key at its own revision."""
+    """Build a query that reads each key at its own revision."""
     return _together(*(rows(key, key + b"\0", 1, False, revision) for key, revision in versions))
 
 
 def _together(*queries: Query[Any]) -> Query[Any]:
-    """All are answered at one moment."""
+    """Combine queries into one, so that all of them read the same state."""
     return Query("together", tuple([query.op, *query.args] for query in queries))
 
 
@@ -93,12 +96,15 @@ def lease(number: int) -> Query[Lease | None]:
 
 
 def renew(number: int) -> Query[int]:
-    """The lease's full time in ms; 0 if it is gone."""
+    """Build a query that renews a lease. The reply is its TTL in ms, or 0 if it has expired."""
     return Query("renew", (number,))
 
 
 def authorize(*need: str | bytes | None) -> Query[bool]:
-    """Refused unless the caller may "log in", "administer", or "read" a range. Says whether users are on."""
+    """Build a query that is refused unless the caller may "log in", "administer", or "read" a range.
+
+    The reply says whether authentication is enabled.
+    """
     return Query("may", need)
 
 
@@ -111,12 +117,12 @@ def changes_hash(after: int, to: int) -> Query[ChangesHash]:
 
 
 def read_txn(compares: Sequence[Any], then: Sequence[Any], otherwise: Sequence[Any]) -> Query[Txn]:
-    """For one that cannot write."""
+    """Build a query that runs a read-only transaction."""
     return Query("txn", (compares, then, otherwise))
 
 
 def token_expiries(table: bytes) -> Query[bytes]:
-    """The daemon merges the table into its own, and answers with that."""
+    """Build a query that merges token expiry times into the daemon's table, and returns the merged table."""
     return Query("tokens", (table,))
 
 
@@ -126,9 +132,9 @@ USERS: Query[list[Any]] = Query("auth")  # food/client/users.py reads it
 USERS_STATUS: Query[UsersStatus] = Query("auth", ("status",))
 HASH: Query[Hash] = Query("hash")
 PROMOTIONS: Query[list[Any]] = Query("history")  # food/client/status.py reads it
-BEGIN_DEFRAGMENTING: Query[bool] = Query("defragment", ("begin",))  # whether it is under way, as the next one
+BEGIN_DEFRAGMENTING: Query[bool] = Query("defragment", ("begin",))  # both reply whether it is running
 DEFRAGMENTING: Query[bool] = Query("defragment")
-WATCH_START = b"", None  # in place of a Watch: answered at once, without events
+WATCH_START = b"", None  # sent instead of a Watch, for an immediate reply without events
 
 
 # --- Commands ---
@@ -143,7 +149,7 @@ def txn(compares: Sequence[Any], then: Sequence[Any], otherwise: Sequence[Any]) 
 
 
 def grant(number: int, ttl_ms: int) -> Command[int]:
-    """The answer is the lease's time in ms."""
+    """Build a command that grants a lease. The reply is its TTL in ms."""
     return Command("grant", (number, ttl_ms))
 
 

@@ -1,4 +1,4 @@
-"""Maps dataclasses to and from the nested maps that travel on the wire.
+"""Map dataclasses to and from the nested maps that travel on the wire.
 
 A field declared with `wire` names its place in the map and the function that parses it, so one declaration serves
 both the sender and the receiver. A map may come from another version of food, so parsing never fails: a value that is

@@ -116,7 +116,7 @@ def _members(value: Any) -> tuple[MemberStatus, ...]:
 
 @dataclass(frozen=True, slots=True)
 class PrimaryAddress:
-    """The node that the reporting node takes for the primary, and where that listens for clients."""
+    """The node that the reporting node considers the primary, and its endpoint for clients."""
 
     node: str | None = wire("node", optional_text)
     endpoint: str | None = wire("endpoint", optional_text)
@@ -172,7 +172,7 @@ class MemberStatus:
 
     @property
     def conditions(self) -> tuple[Condition, ...]:
-        """Return the health conditions in this node's food-state."""
+        """The health conditions in this node's food-state."""
         codes = chain(self.trouble_codes, repeat(Code.UNSPECIFIED))
         return tuple(
             Condition.parse(code, text, kind) for (kind, text), code in zip(self.troubles, codes, strict=False)
@@ -267,23 +267,23 @@ class NodeStatus:
 
     @property
     def differing(self) -> tuple[str, ...]:
-        """Return the nodes whose state differs from this node's at the same log index."""
+        """The nodes whose state differs from this node's at the same log index."""
         return tuple(member.node for member in self.members if member.differs)
 
     @property
     def failover_ready(self) -> bool | None:
-        """Return whether writes would continue after the loss of any one node, or None if this node cannot tell."""
+        """Whether writes would continue after the loss of any one node, or None if this node cannot tell."""
         return not any(self.failover.values()) if self.failover else None
 
     @property
     def failover_blockers(self) -> dict[str, Condition]:
-        """Return, for each node whose loss would stop writes, the reason."""
+        """The reason for each node whose loss would stop writes, by node."""
         codes = self.failover_codes
         return {node: Condition(codes.get(node, Code.UNSPECIFIED), why) for node, why in self.failover.items() if why}
 
     @property
     def stores(self) -> list[MemberStatus]:
-        """Return `members` with the two rows of a renamed node merged, under its present name."""
+        """The rows of `members`, with the two rows of a renamed node merged, under its present name."""
         rows = {(member.node, member.store): member for member in self.members}
         for listed in self.members:
             if listed.renamed_to and (present := rows.get((listed.renamed_to, listed.store))):
@@ -295,17 +295,17 @@ class NodeStatus:
 
     @property
     def conditions(self) -> dict[str, tuple[Condition, ...]]:
-        """Return the health conditions of this node and of the nodes that answer it, by node."""
+        """The health conditions of this node and of the nodes that answer it, by node."""
         return {member.node: member.conditions for member in self.stores if member.troubles}
 
     @property
     def troubles(self) -> dict[str, tuple[Trouble, ...]]:
-        """Return `conditions` without their codes."""
+        """The health conditions by node, like `conditions` but without their codes."""
         return {member.node: member.troubles for member in self.stores if member.troubles}
 
     @property
     def writes_wait(self) -> str:
-        """Return why the primary that this node is, or follows, acknowledges no writes; "" if it does."""
+        """The reason why the primary (this node or the one it follows) acknowledges no writes; "" if it does."""
         conditions = self.conditions.get(self.primary_node or "", ())
         return next((condition.text for condition in conditions if condition.kind is Kind.WRITES), "")
 
@@ -316,5 +316,5 @@ class NodeStatus:
 
     @property
     def reaches_primary(self) -> bool:
-        """Return whether this node reaches a majority and a primary. `primary_node` may have died since."""
+        """Whether this node reaches a majority and a primary. `primary_node` may have died since."""
         return self.reaches_majority and any(member.answers and member.role == Role.PRIMARY for member in self.members)

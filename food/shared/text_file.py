@@ -1,4 +1,4 @@
-"""Reads the small files that people edit and copy, up to a stated size, however their editor or shell has saved them.
+"""Read small, hand-edited text files up to a size limit, in whatever encoding an editor or shell saved them.
 
 A byte order mark says which encoding a file has (Notepad writes one for UTF-8, PowerShell's `>` writes UTF-16). Without
 one, it is UTF-8. Lines may end with LF, CRLF or CR.
@@ -21,23 +21,29 @@ SAVE_AS_UTF8 = "save it as UTF-8"
 
 
 class UnreadableFile(ValueError):
-    """Why a file cannot be read. The caller adds what the file is for, and its name."""
+    """A file cannot be read. The message gives the reason; the caller adds the file's name and purpose."""
 
     def __init__(self, text: str, number: int | None = None) -> None:
         super().__init__(text)
-        self.errno = number  # if the system refused
+        self.errno = number  # set if a system call failed
 
 
 def read_text(path: str, bytes_max: int, *, strict: bool = True) -> str:
-    """The file's text, with LF as its line end. `strict` is that of `decode_text`. Raises Unreadable."""
+    """Read and decode a text file, with LF line endings. Raise UnreadableFile on failure.
+
+    Unless `strict`, invalid bytes are replaced.
+    """
     return decode_text(read_bytes(path, bytes_max)[0], strict=strict)
 
 
 def read_bytes(path: str, bytes_max: int, *, pipe: bool = False) -> tuple[bytes, os.stat_result]:
-    """The file's content and status. `pipe`: it is read only once, so it may be a pipe. Raises Unreadable."""
+    """Return a file's content and stat result. Raise UnreadableFile on failure, or if it exceeds `bytes_max`.
+
+    Pass `pipe=True` to accept a pipe, if the file is read only once.
+    """
     try:
-        # Without O_NONBLOCK, opening a named pipe would wait for a writer for ever.
-        with open(path, "rb", opener=None if pipe else _without_waiting) as file:
+        # Without O_NONBLOCK, opening a named pipe would wait for a writer forever.
+        with open(path, "rb", opener=None if pipe else _open_nonblocking) as file:
             status = os.fstat(file.fileno())
             if stat.S_ISFIFO(status.st_mode) and not pipe:
                 raise UnreadableFile("it is a pipe: use a regular file")
@@ -49,17 +55,21 @@ def read_bytes(path: str, bytes_max: int, *, pipe: bool = False) -> tuple[bytes,
     return data, status
 
 
-def _without_waiting(path: str, flags: int) -> int:
+def _open_nonblocking(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_NONBLOCK | os.O_NOCTTY)
 
 
 def encoding_of(beginning: bytes) -> str:
-    """The name of the codec for a file that begins with these bytes. That codec drops the byte order mark."""
+    """Return the codec for a file that begins with these bytes. The codec strips the byte order mark."""
     return next((name for mark, name in BYTE_ORDER_MARKS if beginning.startswith(mark)), "utf-8")
 
 
 def decode_text(data: bytes, *, strict: bool = True) -> str:
-    """Raises Unreadable. Not `strict`: only ASCII matters in this file, so a comment may have any encoding."""
+    """Decode a text file's bytes, and normalize line endings to LF. Raise UnreadableFile if they are not text.
+
+    Pass `strict=False` to replace invalid bytes, for files in which only ASCII matters and comments may use any
+    encoding.
+    """
     encoding = encoding_of(data)
     try:
         text = data.decode(encoding, "strict" if strict else "replace")
@@ -73,5 +83,5 @@ def decode_text(data: bytes, *, strict: bool = True) -> str:
 
 
 def format_size(size: int) -> str:
-    """A limit as the manual states it."""
+    """Format a byte count in KiB or MiB, as the manual states limits."""
     return f"{size / 2**20:g} MiB" if size >= 2**20 else f"{size / 2**10:g} KiB"

@@ -1,7 +1,8 @@
-"""When the tokens that are in use end. Each gateway and each daemon has this table, and they exchange it.
+"""The table of expiry times of active login tokens, which gateways and daemons exchange.
 
-So a token stays valid at every node, and through restarts as long as one process remains that knew of its use. Nobody
-makes up an end, so no failover revives a token. The table has digests, with which nobody can log in.
+A token thus stays valid on every node, and across restarts as long as one process that knew of its use survives. No
+process invents an expiry time, so a failover never revives a token. The table holds only digests, which cannot be
+used to log in.
 """
 
 from __future__ import annotations
@@ -10,16 +11,16 @@ from heapq import nlargest
 from operator import itemgetter
 from struct import Struct
 
-TOKENS_MAX = 10_000  # beyond that, those that were idle longest end as their logins say
+TOKENS_MAX = 10_000  # beyond this, the longest-idle tokens fall back to the expiry time set at login
 DIGEST_BYTES = 12
 ENTRY = Struct(f">{DIGEST_BYTES}sQ")
 
 
 class TokenExpiries(dict[bytes, int]):
-    """By a token's digest, in seconds since 1970."""
+    """Expiry times in Unix seconds, by token digest."""
 
     def merge(self, packed: object, now: float) -> None:
-        """Takes the later ends from another table, and forgets what is over. Ignores what is no table."""
+        """Merge a packed table, keeping each token's later expiry, and drop expired tokens. Ignore invalid input."""
         if type(packed) is bytes and not len(packed) % ENTRY.size:
             for digest, end in ENTRY.iter_unpack(packed[: TOKENS_MAX * ENTRY.size]):
                 self[digest] = max(end, self.get(digest, 0))

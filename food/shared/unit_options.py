@@ -1,4 +1,4 @@
-"""Reads /etc/default/food@ID, which has the options of a food that systemd starts.
+"""Read /etc/default/food@ID, which holds the options of an instance that systemd starts.
 
 systemd reads that file (EnvironmentFile in systemd.exec(5)), and skips what it does not understand. food would then
 start with its defaults, perhaps with another port or an empty directory. So this module finds such lines.
@@ -21,9 +21,10 @@ _STATEMENT = rf"\s*+(?:[#;][^\n]*|(?P<name>[^=\n]*)(?:=(?P<quoted>(?:{_QUOTED})*
 
 
 def read_options(resource: str, parameters: Collection[str] = ()) -> str:
-    """The value of FOOD_OPTIONS; empty without the file. `parameters` are the names of food's.
+    """Return the value of FOOD_OPTIONS in a resource's environment file, or "" if there is none.
 
-    Raises Unreadable, also if the file sets something for food that would not arrive.
+    Raise UnreadableFile if the file cannot be read, or has a setting for food that would have no effect.
+    `parameters` are food's parameter names, which help to recognize such settings.
     """
     options = ""
     for line, name, value in read_statements(PATH.format(resource)):
@@ -41,7 +42,7 @@ def read_options(resource: str, parameters: Collection[str] = ()) -> str:
 def read_statements(path: str) -> list[tuple[int, str, str | None]]:
     """Parse an environment file as systemd does, into (line number, name, value or None).
 
-    A missing file has no statements. Raises Unreadable.
+    A missing file has no statements. Raise UnreadableFile if systemd could not read the file.
     """
     try:
         data, _ = read_bytes(path, CONFIG_BYTES_MAX)
@@ -55,7 +56,7 @@ def read_statements(path: str) -> list[tuple[int, str, str | None]]:
 
 
 def _statements(text: str) -> Iterator[tuple[int, str, str | None]]:
-    """The number of the line, the name, and the value if there is a `=`."""
+    """Yield (line number, name, value) for each statement. The value is None if there is no `=`."""
     line, counted = 1, 0
     for found in re.finditer(_STATEMENT, text, re.S):
         if found["name"]:
@@ -71,7 +72,7 @@ def _value(quoted: str, rest: str) -> str:
 
 
 def _remedy(name: str, value: str | None, parameters: Collection[str]) -> str:
-    """Empty for a line that is not meant for food's options: a variable for Python, say."""
+    """Return how to correct an ineffective line that is meant to set food's options, or "" for any other line."""
     if name.startswith(MARK) and name[1:].strip() == VARIABLE:
         return f"systemd does not skip the byte order mark; {SAVE_AS_UTF8} without one"
     words = name.removeprefix(MARK).replace(":", " ").split() or [""]

@@ -1,9 +1,9 @@
-"""Unpacks msgpack from untrusted sources. Sizes are bounded, and any malformed bytes raise ValueError.
+"""Decode msgpack from untrusted sources. Sizes are bounded, and malformed input raises ValueError.
 
-Debian's msgpack 1.0.3 has a leak: if it refuses bytes in the middle of nested values, it never frees what it has built
-so far [tried: 8 MB for a frame of 3000 bytes]. With such a version the bytes are first skipped over, which builds
-nothing, and finds bytes that are cut off, nested too deep or too many. Little can still be refused after that. It is
-counted, and at LEAK_BYTES_MAX msgpack's slow pure-Python form takes over.
+Debian's msgpack 1.0.3 leaks memory: if it rejects input inside a nested value, it never frees what it has built (8 MB
+was measured for a frame of 3000 bytes). With such a version, the input is first skipped over, which allocates no values
+and detects truncation, excessive nesting and trailing data. Few errors remain after that. Their leaks are estimated,
+and at LEAK_BYTES_MAX the slow pure-Python decoder takes over.
 
 Error texts name types, never values: a value that is nested a thousand times cannot even be printed.
 """
@@ -17,19 +17,20 @@ from typing import Any, TypeGuard
 import msgpack
 from msgpack import fallback
 
-NUMBER_MAX = 2**63 - 1  # SQLite's
+NUMBER_MAX = 2**63 - 1  # SQLite's largest integer
 LEAK_BYTES_MAX = 128 * 1024 * 1024
-LEVEL_BYTES, LEVELS_MAX, ITEM_BYTES = 80, 1024, 8  # what a refusal leaks: per level, and per byte (empty maps: more)
+# estimated leak of a failed decode: per nesting level, and per byte (empty maps leak more)
+LEVEL_BYTES, LEVELS_MAX, ITEM_BYTES = 80, 1024, 8
 
-# 1.2.4 has no leak [tried: tests/unit/shared/test_unpack.py]. An earlier version may be the first without it.
+# tests/unit/shared/test_unpack.py shows that 1.2.4 does not leak. The fix may be in an earlier version.
 leaks = msgpack.version < (1, 2, 4)
-_leaked_bytes = 0  # by this process, approximately; decides how bytes are decoded, never what comes out
+_leaked_bytes = 0  # this process's estimated leak; it selects the decoder, but never changes a result
 
-new = tuple.__new__  # makes a NamedTuple of all its fields, in a third of the time. For what every request passes
+new = tuple.__new__  # builds a NamedTuple from all its fields in a third of the time; for hot paths
 
 
 def unpackb(data: bytes, options: Mapping[str, Any]) -> Any:
-    """As msgpack.unpackb, without the leak. Raises what msgpack raises, mostly ValueError."""
+    """Decode like `msgpack.unpackb`, but bound its memory leak. Raise what msgpack raises, mostly ValueError."""
     if not leaks:
         return msgpack.unpackb(data, **options)
     probe = _probe(data)
@@ -40,13 +41,13 @@ def unpackb(data: bytes, options: Mapping[str, Any]) -> Any:
         return fallback.unpackb(data, **options)
     try:
         return msgpack.unpackb(data, **options)
-    except Exception:  # of any kind: it leaked
+    except Exception:  # every kind of failure leaks
         _count_leak(data)
         raise
 
 
 def unpack_one(data: bytes, items_max: int) -> Any:
-    """The one value in `data`. Its arrays and maps have at most `items_max` items. Raises ValueError."""
+    """Decode exactly one value, whose arrays and maps have at most `items_max` items, or raise ValueError."""
     try:
         return unpackb(data, _limits(items_max))
     except _REFUSALS as error:
@@ -54,9 +55,9 @@ def unpack_one(data: bytes, items_max: int) -> Any:
 
 
 def unpack_all(data: bytes, items_max: int) -> Iterator[Any]:
-    """The values in `data`, one after another. Raises ValueError."""
+    """Yield each of the concatenated msgpack values in `data`. Raise ValueError if it is malformed."""
     try:
-        probe = _probe(data)  # with every version: iterating over an Unpacker ends silently where the bytes are cut off
+        probe = _probe(data)  # needed with every version: an Unpacker stops silently at truncated input
         while probe.tell() < len(data):
             probe.skip()
         kind = fallback.Unpacker if _leaked_bytes >= LEAK_BYTES_MAX else msgpack.Unpacker
@@ -76,7 +77,7 @@ def _refusal(error: Exception) -> ValueError:
 
 
 def describe_unpack_error(error: Exception) -> str:
-    """msgpack's StackError and FormatError have no text."""
+    """Return a message for a msgpack error, including StackError and FormatError, which have none."""
     if isinstance(error, msgpack.StackError | RecursionError):
         return "it is nested too deeply"
     return str(error) or type(error).__name__
@@ -99,10 +100,10 @@ def _count_leak(data: bytes) -> None:
 
 
 def is_uint63(value: Any) -> TypeGuard[int]:
-    """Whether `value` is a whole number that the store can keep. A bool is none."""
+    """Return whether `value` is an int from 0 to 2**63 - 1, and not a bool."""
     return type(value) is int and 0 <= value <= NUMBER_MAX
 
 
 def is_int64(value: Any) -> TypeGuard[int]:
-    """As `is_uint63`, but it may be below 0, as a lease's number may."""
+    """Return whether `value` is a signed 64-bit int, such as a lease ID, and not a bool."""
     return type(value) is int and -NUMBER_MAX - 1 <= value <= NUMBER_MAX

@@ -1,6 +1,6 @@
-"""When certificates expire, and which ones a revocation list names (RFC 5280).
+"""Parse certificates' validity periods and the serial numbers in revocation lists (RFC 5280).
 
-Python's ssl tells the first only for authorities and the second not at all, and a node need not have openssl.
+Python's ssl module exposes the former only for CAs and the latter not at all, and a node may lack openssl.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ def certificates(pem: bytes) -> list[bytes]:
 
 
 def expiry_times(pem: bytes) -> list[float]:
-    """For each certificate in a PEM file, in seconds since 1970. Raises ValueError."""
+    """Return the expiry of each certificate in a PEM file, in Unix time. Raise ValueError if it is invalid."""
     return [end for _, end in validity_periods(pem)]
 
 
 def validity_periods(pem: bytes) -> list[tuple[float, float]]:
-    """The same, with the time at which each begins."""
+    """Return (not before, not after) in Unix time for each certificate in a PEM file, or raise ValueError."""
     found = certificates(pem)
     if not found:
         raise ValueError("it has none in PEM format")
@@ -44,7 +44,10 @@ def validity_periods(pem: bytes) -> list[tuple[float, float]]:
 
 
 def effective_expiry(parameter: str, found: Sequence[float], now: float) -> float:
-    """A chain needs all its certificates. But an authority that has expired may stand beside its successor."""
+    """Return the earliest relevant expiry time among those `found` in a parameter's certificate file.
+
+    A chain needs all its certificates. In `etcd_ca`, expired CAs are ignored while a valid one remains.
+    """
     valid = [end for end in found if end > now]
     return min(valid) if valid and parameter == "etcd_ca" else min(found)
 
@@ -63,7 +66,7 @@ class Certificate(NamedTuple):
 
 
 def parse_certificate(der: bytes) -> Certificate:
-    """Raises ValueError."""
+    """Parse the identifying fields of a DER certificate. Raise ValueError if it is malformed."""
     try:
         serial, _, issuer, _, subject, public_key, *_ = _fields(der)
     except (IndexError, StopIteration, ValueError):
@@ -72,7 +75,10 @@ def parse_certificate(der: bytes) -> Certificate:
 
 
 def revoked_serials(data: bytes) -> frozenset[int]:
-    """Of one list in DER or in base64, as cfssl prints it, or of any number in PEM. Raises ValueError."""
+    """Return the serial numbers in certificate revocation lists. Raise ValueError if the data is invalid.
+
+    The data is one list in DER or in bare base64, as cfssl prints it, or any number of lists in PEM.
+    """
     if BARE_BASE64.fullmatch(data.strip()):
         data = b"-----BEGIN X509 CRL-----%b-----END X509 CRL-----" % data
     found = _blocks(data, b"X509 CRL")
@@ -94,7 +100,11 @@ def _blocks(pem: bytes, label: bytes) -> list[bytes]:
 
 
 def _revoked(der: bytes) -> list[int]:
-    """5.1: version (optional), algorithm, issuer, this update; then next update, entries, extensions, all optional."""
+    """Return the serial numbers in one DER revocation list.
+
+    Its fields (RFC 5280, 5.1) are version (optional), algorithm, issuer and this update, followed by the optional
+    next update, entries and extensions.
+    """
     ((_, whole),) = _items(der)  # a second list behind it must not go unnoticed
     fields = [field for field in _items(next(_items(whole))[1]) if field[0] != INTEGER]
     if fields[2][0] not in (UTC_TIME, GENERALIZED_TIME):
@@ -104,7 +114,10 @@ def _revoked(der: bytes) -> list[int]:
 
 
 def _fields(der: bytes) -> list[bytes]:
-    """4.1: the signed part begins with version (optional, dropped), serial number, algorithm, issuer, validity."""
+    """Return the signed fields of a DER certificate, without the optional version.
+
+    They begin with serial number, algorithm, issuer and validity (RFC 5280, 4.1).
+    """
     signed = next(_items(next(_items(der))[1]))[1]
     return [content for tag, content in _items(signed) if tag != VERSION]
 
@@ -120,11 +133,11 @@ def _time(tag: int, text: bytes) -> float:
 
 
 def _items(der: bytes) -> Iterator[tuple[int, bytes]]:
-    """The tag and the content of each element."""
+    """Yield (tag, content) for each consecutive DER element."""
     at = 0
     while at < len(der):
         start, size = at + 2, der[at + 1]
-        if size & 0x80:  # the rest says how many bytes the size has
+        if size & 0x80:  # long form: the low bits give the size of the length field
             start += size & 0x7F
             size = int.from_bytes(der[at + 2 : start])
         if start + size > len(der):
