@@ -1,1 +1,1 @@
-"""etcd's snapshot files, read (reader.py) and written (writer.py). FORMAT.md describes them."""
+"""Read (reader.py) and write (writer.py) etcd's snapshot files. FORMAT.md describes the format."""

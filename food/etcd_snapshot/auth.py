@@ -1,4 +1,7 @@
-"""Users and roles in a snapshot: in etcd's buckets, and in one of food's own with all that etcd cannot hold."""
+"""Convert users and roles to and from a snapshot's auth buckets.
+
+What etcd cannot represent is kept in a separate bucket of food's own.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from food.etcd_snapshot.pages import CorruptFile
 from food.etcd_snapshot.records import as_bytes, as_number, fields, pack_fields
 
 BUILT_IN = "shared"  # food's user for the clients' shared key
-BCRYPT = b"$2"  # how the only hashes begin that etcd checks
+BCRYPT = b"$2"  # the prefix of bcrypt hashes, the only kind that etcd verifies
 
 
 class User(NamedTuple):
@@ -25,7 +28,7 @@ class Permission(NamedTuple):
 
 
 class Auth(NamedTuple):
-    """As etcd sees it."""
+    """Users, roles and the authentication switch, as etcd represents them."""
 
     enabled: bool
     users: dict[bytes, User]
@@ -33,7 +36,10 @@ class Auth(NamedTuple):
 
 
 def for_etcd(table: Sequence[Any]) -> Auth:
-    """Of food's table, in its form on the wire. A user whose password etcd cannot check has none: etcd stays closed."""
+    """Convert food's user table from its wire format to etcd's representation.
+
+    A user whose password hash etcd cannot verify gets no password, so nobody can log in with one as that user.
+    """
     enabled, _, users, roles = table
     return Auth(
         enabled,
@@ -47,9 +53,9 @@ def for_etcd(table: Sequence[Any]) -> Auth:
 
 
 def buckets(auth: Auth) -> Iterator[tuple[bytes, dict[bytes, bytes]]]:
-    """Each with its records by key."""
+    """Yield (bucket name, records by key) for etcd's auth, user and role buckets."""
     yield records.AUTH, {records.AUTH_ENABLED: bytes([auth.enabled]), records.AUTH_REVISION: (1).to_bytes(8)}
-    # The options are there, and do not say "no password": or else etcd would not let root set one.
+    # Write empty options (field 4), without "no password". Otherwise etcd would not let root set a password.
     yield (
         records.USERS,
         {
@@ -67,7 +73,10 @@ def buckets(auth: Auth) -> Iterator[tuple[bytes, dict[bytes, bytes]]]:
 
 
 def user_of(found: list[records.Field]) -> User:
-    """etcd 3.4 stores a password for a user who is to have none, and refuses it at the login."""
+    """Build a User from the protobuf fields of an etcd user record.
+
+    The password is dropped if the "no password" option is set: etcd 3.4 stores one anyway, but refuses it at login.
+    """
     has_none = dict(fields(as_bytes(dict(found).get(4, b"")))).get(1)
     roles = [as_bytes(role) for number, role in found if number == 3]
     return User(b"" if has_none else as_bytes(dict(found).get(2, b"")), roles)

@@ -1,4 +1,4 @@
-"""Reads the buckets of a bbolt file that may be damaged or hostile.
+"""Read the buckets of a bbolt file that may be damaged or hostile.
 
 No page is read twice, and no byte belongs to two values. So the time is bounded by the file's size, however its pages
 point at each other. One leaf is in memory at a time.
@@ -22,7 +22,7 @@ from food.etcd_snapshot.pages import (
     Meta,
 )
 
-PAGE_SIZES = 4096, 8192, 16384, 32768, 65536  # that of the memory of etcd's machine
+PAGE_SIZES = 4096, 8192, 16384, 32768, 65536  # bbolt uses the memory page size of etcd's machine
 LEAF_BYTES_MAX = 64 * 1024 * 1024  # bbolt may leave four values on one leaf, and etcd advises 10 MiB at most for one
 DEPTH_MAX = 32
 
@@ -31,7 +31,10 @@ Element = tuple[int, bytes, bytes, int]  # flags, key, value, and the value's po
 
 
 def newest_meta(read_at: ReadAt) -> Meta:
-    """Like bbolt, it takes the other one if one is damaged. Raises Damaged."""
+    """Return the newer of the file's two meta pages, ignoring a damaged one as bbolt does.
+
+    Raise CorruptFile if both are damaged.
+    """
     found = []
     for at in (0, *PAGE_SIZES):
         meta = Meta.unpack(read_at(at + PAGE_HEADER.size, META_BYTES))
@@ -43,7 +46,10 @@ def newest_meta(read_at: ReadAt) -> Meta:
 
 
 class Bolt:
-    """The file must have all the pages that `meta` counts. Everything here raises Damaged."""
+    """A reader of a bbolt file's buckets. All methods raise CorruptFile if the file is damaged.
+
+    The caller must have checked that the file has all the pages that `meta` counts.
+    """
 
     def __init__(self, read_at: ReadAt, meta: Meta, wanted: tuple[bytes, ...]):
         self._read_at, self._page_bytes = read_at, meta.page_bytes
@@ -55,7 +61,7 @@ class Bolt:
         }
 
     def take(self, name: bytes) -> Iterator[Element]:
-        """What a bucket has, in the order of keys; nothing if there is no such bucket. It can be taken once."""
+        """Iterate over a bucket's elements in key order. A missing or already consumed bucket yields nothing."""
         if name not in self.buckets:
             return iter(())
         value, at = self.buckets.pop(name)
@@ -78,21 +84,21 @@ class Bolt:
             yield from self._tree(child, depth + 1)
 
     def _page(self, number: int) -> bytes:
-        """With the further pages that belong to it."""
+        """Read a page together with its overflow pages, and check that none of them was read before."""
         if not 2 <= number < len(self._seen):
             raise CorruptFile(f"it has no page {number:,}")
         at = number * self._page_bytes
         page = self._read_at(at, self._page_bytes)
-        found, _, _, further = PAGE_HEADER.unpack_from(page)
-        end, size = number + 1 + further, (1 + further) * self._page_bytes
+        found, _, _, overflow = PAGE_HEADER.unpack_from(page)
+        end, size = number + 1 + overflow, (1 + overflow) * self._page_bytes
         if found != number or end > len(self._seen):
-            raise CorruptFile(f"page {number:,} has a wrong head")
+            raise CorruptFile(f"page {number:,} has an invalid header")
         if size > LEAF_BYTES_MAX:
             raise CorruptFile(f"page {number:,} is longer than the limit of {LEAF_BYTES_MAX // 2**20} MiB")
         if self._seen.find(1, number, end) >= 0:
             raise CorruptFile(f"page {number:,} is used twice")
-        self._seen[number:end] = b"\1" * (1 + further)
-        return self._read_at(at, size) if further else page
+        self._seen[number:end] = b"\1" * (1 + overflow)
+        return self._read_at(at, size) if overflow else page
 
 
 def _is_bucket(flags: int, value: bytes) -> bool:
@@ -104,7 +110,7 @@ def _is_bucket(flags: int, value: bytes) -> bool:
 def _elements(page: bytes, count: int) -> bytes:
     end = PAGE_HEADER.size + count * ELEMENT_BYTES
     if end > len(page):
-        raise CorruptFile("a page has more elements than room")
+        raise CorruptFile("a page has more elements than fit in it")
     return page[PAGE_HEADER.size : end]
 
 

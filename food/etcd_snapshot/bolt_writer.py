@@ -1,7 +1,8 @@
-"""Makes a bbolt file from its first byte to its last, so that it can go into a pipe.
+"""Write a bbolt file sequentially, so that it can be streamed into a pipe.
 
-The first page has the number of all pages. So the file is planned twice, first only to be measured; a plan needs the
-sizes of the values, but not the values. Trees grow from their leaves, with one unfinished page of each level in memory.
+The first page holds the total page count, so the layout is planned twice: once to count pages and once to write
+them. Planning needs only the sizes of the values. Trees are built bottom-up, with one unfinished page per level in
+memory.
 """
 
 from __future__ import annotations
@@ -27,13 +28,13 @@ from food.etcd_snapshot.pages import (
 
 PAGE_BYTES = 4096  # bbolt reads it on a machine with larger pages, too
 FREE_LIST_PAGE, FIRST_PAGE = 2, 3
-CHILDREN = 100  # of a branch. One more still fits into a page, but for long names of users and roles
+CHILDREN = 100  # per branch page. One more still fits, except with long user or role names
 CHILDREN_MIN = 2  # etcd restores a branch with a single child, and crashes at a later compaction
 
-# A key, its value's size, and the value or a number for which `fetch` returns it. In a branch: a key, 0, and a page.
+# (key, value size, the value or a handle for `fetch`). In a branch page: (key, 0, child page number).
 Item = tuple[bytes, int, bytes | int]
-Buckets = Mapping[bytes, Iterable[Item]]  # each in the order of keys
-Fetch = Callable[[int, int], bytes]  # that number, and the size
+Buckets = Mapping[bytes, Iterable[Item]]  # each bucket's items are in key order
+Fetch = Callable[[int, int], bytes]  # (handle, size) -> value
 
 
 class _Page(NamedTuple):
@@ -49,17 +50,17 @@ def count_pages(buckets: Buckets) -> int:
 
 
 def make_pages(buckets: Buckets, fetch: Fetch, count: int) -> Iterator[bytes]:
-    """`count` is what `count_pages` has said of equal buckets."""
+    """Yield the pages of a bbolt file with these buckets. `count` must be their `count_pages` result."""
     for number in (0, 1):
         meta = Meta(MAGIC, FORMAT, PAGE_BYTES, 0, count - 1, 0, FREE_LIST_PAGE, count, transaction=number)
         yield (PAGE_HEADER.pack(number, META, 0, 0) + meta.pack()).ljust(PAGE_BYTES, b"\0")
     yield PAGE_HEADER.pack(FREE_LIST_PAGE, FREE_LIST, 0, 0).ljust(PAGE_BYTES, b"\0")
     for page in _Plan().pages(buckets):
-        yield _made(page, fetch)
+        yield _encode_page(page, fetch)
     assert (page.number, page.length) == (count - 1, 1), "the last page names the buckets"
 
 
-def _made(page: _Page, fetch: Fetch) -> bytes:
+def _encode_page(page: _Page, fetch: Fetch) -> bytes:
     elements, data = [PAGE_HEADER.pack(page.number, page.kind, len(page.items), page.length - 1)], []
     distance = len(page.items) * ELEMENT_BYTES
     for key, size, value in page.items:
@@ -70,9 +71,9 @@ def _made(page: _Page, fetch: Fetch) -> bytes:
             elements.append(LEAF_ELEMENT.pack(page.flags, distance, len(key), size))
             data.append(fetch(value, size) if isinstance(value, int) else value)
         distance += len(key) + size - ELEMENT_BYTES
-    made = b"".join(elements + data).ljust(page.length * PAGE_BYTES, b"\0")
-    assert len(made) == page.length * PAGE_BYTES
-    return made
+    encoded = b"".join(elements + data).ljust(page.length * PAGE_BYTES, b"\0")
+    assert len(encoded) == page.length * PAGE_BYTES
+    return encoded
 
 
 class _Plan:
@@ -94,16 +95,19 @@ class _Plan:
         return page
 
     def _tree(self, items: Iterable[Item]) -> Iterator[_Page]:
-        """The last page is the root."""
+        """Yield the pages of one bucket's B+ tree, ending with the root."""
         levels: list[list[Item]] = []  # the pages that have no parent yet, leaves first
         for leaf in self._leaves(items):
-            yield from self._placed(leaf, levels, 0)
-        for level, orphans in enumerate(levels):  # it grows meanwhile
+            yield from self._add_page(leaf, levels, 0)
+        for level, orphans in enumerate(levels):  # `levels` grows during the loop
             if len(orphans) > 1:
-                yield from self._placed(self._page(BRANCH, orphans, _size(orphans)), levels, level + 1)
+                yield from self._add_page(self._page(BRANCH, orphans, _size(orphans)), levels, level + 1)
 
-    def _placed(self, page: _Page, levels: list[list[Item]], level: int) -> Iterator[_Page]:
-        """The page, and then the branches that it completes. They leave enough children for the level's last one."""
+    def _add_page(self, page: _Page, levels: list[list[Item]], level: int) -> Iterator[_Page]:
+        """Yield a page, and then any branch pages that it fills up.
+
+        At least CHILDREN_MIN children are held back for the last branch of each level.
+        """
         yield page
         if level == len(levels):
             levels.append([])
@@ -112,10 +116,10 @@ class _Plan:
         if len(orphans) == CHILDREN + CHILDREN_MIN:
             children = orphans[:CHILDREN]
             del orphans[:CHILDREN]
-            yield from self._placed(self._page(BRANCH, children, _size(children)), levels, level + 1)
+            yield from self._add_page(self._page(BRANCH, children, _size(children)), levels, level + 1)
 
     def _leaves(self, items: Iterable[Item]) -> Iterator[_Page]:
-        """An empty bucket has one, too."""
+        """Pack items into leaf pages and yield them. An empty bucket gets one empty leaf."""
         leaf: list[Item] = []
         size = PAGE_HEADER.size
         for item in items:

@@ -1,11 +1,11 @@
-"""The pages of a bbolt file, which is what etcd keeps its data in. All numbers are little-endian."""
+"""The page layout of bbolt, etcd's storage engine. All numbers are little-endian."""
 
 from __future__ import annotations
 
 from struct import Struct
 from typing import NamedTuple
 
-PAGE_HEADER = Struct("<QHHI")  # of every page: its number, its kind, its elements, further pages that belong to it
+PAGE_HEADER = Struct("<QHHI")  # page number, kind, element count, number of overflow pages
 LEAF_ELEMENT = Struct("<IIII")  # flags, distance from the element to its key, the key's size, the value's size
 BRANCH_ELEMENT = Struct("<IIQ")  # distance from the element to its key, the key's size, the child's page
 ELEMENT_BYTES = 16
@@ -13,18 +13,18 @@ BUCKET = Struct("<QQ")  # its root page, or 0 if its only leaf follows; a counte
 BRANCH, LEAF, META, FREE_LIST = 1, 2, 4, 16  # kinds of pages
 IS_BUCKET = 1  # the flag of a leaf's element
 MAGIC, FORMAT = 0xED0CDAED, 2
-HASH_BYTES = 32  # a snapshot is a bbolt file, and then its SHA-256
+HASH_BYTES = 32  # a snapshot is a bbolt file followed by its SHA-256
 
 _META = Struct("<IIIIQQQQQ")
 META_BYTES = _META.size + 8  # with its checksum
 
 
 class CorruptFile(ValueError):
-    """What is wrong with the file, without its name."""
+    """The bbolt file is damaged. The message says how, without naming the file."""
 
 
 class Meta(NamedTuple):
-    """What pages 0 and 1 have after their head. The one with the later transaction counts."""
+    """The content of bbolt's meta pages, 0 and 1. The one with the later transaction is current."""
 
     magic: int
     format: int
@@ -42,7 +42,7 @@ class Meta(NamedTuple):
 
     @classmethod
     def unpack(cls, data: bytes) -> Meta | None:
-        """None unless it is whole, and of the one format that there is."""
+        """Decode a meta page's content, or return None if its size, magic, version or checksum is wrong."""
         if len(data) != META_BYTES:
             return None
         meta = cls(*_META.unpack_from(data))
@@ -50,7 +50,7 @@ class Meta(NamedTuple):
 
 
 def _fnv(data: bytes) -> bytes:
-    """FNV-1a of 64 bits."""
+    """Return the 64-bit FNV-1a hash of `data`."""
     number = 0xCBF29CE484222325
     for byte in data:
         number = (number ^ byte) * 0x100000001B3 % 2**64

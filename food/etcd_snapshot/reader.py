@@ -1,4 +1,4 @@
-"""Reads a snapshot of etcd 3.4 to 3.6. It is a file from outside: nothing in it is believed before it is checked.
+"""Read and validate a snapshot of etcd 3.4 to 3.6. The file is untrusted input.
 
 The file has every change since etcd's last compaction, oldest first. `read` goes through them once, and remembers where
 each key's last value is. Values stay in the file. This module knows none of food's limits.
@@ -22,7 +22,7 @@ from food.etcd_snapshot.records import REVISION_KEY, Row, as_number, fields
 
 FILE_BYTES_MAX = 128 * 1024**3  # etcd advises 8 GiB at most
 INDEX_BYTES_MAX = 4 * 1024**3  # of memory for the keys: about 17 million short ones
-KEY_BYTES = 200  # that a key takes there besides its own
+KEY_BYTES = 200  # memory overhead per key in the index
 LEASES_MAX = 1_000_000
 AUTH_BYTES_MAX = 4 * 1024 * 1024  # of all users, and of all roles
 READ_BYTES = 1024 * 1024
@@ -33,7 +33,7 @@ BIG_ENDIAN_MAGIC = MAGIC.to_bytes(4, "big")  # bbolt writes numbers in the byte 
 _BUCKETS = records.KEYS, records.LEASES, records.META_BUCKET, records.AUTH, records.USERS, records.ROLES, records.FOOD
 _ENTRY = Struct("=QIIqqqq")  # the value's position, size and CRC; revision, created, version, lease
 
-Progress = Callable[[int, int], None]  # done, and all that there is to do
+Progress = Callable[[int, int], None]  # (done, total)
 
 
 class InvalidSnapshot(ValueError):
@@ -41,11 +41,11 @@ class InvalidSnapshot(ValueError):
 
 
 class NoHash(InvalidSnapshot):
-    """The file looks whole, but most damage to it would go unnoticed."""
+    """The snapshot lacks its trailing SHA-256, so most damage would go unnoticed."""
 
 
 class _File:
-    """Read by position, and not mapped: a file that shrinks meanwhile must not kill the process."""
+    """A file that is read with pread. With mmap, a file that shrinks meanwhile would kill the process."""
 
     def __init__(self, file: IO[bytes], name: str):
         self.name, self._file, self._start = name, file, file.tell()
@@ -56,27 +56,27 @@ class _File:
         status = os.fstat(self._file.fileno())
         return status.st_size, status.st_mtime_ns
 
-    def some(self, at: int, size: int) -> bytes:
+    def read_up_to(self, at: int, size: int) -> bytes:
         return os.pread(self._file.fileno(), size, self._start + at)
 
-    def exactly(self, at: int, size: int) -> bytes:
-        if len(data := self.some(at, size)) != size:
+    def read_exactly(self, at: int, size: int) -> bytes:
+        if len(data := self.read_up_to(at, size)) != size:
             raise CorruptFile(CHANGED)
         return data
 
 
 @dataclass
 class Snapshot:
-    """What etcd would serve after a restore. The file must stay open."""
+    """A parsed snapshot: the data that etcd would serve after restoring it. The file must stay open."""
 
     revision: int
-    digest: bytes  # SHA-256, also of a file that lacks it
+    digest: bytes  # SHA-256, computed even if the file has none
     has_hash: bool
-    leases: dict[int, int]  # seconds to live, by number
+    leases: dict[int, int]  # TTL in seconds, by lease ID
     auth_enabled: bool
     users: dict[bytes, User]
     roles: dict[bytes, list[Permission]]
-    created_s: int | None  # since 1970, if food has written it, or a snapshot from which its etcd was restored
+    created_s: int | None  # Unix time; set if food wrote this snapshot, or one from which its etcd was restored
     table: bytes  # food's users and roles at that time, packed; or empty
     _file: _File = field(repr=False)
     _index: dict[bytes, bytes] = field(repr=False)  # an _ENTRY for each key
@@ -89,32 +89,35 @@ class Snapshot:
         return len(self._keys)
 
     def sizes(self) -> Iterator[tuple[bytes, int, int]]:
-        """Each key in order, with its value's size and its lease. It does not read the file."""
+        """Yield (key, value size, lease) in key order, without reading the file."""
         for key in self._keys:
             _, size, _, _, _, _, lease = _ENTRY.unpack(self._index[key])
             yield key, size, lease
 
     def rows(self) -> Iterator[Row]:
-        """In the order of keys. Raises InvalidSnapshot if the file has changed."""
+        """Yield the rows in key order. Raise InvalidSnapshot if the file has changed since it was validated."""
         for key in self._keys:
             at, size, crc, revision, created, version, lease = _ENTRY.unpack(self._index[key])
-            value = self._file.some(at, size)
+            value = self._file.read_up_to(at, size)
             if len(value) != size or crc32(value) != crc:
                 raise _damaged(self._file.name, CHANGED)
             yield key, value, revision, created, version, lease
 
 
 def has_snapshot_magic(beginning: bytes) -> bool:
-    """Whether a file that begins with these bytes, 20 or more, is meant to be a snapshot."""
+    """Return whether a file's first bytes (at least 20) contain bbolt's magic number, in either byte order."""
     return beginning[PAGE_HEADER.size : PAGE_HEADER.size + 4] in (MAGIC.to_bytes(4, "little"), BIG_ENDIAN_MAGIC)
 
 
 def read(file: IO[bytes], name: str, need_hash: bool = True, progress: Progress | None = None) -> Snapshot:
-    """Checks all of a regular file, from where it stands. Raises InvalidSnapshot, whose text begins with `name`."""
+    """Validate and index the snapshot in a regular file, starting at the file's current position.
+
+    Raise InvalidSnapshot, with a message that begins with `name`, if it cannot be used.
+    """
     source = _File(file, name)
-    if not has_snapshot_magic(source.some(0, PAGE_HEADER.size + 4)):
+    if not has_snapshot_magic(source.read_up_to(0, PAGE_HEADER.size + 4)):
         raise InvalidSnapshot(f"{name} is not a snapshot of etcd: `etcdctl snapshot save` makes one")
-    if source.some(PAGE_HEADER.size, 4) == BIG_ENDIAN_MAGIC:
+    if source.read_up_to(PAGE_HEADER.size, 4) == BIG_ENDIAN_MAGIC:
         raise InvalidSnapshot(
             f"{name} is a snapshot of etcd from a big-endian machine, such as s390x, and food reads only little-endian"
             " ones: copy the keys to an etcd on a little-endian machine with `etcdctl make-mirror`, and take a snapshot"
@@ -135,7 +138,7 @@ def _damaged(name: str, how: str) -> InvalidSnapshot:
 
 
 def _read(file: _File, need_hash: bool, progress: Progress) -> Snapshot:
-    meta = newest_meta(file.some)
+    meta = newest_meta(file.read_up_to)
     has_hash = _has_hash(file.size, meta)
     if need_hash and not has_hash:
         raise NoHash(
@@ -144,7 +147,7 @@ def _read(file: _File, need_hash: bool, progress: Progress) -> Snapshot:
         )
     # Both passes read about the whole file. The second takes longer, but how much depends on the size of the values.
     digest = _digest(file, has_hash, lambda done: progress(done // 10, file.size))
-    bolt = Bolt(file.exactly, meta, _BUCKETS)
+    bolt = Bolt(file.read_exactly, meta, _BUCKETS)
     if not {records.KEYS, records.META_BUCKET} <= bolt.buckets.keys():
         raise InvalidSnapshot(f"{file.name} is not a snapshot of etcd: it is the bbolt file of another program")
     leases = _leases(bolt.take(records.LEASES), file.name)
@@ -155,19 +158,22 @@ def _read(file: _File, need_hash: bool, progress: Progress) -> Snapshot:
     enabled = [value for _, key, value, _ in bolt.take(records.AUTH) if key == records.AUTH_ENABLED]
     if enabled not in ([], [b"\0"], [b"\1"]):
         raise CorruptFile("it does not say whether users must log in")
-    users = {name: user_of(found) for name, found in _named(bolt.take(records.USERS), "users", file.name)}
-    roles = {name: role_of(found) for name, found in _named(bolt.take(records.ROLES), "roles", file.name)}
+    users = {name: user_of(found) for name, found in _auth_records(bolt.take(records.USERS), "users", file.name)}
+    roles = {name: role_of(found) for name, found in _auth_records(bolt.take(records.ROLES), "roles", file.name)}
     own = {key: value for _, key, value, _ in bolt.take(records.FOOD) if key in (records.MADE, records.TABLE)}
-    made_s = int.from_bytes(own[records.MADE][:8]) if records.MADE in own else None
+    created_s = int.from_bytes(own[records.MADE][:8]) if records.MADE in own else None
     if file.stamp_now() != file.stamp:
         raise CorruptFile(CHANGED)
-    # A compaction removes a deletion even if it is the last change. Then only the marks have the revision.
+    # Compaction removes a deletion even if it is the last change. Then only the compaction marks hold the revision.
     revision, auth = max(1, revision, *marks), (enabled == [b"\1"], users, roles)
-    return Snapshot(revision, digest, has_hash, leases, *auth, made_s, own.get(records.TABLE, b""), file, index)
+    return Snapshot(revision, digest, has_hash, leases, *auth, created_s, own.get(records.TABLE, b""), file, index)
 
 
 def _has_hash(size: int, meta: Meta) -> bool:
-    """etcd's own file may be longer than its pages, but only by whole ones."""
+    """Return whether the file's size implies a trailing SHA-256. Raise CorruptFile if the size is impossible.
+
+    etcd's database file may be longer than its used pages, but only by whole pages.
+    """
     if size < meta.pages * meta.page_bytes:
         raise CorruptFile(f"it ends after {size:,} of {meta.pages * meta.page_bytes:,} bytes")
     if size % meta.page_bytes not in (0, HASH_BYTES):
@@ -178,16 +184,16 @@ def _has_hash(size: int, meta: Meta) -> bool:
 def _digest(file: _File, has_hash: bool, progress: Callable[[int], None]) -> bytes:
     digest, end = sha256(), file.size - HASH_BYTES * has_hash
     for at in range(0, end, READ_BYTES):
-        digest.update(file.exactly(at, min(READ_BYTES, end - at)))
+        digest.update(file.read_exactly(at, min(READ_BYTES, end - at)))
         progress(at)
-    if has_hash and file.exactly(end, HASH_BYTES) != digest.digest():
+    if has_hash and file.read_exactly(end, HASH_BYTES) != digest.digest():
         raise CorruptFile("its SHA-256 does not match")
     return digest.digest()
 
 
-def _revision(place: bytes) -> int:
-    if len(place) == REVISION_KEY.size:
-        revision, between, _ = REVISION_KEY.unpack(place)
+def _revision(revision_key: bytes) -> int:
+    if len(revision_key) == REVISION_KEY.size:
+        revision, between, _ = REVISION_KEY.unpack(revision_key)
         if revision >= 0 and between == b"_":
             return int(revision)
     raise CorruptFile("a revision is unreadable")
@@ -196,13 +202,17 @@ def _revision(place: bytes) -> int:
 def _keys(
     changes: Iterator[Element], leases: dict[int, int], name: str, progress: Callable[[int], None]
 ) -> tuple[int, dict[bytes, bytes]]:
-    """The last change's revision, and an _ENTRY for each key that exists after it."""
+    """Replay the key bucket, and return the last revision and an index with an _ENTRY for each live key."""
     index: dict[bytes, bytes] = {}
     revision = index_bytes = done = 0
-    for count, (_, place, record, at) in enumerate(changes):
-        revision = _revision(place[: REVISION_KEY.size] if place[REVISION_KEY.size :] == records.TOMBSTONE else place)
+    for count, (_, revision_key, record, at) in enumerate(changes):
+        revision = _revision(
+            revision_key[: REVISION_KEY.size]
+            if revision_key[REVISION_KEY.size :] == records.TOMBSTONE
+            else revision_key
+        )
         key, (start, end), changed, created, version, lease = records.parse_key_value(record)
-        if len(place) > REVISION_KEY.size:
+        if len(revision_key) > REVISION_KEY.size:
             if index.pop(key, None):
                 index_bytes -= KEY_BYTES + len(key)
         elif record:  # `snapshot restore --bump-revision` leaves an empty one
@@ -236,7 +246,7 @@ def _leases(found: Iterator[Element], name: str) -> dict[int, int]:
     return leases
 
 
-def _named(found: Iterator[Element], what: str, name: str) -> Iterator[tuple[bytes, list[records.Field]]]:
+def _auth_records(found: Iterator[Element], what: str, name: str) -> Iterator[tuple[bytes, list[records.Field]]]:
     size = 0
     for _, key, record, _ in found:
         size += KEY_BYTES + len(key) + len(record)

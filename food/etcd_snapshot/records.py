@@ -1,4 +1,4 @@
-"""What etcd keeps in its buckets: their names, revisions as keys, and records in protobuf."""
+"""The names of etcd's buckets, its revision keys, and the protobuf encoding of its records."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from struct import Struct
 from food.etcd_snapshot.pages import CorruptFile
 
 KEYS, LEASES, META_BUCKET, AUTH, USERS, ROLES = b"key", b"lease", b"meta", b"auth", b"authUsers", b"authRoles"
-COMPACTED = b"finishedCompactRev", b"scheduledCompactRev"  # in MARKS
+COMPACTED = b"finishedCompactRev", b"scheduledCompactRev"  # keys in META_BUCKET
 AUTH_ENABLED, AUTH_REVISION = b"authEnabled", b"authRevision"  # in AUTH
 FOOD, MADE, TABLE = b"food", b"made", b"users"  # a bucket that etcd keeps and ignores, and its records
 REVISION_KEY = Struct(">qcq")  # a record's key in KEYS: the revision, "_", and a number within the revision
-TOMBSTONE = b"t"  # after a place
+TOMBSTONE = b"t"  # the suffix of a revision key that marks a deletion
 LEASE_NUMBER = Struct(">q")  # a record's key in LEASES
 
 Row = tuple[bytes, bytes, int, int, int, int]  # key, value, revision, created, version, lease
 Field = tuple[int, int | bytes]
-Span = tuple[int, int]  # where some bytes of a record begin and end
+Span = tuple[int, int]  # start and end offsets within a record
 
 FIELDS_MAX = 15  # of a record without lists
 
@@ -55,7 +55,7 @@ def _fields(record: bytes, count_max: int) -> list[tuple[int, int | Span]]:
 
 
 def fields(record: bytes, count_max: int = FIELDS_MAX) -> list[Field]:
-    """Each field's number and value. Numbers are signed, of 64 bits. Raises Damaged."""
+    """Decode a protobuf record into (field number, value) pairs, with signed 64-bit ints, or raise CorruptFile."""
     found = _fields(record, count_max)
     return [(number, value if isinstance(value, int) else record[value[0] : value[1]]) for number, value in found]
 
@@ -73,7 +73,10 @@ def as_number(value: object) -> int:
 
 
 def parse_key_value(record: bytes) -> tuple[bytes, Span, int, int, int, int]:
-    """A KeyValue as a `Row`, but with the value's place. That of a deletion has only the key. Raises Damaged."""
+    """Decode etcd's KeyValue record into the fields of a `Row`, with the value's offsets instead of the value.
+
+    A deletion's record has only the key. Raise CorruptFile if the record is malformed.
+    """
     get = dict(_fields(record, FIELDS_MAX)).get
     key, value, revision, created = get(1, (0, 0)), get(5, (0, 0)), get(3, 0), get(2, 0)
     version, lease = get(4, 0), get(6, 0)
@@ -83,7 +86,7 @@ def parse_key_value(record: bytes) -> tuple[bytes, Span, int, int, int, int]:
 
 
 def pack_row(key: bytes, value: bytes, revision: int, created: int, version: int, lease: int) -> bytes:
-    """Byte for byte as etcd does it, which leaves out what is empty or 0."""
+    """Encode a row as a KeyValue record, byte for byte as etcd does, omitting an empty value and a zero lease."""
     return b"\x0a%b%b\x10%b\x18%b\x20%b%b%b%b" % (
         _varint(len(key)),
         key,

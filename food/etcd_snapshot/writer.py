@@ -1,7 +1,7 @@
-"""Writes a snapshot that etcd 3.4 to 3.6 restores: the keys, leases and users of one revision, without history.
+"""Write a snapshot that etcd 3.4 to 3.6 can restore: the keys, leases and users at one revision, without history.
 
-etcd will be one revision further, which changes nothing, and will have compacted all before. So a watcher that has seen
-everything goes on, and every other one is told "compacted". At the revision itself, one could miss its deletions.
+The restored etcd is one empty revision ahead, and compacted up to there. A watcher that has seen every change can
+resume, and any other gets "compacted". Without the extra revision, a watcher could miss the last one's deletions.
 """
 
 from __future__ import annotations
@@ -26,15 +26,18 @@ EMPTY_BUCKETS = b"alarm", records.AUTH, records.ROLES, records.USERS, b"cluster"
 
 
 class Writer:
-    """First `add` all rows, then take the `chunks`, then `close`. Raises NoRoom (spool.py)."""
+    """A builder of an etcd snapshot: `add` all rows, iterate over `chunks`, then `close`.
+
+    Methods raise NoSpace (spool.py) if the temporary file cannot be written.
+    """
 
     def __init__(self, revision: int, leases: Mapping[int, int], users: Sequence[Any] = ()):
-        """`leases`: seconds to live, by number. `users`: food's table in its form on the wire, if there are any."""
+        """Start a snapshot. `leases` maps IDs to TTLs in seconds; `users` is food's user table in wire format."""
         self._small = {records.FOOD: {records.MADE: int(time.time()).to_bytes(8)}}  # buckets
         if users:
             self._small[records.FOOD][records.TABLE] = msgpack.packb(users)
             self._small |= dict(auth.buckets(auth.for_etcd(users)))
-        self.revision = revision + 1  # the file's
+        self.revision = revision + 1  # the snapshot's revision
         self.keys = 0
         self.leases = leases
         self._spool = Spool()
@@ -44,7 +47,7 @@ class Writer:
         self._spool.close()
 
     def add(self, rows: Iterable[Sequence[Any]]) -> None:
-        """Each is a `records.Row`. They may come in any order."""
+        """Add rows of the form `records.Row`, in any order."""
         assert not self._pages, "the file was measured already"
         for key, value, revision, created, version, lease in rows:
             assert 1 <= created <= revision < self.revision and version >= 1 and key
@@ -53,12 +56,12 @@ class Writer:
             self.keys += 1
 
     def size(self) -> int:
-        """Of the file, in bytes."""
+        """Return the snapshot file's size in bytes. No rows can be added afterwards."""
         self._pages = self._pages or count_pages(self._buckets())
         return self._pages * PAGE_BYTES + HASH_BYTES
 
     def chunks(self) -> Iterator[bytes]:
-        """The file. The last chunk is its hash."""
+        """Yield the snapshot file in chunks. The last chunk is its SHA-256."""
         self.size()
         digest, chunk = sha256(), bytearray()
         for page in make_pages(self._buckets(), self._spool.fetch, self._pages):
@@ -96,7 +99,10 @@ def writer_from_export(
     pieces: Iterable[Iterable[Any]],
     users: Sequence[Any] = (),
 ) -> Writer:
-    """With all of one of food's exports, which has so many keys, and leases as [number, ms]. The caller closes it."""
+    """Return a Writer filled with all chunks of an export. The caller must close it.
+
+    `keys` is the export's announced key count, and each lease is [ID, TTL in ms].
+    """
     with ExitStack() as stack:
         seconds = {number: -(-ms // 1000) for number, ms in leases}
         writer = stack.enter_context(closing(Writer(revision, seconds, users)))
