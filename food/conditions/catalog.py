@@ -97,7 +97,7 @@ class Code(Enum):
         doc="This node was ALONE, but the other node has continued since. It catches up once that node is promoted.")
     REJOINING = Entry(Kind.ROLE, WARNING, "catching up: a member again once it holds everything",
         doc="The peer continued alone. This node rejoins by itself.")
-    SURVIVING = Entry(Kind.ROLE, WARNING, "goes on without the others, by command",
+    SURVIVING = Entry(Kind.ROLE, WARNING, "continues without the other members, as an operator requested",
         doc="An operator ran `foodctl member survive`. Pacemaker promotes this node next.")
     SPLIT_BRAIN = Entry(Kind.ROLE, WARNING, "split brain: this node and {node} have both written alone",
         "move one data directory away, which loses the writes that only it holds",
@@ -250,7 +250,7 @@ class Code(Enum):
         "{file} has changed: a node that starts now could not talk to the others",
         "see Changing the secret in the handbook", doc="See [changing the secret](security.md#changing-the-secret).")
     BOOTSTRAP_RECORD_UNWRITABLE = Entry(Kind.GUARDIAN, WARNING, "{file} cannot be written ({error})",
-        "make it writable, or food may found an empty cluster if all stores vanish",
+        "make it writable, or food may bootstrap an empty cluster if all stores vanish",
         doc="Make /etc/food writable. Until then, food remembers that this node had a store only until the next boot.")
     GATEWAY_DOWN = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway is down: {cause}",
         doc="The guardian keeps restarting the gateway. food's own clients are not affected.")
@@ -313,7 +313,7 @@ class Code(Enum):
         "food has failed on {node}, and Pacemaker is about to restart it",
         doc="Wait. After a restart, one of two nodes must hear from its peer before it can continue alone.")
     BLOCKED_PEER_NOT_SHOWN = Entry(Kind.FAILOVER, WARNING,
-        "Pacemaker does not show food on {peer}, so {node} could not prove its end", "see the log there",
+        "Pacemaker does not show food on {peer}, so {node} could not prove that it has terminated", "see the log there",
         doc="The peer lacks the attribute `food-store`. This is normal for a few seconds after a start.")
     BLOCKED_PEER_CHECK_FAILS = Entry(Kind.FAILOVER, WARNING, "{node} gets no answer from Pacemaker about {peer}",
         "see the log on {node}", doc="Pacemaker's commands fail on the first node. Its log names the command.")
@@ -397,7 +397,7 @@ class Condition:
 
     @property
     def severity(self) -> Severity:
-        """Return the catalog's severity, or CRITICAL while the condition stops the primary's writes."""
+        """The catalog's severity, or CRITICAL while the condition stops the primary's writes."""
         return CRITICAL if self.kind is Kind.WRITES else self.code.value.severity
 
     def stopping_writes(self) -> Condition:

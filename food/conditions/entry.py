@@ -56,7 +56,7 @@ class Entry:
 
     @property
     def template(self) -> str:
-        """Return the message followed by the remedy, joined so that no clause has two colons."""
+        """The message followed by the remedy, joined so that no clause has two colons."""
         if not self.remedy:
             return self.message
         has_colon = ": " in self.message.rpartition("; ")[2] or self.message.endswith("{detail}")
