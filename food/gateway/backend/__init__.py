@@ -1,1 +1,1 @@
-"""The way to food's daemons: how the gateway asks (daemons.py), for whom (caller.py), and what it knows of them."""
+"""Access to food's daemons: sending requests (daemons.py), the calling user (caller.py), and cluster state."""

@@ -1,7 +1,9 @@
-"""Reads of one key as it is now, which most reads are. Those of one turn of the event loop share a query.
+"""Batching of single-key reads at the current revision, the most common kind of read.
 
-Invariants: a query is sent only after all its calls have begun, so each gets data that are at least as new as it. All
-of them have the same user. And it shows only small values, so that these calls need not wait for room.
+Reads that start in the same event loop iteration share one query.
+
+Invariants: a query is sent only after all of its calls have started, so no call gets data older than its own start. All
+calls in a batch have the same user. A batch returns only small values, so its calls need not wait for response memory.
 """
 
 from __future__ import annotations
@@ -19,88 +21,94 @@ from food.gateway.proto.errors import NO_LEADER, UNSUPPORTED_REASONS, EtcdError,
 from food.shared import queries
 from food.shared.queries import ROW_VALUE, Row
 
-KEYS_MAX, VALUE_BYTES_MAX = 128, 16 * 1024  # of the query `gets`: the daemons' limits
-IN_FLIGHT_MAX = 2_000  # of all clients. Each may bring a value
+KEYS_MAX, VALUE_BYTES_MAX = 128, 16 * 1024  # the daemons' limits for the `gets` query
+IN_FLIGHT_MAX = 2_000  # across all clients; each read may return a value
 LARGE_KEYS_KEPT = 10_000
-OLDER_S = 10.0  # for so long after a daemon did not know the query, each call asks alone
+OLDER_S = 10.0  # how long batching stays off after a daemon rejected the query as unsupported
 
 GetResult = tuple[list[Row], int]  # the key's row if there is one, and the store's revision
-GetCallback = Callable[[GetResult | EtcdError | None], None]  # None: ask alone
+GetCallback = Callable[[GetResult | EtcdError | None], None]  # None: repeat the read unbatched
 Group = tuple[list[bytes], list[GetCallback]]
 
 
 class GetBatcher:
     def __init__(self, daemons: Daemons):
         self._daemons = daemons
-        self._under_way = 0
-        self._open: dict[tuple[bytes, bool], Group] = {}  # by the user's claim, and whether old data will do
+        self._in_flight = 0
+        self._open: dict[tuple[bytes, bool], Group] = {}  # by (credential, stale)
         self._large: set[bytes] = set()  # keys whose values were too large when they were last read
         self._older_until = 0.0
 
-    def start(self, key: bytes, stale: bool, credential: bytes, got: GetCallback) -> bool:
-        """Returns False if the call has to ask alone. Otherwise `got` is called later."""
-        if self._under_way >= IN_FLIGHT_MAX or key in self._large or len(key) > KEY_BYTES_MAX:
+    def start(self, key: bytes, stale: bool, credential: bytes, on_result: GetCallback) -> bool:
+        """Add a read of `key` to a batch, and return whether it was accepted.
+
+        If so, `on_result` is called later. Otherwise the caller must send its own query.
+        """
+        if self._in_flight >= IN_FLIGHT_MAX or key in self._large or len(key) > KEY_BYTES_MAX:
             return False
         group = self._open.get((credential, stale))
         if group is None or len(group[0]) == KEYS_MAX:
             if self._older_until and time.monotonic() < self._older_until:
                 return False
             group = self._open[credential, stale] = [], []
-            asyncio.get_running_loop().call_soon(self._ask, credential, stale, group)
+            asyncio.get_running_loop().call_soon(self._send_batch, credential, stale, group)
         group[0].append(key)
-        group[1].append(got)
-        self._under_way += 1
+        group[1].append(on_result)
+        self._in_flight += 1
         return True
 
     async def get(self, key: bytes, stale: bool) -> GetResult:
-        """Raises EtcdError."""
-        answer: asyncio.Future[GetResult | EtcdError | None] = asyncio.get_running_loop().create_future()
-        if self.start(key, stale, CALLER.get().credential, partial(_resolve, answer)) and (found := await answer):
-            if isinstance(found, EtcdError):
-                raise found.copy()
-            return found
+        """Read one key, in a batch if possible, and return its rows and the store's revision. Raises EtcdError."""
+        reply: asyncio.Future[GetResult | EtcdError | None] = asyncio.get_running_loop().create_future()
+        if self.start(key, stale, CALLER.get().credential, partial(_resolve, reply)) and (result := await reply):
+            if isinstance(result, EtcdError):
+                raise result.copy()
+            return result
         rows, _, revision = await self._daemons.query(queries.rows(key, key + b"\0", 1, False, 0), stale=stale)
         if not rows or len(rows[0][ROW_VALUE]) <= VALUE_BYTES_MAX:
             self._large.discard(key)
         return rows, revision
 
-    def _ask(self, credential: bytes, stale: bool, group: Group) -> None:
+    def _send_batch(self, credential: bytes, stale: bool, group: Group) -> None:
         if self._open.get((credential, stale)) is group:
             del self._open[credential, stale]
         request = Request("s" if stale else "r", *queries.gets(group[0]), None, credential, small=len(group[0]) == 1)
         try:
-            self._daemons.start(request, partial(self._answered, group))
+            self._daemons.start(request, partial(self._on_reply, group))
         except EtcdError as error:
-            self._failed(group, error)
+            self._on_failure(group, error)
 
-    def _answered(self, group: Group, outcome: Outcome) -> None:
+    def _on_reply(self, group: Group, outcome: Outcome) -> None:
         if outcome.error:
-            return self._failed(group, to_etcd_error(outcome.error))
-        self._under_way -= len(group[0])
-        answer: queries.GetsResult = outcome.value
-        revision, rows = answer
-        for key, got, row in zip(*group, rows, strict=True):
+            return self._on_failure(group, to_etcd_error(outcome.error))
+        self._in_flight -= len(group[0])
+        reply: queries.GetsResult = outcome.value
+        revision, rows = reply
+        for key, on_result, row in zip(*group, rows, strict=True):
             if row is False:
-                self._note_large(key)
-            got(None if row is False else ([[key, *row]] if row else [], revision))
+                self._mark_large(key)
+            on_result(None if row is False else ([[key, *row]] if row else [], revision))
         return None
 
-    def _failed(self, group: Group, error: EtcdError) -> None:
-        """A refusal may concern only one of the keys."""
-        keys, waiting = group
-        self._under_way -= len(keys)
-        if is_older := error.reason in UNSUPPORTED_REASONS:
-            self._older_until = time.monotonic() + OLDER_S
-        is_theirs = error.args == NO_LEADER or (len(keys) == 1 and not is_older)
-        for got in waiting:
-            got(EtcdError(error.code, error.text, error.reason) if is_theirs else None)
+    def _on_failure(self, group: Group, error: EtcdError) -> None:
+        """Complete the calls of a failed batch, each with the error or with None to repeat it unbatched.
 
-    def _note_large(self, key: bytes) -> None:
+        The calls are repeated individually because a refusal may concern only one of the keys.
+        """
+        keys, waiting = group
+        self._in_flight -= len(keys)
+        if is_unsupported := error.reason in UNSUPPORTED_REASONS:
+            self._older_until = time.monotonic() + OLDER_S
+        applies_to_all = error.args == NO_LEADER or (len(keys) == 1 and not is_unsupported)
+        for on_result in waiting:
+            on_result(EtcdError(error.code, error.text, error.reason) if applies_to_all else None)
+
+    def _mark_large(self, key: bytes) -> None:
         if len(self._large) >= LARGE_KEYS_KEPT:
             self._large.clear()
         self._large.add(key)
 
 
-def _resolve(answer: asyncio.Future[Any], found: object) -> None:
-    if not answer.done():
-        answer.set_result(found)
+def _resolve(reply: asyncio.Future[Any], result: object) -> None:
+    if not reply.done():
+        reply.set_result(result)

@@ -1,6 +1,7 @@
-"""For whom the running task asks the daemons. Each call has its own task, and the tasks that it starts inherit this.
+"""The user on whose behalf the current task sends requests to the daemons.
 
-So no part of a call, such as a later page, can forget its user. The default is nobody.
+Each call runs in its own task, and child tasks inherit the context variable. So no part of a call, such as a later page
+of a range, can lose its user. The default is the anonymous user, NOBODY.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ from food.shared import credentials
 
 class Caller(NamedTuple):
     credential: bytes
-    name: str = ""  # the user's, if the daemons accept the claim
-    expired: bytes = b""  # the claim of a genuine token that is past its end
+    name: str = ""  # the user name; valid only if the daemons accept the credential
+    expired: bytes = b""  # the credential of an authentic but expired token
 
 
 NOBODY, GATEWAY = Caller(credentials.NOBODY), Caller(credentials.GATEWAY)
@@ -25,7 +26,10 @@ CALLER = ContextVar("caller", default=NOBODY)
 
 @contextmanager
 def acting_as(caller: Caller) -> Iterator[None]:
-    """GATEWAY may do everything: only for what the client does not get to see, or has been allowed before."""
+    """Send the requests within the block on behalf of `caller`.
+
+    GATEWAY has every permission. Use it only for data that the client never sees, or for work already authorized.
+    """
     before = CALLER.set(caller)
     try:
         yield

@@ -1,6 +1,7 @@
-"""A serializable read shows what this gateway has answered before, as that of a member of etcd does.
+"""Monotonic serializable reads: as on an etcd member, they reflect everything this gateway has already returned.
 
-A backup learns that a write is committed only with the primary's next message, after its client was told.
+This needs a wait, because a backup node learns of a commit only from the primary's next message, after the client has
+been acknowledged.
 """
 
 from __future__ import annotations
@@ -14,24 +15,26 @@ from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError
 from food.shared.queries import CURRENT_REVISION
 
-WAIT_S = 0.5  # then the node is cut off or far behind, and old data are what such a read is for
+WAIT_S = 0.5  # after this, the node is isolated or lagging, and a serializable read may return stale data
 
 
 class CatchUp:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
-        self._awaited = 0  # no read waits for this revision any more
+        self._awaited = 0  # reads no longer wait for revisions up to this one
 
     @property
     def is_due(self) -> bool:
         return self._awaited < self._identity.revision
 
     async def wait(self) -> None:
+        """Wait up to WAIT_S until stale reads reach the newest revision that this gateway has returned."""
         if not self.is_due:
             return
         shown = self._identity.revision
         with suppress(EtcdError, TimeoutError), acting_as(GATEWAY):
             async with asyncio.timeout(WAIT_S):
                 while (await self._daemons.query(CURRENT_REVISION, stale=True))[2] < shown:
-                    await self._daemons.query(CURRENT_REVISION)  # its round tells the backups what is committed
+                    # This quorum round tells the backups the commit position.
+                    await self._daemons.query(CURRENT_REVISION)
         self._awaited = max(self._awaited, shown)

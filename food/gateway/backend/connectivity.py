@@ -1,7 +1,7 @@
-"""Whether this node is in a failover or cut off: so whether a call should wait here, or its client go elsewhere.
+"""Tell a failover from isolation, to decide whether a call waits here or its client should try another node.
 
-etcd's clients send the header `hasleader` if they prefer "no leader" to waiting at a node that has no majority. Go's
-does so for all renewals of leases; etcdctl and Kubernetes do for their watches.
+etcd clients send the `hasleader` header if they prefer a "no leader" error to waiting at a node without a majority. The
+Go client sends it for all lease renewals; etcdctl and Kubernetes send it for watches.
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ from food.client.status import NodeStatus
 from food.gateway.backend.daemons import Daemons
 from food.gateway.proto.errors import NO_LEADER, EtcdError, refuse_if
 
-# A daemon has missed the others for isolation_ms (1.5 s) before it says so. A busy machine may do that, too. But a
-# lease of 10 s has only 6.7 s left when Go's client renews it, and the client must find another node in that time.
+# Grace period on top of the isolation_ms (1.5 s) after which a daemon reports isolation, which a busy machine can also
+# cause. It must be short: a 10 s lease has only 6.7 s left when the Go client renews it, and the client must find
+# another node in that time.
 CUT_OFF_S = 1.5
-# One of two members has no majority during each fencing, and its clients have no better node. At "no leader" they give
-# their watches up, and Kubernetes lists everything again.
+# In a two-member cluster, the survivor has no majority during fencing, and its clients have no better node. On "no
+# leader" they drop their watches, and Kubernetes relists everything.
 FENCING_S = 30.0
 OUTAGE_S_MAX = 300.0  # longer than any failover
 RETRY_S = 0.2
@@ -42,69 +43,86 @@ def reach_of(status: NodeStatus) -> Reachable:
 
 
 class Connectivity:
-    """A call `waits` if it is open until something else happens: a watch, an observer, a lock, a campaign."""
+    """Tracks whether this node reaches a primary, only a majority, or neither.
+
+    The `waits` arguments mark calls that block until something else happens: Watch, Observe, Lock and Campaign.
+    """
 
     def __init__(self, daemons: Daemons):
         self.reaches = Reachable.PRIMARY
         self._daemons = daemons
-        self._since = self._seen = 0.0  # the first and the last look that found this: a pause proves nothing
-        self._members = 0  # as last heard
+        self._since = self._seen = 0.0  # first and last poll that saw this state; time without polls proves nothing
+        self._members = 0  # number of voters, as last reported
         self._refreshing = asyncio.Lock()
-        self._led: dict[asyncio.Timeout, bool] = {}  # the open calls that need a leader, and whether each waits
+        self._leader_calls: dict[
+            asyncio.Timeout, bool
+        ] = {}  # open calls that require a leader, and whether each one waits
 
     async def on_status(self, own: NodeStatus) -> None:
-        """While its own daemon is down, the gateway may still be served by the others."""
+        """Update the state from the local daemon's status, and cancel calls that need a leader if isolated.
+
+        While the local daemon is down, the other daemons may still serve the gateway, so their statuses are used.
+        """
         statuses = [own] if own.node else await self._daemons.statuses()
-        found = min(map(reach_of, statuses), key=lambda reaches: reaches.value, default=Reachable.MINORITY)
+        reachable = min(map(reach_of, statuses), key=lambda reaches: reaches.value, default=Reachable.MINORITY)
         self._members = sum(member.voting is True for member in own.members) or self._members
         self._seen = asyncio.get_running_loop().time()
-        if found is not self.reaches:
-            self.reaches, self._since = found, self._seen
-        for timeout, waits in [*self._led.items()]:
+        if reachable is not self.reaches:
+            self.reaches, self._since = reachable, self._seen
+        for timeout, waits in [*self._leader_calls.items()]:
             if self.is_isolated(waits):
-                del self._led[timeout]
+                del self._leader_calls[timeout]
                 timeout.reschedule(0)
 
     def is_isolated(self, waits: bool) -> bool:
+        """Return whether the outage has lasted long enough to fail a call with "no leader"."""
         if self.reaches is Reachable.MINORITY:
             return self._seen - self._since >= (FENCING_S if waits and self._members <= 2 else CUT_OFF_S)
         return self.reaches is Reachable.MAJORITY and self._seen - self._since >= OUTAGE_S_MAX
 
     @asynccontextmanager
     async def require_leader(self, waits: bool) -> AsyncIterator[None]:
-        """Cancels what runs inside once this node is cut off, and raises "no leader". Not for a write: clients take
-        that error for "nothing was executed"."""
+        """Cancel the block and raise "no leader" as soon as this node is isolated.
+
+        Do not use this around a write: clients take that error to mean that nothing was executed.
+        """
         refuse_if(self.is_isolated(waits), NO_LEADER)
         timeout = asyncio.timeout(None)
         try:
             async with timeout:
-                self._led[timeout] = waits
+                self._leader_calls[timeout] = waits
                 try:
                     yield
                 finally:
-                    self._led.pop(timeout, None)
+                    self._leader_calls.pop(timeout, None)
         except TimeoutError:
             refuse_if(timeout.expired(), NO_LEADER)
             raise
 
-    async def retry_during_failover(self, ask: Callable[[], Awaitable[Found]]) -> Found:
-        """Asks again while a failover is the reason why no daemon answers. Raises what `ask` does."""
+    async def retry_during_failover(self, query: Callable[[], Awaitable[Found]]) -> Found:
+        """Return the result of `query`, retrying it while a failover explains why no daemon replies.
+
+        Any other error from `query` propagates.
+        """
         clock = asyncio.get_running_loop().time
         while True:
             began = clock()
             try:
-                return await ask()
+                return await query()
             except (Unavailable, EtcdError) as error:
                 if isinstance(error, EtcdError) and error.args != NO_LEADER:
                     raise
                 await self._refresh(clock())
-                # With a primary all the time, others may be writing, and this gateway does not hear of it.
+                # If there was a primary throughout, others may be writing without this gateway noticing.
                 if self.is_isolated(waits=True) or (self.reaches is Reachable.PRIMARY and self._since <= began):
                     raise
             await asyncio.sleep(RETRY_S)
 
     async def _refresh(self, after: float) -> None:
-        """Before anybody gives up on the word of an older status. All who ask at one time share a look."""
+        """Poll the daemon's status if the last poll predates `after` and saw a primary.
+
+        This keeps a call from failing on outdated information. Concurrent callers share one poll.
+        """
         async with self._refreshing:
             if self.reaches is Reachable.PRIMARY and self._seen < after:
                 await self.on_status(await self._daemons.status())

@@ -1,7 +1,7 @@
-"""Sends requests to food's daemons, with the client for asyncio, and translates their errors into etcd's.
+"""Send requests to food's daemons through the asyncio client, and translate their errors into etcd's.
 
-A write is executed once, even if it is sent again. So a client of etcd that writes during a failover just waits.
-Every read and write names the user of the running call (caller.py).
+A write is executed only once, even if it is resent, so an etcd client that writes during a failover simply waits. Every
+read and write carries the credential of the current call's user (caller.py).
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from food.shared.queries import Command, Query, ReplyT
 
 TIMEOUT_S = 7.0  # etcd's
 EXCHANGE_S = STATUS_S = 1.0
-RETRY_UNTIL_KNOWN = ContextVar("until_known", default=False)  # this task's writes: see Request
+RETRY_UNTIL_KNOWN = ContextVar("until_known", default=False)  # retry this task's writes until their outcome is known
 
 Cancel = Callable[[], None]
 
 
 class Daemons:
     def __init__(self, endpoints: Sequence[str]):
-        """The first one is this node's own."""
+        """Prepare connections to `endpoints`, the first of which is this node's own daemon."""
         self.endpoints, self._own = endpoints, endpoints[0]
         self._channels = FastChannel(Settings(endpoints, None, None))
 
@@ -47,27 +47,33 @@ class Daemons:
         return self.read(query.op, *query.args, stale=stale)
 
     def read(self, op: str, *args: Any, stale: bool = False) -> Awaitable[Any]:
-        """With `stale`, any node answers, usually this one."""
+        """Run a read operation. With `stale`, any node may reply, usually the local one."""
         return self._run(Request("s" if stale else "r", op, args, None, CALLER.get().credential))
 
     def start(self, request: Request, done: Done) -> Cancel:
-        """Without a task. `done` gets an outcome whose error is food's. Raises EtcdError."""
+        """Send a request without creating a task, and return a function that cancels it.
+
+        `done` receives the outcome, whose error is an untranslated FoodError. Raises EtcdError if the request cannot
+        start.
+        """
         try:
             return partial(self._channels.cancel, self._channels.start(request, TIMEOUT_S, done), done)
         except FoodError as error:
             raise to_etcd_error(error) from None
 
     def query_local(self, query: Query[ReplyT]) -> Awaitable[ReplyT]:
-        """Only this node's daemon answers."""
+        """Run a query on this node's daemon only."""
         return self._run(Request("s", *query, self._own, CALLER.get().credential))
 
     async def exchange_token_expiries(self, packed: bytes) -> list[bytes]:
-        """Gives this table to all daemons, and returns the tables of those that have one and answer soon."""
+        """Send the packed token expiry table to all daemons, and return the tables that they send back in time."""
         requests = (
             Request("s", *queries.token_expiries(packed), endpoint, GATEWAY.credential) for endpoint in self.endpoints
         )
-        found = await asyncio.gather(*(self._channels.run(one, EXCHANGE_S) for one in requests), return_exceptions=True)
-        return [table for table in found if isinstance(table, bytes)]
+        results = await asyncio.gather(
+            *(self._channels.run(one, EXCHANGE_S) for one in requests), return_exceptions=True
+        )
+        return [table for table in results if isinstance(table, bytes)]
 
     async def _run(self, request: Request) -> Any:
         try:
@@ -76,7 +82,7 @@ class Daemons:
             raise to_etcd_error(error) from None
 
     async def query_auth(self, query: Query[ReplyT], *, stale: bool = False) -> ReplyT | None:
-        """None from an older daemon, which has no users."""
+        """Run a query about users, or return None if the daemon is too old to support users."""
         try:
             return await self.query(query, stale=stale)
         except EtcdError as error:
@@ -85,27 +91,27 @@ class Daemons:
         return None
 
     async def secret(self) -> bytes:
-        """What all gateways of the cluster know, and no client does. Empty without keys."""
+        """Return the secret that all gateways share and no client knows, or b"" if the cluster has no keys."""
         keys = await self._run(Request("k", "", (), self._own))
         secret: bytes = (keys or {}).get("proof", b"")
         return secret
 
     async def watch(self, *args: Any, timeout_s: float) -> Sequence[Any]:
-        """Returns a revision, all events up to it, and the users' hash if there ever were any. `args` are a
-        queries.Watch, or WATCH_START. It asks as the gateway: permissions.py judges the clients.
+        """Poll for changes, and return a revision, all events up to it, and the user table's hash.
 
-        Raises Compacted, Unavailable.
+        The hash is absent if the cluster never had users. `args` are a queries.Watch or WATCH_START. The request runs
+        as the gateway; permissions.py authorizes the clients. Raises Compacted or Unavailable.
         """
-        answer: list[Any] = await self._channels.run(Request("e", "", args, None, GATEWAY.credential), timeout_s)
-        return answer[1:]
+        reply: list[Any] = await self._channels.run(Request("e", "", args, None, GATEWAY.credential), timeout_s)
+        return reply[1:]
 
     async def status(self) -> NodeStatus:
-        """This node's status; all fields are empty if its daemon does not answer."""
+        """Return the local daemon's status, with all fields empty if it does not reply."""
         try:
             return parse(await self._channels.run(Request("i", "", (), self._own), STATUS_S))
         except FoodError:
             return parse(None)
 
     async def statuses(self) -> list[NodeStatus]:
-        """Of all daemons that answer."""
+        """Return the statuses of all daemons that reply."""
         return [*(await self._channels.status(TIMEOUT_S)).nodes.values()]

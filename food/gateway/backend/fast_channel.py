@@ -1,7 +1,7 @@
-"""A lone small request to this node's daemon goes by gateway.sock, at once and without ZeroMQ.
+"""The fast channel: a lone small request goes straight to the local daemon over gateway.sock, bypassing ZeroMQ.
 
-A packet is a byte with the claim's length, the claim's frame, and the request. Only a first attempt goes this way. The
-retry rules know nothing of it: what is lost here is sent again by ZeroMQ, with the same session and seq.
+A packet consists of one length byte, the credential frame, and the request. Only first attempts use this channel, and
+the retry logic is unaware of it: a lost request is resent over ZeroMQ with the same session and sequence number.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from food.client.retry import Request, Requester, parse_reply
 from food.shared import credentials
 from food.shared.codec import PACKET_BYTES_MAX
 
-BUSY_S = 0.1  # for so long after two were under way, all go in batches: writes that share a save are faster
+BUSY_S = 0.1  # how long to use ZeroMQ batches after two requests overlapped: writes that share a disk sync are faster
 CONNECT_EVERY_S = 1.0  # an older daemon has no such socket
 
 
@@ -26,7 +26,7 @@ class FastChannel(Channels):
         self._own = settings.endpoints[0]
         self._connection: socket.socket | None = None
         self._connect_at = self._busy_until = 0.0
-        self._last = self._requesters[0]  # that had a small request
+        self._last = self._requesters[0]  # the last requester that had a small request
 
     async def close(self) -> None:
         self._disconnect()
@@ -38,13 +38,14 @@ class FastChannel(Channels):
             super()._send_soon(requester)
 
     def _is_alone(self, requester: Requester) -> bool:
-        """Notes this small request, and says whether no two have overlapped within BUSY_S."""
+        """Record this small request, and return whether no two small requests have overlapped within BUSY_S."""
         last, self._last = self._last, requester
         if last is not requester and last.request and last.request.small:
             self._busy_until = requester.started + BUSY_S
         return requester.started >= self._busy_until
 
     def _send_now(self, requester: Requester, request: Request) -> bool:
+        """Try to send the request over gateway.sock, and return whether it was sent."""
         now = time.monotonic()
         if not request.credential or not requester.can_batch or requester.due(now) != self._own:
             return False
@@ -53,7 +54,7 @@ class FastChannel(Channels):
         credential = credentials.frame(request.credential)
         try:
             connection.send(b"%c%b%b" % (len(credential), credential, requester.frame()))
-        except OSError:  # it is full, or its end is about to be read
+        except OSError:  # the socket is full, or closed and its EOF not yet read
             return False
         requester.on_sent(self._own, now)
         self._tick_by(now + POLL_S, now)
@@ -74,7 +75,7 @@ class FastChannel(Channels):
     def _receive_packet(self, connection: socket.socket) -> None:
         try:
             packet = connection.recv(PACKET_BYTES_MAX)
-        except OSError:  # after a reset, the next call finds the end
+        except OSError:  # after a reset, the next recv returns EOF
             return
         if not packet:
             self._disconnect()

@@ -1,4 +1,4 @@
-"""What a gateway says about itself and its cluster: the header of each answer, the members, the status."""
+"""What the gateway reports about itself and its cluster: response headers, the member list and the status."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ from food.gateway.proto.errors import STOPPED, UNIMPLEMENTED, refuse_if
 from food.gateway.proto.messages import Message
 
 POLL_INTERVAL_S, POLL_RETRY_S, RETRY_S = 1.0, 0.2, 0.1
-FRESH_S = 0.2  # a status takes longer only if the daemon is down, or very busy
+FRESH_S = 0.2  # a status query takes longer only if the daemon is down or overloaded
 NO_SPACE = 1  # AlarmType
 ACTIVATE = 1  # AlarmAction
-NO_ALARM_BY_HAND = UNIMPLEMENTED, "food: only a lack of space raises an alarm; to stop writes, disable the clone"
-# Of etcd, whose behaviour this gateway has. kubeadm demands 3.5.24. tests/unit/gateway/backend/test_version.py lists
-# what the number promises.
+NO_ALARM_BY_HAND = UNIMPLEMENTED, "food: alarms cannot be activated manually; to stop writes, disable the clone"
+# The etcd version whose behavior this gateway matches. kubeadm requires at least 3.5.24.
+# tests/unit/gateway/backend/test_version.py lists what this number promises.
 VERSION = "3.5.30"
 
 
 class ClusterChanged(Exception):
-    """The daemon belongs to another cluster now, whose revisions have nothing to do with those before."""
+    """The daemon now belongs to a different cluster, whose revisions are unrelated to the previous ones."""
 
 
 def etcd_id(text: str) -> int:
-    """Etcd identifies members and clusters by numbers."""
+    """Hash a node name or cluster ID into the kind of numeric ID that etcd uses."""
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "big") >> 1
 
 
 def lacks_space(status: NodeStatus) -> bool:
-    """Etcd's alarm NOSPACE: the store is at its quota, or this node's disk is full."""
+    """Return whether etcd's NOSPACE alarm applies: the store is at its quota, or this node's disk is full."""
     return bool(status.no_space or (status.usage and status.usage.full))
 
 
@@ -43,26 +43,31 @@ def is_ready(status: NodeStatus) -> bool:
 
 
 class Identity:
+    """The gateway's cached view of its node and cluster, kept current by polling the local daemon's status."""
+
     def __init__(self, daemons: Daemons):
         self._daemons = daemons
-        self.status: NodeStatus = parse(None)  # empty while the daemon does not answer
-        self._last_answer = self.status
+        self.status: NodeStatus = parse(None)  # empty while the daemon does not reply
+        self._last_status = self.status
         self.connectivity = Connectivity(daemons)
         self.cluster = self.node = ""
-        # The last known ones: Go's client forgets all addresses if there are none.
+        # The last known members are kept, because the Go client discards all its endpoints if the list is empty.
         self._members: Sequence[MemberStatus] = ()
         self.epoch = 0
         self.revision = 1  # the newest that this gateway knows
-        self._fixed: Message = {}
-        self.health_changed = asyncio.Event()  # wakes those who wait; it is never left set
+        self._header_ids: Message = {}
+        self.health_changed = asyncio.Event()  # pulsed when readiness changes; never left set
 
     def header(self, revision: int = 0) -> Message:
-        """`revision` defaults to the newest known one. Neither this nor the term ever falls: clients rely on that."""
+        """Return a ResponseHeader for `revision`, by default the newest known one.
+
+        Neither the newest known revision nor the term ever decreases: clients rely on that.
+        """
         self.revision = max(self.revision, revision)
-        return {**self._fixed, "revision": revision or self.revision, "raft_term": self.epoch}
+        return {**self._header_ids, "revision": revision or self.revision, "raft_term": self.epoch}
 
     async def refresh(self) -> None:
-        """Asks the daemon for its status. Raises ClusterChanged."""
+        """Poll the local daemon's status, and update the cached view. Raises ClusterChanged."""
         status = await self._daemons.status()
         if is_ready(status) != is_ready(self.status):
             self.health_changed.set()
@@ -78,14 +83,14 @@ class Identity:
         self.cluster, self.node, self._members = status.cluster, status.node or "", status.stores
         self.epoch = max(self.epoch, status.epoch or 0)
         self.revision = max(self.revision, status.revision or 0)
-        self._fixed = {"cluster_id": etcd_id(self.cluster), "member_id": etcd_id(self.node)}
+        self._header_ids = {"cluster_id": etcd_id(self.cluster), "member_id": etcd_id(self.node)}
 
     def _remember(self, status: NodeStatus) -> None:
         if status.node is not None:
-            self._last_answer = status
+            self._last_status = status
 
     async def wait_for_cluster(self) -> None:
-        """Waits until the daemon belongs to a cluster."""
+        """Wait until the local daemon belongs to a cluster."""
         while not self.cluster:
             await self.refresh()
             await asyncio.sleep(0 if self.cluster else RETRY_S)
@@ -95,15 +100,19 @@ class Identity:
             await self.refresh()
             await asyncio.sleep(POLL_INTERVAL_S if is_ready(self.status) else POLL_RETRY_S)
 
-    async def _fresh(self) -> NodeStatus:
-        """A client that has just been refused, or has just made room, expects to see that."""
+    async def _fresh_status(self) -> NodeStatus:
+        """Return the daemon's current status, or the cached one if it does not reply within FRESH_S.
+
+        A client that was just refused for lack of space, or has just freed some, expects the status to show that.
+        """
         with suppress(TimeoutError):
             return await asyncio.wait_for(self._daemons.status(), FRESH_S)
         return self.status
 
-    # --- The services Cluster and Maintenance ---
+    # --- The Cluster and Maintenance services ---
 
     async def members(self, url_of: Callable[[str, str], str], request: Message) -> Message:
+        """Handle Cluster.MemberList: list the voters and the members that are away."""
         found = []
         for member in self._members:
             if member.voting or member.away:
@@ -113,16 +122,17 @@ class Identity:
         return {"header": self.header(), "members": found}
 
     async def hash(self, request: Message) -> Message:
-        """Equal on all nodes that have applied the same commands."""
+        """Handle Maintenance.Hash: return a hash that is equal on all nodes that have applied the same commands."""
         status = await self._daemons.status()
         refuse_if(status.state_hash is None, STOPPED)
-        number = int(status.state_hash or "", 16) & 0xFFFF_FFFF or 1  # 0 would look as if there were none
+        number = int(status.state_hash or "", 16) & 0xFFFF_FFFF or 1  # 0 would look like a missing hash
         return {"header": self.header(status.revision or 0), "hash": number}
 
     async def describe(self, request: Message) -> Message:
-        status = await self._fresh()
+        """Handle Maintenance.Status: report the version, database size, leader and errors."""
+        status = await self._fresh_status()
         self._remember(status)
-        known = self._last_answer  # a store does not become empty because its daemon is down
+        known = self._last_status  # report the last known size while the daemon is down
         size = max(1, known.usage.size if known.usage else 0)  # etcdctl 3.6 divides by it
         last = known.last or 0
         found: dict[str, Any] = {
@@ -140,9 +150,12 @@ class Identity:
         return {"header": self.header(), **found}
 
     async def alarms(self, request: Message) -> Message:
-        """There is only NOSPACE. It need not be disarmed, and cannot: it ends when there is space again."""
+        """Handle Maintenance.Alarm: list this node's alarms.
+
+        The only alarm is NOSPACE. It cannot be disarmed, and clears by itself once there is space again.
+        """
         refuse_if(request["action"] == ACTIVATE, NO_ALARM_BY_HAND)
-        status = await self._fresh()
-        refuse_if(status.node is None, STOPPED)  # an empty list would say that all is well
+        status = await self._fresh_status()
+        refuse_if(status.node is None, STOPPED)  # an empty list would wrongly suggest a healthy node
         alarm = {"memberID": etcd_id(self.node), "alarm": NO_SPACE}
         return {"header": self.header(), "alarms": [alarm] if lacks_space(status) else []}
