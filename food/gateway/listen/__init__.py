@@ -1,1 +1,1 @@
-"""The ports: accepts connections, does TLS, finds out who a client is, and hands it to a server in ../transport."""
+"""The listeners: accept connections, handle TLS, identify the client, and hand over to a server in ../transport."""

@@ -1,8 +1,8 @@
-"""Accepts connections. gRPC and JSON share a port, because clients use the addresses from the member list for both.
+"""The listening sockets. gRPC and JSON share a port, because clients use the member list's URLs for both.
 
-Clients on other machines need a certificate, unless the parameter `plaintext` allows everybody. `etcd_local` says who
-is served on loopback. The address that was connected to decides, not where the client runs: a program on this node that
-uses the node's own address needs a certificate, too. `metrics_port` serves anybody, and has no calls.
+Remote clients need a certificate unless the `plaintext` parameter is set. `etcd_local` decides who is admitted on
+loopback. The destination address decides, not where the client runs: a local program that connects to the node's own
+address needs a certificate too. `metrics_port` admits anyone and serves no API calls.
 """
 
 from __future__ import annotations
@@ -31,60 +31,64 @@ IP_FREEBIND, IPV6_FREEBIND = 15, 78  # to listen on an address that this machine
 LOOPBACK, LOOPBACK_V6 = "127.0.0.1", "::1"
 BACKLOG = 1_000
 HANDSHAKE_S = 8.0
-# Any stranger can begin a handshake, which takes 50 KiB, or 300 without uvloop. When there are too many, the gateway
-# pauses after each new connection, so that even in a flood a client has about 2 s for its handshake.
+# Anyone can start a handshake, which takes 50 KiB (300 KiB without uvloop). Above the limit, the gateway pauses after
+# each accept, so that even during a flood a client has about 2 s to finish its handshake.
 HANDSHAKES_MAX, ACCEPT_PAUSE_S = 1_000, 0.002
-LOAD_EVERY_S = 30.0  # the certificates, which may have been renewed
+LOAD_EVERY_S = 30.0  # interval for reloading the certificates, which may have been renewed
 
 
 class Listeners:
-    """While the certificates or their revocation list have never been usable, nobody is served who needs TLS."""
+    """All listening sockets of the gateway.
+
+    The TLS listeners open only after the certificates and the revocation list have loaded successfully once.
+    """
 
     def __init__(self, args: argparse.Namespace, tasks: asyncio.TaskGroup):
-        self._tasks = tasks  # if a task that accepts connections fails, the gateway ends and is started again
+        self._tasks = tasks  # if an accept task fails, the gateway exits and is restarted
         self._args = args
         self._port: int = args.port  # 0: there is only metrics_port
-        self._plaintext: bool = args.plaintext and args.local == "open"  # a port that was closed stays closed
+        # Plaintext never overrides a restricted etcd_local.
+        self._plaintext: bool = args.plaintext and args.local == "open"
         self._addresses = addresses = [address for address in args.addresses.split(",") if address]
         self._optional: list[str] = []  # a machine may lack IPv6
-        # An open port does not get ::1 by itself: a firewall may guard it for IPv4 only.
+        # An unrestricted port does not listen on ::1 by default, because a firewall may protect it only for IPv4.
         if args.local == "open" and not any(map(is_loopback, addresses)):
             addresses.insert(0, LOOPBACK)
         elif args.local != "open" and not any(is_loopback(address) and ":" not in address for address in addresses):
             self._optional = [] if any(map(is_loopback, addresses)) else [LOOPBACK_V6]
             self._addresses = [LOOPBACK, *self._optional, *addresses]
         self._users = LocalUsers() if args.local == "group" else None
-        self._kernel_tells = False
+        self._kernel_checked = False
         self._trust = ClientTrust()
         self._tls: ServerContext | None = None  # from the newest files that could be used
-        self._fault = ""  # of the certificates, when they were loaded last
-        self._tls_doors: dict[str, ListenerPolicy] = {}  # by address
+        self._load_error = ""  # the error from the last certificate load, if any
+        self._tls_policies: dict[str, ListenerPolicy] = {}  # by address
         self._servers: list[asyncio.Server] = []  # without TLS
         self._acceptors: list[asyncio.Task[None]] = []  # with TLS
         self._handshakes: dict[socket.socket, asyncio.Task[None]] = {}  # the oldest one first
 
     async def open(self, services: Services) -> None:
-        """Raises OSError."""
+        """Start listening on all configured addresses and ports. Raises OSError."""
         local, remote = Api(services, self._local_url(services.identity)), Api(services, self._remote_url)
-        pages = Api(services, None)
+        monitoring = Api(services, None)
         own = (services.identity.node.lower(), socket.gethostname().lower())
         listed = (name.lower().removesuffix(".") for name in self._args.hosts.split(","))
         hosts = {"localhost", *own, *(name.partition(".")[0] for name in own), *listed}
         for address in dict.fromkeys(self._addresses):
             loopback = is_loopback(address)
-            door = partial(
-                ListenerPolicy, monitoring_api=pages, loopback=loopback, hosts=hosts, refusals=services.refusals
+            policy = partial(
+                ListenerPolicy, monitoring_api=monitoring, loopback=loopback, hosts=hosts, refusals=services.refusals
             )
             if self._args.metrics_port:
-                await self._listen(address, self._args.metrics_port, door(pages))
+                await self._listen(address, self._args.metrics_port, policy(monitoring))
             if not self._port:
                 continue
             if self._plaintext:
-                await self._listen(address, self._port, door(remote))
+                await self._listen(address, self._port, policy(remote))
             elif loopback and self._args.local != "certificate":
-                await self._listen(address, self._port, door(local, users=self._users))
+                await self._listen(address, self._port, policy(local, users=self._users))
             else:
-                self._tls_doors[address] = door(remote, trust=self._trust)
+                self._tls_policies[address] = policy(remote, trust=self._trust)
         await self._renew(services)
 
     async def renew_certificates(self, services: Services) -> None:
@@ -94,39 +98,39 @@ class Listeners:
             await self._renew(services)
 
     async def _renew(self, services: Services) -> None:
-        if self._port and self._users and not self._kernel_tells:
+        if self._port and self._users and not self._kernel_checked:
             try:
                 check_kernel()
-                self._kernel_tells = True
+                self._kernel_checked = True
             except OSError as error:
                 report(WARNING_PREFIX, error)
         if self._port and self._args.cert and not self._plaintext:
             await self._load_certificates(services)
 
     async def _load_certificates(self, services: Services) -> None:
-        args, fault = self._args, ""
+        args, load_error = self._args, ""
         try:
             if args.crl:
                 self._trust.revoked_serials = await asyncio.to_thread(read_crl, args.crl)
         except OSError as error:
-            fault = str(error)
+            load_error = str(error)
         try:
-            if self._tls or not fault:  # the last good list goes on, and a certificate is renewed all the same
+            if self._tls or not load_error:  # with a broken CRL, keep the last good one and still renew the certificate
                 self._tls = context(args.cert, args.key, args.ca, args.tls12)
                 self._trust.set_authorities(self._tls.authorities)
                 self._report_expiries(services)
         except OSError as error:
-            fault = fault or str(error)
-        for door in self._tls_doors.values():
-            door.drop_untrusted(door.certified)
-        # They may be replaced just now, one after the other. So a fault is told once it is found again.
-        if fault and (not self._tls or self._fault == fault):
-            report(WARNING_PREFIX, fault)
-        self._fault = fault
+            load_error = load_error or str(error)
+        for policy in self._tls_policies.values():
+            policy.drop_untrusted(policy.certified)
+        # The files may be in the middle of being replaced one by one, so report an error only when it repeats.
+        if load_error and (not self._tls or self._load_error == load_error):
+            report(WARNING_PREFIX, load_error)
+        self._load_error = load_error
         if self._tls and not self._acceptors:
-            for address, door in self._tls_doors.items():
-                if listener := self._bound(address, self._port):
-                    self._acceptors.append(self._tasks.create_task(self._accept_tls(listener, door)))
+            for address, policy in self._tls_policies.items():
+                if listener := self._try_bind(address, self._port):
+                    self._acceptors.append(self._tasks.create_task(self._accept_tls(listener, policy)))
 
     def _report_expiries(self, services: Services) -> None:
         found = expiries(self._args.cert, self._args.ca, time.time())
@@ -139,8 +143,11 @@ class Listeners:
             if end <= time.time():
                 report(WARNING_PREFIX, f"{name} expired on {format_date(end)}: replace the file")
 
-    async def _accept_tls(self, listener: socket.socket, door: ListenerPolicy) -> None:
-        """The servers of asyncio would begin any number of handshakes. Here the oldest one gives way to a new one."""
+    async def _accept_tls(self, listener: socket.socket, policy: ListenerPolicy) -> None:
+        """Accept TLS connections, canceling the oldest pending handshake when there are too many.
+
+        asyncio's own servers would start an unlimited number of handshakes.
+        """
         with listener:
             while True:
                 try:
@@ -148,21 +155,21 @@ class Listeners:
                 except OSError:  # for example, this process has no file descriptor left
                     await asyncio.sleep(ACCEPT_PAUSE_S)
                     continue
-                self._handshakes[client] = asyncio.create_task(self._shake_hands(client, address, door))
+                self._handshakes[client] = asyncio.create_task(self._handshake(client, address, policy))
                 crowded = len(self._handshakes) > HANDSHAKES_MAX
                 if crowded:
                     self._handshakes.pop(next(iter(self._handshakes))).cancel()
                 await asyncio.sleep(ACCEPT_PAUSE_S if crowded else 0)
 
-    async def _shake_hands(self, client: socket.socket, address: object, door: ListenerPolicy) -> None:
+    async def _handshake(self, client: socket.socket, address: object, policy: ListenerPolicy) -> None:
         assert self._tls, "without a context, the client would be served without a certificate"
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
-                partial(Connection, door), client, ssl=self._tls, ssl_handshake_timeout=HANDSHAKE_S
+                partial(Connection, policy), client, ssl=self._tls, ssl_handshake_timeout=HANDSHAKE_S
             )
         except OSError as error:
             if cause := handshakes.describe_failure(error):
-                door.refusals.add_handshake(address, cause)
+                policy.refusals.add_handshake(address, cause)
             error.__traceback__ = None  # asyncio's frames hold the error, so they and the TLS buffers form a cycle
         self._handshakes.pop(client, None)
 
@@ -170,15 +177,18 @@ class Listeners:
         return f"{'http' if self._plaintext else 'https'}://{address}:{self._port}" if address else ""
 
     def _local_url(self, identity: Identity) -> Callable[[str, str], str]:
-        """Clients on loopback may lack the certificate that other nodes ask for, so they are told this node only."""
+        """Return the function that gives member URLs to loopback clients: this node's URL, and "" for the others.
+
+        Loopback clients may lack the certificate that other nodes require.
+        """
         return lambda node, _: f"http://{LOOPBACK}:{self._port}" if node == identity.node else ""
 
-    async def _listen(self, address: str, port: int, door: ListenerPolicy) -> None:
-        if listener := self._bound(address, port):
+    async def _listen(self, address: str, port: int, policy: ListenerPolicy) -> None:
+        if listener := self._try_bind(address, port):
             loop = asyncio.get_running_loop()
-            self._servers.append(await loop.create_server(partial(Connection, door), sock=listener, backlog=BACKLOG))
+            self._servers.append(await loop.create_server(partial(Connection, policy), sock=listener, backlog=BACKLOG))
 
-    def _bound(self, address: str, port: int) -> socket.socket | None:
+    def _try_bind(self, address: str, port: int) -> socket.socket | None:
         try:
             return bound(address, port)
         except OSError:
@@ -194,9 +204,10 @@ class Listeners:
 
 
 def bound(address: str, port: int) -> socket.socket:
-    six = ":" in address
-    # asyncio turns Nagle's algorithm off, which delays answers by 40 ms, only if the socket names its protocol.
-    listener = socket.socket(socket.AF_INET6 if six else socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    """Return a non-blocking TCP socket that listens on the address and port. Raises OSError."""
+    is_ipv6 = ":" in address
+    # Nagle's algorithm delays responses by 40 ms. asyncio disables it only if the socket names its protocol.
+    listener = socket.socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     with contextlib.ExitStack() as stack:
         stack.callback(listener.close)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -204,7 +215,7 @@ def bound(address: str, port: int) -> socket.socket:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3)):
             listener.setsockopt(socket.IPPROTO_TCP, option, value)
-        listener.setsockopt(*((socket.IPPROTO_IPV6, IPV6_FREEBIND) if six else (socket.IPPROTO_IP, IP_FREEBIND)), 1)
+        listener.setsockopt(*((socket.IPPROTO_IPV6, IPV6_FREEBIND) if is_ipv6 else (socket.IPPROTO_IP, IP_FREEBIND)), 1)
         try:
             listener.bind((address, port))
             listener.listen(BACKLOG)

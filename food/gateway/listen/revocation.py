@@ -20,11 +20,11 @@ from food.shared.pem import FILE_BYTES_MAX
 from food.shared.text_file import read_bytes
 
 CHAINS_MAX = 10_000
-_parsed = lru_cache(1)(x509.revoked_serials)  # the file is read again and again, and seldom changes
+_parsed = lru_cache(1)(x509.revoked_serials)  # the file is reread often and rarely changes
 
 
 def read_crl(path: str) -> frozenset[int]:
-    """Raises OSError, which names the file and its fault."""
+    """Return the revoked serial numbers in a CRL file. Raises OSError, naming the file and the problem."""
     try:
         return _parsed(read_bytes(path, FILE_BYTES_MAX)[0])
     except ValueError as error:
@@ -34,7 +34,7 @@ def read_crl(path: str) -> frozenset[int]:
 class Chain(NamedTuple):
     """What must be kept of a client's certificates to check them against files that are loaded later."""
 
-    serials: tuple[int, ...]  # of all that it has sent or was verified with, except roots
+    serials: tuple[int, ...]  # of all certificates that were sent or used for verification, except roots
     anchors: frozenset[bytes]  # `_identity` of each certificate on the verified path: etcd_ca must have one of them
     issuers: frozenset[bytes]  # names of the authorities above these, which etcd_ca may have
 
@@ -66,7 +66,7 @@ class ClientTrust:
             if len(self._chains) > CHAINS_MAX:
                 del self._chains[next(iter(self._chains))]
         if key not in self._chains:
-            raise ValueError("it has resumed a session that is no longer known: let it connect again")
+            raise ValueError("the client resumed an unknown TLS session: it must reconnect")
         return self._chains[key]
 
     def is_anchored(self, chain: Chain) -> bool:
@@ -75,7 +75,7 @@ class ClientTrust:
     def find_revoked(self, chain: Chain) -> int | None:
         """Return a revoked serial number of the chain, or of an authority above it that is in etcd_ca."""
         serials, names = [*chain.serials], [*chain.issuers]
-        for name in names:  # it grows meanwhile
+        for name in names:  # the list grows during the loop
             for authority in self._intermediates.get(name, ()):
                 serials.append(authority.serial)
                 if authority.issuer not in names:

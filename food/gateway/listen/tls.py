@@ -1,4 +1,4 @@
-"""Loads the etcd port's certificates: while the gateway runs, and for the agent's validate-all."""
+"""Load the etcd port's certificates, both in the running gateway and for the agent's validate-all."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ class ServerContext(ssl.SSLContext):
 
 
 def context(cert: str, key: str, ca: str, tls12: bool = False) -> ServerContext:
-    """For mutual TLS: clients must have a certificate, too. Raises OSError, which names the file and its fault."""
+    """Build the server's context for mutual TLS. Raises OSError, naming the file and the problem."""
     cert_pem = _read("etcd_cert", cert, CERTIFICATE)
     key_pem = _read("etcd_key", key, PRIVATE_KEY)
     ca_pem = _read("etcd_ca", ca, CERTIFICATE)
     found = ServerContext(ssl.PROTOCOL_TLS_SERVER)
-    # Nobody looks at a client's certificate again when its session is resumed. So there are no tickets. TLS 1.2 resumes
-    # sessions without them, but only within this context, which is replaced whenever the files are loaded.
+    # A resumed session skips certificate verification, so session tickets are disabled. TLS 1.2 can resume without
+    # tickets, but only within this context, which is replaced whenever the files are reloaded.
     found.minimum_version = ssl.TLSVersion.TLSv1_2 if tls12 else ssl.TLSVersion.TLSv1_3
     found.set_ciphers(TLS12_CIPHERS)
-    found.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION  # a connection keeps the certificate that it began with
+    found.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION  # a connection keeps its initial certificate
     found.num_tickets = 0
     found.verify_mode = ssl.CERT_REQUIRED
     found.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Go, an authority is trusted without its root
@@ -40,8 +40,8 @@ def context(cert: str, key: str, ca: str, tls12: bool = False) -> ServerContext:
     found.set_alpn_protocols(["h2", "http/1.1"])
     try:
         with _memory_file(cert_pem + key_pem) as path:
-            found.load_cert_chain(path, password="")  # without one, OpenSSL would ask at the terminal
-    except OSError as error:  # an SSLError is one
+            found.load_cert_chain(path, password="")  # without a password, OpenSSL would prompt on the terminal
+    except OSError as error:  # includes SSLError
         if getattr(error, "reason", "") in MISMATCH:
             text = f"etcd_key {key} cannot be used: it is not the key of the first certificate in {cert}"
             raise OSError(text) from None
@@ -56,13 +56,13 @@ def context(cert: str, key: str, ca: str, tls12: bool = False) -> ServerContext:
 
 
 def expiries(cert: str, ca: str, now: float) -> dict[str, tuple[int, int]]:
-    """By parameter, in seconds since 1970: from when on its file should be renewed, and when it expires."""
+    """Return (renewal time, expiry time) as Unix timestamps for each of etcd_cert and etcd_ca."""
     found = {}
     for name, path in (("etcd_cert", cert), ("etcd_ca", ca)):
-        with suppress(ValueError):  # it is being replaced
+        with suppress(ValueError):  # the file is being replaced
             begins = {end: begin for begin, end in x509.validity_periods(read_pem(path, CERTIFICATE))}
             end = x509.effective_expiry(name, [*begins], now)
-            # A certificate that lives for days, and is renewed by a program, must not be warned of all its life.
+            # A short-lived, automatically renewed certificate must not trigger the warning for its whole lifetime.
             found[name] = int(end - min(x509.WARNING_S, (end - begins[end]) / 4)), int(end)
     return found
 
@@ -78,7 +78,7 @@ def _memory_file(content: bytes) -> Iterator[str]:
 
 
 def _read(name: str, path: str, kind: str) -> bytes:
-    """Return a parameter's file as canonical PEM. Raises OSError, which names the file and its fault."""
+    """Return a parameter's file as canonical PEM. Raises OSError, naming the file and the problem."""
     try:
         return read_pem(path, kind)
     except UnreadableFile as error:
