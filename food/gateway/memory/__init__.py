@@ -1,1 +1,1 @@
-"""Bounds on the gateway's memory: for half-sent requests, for unread answers, and for all large calls together."""
+"""Limits on the gateway's memory: for partial requests, for unread responses, and for all large calls together."""

@@ -1,8 +1,8 @@
-"""The gateway's part of the node's memory, which all clients' large requests and answers share. Small ones are free.
+"""The gateway's memory budget, shared by all clients' large requests and responses. Small ones are not counted.
 
-A call is charged for what it holds until its answer has left. If there is no room it is refused, since one that waited
-would go on holding its request. One call at a time may go beyond the budget, as far as the node really has the memory:
-a range is answered as a whole.
+A call is charged for the data that it holds until its response has been sent. If the budget is exhausted, the call is
+refused, because a waiting call would keep holding its request. A range must be returned whole, so one call at a time
+may exceed the budget, as far as the node actually has the memory.
 """
 
 from __future__ import annotations
@@ -19,19 +19,24 @@ from food.shared import memory
 from food.shared.queries import ROW_KEY, ROW_VALUE
 
 MIB = 1024 * 1024
-PART, BYTES_MIN = 8, 16 * MIB  # of the memory: as large as the spare part in food/core/memory_budget.py
+PART, BYTES_MIN = 8, 16 * MIB  # the budget is 1/PART of the memory, like the spare part in food/core/memory_budget.py
 FREE_BYTES = 32 * 1024
-ROW_BYTES = 100  # that a row counts besides its key and value
-GRPC_COPIES, JSON_COPIES = 4, 6  # of its data are in memory while an answer is made and sent
-STUCK_S = 60.0  # a call that holds memory for so long loses its connection if another one lacks room
+ROW_BYTES = 100  # overhead per row, on top of its key and value
+GRPC_COPIES, JSON_COPIES = 4, 6  # copies of the data in memory while a response is built and sent
+STUCK_S = 60.0  # a call that holds memory this long is disconnected when another call needs memory
 CONNECTIONS_MIN, CONNECTIONS_MAX, CONNECTION_BYTES = 1_500, 20_000, 256 * 1024
 
-BUSY = RESOURCE_EXHAUSTED, "food: this node's memory for large requests and answers is in use: try again"
-TOO_LARGE = RESOURCE_EXHAUSTED, "food: this node lacks the memory for the answer: read the keys in pages, with a limit"
+BUSY = RESOURCE_EXHAUSTED, "food: this node's memory for large requests and responses is in use: try again"
+TOO_LARGE = (
+    RESOURCE_EXHAUSTED,
+    "food: this node lacks the memory for the response: read the keys in pages, with a limit",
+)
 
 
 @dataclass(slots=True)
 class Share:
+    """The memory charged to one call."""
+
     abort: Callable[[], None]
     since: float
     bytes: int = 0
@@ -39,35 +44,36 @@ class Share:
 
 class Budget:
     def __init__(self, limits: memory.Limits, daemons_bytes: Callable[[], int] = int):
-        """`daemons_bytes`: what this node's daemon takes."""
+        """Size the budget from the memory limits. `daemons_bytes` returns the local daemon's memory use."""
         self.bytes_max = max(BYTES_MIN, limits.memory // PART)
         self.connections_max = min(CONNECTIONS_MAX, max(CONNECTIONS_MIN, limits.memory // CONNECTION_BYTES))
-        self.bytes = 0  # of all shares but the one beyond
+        self.bytes = 0  # total of all shares except the one that may exceed the budget
         self._limits, self._daemons_bytes = limits, daemons_bytes
         self._shares: dict[asyncio.Task[Any], Share] = {}
-        self._beyond: Share | None = None
+        self._over_budget: Share | None = None
 
     def charge(self, call: Call, size: int, refusable: bool) -> None:
-        """Raises EtcdError."""
+        """Charge a call for its copies of `size` bytes. Raises EtcdError if `refusable` and memory is short."""
         share = self._shares.get(call.task)
         if share is None:
-            if call.task.done():  # a clean-up has outlived it
+            if call.task.done():  # a cleanup task has outlived the call
                 return
             share = self._shares[call.task] = Share(call.account.abort, call.task.get_loop().time())
             call.task.add_done_callback(self._release)
         size *= call.copies
-        if share is not self._beyond and refusable and self.bytes + size > self.bytes_max:
-            if self._beyond:
+        if share is not self._over_budget and refusable and self.bytes + size > self.bytes_max:
+            if self._over_budget:
                 self._abort_stuck(call.task.get_loop().time())
                 raise EtcdError(*BUSY)
-            self._beyond, self.bytes = share, self.bytes - share.bytes
+            self._over_budget, self.bytes = share, self.bytes - share.bytes
         share.bytes += size
-        if share is not self._beyond:
+        if share is not self._over_budget:
             self.bytes += size
-        elif refusable:  # one copy is there already
-            refuse_if(share.bytes * (call.copies - 1) // call.copies + self.bytes > self._left(), TOO_LARGE)
+        elif refusable:  # one copy is already allocated
+            refuse_if(share.bytes * (call.copies - 1) // call.copies + self.bytes > self._available_bytes(), TOO_LARGE)
 
-    def _left(self) -> int:
+    def _available_bytes(self) -> int:
+        """Return how many more bytes the node can actually give to the gateway."""
         shared = self._limits._replace(resident=self._limits.resident - self._daemons_bytes())
         return min(shared.headroom(memory.current_usage()), memory.available())
 
@@ -78,8 +84,8 @@ class Budget:
 
     def _release(self, task: asyncio.Task[Any]) -> None:
         share = self._shares.pop(task)
-        if share is self._beyond:
-            self._beyond = None
+        if share is self._over_budget:
+            self._over_budget = None
         else:
             self.bytes -= share.bytes
 
@@ -112,13 +118,16 @@ _CALL: ContextVar[tuple[Account, weakref.ref[asyncio.Task[Any]], int] | None] = 
 
 
 def begin_call(account: Account | None, copies: int) -> None:
-    """In the task of a call that has one answer and waits for nobody. The tasks that it starts are charged to it."""
+    """Make the current task, and the tasks that it starts, chargeable to `account`.
+
+    Use this only for unary calls that do not wait for other clients.
+    """
     if account and (task := asyncio.current_task()):
         _CALL.set((account, weakref.ref(task), copies))
 
 
 def charge(size: int, refusable: bool = True) -> None:
-    """The running call holds so much more data. Raises EtcdError."""
+    """Charge the current call for `size` more bytes of data. Raises EtcdError if memory is short."""
     if size > FREE_BYTES and (call := _CALL.get()):
         account, task_reference, copies = call
         if task := task_reference():

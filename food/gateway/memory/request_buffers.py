@@ -1,4 +1,4 @@
-"""The memory for requests that have not arrived as a whole, or that wait to be taken. All connections share it."""
+"""A shared memory limit for requests that are partly received or not yet handled, across all connections."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ BYTES_MAX = 256 * 1024 * 1024
 
 
 class RequestBuffers:
-    """If there is too much, the request that began first is refused, because it had the most time to arrive. So a
-    client that sends thousands of halves does not keep the others from sending whole ones."""
+    """Tracks buffered request bytes, and refuses the oldest request when they exceed the limit.
+
+    The oldest request has had the most time to arrive. So a client that sends thousands of partial requests cannot keep
+    other clients from sending complete ones.
+    """
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self.bytes = 0
@@ -17,7 +20,10 @@ class RequestBuffers:
         self._requests: dict[object, tuple[int, Callable[[], None]]] = {}  # in the order in which they began
 
     def track(self, request: object, size: int, refuse: Callable[[], None]) -> None:
-        """`size`: how many bytes of this request are in memory now. `refuse` must release them."""
+        """Record that `request` now buffers `size` bytes, and evict the oldest requests if over the limit.
+
+        `refuse` is called when this request is evicted, and must release its bytes.
+        """
         before, _ = self._requests.get(request, (0, None))
         self.bytes += size - before
         if size:

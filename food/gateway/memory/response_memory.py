@@ -1,7 +1,8 @@
-"""The memory for the answers that one connection has asked for and not read. Calls wait for it, and none is refused.
+"""Backpressure on the memory for one connection's unread responses. Calls wait for memory; none is refused.
 
-An answer's size is known only when it is there. So a call begins if there is room for one as large as the recent ones,
-and keeps its room until the answer has left. Of the calls that turn out to need several pages, one goes on at a time.
+A response's size is unknown in advance. So a call starts once there is memory for a response as large as the recent
+ones, and keeps its reservation until the response is sent. Of the calls that need several pages, only one runs at a
+time.
 """
 
 from __future__ import annotations
@@ -12,18 +13,19 @@ from contextvars import Context, ContextVar
 
 BYTES_MAX = 16 * 1024 * 1024
 FIRST_GUESS_BYTES = 2 * 1024 * 1024
-# However small the recent answers were, large ones may follow. Writes wait for the disks, so they need more at a time.
+# Maximum concurrent calls, because large responses may follow small ones. Writes wait for the disks, so they need more
+# concurrency.
 READS_MAX, WRITES_MAX = 24, 256
 
 
 class Reservation:
-    """One call's share of the room."""
+    """The response memory reserved for one call."""
 
     __slots__ = ("bytes", "lock_acquisition", "memory")
 
     def __init__(self, memory: ResponseMemory):
         self.memory, self.bytes = memory, 0
-        self.lock_acquisition: asyncio.Task[bool] | None = None  # takes the lock for several pages
+        self.lock_acquisition: asyncio.Task[bool] | None = None  # the task that acquires the paging lock
 
 
 _CALL: ContextVar[Reservation | None] = ContextVar("call", default=None)
@@ -33,32 +35,35 @@ class ResponseMemory:
     def __init__(self, calls_max: int):
         self.bytes = 0
         self.paging_lock = asyncio.Lock()
-        self._guess, self._guess_min = FIRST_GUESS_BYTES, BYTES_MAX // calls_max
+        self._estimate, self._estimate_min = FIRST_GUESS_BYTES, BYTES_MAX // calls_max
         self._waiting: deque[tuple[Reservation, asyncio.Future[None]]] = deque()
 
     async def acquire(self, call: Reservation) -> None:
-        """In the call's own task. `release` must follow, even if this is cancelled."""
+        """Wait until memory for an estimated response is reserved for `call`.
+
+        Call this in the call's own task. `release` must follow, even after a cancellation.
+        """
         _CALL.set(call)
-        if self._waiting or not self._give(call):
-            given: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiting.append((call, given))
+        if self._waiting or not self._try_reserve(call):
+            granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiting.append((call, granted))
             try:
-                await given
+                await granted
             except asyncio.CancelledError:
-                if (call, given) in self._waiting:
-                    self._waiting.remove((call, given))
+                if (call, granted) in self._waiting:
+                    self._waiting.remove((call, granted))
                 raise
 
-    def _give(self, call: Reservation) -> bool:
-        if self.bytes and self.bytes + self._guess > BYTES_MAX:
+    def _try_reserve(self, call: Reservation) -> bool:
+        if self.bytes and self.bytes + self._estimate > BYTES_MAX:
             return False
-        call.bytes = self._guess
+        call.bytes = self._estimate
         self.bytes += call.bytes
         return True
 
     def resize(self, call: Reservation, size: int) -> None:
-        """The answer is there."""
-        self._guess = max(min(size, FIRST_GUESS_BYTES), self._guess * 7 // 8, self._guess_min)
+        """Set the reservation to the response's actual size, and update the estimate for later calls."""
+        self._estimate = max(min(size, FIRST_GUESS_BYTES), self._estimate * 7 // 8, self._estimate_min)
         self.bytes += size - call.bytes
         call.bytes = size
 
@@ -67,16 +72,19 @@ class ResponseMemory:
         if call.lock_acquisition and not call.lock_acquisition.cancel() and not call.lock_acquisition.cancelled():
             self.paging_lock.release()
         while self._waiting:
-            waiting, given = self._waiting[0]
-            if not given.cancelled():
-                if not self._give(waiting):
+            waiting, granted = self._waiting[0]
+            if not granted.cancelled():
+                if not self._try_reserve(waiting):
                     return
-                given.set_result(None)
+                granted.set_result(None)
             self._waiting.popleft()
 
 
 async def acquire_paging_lock() -> None:
-    """To be awaited before a call reads more than a first page. It may do so in several tasks."""
+    """Wait until the current call holds its connection's paging lock.
+
+    Await this before reading beyond the first page. Several tasks of one call may do so.
+    """
     if call := _CALL.get():
         # An empty context, because this one refers to the call, which would form a cycle.
         call.lock_acquisition = call.lock_acquisition or asyncio.create_task(
