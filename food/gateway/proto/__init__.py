@@ -1,1 +1,1 @@
-"""etcd's protocol as data: its messages in protobuf and JSON, its errors, and what HTTP's headers mean."""
+"""etcd's protocol as data: its messages in protobuf and JSON, its errors, and the meaning of HTTP headers."""

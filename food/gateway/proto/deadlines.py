@@ -1,18 +1,18 @@
-"""The header grpc-timeout, by which a client of gRPC or JSON says how long it waits."""
+"""Parsing of the grpc-timeout header, with which gRPC and JSON clients set a deadline."""
 
 from __future__ import annotations
 
 TIMEOUT = b"grpc-timeout"
 UNITS_S = {ord("H"): 3600.0, ord("M"): 60.0, ord("S"): 1.0, ord("m"): 1e-3, ord("u"): 1e-6, ord("n"): 1e-9}
-DIGITS_MAX = 18  # gRPC allows 8, but etcd's JSON takes more
-LONGEST_S = 365 * 86_400.0  # timers overflow at some point
+DIGITS_MAX = 18  # gRPC allows 8, but etcd's JSON API accepts more
+LONGEST_S = 365 * 86_400.0  # upper bound, so that timers do not overflow
 INVALID_TIMEOUT = "food: grpc-timeout must be a number and one of the units H, M, S, m, u and n, such as 500m"
 DEADLINE_EXCEEDED = 4  # gRPC's status code
 DEADLINE_ERROR = DEADLINE_EXCEEDED, "context deadline exceeded"  # the outcome of a write is unknown
 
 
 def parse_timeout(timeout: bytes) -> float | None:
-    """None if the header has another form."""
+    """Return a grpc-timeout value in seconds, or None if it is malformed."""
     digits = timeout[:-1]
     if digits.isdigit() and len(digits) <= DIGITS_MAX and (unit_s := UNITS_S.get(timeout[-1])):
         seconds = int(digits) * unit_s

@@ -1,4 +1,4 @@
-"""Etcd's errors: gRPC's status code and the exact text, which clients compare."""
+"""etcd's errors, each a gRPC status code with the exact text that clients compare, and the mapping from food's."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ PERMISSION_DENIED, UNAUTHENTICATED = 7, 16
 
 
 class EtcdError(Exception):
-    """The request was refused, or its outcome is unknown."""
+    """An error for an etcd client: the request was refused, or its outcome is unknown."""
 
     def __init__(self, code: int, text: str, reason: str = ""):
         super().__init__(code, text)
         self.code, self.text = code, text
-        self.reason = reason  # food's
+        self.reason = reason  # food's refusal reason, if any
 
     def copy(self) -> EtcdError:
         """Return the same error without a traceback.
@@ -32,7 +32,7 @@ class EtcdError(Exception):
 Refusal = tuple[int, str]  # the arguments of EtcdError
 
 
-def _known(code: int, text: str) -> Refusal:
+def _etcdserver_error(code: int, text: str) -> Refusal:
     return code, f"etcdserver: {text}"
 
 
@@ -41,38 +41,40 @@ def refuse_if(condition: object, refusal: Refusal) -> None:
         raise EtcdError(*refusal)
 
 
-NO_KEY = _known(INVALID_ARGUMENT, "key is not provided")
-KEY_NOT_FOUND = _known(INVALID_ARGUMENT, "key not found")
-VALUE_GIVEN = _known(INVALID_ARGUMENT, "value is provided")
-LEASE_GIVEN = _known(INVALID_ARGUMENT, "lease is provided")
-TOO_MANY_OPS = _known(INVALID_ARGUMENT, "too many operations in txn request")
-DUPLICATE_KEY = _known(INVALID_ARGUMENT, "duplicate key given in txn request")
-SORT_OPTION = _known(INVALID_ARGUMENT, "invalid sort option")
-TOO_LARGE = _known(INVALID_ARGUMENT, "request is too large")
-NO_LEASE = _known(NOT_FOUND, "requested lease not found")
-TOO_MANY_REQUESTS = _known(RESOURCE_EXHAUSTED, "too many requests")
-NO_SPACE = _known(RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
-LEASE_EXISTS = _known(FAILED_PRECONDITION, "lease already exists")
-NO_AUTH = _known(FAILED_PRECONDITION, "authentication is not enabled")
-COMPACTED = _known(OUT_OF_RANGE, "mvcc: required revision has been compacted")
-FUTURE_REVISION = _known(OUT_OF_RANGE, "mvcc: required revision is a future revision")
-TTL_TOO_LARGE = _known(OUT_OF_RANGE, "too large lease TTL")
-TIMED_OUT = _known(UNAVAILABLE, "request timed out")  # the outcome is unknown
-NO_LEADER = _known(UNAVAILABLE, "no leader")
-STOPPED = _known(UNAVAILABLE, "server stopped")  # for watches: at "no leader", Go's and Java's clients give them up
-LOGIN_FAILED = _known(INVALID_ARGUMENT, "authentication failed, invalid user ID or password")
-NO_PERMISSION_GIVEN = _known(INVALID_ARGUMENT, "permission not given")
-BAD_MANAGEMENT = _known(INVALID_ARGUMENT, "invalid auth management")
-# Clients log in and repeat the call after the first two, so these must mean that nothing was executed.
-NO_USER = _known(INVALID_ARGUMENT, "user name is empty")
-STALE_LOGIN = _known(UNAUTHENTICATED, "invalid auth token")
-DENIED = _known(PERMISSION_DENIED, "permission denied")
-DENIALS = {NO_USER: "InvalidArgument", STALE_LOGIN: "Unauthenticated", DENIED: "PermissionDenied"}  # with gRPC's names
+NO_KEY = _etcdserver_error(INVALID_ARGUMENT, "key is not provided")
+KEY_NOT_FOUND = _etcdserver_error(INVALID_ARGUMENT, "key not found")
+VALUE_GIVEN = _etcdserver_error(INVALID_ARGUMENT, "value is provided")
+LEASE_GIVEN = _etcdserver_error(INVALID_ARGUMENT, "lease is provided")
+TOO_MANY_OPS = _etcdserver_error(INVALID_ARGUMENT, "too many operations in txn request")
+DUPLICATE_KEY = _etcdserver_error(INVALID_ARGUMENT, "duplicate key given in txn request")
+SORT_OPTION = _etcdserver_error(INVALID_ARGUMENT, "invalid sort option")
+TOO_LARGE = _etcdserver_error(INVALID_ARGUMENT, "request is too large")
+NO_LEASE = _etcdserver_error(NOT_FOUND, "requested lease not found")
+TOO_MANY_REQUESTS = _etcdserver_error(RESOURCE_EXHAUSTED, "too many requests")
+NO_SPACE = _etcdserver_error(RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
+LEASE_EXISTS = _etcdserver_error(FAILED_PRECONDITION, "lease already exists")
+NO_AUTH = _etcdserver_error(FAILED_PRECONDITION, "authentication is not enabled")
+COMPACTED = _etcdserver_error(OUT_OF_RANGE, "mvcc: required revision has been compacted")
+FUTURE_REVISION = _etcdserver_error(OUT_OF_RANGE, "mvcc: required revision is a future revision")
+TTL_TOO_LARGE = _etcdserver_error(OUT_OF_RANGE, "too large lease TTL")
+TIMED_OUT = _etcdserver_error(UNAVAILABLE, "request timed out")  # the outcome is unknown
+NO_LEADER = _etcdserver_error(UNAVAILABLE, "no leader")
+# For watches, because the Go and Java clients abandon them on "no leader".
+STOPPED = _etcdserver_error(UNAVAILABLE, "server stopped")
+LOGIN_FAILED = _etcdserver_error(INVALID_ARGUMENT, "authentication failed, invalid user ID or password")
+NO_PERMISSION_GIVEN = _etcdserver_error(INVALID_ARGUMENT, "permission not given")
+BAD_MANAGEMENT = _etcdserver_error(INVALID_ARGUMENT, "invalid auth management")
+# After the next two errors, clients log in and retry the call, so both must mean that nothing was executed.
+NO_USER = _etcdserver_error(INVALID_ARGUMENT, "user name is empty")
+STALE_LOGIN = _etcdserver_error(UNAUTHENTICATED, "invalid auth token")
+DENIED = _etcdserver_error(PERMISSION_DENIED, "permission denied")
+# With gRPC's code names.
+DENIALS = {NO_USER: "InvalidArgument", STALE_LOGIN: "Unauthenticated", DENIED: "PermissionDenied"}
 
-# The reasons for which an older daemon refuses a query that it does not know. To a user it says that this needs root.
+# The reasons with which an older daemon refuses an unknown query. A user other than root gets NEEDS_ROOT.
 UNSUPPORTED_REASONS = Reason.UNKNOWN_OPERATION, Reason.NEEDS_ROOT
 
-BY_CODE = {  # the codes of food's daemons
+BY_CODE = {  # keyed by the daemons' error codes
     "no_key": KEY_NOT_FOUND,
     "no_lease": NO_LEASE,
     "lease_exists": LEASE_EXISTS,
@@ -89,20 +91,20 @@ BY_REASON: dict[str, Refusal] = {
     Reason.PERMISSION: DENIED,
     Reason.ROOT_NEEDED: BAD_MANAGEMENT,
     Reason.BAD_PERMISSION: BAD_MANAGEMENT,
-    Reason.EMPTY_ROLE: _known(INVALID_ARGUMENT, "role name is empty"),
-    Reason.NO_ROOT_USER: _known(FAILED_PRECONDITION, "root user does not exist"),
-    Reason.NO_ROOT_ROLE: _known(FAILED_PRECONDITION, "root user does not have root role"),
-    Reason.USER_EXISTS: _known(FAILED_PRECONDITION, "user name already exists"),
-    Reason.NO_SUCH_USER: _known(FAILED_PRECONDITION, "user name not found"),
-    Reason.ROLE_EXISTS: _known(FAILED_PRECONDITION, "role name already exists"),
-    Reason.NO_SUCH_ROLE: _known(FAILED_PRECONDITION, "role name not found"),
-    Reason.ROLE_NOT_GRANTED: _known(FAILED_PRECONDITION, "role is not granted to the user"),
-    Reason.PERMISSION_NOT_GRANTED: _known(FAILED_PRECONDITION, "permission is not granted to the role"),
+    Reason.EMPTY_ROLE: _etcdserver_error(INVALID_ARGUMENT, "role name is empty"),
+    Reason.NO_ROOT_USER: _etcdserver_error(FAILED_PRECONDITION, "root user does not exist"),
+    Reason.NO_ROOT_ROLE: _etcdserver_error(FAILED_PRECONDITION, "root user does not have root role"),
+    Reason.USER_EXISTS: _etcdserver_error(FAILED_PRECONDITION, "user name already exists"),
+    Reason.NO_SUCH_USER: _etcdserver_error(FAILED_PRECONDITION, "user name not found"),
+    Reason.ROLE_EXISTS: _etcdserver_error(FAILED_PRECONDITION, "role name already exists"),
+    Reason.NO_SUCH_ROLE: _etcdserver_error(FAILED_PRECONDITION, "role name not found"),
+    Reason.ROLE_NOT_GRANTED: _etcdserver_error(FAILED_PRECONDITION, "role is not granted to the user"),
+    Reason.PERMISSION_NOT_GRANTED: _etcdserver_error(FAILED_PRECONDITION, "permission is not granted to the role"),
 }
 
 
 def to_etcd_error(error: FoodError | EtcdError) -> EtcdError:
-    """Etcd's error for one of food's."""
+    """Translate one of food's errors into the corresponding etcd error."""
     if isinstance(error, EtcdError):
         return error
     reason = error.reason
@@ -125,8 +127,11 @@ def to_etcd_error(error: FoodError | EtcdError) -> EtcdError:
 
 
 def internal_error(error: Exception) -> EtcdError:
-    """For a bug in this program. The guardian logs the traceback."""
-    if isinstance(error, MemoryError):  # as for a write that has timed out, the outcome is unknown
-        return EtcdError(UNAVAILABLE, "food: the gateway lacks the memory for this call: ask for less at a time")
+    """Return the client's error for an unexpected exception in the gateway.
+
+    Except for a MemoryError, print the traceback, which the guardian logs.
+    """
+    if isinstance(error, MemoryError):  # the outcome is unknown, as after a write timeout
+        return EtcdError(UNAVAILABLE, "food: the gateway lacks the memory for this call: request less data at a time")
     traceback.print_exception(error)
-    return EtcdError(INTERNAL, f"food: the gateway failed, please report it: {type(error).__name__}: {error}")
+    return EtcdError(INTERNAL, f"food: internal gateway error, please report it: {type(error).__name__}: {error}")

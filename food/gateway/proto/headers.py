@@ -1,4 +1,4 @@
-"""What a request's headers mean, in either version of HTTP, and which headers HTTP/2 allows."""
+"""Request header parsing for both HTTP versions, and HTTP/2's rules for valid header fields."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from urllib.parse import unquote
 Field = tuple[bytes, bytes]  # name, value
 
 HEADER_BYTES_MAX = 64 * 1024
-FIELD_BYTES = 32  # that HTTP/2 counts for a field besides its name and value
+FIELD_BYTES = 32  # HTTP/2's overhead per field, on top of its name and value
 HEADER_CACHE_SIZE, CACHED_BYTES_MAX = (
     1_000,
     4096,
-)  # clients repeat their heads, so the latest small ones are not read again
-LENGTH_DIGITS_MAX = 20  # `int` raises an error for thousands of them
+)  # clients repeat their headers, so recent small ones are cached
+LENGTH_DIGITS_MAX = 20  # `int` raises an error for thousands of digits
 VERSIONS = ("/v3/", "/v3beta/", "/v3alpha/")
 
 TOKEN = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
@@ -28,42 +28,44 @@ ONLY_HTTP1 = (b"connection", b"proxy-connection", b"keep-alive", b"transfer-enco
 
 
 class HttpError(Exception):
-    """args: the status, and the cause in words."""
+    """An invalid HTTP request. The args are the HTTP status and a description."""
 
 
 @dataclass(frozen=True, slots=True)
 class RequestHeaders:
+    """The parts of a request line and its headers that the gateway uses."""
+
     verb: str
     path: str
     query: str
-    call: str  # the path without /v3/; "" if it begins otherwise
+    call: str  # the path without its version prefix, such as /v3/; "" if it has none
     host: str
     has_origin: bool
     token: str  # the header `token` or `authorization`; "" if there is neither
     grpc: bool
-    encoding: str  # of gRPC's compressed messages; "" if there are none
-    length: int | None  # of the body, if it was announced
-    expects_continue: bool  # the client sends the body only once it is told to
+    encoding: str  # compression of gRPC messages; "" if none
+    length: int | None  # Content-Length, if given
+    expects_continue: bool  # the client waits for "100 Continue" before it sends the body
     needs_leader: bool = False  # see connectivity.py
 
 
 def merge_fields(fields: Sequence[Field]) -> dict[bytes, bytes]:
-    """By name. A repeated header is a list with commas (RFC 9110, 5.3). Raises HttpError."""
+    """Return header values by name, joining repeated ones with commas (RFC 9110, 5.3). Raises HttpError."""
     found: dict[bytes, bytes] = {}
     for name, value in fields:
         if name not in found:
             found[name] = value
         elif name == b"host" or name in PSEUDO:
             raise HttpError(400, f"the header {name.decode()} is repeated")
-        elif name not in (b"token", b"authorization"):  # of these, etcd takes the first
+        elif name not in (b"token", b"authorization"):  # etcd uses the first of these
             found[name] += b"," + value
     return found
 
 
 def parse_headers(verb: bytes, target: bytes, host: bytes, headers: dict[bytes, bytes]) -> RequestHeaders:
-    """Raises HttpError."""
+    """Build RequestHeaders from a request's method, target, host and header fields. Raises HttpError."""
     if not TOKEN.fullmatch(verb):
-        raise HttpError(400, "the method is not a word")
+        raise HttpError(400, "the method is not a valid token")
     if not target.startswith(b"/") and (verb, target) != (b"OPTIONS", b"*") and verb != b"CONNECT":
         raise HttpError(400, "the path does not begin with /")
     path, _, query = target.decode("latin-1").partition("?")
@@ -88,22 +90,26 @@ def parse_headers(verb: bytes, target: bytes, host: bytes, headers: dict[bytes, 
 
 
 def _length(given: bytes) -> int:
-    """If a proxy and this server found different ends of a body, one client's body could be another's request."""
+    """Parse Content-Length strictly. Raises HttpError.
+
+    This prevents request smuggling: if a proxy and this server disagreed on where a body ends, one client's body could
+    become another client's request.
+    """
     length, *others = {one.strip(b" \t") for one in given.split(b",")}
     if others or not length.isdigit() or len(length) > LENGTH_DIGITS_MAX:
-        raise HttpError(400, "Content-Length is not one number")
+        raise HttpError(400, "Content-Length must be a single number")
     return int(length)
 
 
 # --- HTTP/2 ---
 
-_KEPT: dict[tuple[Field, ...], RequestHeaders] = {}
+_HEADER_CACHE: dict[tuple[Field, ...], RequestHeaders] = {}
 
 
 def parse_http2_headers(fields: tuple[Field, ...]) -> RequestHeaders:
-    """Raises HttpError."""
-    if head := _KEPT.get(fields):
-        return head
+    """Validate and parse the header fields of an HTTP/2 request, with caching. Raises HttpError."""
+    if parsed := _HEADER_CACHE.get(fields):
+        return parsed
     size = _size(fields)
     pseudo = next((at for at, (name, _) in enumerate(fields) if name not in PSEUDO), len(fields))
     check_http2_fields(fields[pseudo:])
@@ -113,27 +119,30 @@ def parse_http2_headers(fields: tuple[Field, ...]) -> RequestHeaders:
     verb, scheme, path, authority = (headers.get(name, b"") for name in PSEUDO)
     if not (authority and not scheme and not path if verb == b"CONNECT" else scheme and path):
         raise HttpError(400, "a request needs :method, :scheme and :path")
-    head = parse_headers(verb, path, authority or headers.get(b"host", b""), headers)
+    parsed = parse_headers(verb, path, authority or headers.get(b"host", b""), headers)
     if size <= CACHED_BYTES_MAX:
-        if len(_KEPT) >= HEADER_CACHE_SIZE:
-            _KEPT.clear()
-        _KEPT[fields] = head
-    return head
+        if len(_HEADER_CACHE) >= HEADER_CACHE_SIZE:
+            _HEADER_CACHE.clear()
+        _HEADER_CACHE[fields] = parsed
+    return parsed
 
 
 def check_http2_fields(fields: Sequence[Field]) -> None:
-    """Those after the pseudo-headers, or trailers. Raises HttpError."""
+    """Validate regular HTTP/2 header fields or trailers, without pseudo-headers. Raises HttpError."""
     _size(fields)
     for name, value in fields:
         if not HTTP2_NAME.fullmatch(name) or HTTP2_BAD_VALUE.search(value):
             raise HttpError(400, "a header has a character that is not allowed")
         if name in ONLY_HTTP1 or (name == b"te" and value.lower() != b"trailers"):
-            raise HttpError(400, f"HTTP/2 does not allow this header {name.decode()}")
+            raise HttpError(400, f"HTTP/2 does not allow the header {name.decode()}")
 
 
 def _size(fields: Sequence[Field]) -> int:
-    """A few bytes on the wire can name a long field again and again. Raises HttpError."""
+    """Return the decoded size of header fields, and raise HttpError if it exceeds the limit.
+
+    With HPACK, a few bytes on the wire can reference a long field many times.
+    """
     size = sum(FIELD_BYTES + len(name) + len(value) for name, value in fields)
     if size > HEADER_BYTES_MAX:
-        raise HttpError(431, f"the headers have at most {HEADER_BYTES_MAX} bytes")
+        raise HttpError(431, f"the headers exceed the limit of {HEADER_BYTES_MAX} bytes")
     return size

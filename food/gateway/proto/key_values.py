@@ -1,4 +1,7 @@
-"""The keys of a range's answer. They stay a daemon's rows, which become protobuf three times as fast as dicts."""
+"""The key-value pairs of a range response.
+
+They stay in the daemon's row format, which encodes to protobuf three times as fast as dicts.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ def to_key_value(row: Row) -> dict[str, Any]:
 
 
 class KeyValues(Sequence[dict[str, Any]]):
-    """Messages of the type KeyValue."""
+    """A sequence of KeyValue messages, backed by a daemon's rows."""
 
     def __init__(self, rows: list[Row]):
         self._rows = rows
@@ -45,7 +48,7 @@ class KeyValues(Sequence[dict[str, Any]]):
         return isinstance(other, Sequence) and [*self] == [*other]
 
     def encoded(self, tag: bytes) -> list[bytes]:
-        """As a repeated field with this tag."""
+        """Encode the rows as a repeated protobuf field with this tag, and return the parts to be joined."""
         parts: list[bytes] = []
         items, (keys, versions, values, leases, highs), lows = _items(tag), _FIELDS, _LOWS
         join = b"".join
@@ -64,7 +67,7 @@ class KeyValues(Sequence[dict[str, Any]]):
 
 
 class _Fields(dict[int, bytes]):
-    """A tag followed by a number, by the number. Most of them come again and again."""
+    """A cache from a number to its encoding as a tag and a varint. Most numbers recur often."""
 
     def __init__(self, tag: bytes, sends_zero: bool = True):
         self._tag, self._sends_zero = tag, sends_zero
@@ -81,7 +84,7 @@ class _Fields(dict[int, bytes]):
 
 
 class _Lows(dict[int, bytes]):
-    """The first two bytes of a longer varint, by its low bits."""
+    """A cache from a number's low 14 bits to the first two bytes of its varint, for varints that are longer."""
 
     def __missing__(self, bits: int) -> bytes:
         self[bits] = found = bytes((bits & 0x7F | 0x80, bits >> 7 | 0x80))

@@ -1,8 +1,8 @@
-"""Etcd's messages, in both forms in which clients send them: protobuf and JSON.
+"""Encoding and decoding of etcd's messages, in protobuf and JSON.
 
-A message is a dict with all its fields. A field that was not sent has its default: 0, "", b"", False, an empty tuple,
-or None for a message. The tables below are etcd's .proto files, without the fields and messages that food does not use:
-unknown fields are ignored, as protobuf and etcd's JSON do.
+A decoded message is a dict with all of its fields. An absent field has its default: 0, "", b"", False, an empty tuple,
+or None for a message. The tables below mirror etcd's .proto files, without the fields and messages that food does not
+use. Unknown fields are ignored, as in protobuf and etcd's JSON API.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from food.gateway.proto.key_values import KeyValues
 
 Message = dict[str, Any]
 
-ITEMS_MAX = 100_000  # fields and items of lists in one message: each takes time, and may have hardly any bytes
-VARINTS_KEPT = 1_000  # every answer has the numbers of the cluster and the node, which take long to encode
+ITEMS_MAX = 100_000  # fields and list items per message: each costs CPU time, even if it has few bytes
+VARINTS_KEPT = 1_000  # every response contains the cluster and member IDs, which are slow to encode
 RANGES = {"int64": range(-(2**63), 2**63), "uint64": range(2**64), "uint32": range(2**32)}
 RANGES["int32"] = range(-(2**31), 2**31)
 FLOAT_EXACT_MAX = 2**53
@@ -125,7 +125,7 @@ LeaderResponse: 1 header ResponseHeader, 2 kv KeyValue
 ResignRequest: 1 leader LeaderKey
 """
 
-# A message has only one of these fields, by their numbers.
+# The field numbers of each message's oneof, of which at most one is set.
 ONEOFS = {"RequestOp": range(1, 5), "WatchRequest": range(1, 4), "Compare": range(4, 9)}
 
 VARINT, FIXED64, BYTES, GROUP, GROUP_END, FIXED32 = range(6)  # protobuf's wire types
@@ -141,14 +141,16 @@ class Field:
     kind: str  # a name in DEFAULTS, in ENUMS, or of a message
     repeated: bool
     tag: bytes
-    schema: Schema | None  # of a message
+    schema: Schema | None  # set if the field is a message
     default: Any
-    shape: Callable[[Any], Any]  # makes JSON of one value
-    number_of: Callable[[int], Any]  # makes its value of a varint
-    oneof: Message | None  # the defaults of all fields that exclude each other, if it is one of them
+    shape: Callable[[Any], Any]  # converts one value to JSON
+    number_of: Callable[[int], Any]  # converts a varint to the field's value
+    oneof: Message | None  # if the field is in a oneof: the defaults of all fields in it
 
 
 class Schema:
+    """The fields of one message type, indexed by tag, number, name and JSON name."""
+
     def __init__(self, name: str):
         self.name = name
         self.by_tag: dict[int, Field] = {}
@@ -183,28 +185,34 @@ def _schema(name: str) -> Schema:
 
 
 class ItemLimit:
-    """How many items a message may still have. They would keep the gateway busy until its guardian kills it."""
+    """The number of items that may still be decoded in one message.
+
+    Without a limit, a huge message could keep the gateway busy until its guardian kills it.
+    """
 
     left = ITEMS_MAX
 
     def take(self, items: int) -> None:
         self.left -= items
         if self.left < 0:
-            raise InvalidMessage(f"a message has at most {ITEMS_MAX} items")
+            raise InvalidMessage(f"the message exceeds the limit of {ITEMS_MAX} items")
 
 
 # --- Protobuf ---
 
 
 def _varint(number: int) -> bytes:
-    """Each write has a new revision, but only its lowest bits are new."""
+    """Encode a number as a protobuf varint.
+
+    The bits above the lowest seven are cached, because successive revisions mostly share them.
+    """
     if 0 <= number < 0x80:
         return SMALL[number]
-    return SMALL[number & 0x7F | 0x80] + _kept_varint(number >> 7) if number > 0 else _kept_varint(number)
+    return SMALL[number & 0x7F | 0x80] + _cached_varint(number >> 7) if number > 0 else _cached_varint(number)
 
 
 @lru_cache(VARINTS_KEPT)
-def _kept_varint(number: int) -> bytes:
+def _cached_varint(number: int) -> bytes:
     number &= 2**64 - 1  # negative numbers take ten bytes
     found = bytearray()
     while number >= 0x80:
@@ -218,7 +226,7 @@ SMALL = [bytes([number]) for number in range(0x100)]
 
 
 def decode(schema: Schema, data: bytes, begin: int = 0) -> Message:
-    """Raises InvalidMessage."""
+    """Decode the protobuf message that starts at offset `begin`. Raises InvalidMessage."""
     try:
         return _decode(schema, data, begin, len(data), ItemLimit(), None)
     except (IndexError, UnicodeDecodeError, RecursionError):
@@ -226,7 +234,10 @@ def decode(schema: Schema, data: bytes, begin: int = 0) -> Message:
 
 
 def _decode(schema: Schema, data: bytes, at: int, end: int, limit: ItemLimit, message: Message | None) -> Message:
-    """Reads in place: a copy for each level of nesting could take gigabytes. `message` is an earlier part of it."""
+    """Decode the protobuf message in data[at:end], merging it into `message` if that is an earlier part of it.
+
+    The data is read in place, because a copy for each nesting level could take gigabytes.
+    """
     message, by_tag = message or schema.defaults.copy(), schema.by_tag
     while at < end:
         limit.left -= 1
@@ -238,7 +249,7 @@ def _decode(schema: Schema, data: bytes, at: int, end: int, limit: ItemLimit, me
             tag, at = _read_varint(data, at - 1)
         field = by_tag.get(tag)
         if field is None:
-            at = _other_field(schema, tag, data, at, limit, message)
+            at = _decode_other_field(schema, tag, data, at, limit, message)
             continue
         value: Any = data[at]  # a number, or the length of what follows
         at += 1
@@ -258,7 +269,7 @@ def _decode(schema: Schema, data: bytes, at: int, end: int, limit: ItemLimit, me
             message[field.name] = values = message[field.name] or []
             values.append(value)
         else:
-            if field.oneof:  # the last one counts
+            if field.oneof:  # the last field of a oneof wins
                 message |= field.oneof
             message[field.name] = value
     if at > end:
@@ -266,12 +277,12 @@ def _decode(schema: Schema, data: bytes, at: int, end: int, limit: ItemLimit, me
     return message
 
 
-def _other_field(schema: Schema, tag: int, data: bytes, at: int, limit: ItemLimit, message: Message) -> int:
-    """Reads a packed list of numbers, or passes over an unknown field. Returns where it ends."""
+def _decode_other_field(schema: Schema, tag: int, data: bytes, at: int, limit: ItemLimit, message: Message) -> int:
+    """Read a packed list of numbers or skip an unknown field, and return the offset after it."""
     field = schema.by_number.get(tag >> 3)
     if field is None:
         return _skip(tag, data, at, limit)
-    if tag & 7 != BYTES or not field.repeated:  # as in etcd. To ignore it would execute another request than was meant
+    if tag & 7 != BYTES or not field.repeated:  # as in etcd; ignoring the field would change the request's meaning
         raise InvalidMessage(f"{schema.name}: {field.name} has the wrong wire type")
     size, at = _read_varint(data, at)
     end = at + size
@@ -332,7 +343,10 @@ NUMBERS: dict[str, Callable[[int], Any]] = {  # by kind, from a varint. An enum 
 
 
 def _header(cluster_id: int = 0, member_id: int = 0, revision: int = 0, raft_term: int = 0) -> bytes:
-    """Written out, because every answer has one, and mostly only the revision is new."""
+    """Encode a ResponseHeader.
+
+    This is special-cased for speed: every response has one, and usually only the revision changes.
+    """
     before, after = _around_revision(cluster_id, member_id, raft_term)
     return b"%b\x18%b%b" % (before, _varint(revision), after) if revision else before + after
 
@@ -344,7 +358,10 @@ def _around_revision(cluster_id: int, member_id: int, raft_term: int) -> tuple[b
 
 
 def encode_put(header: Message, in_transaction: bool) -> bytes:
-    """As `encode`: a PutResponse, or the TxnResponse of one put that has run. Written out: most writes get one."""
+    """Encode a PutResponse, or the TxnResponse of a single successful put.
+
+    The result equals that of `encode`. It is special-cased for speed, because most writes get such a response.
+    """
     packed = _header(**header)
     if not in_transaction:
         return b"\x0a%c%b" % (len(packed), packed)
@@ -353,6 +370,7 @@ def encode_put(header: Message, in_transaction: bool) -> bytes:
 
 
 def encode(schema: Schema, message: Message) -> bytes:
+    """Encode a message as protobuf."""
     parts: list[bytes] = []
     by_name = schema.by_name
     for name, value in message.items():
@@ -382,11 +400,11 @@ def encode(schema: Schema, message: Message) -> bytes:
     return b"".join(parts)
 
 
-# --- JSON, as etcd's gateway has it: bytes as base64, 64-bit numbers as strings, no defaults ---
+# --- JSON, as in etcd's gRPC gateway: bytes as base64, 64-bit numbers as strings, defaults omitted ---
 
 
 def from_json(schema: Schema, given: Any, limit: ItemLimit | None = None) -> Message:
-    """Raises InvalidMessage."""
+    """Convert a parsed JSON object into a message. Raises InvalidMessage."""
     limit = limit or ItemLimit()
     if type(given) is not dict:
         raise InvalidMessage(f"{schema.name}: an object is expected")
@@ -395,7 +413,8 @@ def from_json(schema: Schema, given: Any, limit: ItemLimit | None = None) -> Mes
         field = schema.by_json_name.get(name)
         if field is None or value is None:
             continue
-        # Of several operations, only one would be executed. A comparison's target says which of its operands counts.
+        # Reject several operations in a oneof, since only one would be executed. A Compare may have several operands,
+        # because its target selects one.
         if field.oneof and field.schema and any(message[other] is not None for other in field.oneof):
             raise InvalidMessage(f"{schema.name}: only one of {', '.join(field.oneof)} may be given")
         try:
@@ -419,7 +438,7 @@ def _from_json(field: Field, value: Any, limit: ItemLimit) -> Any:
     if field.schema:
         return from_json(field.schema, value, limit)
     if field.kind in ENUMS:
-        return ENUMS[field.kind].index(value) if type(value) is str else _whole(value, "int32")
+        return ENUMS[field.kind].index(value) if type(value) is str else _parse_integer(value, "int32")
     match field.kind:
         case "bytes":
             return _from_base64(value)
@@ -427,13 +446,16 @@ def _from_json(field: Field, value: Any, limit: ItemLimit) -> Any:
             if type(value) is not type(DEFAULTS[field.kind]):
                 raise ValueError
             if type(value) is str:
-                value.encode()  # raises for half a surrogate pair, which JSON can express
+                value.encode()  # raises for a lone surrogate, which JSON can express
             return value
-    return _whole(value, field.kind)
+    return _parse_integer(value, field.kind)
 
 
 def _from_base64(text: str) -> bytes:
-    """Protobuf's JSON allows either alphabet, with or without padding. Programs such as base64(1) add line ends."""
+    """Decode base64 in either alphabet, with or without padding, as protobuf's JSON mapping allows.
+
+    Line breaks are ignored, because programs such as base64(1) add them.
+    """
     try:
         return a2b_base64(text, strict_mode=True)
     except Base64Error:
@@ -441,8 +463,12 @@ def _from_base64(text: str) -> bytes:
         return a2b_base64(bare if bare.endswith(b"=") else bare + b"=" * (-len(bare) % 4), strict_mode=True)
 
 
-def _whole(value: Any, kind: str) -> int:
-    """A number with a point or an exponent was a float. A large one has lost digits then: another lease's ID."""
+def _parse_integer(value: Any, kind: str) -> int:
+    """Convert a JSON number or numeric string to an integer of type `kind`. Raises ValueError.
+
+    A large number with a decimal point or an exponent is rejected. It was a float and has lost digits, so it could be
+    the ID of another lease.
+    """
     if type(value) is str and DECIMAL.fullmatch(value):  # `int` would also take spaces, underscores and Arabic digits
         value = int(value) if DIGITS.fullmatch(value) else Decimal(value)
     if type(value) in (float, Decimal) and -FLOAT_EXACT_MAX < value < FLOAT_EXACT_MAX and value == round(value):
@@ -461,6 +487,7 @@ def _expected(field: Field) -> str:
 
 
 def to_json(schema: Schema, message: Message) -> Message:
+    """Convert a message to a JSON-serializable dict, omitting default values."""
     found: Message = {}
     for name, value in message.items():
         if value or type(value) is dict:

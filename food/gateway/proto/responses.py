@@ -1,4 +1,4 @@
-"""Responses that are not gRPC's, for either version of HTTP."""
+"""Plain HTTP responses (everything but gRPC), for both HTTP versions."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from food.gateway.proto.errors import (
 )
 from food.gateway.proto.messages import Message
 
-BODY_BYTES_MAX = 6 * 1024 * 1024  # of a request; base64 makes four bytes of three
-BODY_TOO_LARGE = 413, f"a body has at most {BODY_BYTES_MAX} bytes"
-PACKED_KEYS_MAX = 1_000  # at a time
-# By gRPC's code. All others are 500.
+BODY_BYTES_MAX = 6 * 1024 * 1024  # limit for a request body; base64 expands the data by a third
+BODY_TOO_LARGE = 413, f"the body exceeds the limit of {BODY_BYTES_MAX} bytes"
+PACKED_KEYS_MAX = 1_000  # keys per call of the JSON encoder
+# HTTP status by gRPC status code. All other codes map to 500.
 STATUS = {INVALID_ARGUMENT: 400, NOT_FOUND: 404, RESOURCE_EXHAUSTED: 429, FAILED_PRECONDITION: 400}
 STATUS |= {OUT_OF_RANGE: 400, UNIMPLEMENTED: 501, UNAVAILABLE: 503, PERMISSION_DENIED: 403, UNAUTHENTICATED: 401}
 STATUS |= {DEADLINE_EXCEEDED: 504}
@@ -38,8 +38,8 @@ class Response(NamedTuple):
     status: int
     kind: str
     body: bytes
-    allow: str = ""  # the methods that the path has
-    closes: bool = False  # a connection of HTTP/1 is not used again
+    allow: str = ""  # the Allow header
+    closes: bool = False  # close an HTTP/1 connection after this response
 
 
 def text(status: int, line: str, allow: str = "") -> Response:
@@ -54,19 +54,20 @@ def error_fields(error: EtcdError) -> Message:
     return {"error": error.text, "message": error.text, "code": error.code}
 
 
-def encode_json(found: Message) -> bytes:
-    keys = found.get("kvs", ())
+def encode_json(message: Message) -> bytes:
+    """Serialize a response as compact JSON."""
+    keys = message.get("kvs", ())
     if len(keys) <= PACKED_KEYS_MAX:
-        return ENCODER.encode(found).encode()
-    # While the encoder runs, no other thread does, and the guardian would kill the process.
+        return ENCODER.encode(message).encode()
+    # Encode in parts: the encoder holds the GIL, and the guardian kills a gateway whose event loop stalls.
     parts = [keys[at : at + PACKED_KEYS_MAX] for at in range(0, len(keys), PACKED_KEYS_MAX)]
     listed = b",".join(ENCODER.encode(part).encode()[1:-1] for part in parts)
-    return encode_json({**found, "kvs": []}).replace(b'"kvs":[]', b'"kvs":[%b]' % listed, 1)
+    return encode_json({**message, "kvs": []}).replace(b'"kvs":[]', b'"kvs":[%b]' % listed, 1)
 
 
 _date_of = lru_cache(1)(format_date_time)
 
 
 def date() -> str:
-    """For the header Date."""
+    """Return the current time, formatted for the Date header."""
     return _date_of(int(time.time()))
