@@ -1,1 +1,1 @@
-"""etcd's services in food's terms, one module or folder each. fast_path.py answers the commonest calls of kv.py."""
+"""etcd's services on top of food, one module or package each. fast_path.py handles the most common calls of kv.py."""

@@ -1,4 +1,4 @@
-"""How long the calls took: a histogram for Prometheus. The library's own costs a fifteenth of a small call."""
+"""A Prometheus histogram of call durations. The client library's own would add a fifteenth to a small call's cost."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from food.gateway.proto.messages import Message
 
 Unary = Callable[[Message], Awaitable[Message]]
 
-NAME, TEXT = "food_etcd_call_seconds", "Calls of clients of etcd by gRPC's status code, without streams"
+NAME, TEXT = "food_etcd_call_seconds", "Duration of unary etcd API calls by gRPC status code, in seconds."
 BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, INF)
 
 
@@ -30,21 +30,22 @@ class CallMetrics:
         self._series: dict[str, defaultdict[int, Series]] = {}  # by call and status code
 
     def counter(self, name: str) -> Callable[[int, float], None]:
-        """Returns what takes a call's status code and its seconds."""
+        """Return a function that records the status code and duration of one call of the method `name`."""
         by_code = self._series.setdefault(name, defaultdict(Series))
 
-        def note(code: int, took_s: float) -> None:
+        def record(code: int, took_s: float) -> None:
             series = by_code[code]
             series.counts[bisect_left(BUCKETS_S, took_s)] += 1
             series.seconds += took_s
 
-        return note
+        return record
 
     def counted(self, name: str, call: Unary) -> Unary:
-        note = self.counter(name)
+        """Wrap a unary handler so that each call's status code and duration are recorded."""
+        record = self.counter(name)
 
         async def count(request: Message) -> Message:
-            began, code = time.monotonic(), CANCELLED  # unless it ends
+            started, code = time.monotonic(), CANCELLED  # stays if the call does not finish
             try:
                 response = await call(request)
                 code = 0
@@ -53,7 +54,7 @@ class CallMetrics:
                 code = error.code
                 raise
             finally:
-                note(code, time.monotonic() - began)
+                record(code, time.monotonic() - started)
 
         return count
 

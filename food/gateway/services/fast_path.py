@@ -1,8 +1,9 @@
-"""The commonest calls without a task: the get of one key, the plain put, and the put that one compare guards.
+"""The fast path: handles single-key gets, plain puts, and puts guarded by one compare without an asyncio task.
 
-Each function takes a request, its user's claim and `done`. It returns what cancels the call, or None if the call is for
-kv.py. `done` gets the response that kv.py would give, perhaps encoded, or its error; or None: nothing has changed, and
-kv.py begins anew. No answer on this way is larger than a value in batched_gets.py.
+Each handler takes a request, the user's credential and a `done` callback. It returns a function that cancels the call,
+or None if kv.py must handle the call. `done` receives the response that kv.py would give (possibly encoded), its error,
+or None, which means that nothing has changed and kv.py must start over. No fast-path response is larger than the value
+limit in batched_gets.py.
 """
 
 from __future__ import annotations
@@ -24,18 +25,22 @@ Start = Callable[[Message, bytes, Done], Cancel | None]
 
 
 class FastPath:
-    def __init__(self, daemons: Daemons, identity: Identity, ordinary: kv.Kv):
+    def __init__(self, daemons: Daemons, identity: Identity, service: kv.Kv):
         self._daemons, self._header = daemons, identity.header
-        self._gets, self._catch_up = ordinary.gets, ordinary.catch_up
+        self._gets, self._catch_up = service.gets, service.catch_up
 
     def range(self, request: Message, credential: bytes, done: Done) -> Cancel | None:
         stale = request["serializable"]
         if not kv.is_get(request) or (stale and self._catch_up.is_due):
             return None
-        return _read_on if self._gets.start(request["key"], stale, credential, partial(self._got, done)) else None
+        return (
+            _cancel_nothing
+            if self._gets.start(request["key"], stale, credential, partial(self._on_get, done))
+            else None
+        )
 
-    def _got(self, done: Done, found: GetResult | EtcdError | None) -> None:
-        done(kv.get_response(self._header(found[1]), found[0]) if isinstance(found, tuple) else found)
+    def _on_get(self, done: Done, result: GetResult | EtcdError | None) -> None:
+        done(kv.get_response(self._header(result[1]), result[0]) if isinstance(result, tuple) else result)
 
     def put(self, request: Message, credential: bytes, done: Done) -> Cancel | None:
         key, value = request["key"], request["value"]
@@ -43,13 +48,17 @@ class FastPath:
             return None
         small = len(key) <= KEY_BYTES_MAX and len(value) <= VALUE_BYTES_MAX
         write = Request("w", "put", (key, value), None, credential, False, small)
-        return self._daemons.start(write, partial(self._was_put, done))
+        return self._daemons.start(write, partial(self._on_put, done))
 
-    def _was_put(self, done: Done, outcome: Outcome) -> None:
+    def _on_put(self, done: Done, outcome: Outcome) -> None:
         done(to_etcd_error(outcome.error) if outcome.error else encode_put(self._header(outcome.value), False))
 
     def txn(self, request: Message, credential: bytes, done: Done) -> Cancel | None:
-        """If it would otherwise get that key, that is left out at first: the value may have any size."""
+        """Start a transaction that is one compare and one put on the same key, or return None for any other.
+
+        The failure branch may get that key. The get is omitted here, because the value may have any size; if the
+        compare fails, kv.py repeats the transaction.
+        """
         compares, then, otherwise = request["compare"], request["success"], request["failure"]
         if len(compares) != 1 or len(then) != 1 or len(otherwise) > 1 or not (put := then[0]["request_put"]):
             return None
@@ -61,17 +70,17 @@ class FastPath:
         args = [kv.translate_compare(compares[0])], [["put", key, put["value"], put["lease"]]], ()
         small = len(key) <= KEY_BYTES_MAX and len(put["value"]) + len(compares[0]["value"]) <= VALUE_BYTES_MAX
         write = Request("w", "txn", args, None, credential, False, small)
-        return self._daemons.start(write, partial(self._ran, done, bool(otherwise)))
+        return self._daemons.start(write, partial(self._on_txn, done, bool(otherwise)))
 
-    def _ran(self, done: Done, gets_otherwise: bool, outcome: Outcome) -> None:
+    def _on_txn(self, done: Done, gets_otherwise: bool, outcome: Outcome) -> None:
         if outcome.error:
             return done(to_etcd_error(outcome.error))
-        answer: Txn = outcome.value
-        revision, succeeded, _ = answer
+        reply: Txn = outcome.value
+        revision, succeeded, _ = reply
         if succeeded:
             return done(encode_put(self._header(revision), True))
         return done(None if gets_otherwise else {"header": self._header(revision)})
 
 
-def _read_on() -> None:
-    """Others share its query."""
+def _cancel_nothing() -> None:
+    """Cancel a batched get by doing nothing, because other calls share its query."""

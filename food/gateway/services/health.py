@@ -1,6 +1,6 @@
-"""What load balancers and probes ask: /health, /livez, /readyz, and gRPC's health service.
+"""Health checks for load balancers and probes: /health, /livez, /readyz, and the gRPC health service.
 
-All answer from the daemon's last status, so a check costs the daemon nothing, and never waits for one that hangs.
+All use the daemon's last polled status, so a check costs the daemon nothing and never waits for a hung daemon.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ def is_alive(identity: Identity) -> bool:
     return identity.status.node is not None
 
 
-def _fault(identity: Identity, check: str) -> str:
+def _failure(identity: Identity, check: str) -> str:
+    """Return why the LOCAL or CLUSTER check fails, or "" if it passes."""
     if not is_alive(identity):
         return NO_DAEMON
     if check == LOCAL or is_ready(identity.status):
@@ -37,24 +38,27 @@ def _fault(identity: Identity, check: str) -> str:
 
 def http_response(identity: Identity, path: str, query: str) -> Response:
     options = parse_qs(query, keep_blank_values=True)
-    excluded = options.get("exclude", ())  # alarms, or checks, that the client does not care about
+    excluded = options.get("exclude", ())  # alarms or checks that the client wants to ignore
     if path == "/health":
         local = options.get("serializable") == ["true"]
-        fault = _fault(identity, LOCAL) if local else _fault(identity, CLUSTER) or identity.status.writes_wait
+        failure = _failure(identity, LOCAL) if local else _failure(identity, CLUSTER) or identity.status.writes_wait
         if lacks_space(identity.status) and "NOSPACE" not in excluded:
-            fault = "ALARM NOSPACE"
-        found = {"health": "false", "reason": fault} if fault else {"health": "true"}
-        return Response(503 if fault else 200, JSON, encode_json(found))
-    faults = {name: _fault(identity, name) for name in CHECKS[path] if name not in excluded}
-    lines = [f"[-]{name} failed: {fault}" if fault else f"[+]{name} ok" for name, fault in faults.items()]
-    if any(faults.values()):
+            failure = "ALARM NOSPACE"
+        found = {"health": "false", "reason": failure} if failure else {"health": "true"}
+        return Response(503 if failure else 200, JSON, encode_json(found))
+    failures = {name: _failure(identity, name) for name in CHECKS[path] if name not in excluded}
+    lines = [f"[-]{name} failed: {failure}" if failure else f"[+]{name} ok" for name, failure in failures.items()]
+    if any(failures.values()):
         return text(503, "\n".join(lines))
     return text(200, "\n".join([*lines, "ok"]) if "verbose" in options else "ok")
 
 
 def _state(identity: Identity) -> int:
-    """A full store still serves: a client that takes the node out could not delete keys to make room."""
-    return NOT_SERVING if _fault(identity, CLUSTER) else SERVING
+    """Return the gRPC health status.
+
+    A full store still counts as serving: a client that dropped the node could not delete keys to free space.
+    """
+    return NOT_SERVING if _failure(identity, CLUSTER) else SERVING
 
 
 async def check(identity: Identity, request: Message) -> Message:
@@ -63,12 +67,12 @@ async def check(identity: Identity, request: Message) -> Message:
 
 
 async def watch(identity: Identity, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
-    """Sends the state, and again whenever it changes."""
-    request, told = await anext(requests), None
+    """Handle Health.Watch: yield the serving status now, and again whenever it changes."""
+    request, last_sent = await anext(requests), None
     while True:
         state = SERVICE_UNKNOWN if request["service"] else _state(identity)
-        if state == told:
+        if state == last_sent:
             await identity.health_changed.wait()
         else:
-            told = state
+            last_sent = state
             yield {"status": state}

@@ -1,7 +1,7 @@
-"""Etcd's KV service in food's terms: Range, Put, DeleteRange, Txn, Compact.
+"""etcd's KV service on top of food: Range, Put, DeleteRange, Txn and Compact.
 
-Food's transactions have the same rules as etcd's. The gateway adds what they lack: sorting, bounds on revisions,
-prev_kv (a get before the write), and the revision in the answers inside a transaction.
+food's transactions follow the same rules as etcd's. The gateway adds what they lack: sorting, revision filters, prev_kv
+(a get before the write), and the revision in the responses nested in a transaction.
 """
 
 from __future__ import annotations
@@ -58,17 +58,17 @@ from food.gateway.services.range_selection import (
 from food.shared import queries
 from food.shared.queries import ROW_KEY, ROW_REVISION, ROW_VALUE, Page, Query, Row
 
-OPS_MAX = 128  # in a list of a transaction, as in etcd
-PAGE_KEYS = 4_000  # a daemon serves nobody else while it collects a page
-KEYS_MAX = 10_000  # in one answer of a transaction
-PART_KEYS = 5_000  # that a large deletion deletes at a time; twice as many are allowed, and others may be adding some
+OPS_MAX = 128  # per list in a transaction, as in etcd
+PAGE_KEYS = 4_000  # a daemon serves no other request while it collects a page
+KEYS_MAX = 10_000  # per result within a transaction
+PART_KEYS = 5_000  # keys per step of a large deletion; half the limit, since other clients may be adding keys
 READS_MAX = 5
 BATCHED_QUERIES_MAX = 4  # queries in one request: the daemons' limit
-CHANGING = UNAVAILABLE, "food: the keys change faster than the history holds them: read fewer at a time, or try again"
+CHANGING = UNAVAILABLE, "food: the keys changed too fast for a consistent read: read fewer at a time, or try again"
 
 Span = tuple[bytes, bytes | None]
 
-Old = dict[int, Message | str]  # answers to ranges at older revisions, or the error's text, by id(request)
+Old = dict[int, Message | str]  # responses or error texts of ranges at past revisions, by id(request)
 
 TO_END = b"\0"  # as range_end: all keys from `key` on
 RELATIONS = ("=", ">", "<", "!=")  # by CompareResult
@@ -79,7 +79,7 @@ BEYOND_A_PUT = itemgetter("prev_kv", "ignore_value", "ignore_lease")
 
 
 def span(request: Message) -> Span:
-    """The first key, and the first one after the range; None if it has no end."""
+    """Return a request's key range as (first key, exclusive end). The end is None if the range is unbounded."""
     key, end = request["key"], request["range_end"]
     if not end:
         return key, key + b"\0"
@@ -87,7 +87,7 @@ def span(request: Message) -> Span:
 
 
 def is_get(request: Message) -> bool:
-    """Most ranges are one key as it is now, so that no limit matters."""
+    """Return whether a range request is a plain read of one key at the current revision, as most are."""
     return bool(request["key"]) and not any(BEYOND_A_GET(request))
 
 
@@ -110,11 +110,14 @@ class Kv:
             rows, at = await self.gets.get(request["key"], request["serializable"])
             charge(len(rows[0][ROW_VALUE]) if rows else 0)
             return get_response(self._identity.header(at), rows)
-        return await self._at_one_moment(request["revision"], lambda: self._range(request))
+        return await self._read_consistently(request["revision"], lambda: self._range(request))
 
-    async def _at_one_moment(self, revision: int, read: Callable[[], Awaitable[Message]]) -> Message:
-        """A read takes several pages. If the client has named no revision, it begins again when that of the first page
-        can no longer be read, because somebody has compacted or the history is short."""
+    async def _read_consistently(self, revision: int, read: Callable[[], Awaitable[Message]]) -> Message:
+        """Run a multi-page read, and restart it if the revision of its first page is no longer readable.
+
+        That happens after a compaction, or if the history is short. If the client named a `revision`, there is no
+        retry.
+        """
         for _ in range(READS_MAX):
             try:
                 return await read()
@@ -127,44 +130,48 @@ class Kv:
         revision, stale = request["revision"], request["serializable"]
         first, end = span(request)
         keys_only = needs_no_values(request)
-        enough = 1 if request["count_only"] else request["limit"] + 1 if limit_comes_first(request) else 0
-        page = queries.rows(first, end, min(enough or PAGE_KEYS, PAGE_KEYS + 1), keys_only, max(0, revision))
+        rows_needed = 1 if request["count_only"] else request["limit"] + 1 if limit_comes_first(request) else 0
+        page = queries.rows(first, end, min(rows_needed or PAGE_KEYS, PAGE_KEYS + 1), keys_only, max(0, revision))
         count: int | None = None
-        if enough:
-            (rows, following, at), count, newest = await self._counted(page, (first, end), max(0, revision), stale)
+        if rows_needed:
+            (rows, next_key, at), count, newest = await self._page_with_count(
+                page, (first, end), max(0, revision), stale
+            )
         elif revision > 0:
-            (rows, following, at), (_, _, newest) = await self._daemons.query(queries.with_revision(page), stale=stale)
+            (rows, next_key, at), (_, _, newest) = await self._daemons.query(queries.with_revision(page), stale=stale)
         else:
-            rows, following, at = await self._daemons.query(page, stale=stale)
+            rows, next_key, at = await self._daemons.query(page, stale=stale)
             newest = at
         charge_rows(rows)
-        if following is not None and not enough:
+        if next_key is not None and not rows_needed:
             selection = Selection(request, rows)
-            async for rows in self._pages(following, end, selection.keys_only, at, stale):
+            async for rows in self._pages(next_key, end, selection.keys_only, at, stale):
                 await selection.add(rows)
-            rows, count = await self._selected_rows(selection, following, at, stale), selection.count
-        elif following is not None:
-            more, following = await self.read_remaining(
-                following, end, keys_only, at, stale, max(0, enough - len(rows))
+            rows, count = await self._selected_rows(selection, next_key, at, stale), selection.count
+        elif next_key is not None:
+            more, next_key = await self.read_remaining(
+                next_key, end, keys_only, at, stale, max(0, rows_needed - len(rows))
             )
             rows += more
-            if following is not None and count is None:
-                count = len(rows) + sum([len(page) async for page in self._pages(following, end, True, at, stale)])
+            if next_key is not None and count is None:
+                count = len(rows) + sum([len(page) async for page in self._pages(next_key, end, True, at, stale)])
         if len(rows) < LARGE_KEYS:
-            answered_range = build_response(request, rows, count)
-        else:  # if the loop stood still, the guardian would kill the process
-            answered_range = await asyncio.to_thread(build_response, request, rows, count)
-        return {"header": self._identity.header(newest), **answered_range}
+            range_response = build_response(request, rows, count)
+        else:  # if the event loop stalled, the guardian would kill the process
+            range_response = await asyncio.to_thread(build_response, request, rows, count)
+        return {"header": self._identity.header(newest), **range_response}
 
-    async def _counted(self, page: Query[Page], keys: Span, revision: int, stale: bool) -> tuple[Page, int | None, int]:
-        """A page, how many keys its whole range has if the daemon knows, and the store's revision."""
+    async def _page_with_count(
+        self, page: Query[Page], keys: Span, revision: int, stale: bool
+    ) -> tuple[Page, int | None, int]:
+        """Return a page, the key count of the whole range (None if unknown), and the store's revision."""
         if revision:
             try:
                 query = queries.with_count_and_revision(page, queries.count(*keys, revision))
                 found, count, (_, _, newest) = await self._daemons.query(query, stale=stale)
                 return found, count, newest
             except EtcdError as error:
-                if error.code != UNKNOWN:  # so an older daemon refuses to count at a revision
+                if error.code != UNKNOWN:  # an older daemon refuses to count at a revision with this code
                     raise
         query = queries.with_count_and_revision(page, queries.count(*keys))
         found, count, (_, _, newest) = await self._daemons.query(query, stale=stale)
@@ -176,23 +183,23 @@ class Kv:
         """Return at most `most` rows from `first` on, as they were at this revision, and the next key."""
         await acquire_paging_lock()
         found: list[Row] = []
-        following: bytes | None = first
-        while following is not None and len(found) < most:
-            page = queries.rows(following, end, min(PAGE_KEYS, most - len(found)), keys_only, revision)
-            rows, following, _ = await self._daemons.query(page, stale=stale)
+        next_key: bytes | None = first
+        while next_key is not None and len(found) < most:
+            page = queries.rows(next_key, end, min(PAGE_KEYS, most - len(found)), keys_only, revision)
+            rows, next_key, _ = await self._daemons.query(page, stale=stale)
             charge_rows(rows)
             found += rows
-        return found, following
+        return found, next_key
 
     async def _pages(
         self, first: bytes, end: bytes | None, keys_only: bool, revision: int, stale: bool
     ) -> AsyncIterator[list[Row]]:
         """Yield the pages from `first` on, as they were at this revision. The caller charges for what it keeps."""
         await acquire_paging_lock()
-        following: bytes | None = first
-        while following is not None:
-            page = queries.rows(following, end, PAGE_KEYS, keys_only, revision)
-            rows, following, _ = await self._daemons.query(page, stale=stale)
+        next_key: bytes | None = first
+        while next_key is not None:
+            page = queries.rows(next_key, end, PAGE_KEYS, keys_only, revision)
+            rows, next_key, _ = await self._daemons.query(page, stale=stale)
             yield rows
 
     async def _selected_rows(self, selection: Selection, second_page: bytes, revision: int, stale: bool) -> list[Row]:
@@ -247,7 +254,7 @@ class Kv:
             revision = await self._daemons.execute(queries.put(request["key"], request["value"]))
             return {"header": self._identity.header(revision)}
         try:
-            return await self._alone("put", request)
+            return await self._run_as_txn("put", request)
         except EtcdError as error:
             # If both the key and the lease are missing, etcd reports the lease.
             lease = request["lease"]
@@ -258,7 +265,7 @@ class Kv:
 
     async def delete_range(self, request: Message) -> Message:
         try:
-            return await self._alone("delete_range", request)
+            return await self._run_as_txn("delete_range", request)
         except EtcdError as error:
             # With prev_kv, the former values of the first parts would be lost if a later part failed.
             if request["prev_kv"] or error.reason != Reason.CHANGED_KEYS:
@@ -266,25 +273,28 @@ class Kv:
         return await self._delete_in_parts(request)
 
     async def _delete_in_parts(self, request: Message) -> Message:
-        """For more keys than one command may change. It ends if the client gives up: that one may put them anew."""
+        """Delete a range that has more keys than one command may change, in several steps.
+
+        The deletion stops if the client cancels the call, because that client may then write the keys again.
+        """
         first, end = span(request)
         deleted = 0
         while True:
             try:
-                with acting_as(GATEWAY):  # the user may write the whole range, or it would not have been too large
-                    _, following = await self.read_remaining(first, end, True, 0, False, PART_KEYS)
-                part = request | {"key": first, "range_end": following or request["range_end"]}
+                with acting_as(GATEWAY):  # already authorized: only then is a deletion refused as too large
+                    _, next_key = await self.read_remaining(first, end, True, 0, False, PART_KEYS)
+                part = request | {"key": first, "range_end": next_key or request["range_end"]}
                 found = await self.delete_range(part)
             except EtcdError:
                 refuse_if(deleted, TIMED_OUT)  # other errors would mean that nothing was changed
                 raise
             deleted += found["deleted"]
-            if following is None:
+            if next_key is None:
                 return found | {"deleted": deleted}
-            first = following
+            first = next_key
 
-    async def _alone(self, name: str, request: Message) -> Message:
-        """One operation as a transaction."""
+    async def _run_as_txn(self, name: str, request: Message) -> Message:
+        """Run a single put or delete as a transaction, and return that operation's response."""
         found = await self.txn({"compare": (), "success": [{f"request_{name}": request}], "failure": ()})
         response: Message = found["responses"][0][f"response_{name}"]
         return response | {"header": found["header"]}
@@ -292,10 +302,10 @@ class Kv:
     async def txn(self, request: Message) -> Message:
         check_txn(request)
         steps = [*steps_of(request)]
-        ranges = [ask for kind, ask in steps if kind == "request_range"]
+        ranges = [step for kind, step in steps if kind == "request_range"]
         if len(ranges) < len(steps):
             return await self._write_txn(request)
-        stale = bool(ranges) and all(ask["serializable"] for ask in ranges)
+        stale = bool(ranges) and all(step["serializable"] for step in ranges)
         if stale:
             await self.catch_up.wait()
         is_plain = all(op.get("request_range") for op in request["success"])
@@ -303,33 +313,33 @@ class Kv:
             read = partial(self._ranges, ranges, stale)
         else:
             read = partial(self._read_txn, request, stale)
-        return await self._at_one_moment(any(ask["revision"] for ask in ranges), read)
+        return await self._read_consistently(any(step["revision"] for step in ranges), read)
 
     async def _write_txn(self, request: Message) -> Message:
-        seen, succeeded, answers = await self._send_txn(request, writes=True)
-        refuse_if(answers is None, TIMED_OUT)  # it was executed, but its answer is no longer known
+        context, succeeded, results = await self._send_txn(request, writes=True)
+        refuse_if(results is None, TIMED_OUT)  # it was executed, but its result is no longer known
         try:
-            return await self._txn_response(request, seen, succeeded, answers)
+            return await self._txn_response(request, context, succeeded, results)
         except EtcdError:  # other errors would mean that nothing was changed
             raise EtcdError(*TIMED_OUT) from None
 
     async def _read_txn(self, request: Message, stale: bool) -> Message:
-        """One that cannot write needs no place in the log."""
+        """Run a read-only transaction as a query, without a log entry, unless the daemon is too old for that."""
         try:
-            seen, succeeded, answers = await self._send_txn(request, writes=False, stale=stale)
+            context, succeeded, results = await self._send_txn(request, writes=False, stale=stale)
         except EtcdError as error:
             if error.reason not in UNSUPPORTED_REASONS:
                 raise
             return await self._write_txn(request)
-        seen.stale = stale
-        return await self._txn_response(request, seen, succeeded, answers)
+        context.stale = stale
+        return await self._txn_response(request, context, succeeded, results)
 
     async def _send_txn(self, request: Message, writes: bool, stale: bool = False) -> tuple[TxnContext, bool, Any]:
-        at_revisions = (ask for kind, ask in steps_of(request) if kind == "request_range" and ask["revision"])
-        old = {id(ask): await self._range_or_refusal(ask) for ask in [*at_revisions]}
+        at_revisions = (step for kind, step in steps_of(request) if kind == "request_range" and step["revision"])
+        old = {id(step): await self._range_or_refusal(step) for step in [*at_revisions]}
         compares, then, otherwise = txn_of(request, old)
         try:
-            revision, succeeded, answers = await (
+            revision, succeeded, results = await (
                 self._daemons.execute(queries.txn(compares, then, otherwise))
                 if writes
                 else self._daemons.query(queries.read_txn(compares, then, otherwise), stale=stale)
@@ -338,27 +348,27 @@ class Kv:
             for refusal in (COMPACTED, FUTURE_REVISION):
                 refuse_if(refusal[1] in error.text, refusal)
             raise
-        wrote = answers is not None and has_written(then if succeeded else otherwise, answers)
-        return TxnContext(revision - wrote, revision, old), succeeded, answers
+        wrote = results is not None and has_written(then if succeeded else otherwise, results)
+        return TxnContext(revision - wrote, revision, old), succeeded, results
 
     async def _txn_response(
-        self, request: Message, seen: TxnContext, succeeded: bool, answers: Sequence[Any]
+        self, request: Message, context: TxnContext, succeeded: bool, results: Sequence[Any]
     ) -> Message:
-        responses = await self._responses(request["success" if succeeded else "failure"], iter(answers), seen)
-        return {"header": self._identity.header(seen.revision), "succeeded": succeeded, "responses": responses}
+        responses = await self._responses(request["success" if succeeded else "failure"], iter(results), context)
+        return {"header": self._identity.header(context.revision), "succeeded": succeeded, "responses": responses}
 
     async def _ranges(self, requests: Sequence[Message], serializable: bool) -> Message:
-        """A transaction that is only a list of ranges: all at one revision, of any size."""
+        """Run a transaction that consists only of ranges, all at one revision and without a size limit."""
         stale = {"serializable": serializable}
         first = await self._range(requests[0] | stale)
         revision = first["header"]["revision"]
         others = (self._range(one | stale | {"revision": one["revision"] or revision}) for one in requests[1:])
-        found = [first, *await gather_or_cancel(others)]  # one after the other, 128 would take as many round trips
+        found = [first, *await gather_or_cancel(others)]  # in sequence, 128 ranges would take 128 round trips
         responses = [{"response_range": one | {"header": {"revision": revision}}} for one in found]
         return {"header": self._identity.header(revision), "succeeded": True, "responses": responses}
 
     async def delete_if_unchanged(self, key: bytes, revision: int) -> None:
-        """Deletes a key if it was last written at this revision."""
+        """Delete a key if it was last written at this revision."""
         await self._daemons.execute(queries.txn([["revision", "=", revision, key]], [["del", key]], []))
 
     async def compact(self, request: Message) -> Message:
@@ -366,7 +376,10 @@ class Kv:
         return {"header": self._identity.header(revision)}
 
     async def _range_or_refusal(self, request: Message) -> Message | str:
-        """The state at an older revision does not change any more, so it can be read before the transaction."""
+        """Return the response to a range at a past revision, or the error text if that revision is unavailable.
+
+        The state at a past revision never changes, so it can be read before the transaction that contains the range.
+        """
         try:
             return await self.range(request)
         except EtcdError as error:
@@ -374,73 +387,78 @@ class Kv:
                 raise
             return error.text
 
-    async def _responses(self, ops: Sequence[Message], answers: Iterator[Any], seen: TxnContext) -> list[Message]:
-        """Etcd's responses to the executed operations. `answers` are food's to the same ones, as `ops_of` made them."""
+    async def _responses(self, ops: Sequence[Message], results: Iterator[Any], context: TxnContext) -> list[Message]:
+        """Build etcd's responses to the executed operations from food's `results` for the output of `ops_of`."""
         found = []
         for op in ops:
             match kind_of(op):
                 case "request_put", request:
-                    before = next(answers) if request["prev_kv"] else None
-                    next(answers)
-                    seen.written.append((request["key"], request["key"] + b"\0"))
-                    response = {"header": {"revision": seen.visible}, "prev_kv": before and to_key_value(before)}
+                    before = next(results) if request["prev_kv"] else None
+                    next(results)
+                    context.written.append((request["key"], request["key"] + b"\0"))
+                    response = {"header": {"revision": context.visible}, "prev_kv": before and to_key_value(before)}
                     found.append({"response_put": response})
                 case "request_delete_range", request:
                     rows: list[Row] = []
                     if request["prev_kv"]:
-                        rows, _ = await self._txn_rows(SCHEMAS["RangeRequest"].defaults | request, next(answers), seen)
-                    deleted = next(answers)
-                    seen.written += [span(request)] if deleted else []
-                    response = {"header": {"revision": seen.visible}, "deleted": deleted}
+                        rows, _ = await self._txn_rows(
+                            SCHEMAS["RangeRequest"].defaults | request, next(results), context
+                        )
+                    deleted = next(results)
+                    context.written += [span(request)] if deleted else []
+                    response = {"header": {"revision": context.visible}, "deleted": deleted}
                     found.append({"response_delete_range": response | {"prev_kvs": KeyValues(rows)}})
                 case "request_txn", request:
-                    succeeded, inner = next(answers)
-                    responses = await self._responses(request["success" if succeeded else "failure"], iter(inner), seen)
+                    succeeded, inner = next(results)
+                    responses = await self._responses(
+                        request["success" if succeeded else "failure"], iter(inner), context
+                    )
                     found.append({"response_txn": {"header": {}, "succeeded": succeeded, "responses": responses}})
                 case "request_range", request:
-                    answered_range = seen.old.get(id(request))
-                    if type(answered_range) is not dict:
-                        rows, count = await self._txn_rows(request, next(answers), seen)
-                        answered_range = build_response(request, rows, count)
-                    found.append({"response_range": answered_range | {"header": {"revision": seen.visible}}})
+                    range_response = context.old.get(id(request))
+                    if type(range_response) is not dict:
+                        rows, count = await self._txn_rows(request, next(results), context)
+                        range_response = build_response(request, rows, count)
+                    found.append({"response_range": range_response | {"header": {"revision": context.visible}}})
         return found
 
-    async def _txn_rows(self, request: Message, page: Any, seen: TxnContext) -> tuple[list[Row], int]:
+    async def _txn_rows(self, request: Message, page: Any, context: TxnContext) -> tuple[list[Row], int]:
         """Return the rows that a range in a transaction needs for its response, and the number of keys in the range.
 
         `page` has the first rows; the others are read now. A transaction changes a key at most once. So the range saw
         the keys that were written before it as they are afterwards, and all others as they were before.
         """
-        rows, following = page[0], page[1]
+        rows, next_key = page[0], page[1]
         charge_rows(rows, refusable=False)  # the transaction may have written
-        if following is None:
+        if next_key is None:
             return rows, len(rows)
-        selection, rest = Selection(request, rows), (following, span(request)[1])
-        written = [keys for keys in seen.written if overlap(keys, rest)]
+        selection, rest = Selection(request, rows), (next_key, span(request)[1])
+        written = [keys for keys in context.written if overlap(keys, rest)]
 
         def is_written(row: Row) -> bool:
             return any(span_contains(keys, row[ROW_KEY]) for keys in written)
 
-        async for rows in self._pages(*rest, selection.keys_only, seen.before, seen.stale):
+        async for rows in self._pages(*rest, selection.keys_only, context.before, context.stale):
             await selection.add([*filterfalse(is_written, rows)] if written else rows)
         if written:
-            async for rows in self._pages(*rest, selection.keys_only, seen.revision, seen.stale):
+            async for rows in self._pages(*rest, selection.keys_only, context.revision, context.stale):
                 await selection.add([*filter(is_written, rows)])
-        return await self._selected_rows(selection, following, seen.before, seen.stale), selection.count
+        return await self._selected_rows(selection, next_key, context.before, context.stale), selection.count
 
 
 @dataclass(slots=True)
 class TxnContext:
-    """What a transaction's operation has seen, while its response is made."""
+    """The state needed to build a transaction's response: what each operation could see."""
 
     before: int  # the revision before the transaction
-    revision: int  # after it
+    revision: int  # the revision after the transaction
     old: Old
     written: list[Span] = field(default_factory=list)  # by the operations so far
-    stale: bool = False  # any node may answer for it
+    stale: bool = False  # any node may serve the follow-up reads
 
     @property
     def visible(self) -> int:
+        """The revision that the current operation sees."""
         return self.revision if self.written else self.before
 
 
@@ -453,10 +471,11 @@ def overlap(one: Span, other: Span) -> bool:
     return span_contains(one, other[0]) or span_contains(other, one[0])
 
 
-# --- Into food's terms ---
+# --- Translation to food's operations ---
 
 
 def txn_of(request: Message, old: Old) -> tuple[list[Any], list[Any], list[Any]]:
+    """Translate a TxnRequest into food's compares, success operations and failure operations."""
     return (
         [*map(translate_compare, request["compare"])],
         ops_of(request["success"], old),
@@ -473,6 +492,7 @@ def translate_compare(compare: Message) -> list[Any]:
 
 
 def ops_of(ops: Sequence[Message], old: Old) -> list[Any]:
+    """Translate etcd's operations into food's, adding a get before each write that wants prev_kv."""
     found: list[Any] = []
     for op in ops:
         match kind_of(op):
@@ -496,9 +516,9 @@ def ops_of(ops: Sequence[Message], old: Old) -> list[Any]:
     return found
 
 
-def has_written(ops: Sequence[Any], answers: Sequence[Any]) -> bool:
-    """Whether these operations, food's, have changed anything."""
-    for (name, *args), found in zip(ops, answers, strict=True):
+def has_written(ops: Sequence[Any], results: Sequence[Any]) -> bool:
+    """Return whether food's transaction operations changed anything, given their results."""
+    for (name, *args), found in zip(ops, results, strict=True):
         if (
             name == "put"
             or (name == "del" and found)
@@ -508,10 +528,11 @@ def has_written(ops: Sequence[Any], answers: Sequence[Any]) -> bool:
     return False
 
 
-# --- Checks before anything is sent to food ---
+# --- Validation before anything is sent to the daemons ---
 
 
 def kind_of(op: Message) -> tuple[str, Message]:
+    """Return the field name and the request of the operation that is set in a RequestOp."""
     for name, request in op.items():
         if request is not None:
             return name, request
@@ -529,7 +550,10 @@ def check(request: Message, kind: str) -> None:
 
 
 def check_txn(request: Message, left: int = OPS_MAX) -> None:
-    """`left`: how many operations the longest lists of the enclosing transactions leave to this one."""
+    """Validate a transaction and its nested transactions. Raises EtcdError.
+
+    `left` is the operation limit, minus the longest list of each enclosing transaction.
+    """
     most = max(len(request["compare"]), len(request["success"]), len(request["failure"]))
     refuse_if(most > left, TOO_MANY_OPS)
     refuse_if(not all(compare["key"] for compare in request["compare"]), NO_KEY)
@@ -542,7 +566,7 @@ def check_txn(request: Message, left: int = OPS_MAX) -> None:
 
 
 def steps_of(request: Message) -> Iterator[tuple[str, Message]]:
-    """The puts, deletions and ranges of both branches, at any depth."""
+    """Yield (kind, request) for the puts, deletes and ranges of both branches, at any depth."""
     for op in (*request["success"], *request["failure"]):
         kind, inner = kind_of(op)
         if kind == "request_txn":

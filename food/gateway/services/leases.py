@@ -1,4 +1,4 @@
-"""Etcd's Lease service. Food counts in milliseconds, etcd in seconds."""
+"""etcd's Lease service. food counts TTLs in milliseconds, etcd in seconds."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from food.gateway.proto.messages import Message
 from food.shared import queries
 
 TTL_S_MIN, TTL_S_MAX = 2, 9_000_000_000
-RENEWALS_MAX = 128  # of one stream that are under way, or whose answers the client has not read
+RENEWALS_MAX = 128  # per stream, in flight or with an unread response
 
-Renewal = asyncio.Task[tuple[int, float]]  # gives the lease, and when it ends
+Renewal = asyncio.Task[tuple[int, float]]  # returns the lease ID and its expiry time
 
 
 class Leases:
@@ -28,22 +28,22 @@ class Leases:
     async def grant(self, request: Message) -> Message:
         ttl_s = max(request["TTL"], TTL_S_MIN)
         refuse_if(ttl_s > TTL_S_MAX, TTL_TOO_LARGE)
-        number = request["ID"] or random.randrange(1, 2**63)
-        await self._daemons.execute(queries.grant(number, ttl_s * 1000))
-        return {"header": self._identity.header(), "ID": number, "TTL": ttl_s}
+        lease_id = request["ID"] or random.randrange(1, 2**63)
+        await self._daemons.execute(queries.grant(lease_id, ttl_s * 1000))
+        return {"header": self._identity.header(), "ID": lease_id, "TTL": ttl_s}
 
     async def revoke(self, request: Message) -> Message:
         return {"header": self._identity.header(await self._daemons.execute(queries.revoke(request["ID"])))}
 
     async def keep_alive(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
-        """Answers in the order of the requests. The answer for a lease that has ended has no TTL.
+        """Renew leases concurrently, and yield the responses in request order. An expired lease gets TTL 0.
 
-        A client renews all its leases on one stream. One after the other, thousands would take longer than their TTL.
+        A client renews all its leases on one stream. In sequence, thousands of renewals would take longer than the TTL.
         """
-        renewals: asyncio.Queue[Renewal | None] = asyncio.Queue()  # None: there are no more
+        renewals: asyncio.Queue[Renewal | None] = asyncio.Queue()  # None marks the end
         slots = asyncio.Semaphore(RENEWALS_MAX)
 
-        async def begin_each() -> None:
+        async def start_renewals() -> None:
             try:
                 async for request in requests:
                     await slots.acquire()
@@ -51,12 +51,13 @@ class Leases:
             finally:
                 renewals.put_nowait(None)
 
-        reader = asyncio.create_task(begin_each())
+        reader = asyncio.create_task(start_renewals())
         try:
             while renewal := await renewals.get():
-                number, ends_s = await renewal
-                # Clients of etcd count from the answer. It may have waited for others, or this machine may have slept.
-                yield {"header": self._identity.header(), "ID": number, "TTL": max(0, math.ceil(ends_s - now_s()))}
+                lease_id, expires_s = await renewal
+                # etcd clients count the TTL from the response, which may be late: it may have waited for others, or
+                # this machine may have been suspended.
+                yield {"header": self._identity.header(), "ID": lease_id, "TTL": max(0, math.ceil(expires_s - now_s()))}
                 slots.release()
             await reader  # it raises if a request could not be decoded
         finally:
@@ -67,29 +68,31 @@ class Leases:
             renewal = None  # a failed task holds its exception, whose traceback holds this frame
             del reader
 
-    async def _renew(self, number: int) -> tuple[int, float]:
-        """An expired token will do, as it does on a stream that was opened in time. The daemons still judge its user.
+    async def _renew(self, lease_id: int) -> tuple[int, float]:
+        """Renew a lease, retrying during a failover, and return its ID and expiry time.
 
-        Patroni 3.0 does not log in again when a renewal is refused: it would demote PostgreSQL at each token's end.
+        An expired token is accepted, as it is on a stream that was opened before the expiry. The daemons still
+        authorize its user. Patroni 3.0 does not log in again when a renewal is refused, so it would demote PostgreSQL
+        whenever its token expires.
         """
 
         async def renew() -> float:
-            asked_s = now_s()  # food counts from the question
-            left_ms = await self._daemons.query(queries.renew(number))
-            return asked_s + left_ms / 1000
+            sent_s = now_s()  # food counts the TTL from the request
+            left_ms = await self._daemons.query(queries.renew(lease_id))
+            return sent_s + left_ms / 1000
 
         caller = CALLER.get()
         with acting_as(Caller(caller.expired) if caller.expired else caller):
-            return number, await self._identity.connectivity.retry_during_failover(renew)
+            return lease_id, await self._identity.connectivity.retry_during_failover(renew)
 
     async def time_to_live(self, request: Message) -> Message:
-        number = request["ID"]
-        with acting_as(CALLER.get() if request["keys"] else GATEWAY):  # any user may know how long it has
-            found = await self._daemons.query(queries.lease(number))
+        lease_id = request["ID"]
+        with acting_as(CALLER.get() if request["keys"] else GATEWAY):  # any user may read the TTL
+            found = await self._daemons.query(queries.lease(lease_id))
         if found is None:
-            return {"header": self._identity.header(), "ID": number, "TTL": -1}
+            return {"header": self._identity.header(), "ID": lease_id, "TTL": -1}
         remaining_ms, ttl_ms, keys = found
-        response = {"header": self._identity.header(), "ID": number, "TTL": remaining_ms // 1000}
+        response = {"header": self._identity.header(), "ID": lease_id, "TTL": remaining_ms // 1000}
         return response | {"grantedTTL": ttl_ms // 1000, "keys": keys if request["keys"] else []}
 
     async def all(self, request: Message) -> Message:
@@ -99,4 +102,4 @@ class Leases:
             if error.reason not in UNSUPPORTED_REASONS:
                 raise
             leases = await self._daemons.query(queries.LEASES)
-        return {"header": self._identity.header(), "leases": [{"ID": number} for number in leases]}
+        return {"header": self._identity.header(), "leases": [{"ID": lease_id} for lease_id in leases]}

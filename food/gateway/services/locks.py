@@ -1,7 +1,7 @@
-"""Etcd's services for locks and elections. Both are a queue of keys, each with its client's lease.
+"""etcd's Lock and Election services. Both use a queue of keys, each attached to its client's lease.
 
-The client with the oldest key holds the lock, or is the leader. Each other client waits until the key before its own is
-deleted. Go's client library writes the same keys by itself, so its users wait in the same queue.
+The client with the oldest key holds the lock, or is the leader. Every other client waits until the key before its own
+is deleted. The Go client library writes the same keys directly, so its users wait in the same queue.
 """
 
 from __future__ import annotations
@@ -32,34 +32,38 @@ EXPIRED = UNKNOWN, "mutex: session is expired"
 
 
 def message(name: str, **fields: Any) -> Message:
+    """Return a message of the type `name` with the given fields, and defaults for the rest."""
     return SCHEMAS[name].defaults | fields
 
 
 def queue(name: bytes) -> Message:
-    """The range of its keys."""
+    """Return the key range of the queue for the lock or election `name`."""
     return {"key": name + b"/", "range_end": name + b"0"}
 
 
-async def outlasting(step: Callable[[], Awaitable[Message]]) -> Message:
-    """Repeats the step while there is no primary, even at a node that is cut off: elsewhere the client might lose its
-    place. One that prefers that sends `hasleader`."""
+async def retry_during_outage(step: Callable[[], Awaitable[Message]]) -> Message:
+    """Run `step`, and retry it for up to OUTAGE_S_MAX while there is no primary.
+
+    It retries even on an isolated node, because the client might lose its place in the queue by moving to another node.
+    A client that prefers to move sends `hasleader`.
+    """
     clock = asyncio.get_running_loop().time
-    give_up = clock() + OUTAGE_S_MAX
+    deadline = clock() + OUTAGE_S_MAX
     while True:
         try:
             return await step()
         except EtcdError as error:
-            if error.code != UNAVAILABLE or clock() >= give_up:
+            if error.code != UNAVAILABLE or clock() >= deadline:
                 raise
         await asyncio.sleep(RETRY_S)
 
 
 class Locks:
-    def __init__(self, kv: Kv, leases: Leases, watches: Watches, reach: Connectivity):
-        self._kv, self._leases, self._watches, self._reach = kv, leases, watches, reach
+    def __init__(self, kv: Kv, leases: Leases, watches: Watches, connectivity: Connectivity):
+        self._kv, self._leases, self._watches, self._connectivity = kv, leases, watches, connectivity
         self._clean_ups: set[asyncio.Task[None]] = set()  # at most one for each call
 
-    # --- The service Lock ---
+    # --- The Lock service ---
 
     async def lock(self, request: Message) -> Message:
         header, leader = await self._reach_front(request["name"], request["lease"], b"")
@@ -68,7 +72,7 @@ class Locks:
     async def unlock(self, request: Message) -> Message:
         return {"header": (await self._kv.delete_range(message("DeleteRangeRequest", key=request["key"])))["header"]}
 
-    # --- The service Election ---
+    # --- The Election service ---
 
     async def campaign(self, request: Message) -> Message:
         header, leader = await self._reach_front(request["name"], request["lease"], request["value"])
@@ -82,7 +86,7 @@ class Locks:
         return {"header": done["header"]}
 
     async def resign(self, request: Message) -> Message:
-        """Succeeds also if the client leads no more, as in etcd: so it may repeat the call."""
+        """Give up the leadership. As in etcd, this also succeeds for a former leader, so it is safe to retry."""
         leader = request["leader"] or SCHEMAS["LeaderKey"].defaults
         delete = message("DeleteRangeRequest", key=leader["key"])
         return {"header": (await self._if_leader(leader, {"request_delete_range": delete}))["header"]}
@@ -98,19 +102,19 @@ class Locks:
         return {"header": found["header"], "kv": found["kvs"][0]}
 
     async def observe(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
-        """Sends the leader's key, and again for each new leader and each value that a leader proclaims.
+        """Yield the leader's key now, and again for each new leader and each proclaimed value.
 
-        If changes of the queue were compacted before the client has read them, it ends with that error.
+        If changes to the queue are compacted before the client has read them, the stream ends with that error.
         """
         async for request in requests:
-            found = await self._reach.retry_during_failover(partial(self._oldest, request["name"], limit=0))
+            found = await self._connectivity.retry_during_failover(partial(self._oldest, request["name"], limit=0))
             waiting = {kv["key"]: kv for kv in found["kvs"]}  # the oldest one first
-            if told := next(iter(waiting.values()), None):
-                yield {"header": found["header"], "kv": told}
+            if last_sent := next(iter(waiting.values()), None):
+                yield {"header": found["header"], "kv": last_sent}
             async with aclosing(self._watch(queue(request["name"]), found["header"]["revision"])) as responses:
                 async for response in responses:
                     if response.get("canceled"):
-                        await self._oldest(request["name"])  # which raises if the user may not read any more
+                        await self._oldest(request["name"])  # raises if the user has lost read permission
                         raise EtcdError(*COMPACTED)
                     for revision, events in groupby(response.get("events", ()), lambda event: event.revision):
                         for event in sorted(events, key=lambda event: event["kv"]["key"]):
@@ -118,9 +122,9 @@ class Locks:
                                 waiting[event["kv"]["key"]] = event["kv"]
                             else:
                                 del waiting[event["kv"]["key"]]
-                        if (leader := next(iter(waiting.values()), told)) is not told:
-                            told = leader
-                            yield {"header": response["header"] | {"revision": revision}, "kv": told}
+                        if (leader := next(iter(waiting.values()), last_sent)) is not last_sent:
+                            last_sent = leader
+                            yield {"header": response["header"] | {"revision": revision}, "kv": last_sent}
 
     # --- The queue ---
 
@@ -129,28 +133,28 @@ class Locks:
         return await self._kv.range(message("RangeRequest", **queue(name), **order))
 
     async def _reach_front(self, name: bytes, lease: int, value: bytes) -> tuple[Message, Message]:
-        """Joins the queue, and returns when the client's key is the oldest one."""
-        lease = lease or (await outlasting(lambda: self._leases.grant({"TTL": LEASE_S, "ID": 0})))["ID"]
+        """Join the queue, wait until the client's key is the oldest, and return a header and the LeaderKey."""
+        lease = lease or (await retry_during_outage(lambda: self._leases.grant({"TTL": LEASE_S, "ID": 0})))["ID"]
         key = b"%b/%x" % (name, lease)
         absent = message("Compare", key=key, target=CREATION)
         put = {"request_put": message("PutRequest", key=key, value=value, lease=lease)}
         get = {"request_range": message("RangeRequest", key=key)}
         join = message("TxnRequest", compare=[absent], success=[put], failure=[get, put])
-        done = await outlasting(lambda: self._join(join, key))
-        # Each call writes the key, and deletes only what it has written itself. The client may have lost its connection
-        # and be in the queue, or hold the lock, by a later call to another node.
+        done = await retry_during_outage(lambda: self._join(join, key))
+        # Each call writes the key, and deletes only its own write. The client may have lost its connection, and be
+        # queued or hold the lock through a later call to another node.
         created = written = to_delete = done["header"]["revision"]
         if not done["succeeded"]:  # this lease is in the queue already, or holds the lock
             created, to_delete = done["responses"][0]["response_range"]["kvs"][0]["create_revision"], 0
         try:
-            while (before := await outlasting(lambda: self._last_before(name, created)))["kvs"]:
+            while (before := await retry_during_outage(lambda: self._last_before(name, created)))["kvs"]:
                 to_delete = written
-                await self._deletion(before["kvs"][0]["key"], before["header"]["revision"])
-            own = await outlasting(lambda: self._kv.range(message("RangeRequest", key=key)))
-        except asyncio.CancelledError:  # the client has gone: nobody shall wait for it
+                await self._wait_for_deletion(before["kvs"][0]["key"], before["header"]["revision"])
+            own = await retry_during_outage(lambda: self._kv.range(message("RangeRequest", key=key)))
+        except asyncio.CancelledError:  # the client has left, so its key must not block the queue
             self._clean_up(self._remove(key, to_delete))
             raise
-        except EtcdError:  # first its key goes, then it is refused: it may try again at once, and would find the key
+        except EtcdError:  # remove the key before failing: the client may retry at once, and would find it
             await asyncio.wait([self._clean_up(self._remove(key, to_delete))], timeout=TIMEOUT_S)
             raise
         if not own["kvs"] or own["kvs"][0]["create_revision"] != created:
@@ -158,8 +162,10 @@ class Locks:
         return own["header"], {"name": name, "key": key, "rev": created, "lease": lease}
 
     async def _join(self, request: Message, key: bytes) -> Message:
+        """Run the transaction that adds `key` to the queue, and clean up if the call ends before it does."""
+
         async def write() -> Message:
-            RETRY_UNTIL_KNOWN.set(True)  # or nobody could tell whether the key is this call's, and must go with it
+            RETRY_UNTIL_KNOWN.set(True)  # otherwise it is unknown whether this call wrote the key and must remove it
             return await self._kv.txn(request)
 
         joining = asyncio.create_task(write())
@@ -175,7 +181,7 @@ class Locks:
             del joining  # a failed task holds its exception, whose traceback holds this frame
 
     async def _leave(self, joining: asyncio.Task[Message], key: bytes) -> None:
-        """The client has gone before it knew that it is in the queue."""
+        """Wait for the pending join of a call that has ended, and remove the key if the join created it."""
         with suppress(EtcdError):
             done = await joining
             if done["succeeded"]:
@@ -183,8 +189,11 @@ class Locks:
         del joining  # as in `_join`
 
     async def _remove(self, key: bytes, written: int) -> None:
-        """Until it is done: a key that stayed would get the lock for a client that does not know it."""
-        with acting_as(GATEWAY):  # the user has written it, but may have lost that right since
+        """Delete a queue key if it was last written at revision `written`, and retry until that succeeds.
+
+        A leftover key would acquire the lock for a client that does not know it.
+        """
+        with acting_as(GATEWAY):  # the user wrote the key, but may have lost that permission since
             while written:
                 with suppress(EtcdError):
                     await self._kv.delete_if_unchanged(key, written)
@@ -192,7 +201,7 @@ class Locks:
                 await asyncio.sleep(RETRY_S)
 
     def _clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Goes on when the call has ended."""
+        """Run `work` in a background task that outlives the call."""
         task = asyncio.create_task(work)
         self._clean_ups.add(task)
         task.add_done_callback(self._clean_ups.discard)
@@ -202,8 +211,8 @@ class Locks:
         last = {"sort_order": DESCEND, "sort_target": BY_CREATION, "limit": 1, "max_create_revision": created - 1}
         return await self._kv.range(message("RangeRequest", **queue(name), **last))
 
-    async def _deletion(self, key: bytes, revision: int) -> None:
-        """Waits for one after this revision. Also returns if one may have been missed."""
+    async def _wait_for_deletion(self, key: bytes, revision: int) -> None:
+        """Wait until `key` is deleted after `revision`. Also return if a deletion may have been missed."""
         try:
             async with aclosing(self._watch({"key": key, "filters": [PUT]}, revision)) as responses:
                 async for response in responses:

@@ -1,4 +1,4 @@
-"""The calls HashKV and Defragment of etcd's service Maintenance. Each concerns this node alone."""
+"""HashKV and Defragment from etcd's Maintenance service. Both act on the local node only."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from food.gateway.proto.messages import Message
 from food.shared import queries
 
 NEVER_COMPACTED = -1
-ASK_EVERY_S = 0.05
+POLL_INTERVAL_S = 0.05
 
 
 class Maintenance:
@@ -20,28 +20,31 @@ class Maintenance:
         self._daemons, self._identity = daemons, identity
 
     async def hash_kv(self, request: Message) -> Message:
-        """Of the keys with all their fields at a revision; 0 is the newest. etcd's covers its history, too."""
-        newest, found, compacted = await self._daemons.query_local(queries.HASH)
+        """Return a hash of all keys and their metadata at a revision, where 0 means the newest.
+
+        Unlike etcd's hash, it does not cover the history.
+        """
+        newest, digest, compacted = await self._daemons.query_local(queries.HASH)
         revision = reached = request["revision"] if request["revision"] > 0 else newest
         refuse_if(revision > newest, FUTURE_REVISION)
         while reached < newest:
             reached, changes = await self._daemons.query_local(queries.changes_hash(reached, newest))
-            found ^= changes
+            digest ^= changes
         return {
             "header": self._identity.header(newest),
-            "hash": found & 0xFFFF_FFFF,
+            "hash": digest & 0xFFFF_FFFF,
             "compact_revision": compacted or NEVER_COMPACTED,
             "hash_revision": revision,
         }
 
     async def defragment(self, request: Message) -> Message:
-        """Returns when this node's database file has shrunk. The daemon goes on if the client gives up."""
+        """Shrink this node's database file, and return when done. The daemon continues if the client cancels."""
         refuse_if((await self._daemons.status()).revision is None, STOPPED)
         try:
-            under_way = await self._daemons.query_local(queries.BEGIN_DEFRAGMENTING)
-            while under_way:
-                await asyncio.sleep(ASK_EVERY_S)
-                under_way = await self._daemons.query_local(queries.DEFRAGMENTING)
+            in_progress = await self._daemons.query_local(queries.BEGIN_DEFRAGMENTING)
+            while in_progress:
+                await asyncio.sleep(POLL_INTERVAL_S)
+                in_progress = await self._daemons.query_local(queries.DEFRAGMENTING)
         except EtcdError as error:
             if error.reason != Reason.UNKNOWN_OPERATION:  # an older daemon's file does not shrink
                 raise

@@ -1,4 +1,4 @@
-"""The page /metrics, for Prometheus: the state of food on this node, and the calls of clients of etcd."""
+"""The Prometheus endpoint /metrics: the state of food on this node, and statistics of etcd API calls."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from food.gateway.services.call_metrics import CallMetrics
 from food.shared import queries
 from food.shared.roles import Role
 
-WRONG_KEYS = ConnectionRefusal.OTHER_KEY, ConnectionRefusal.NOT_ADMITTED  # an alert needs their series from the start
+WRONG_KEYS = ConnectionRefusal.OTHER_KEY, ConnectionRefusal.NOT_ADMITTED  # an alert needs these series from the start
 
 
 class Metrics:
@@ -45,18 +45,22 @@ class Metrics:
         return page
 
     def collect(self) -> Iterator[Metric]:
-        """Called by the registry."""
+        """Yield all metrics. The Prometheus registry calls this."""
         yield self._calls.histogram()
         for name, (text, value) in gauges(self._identity.status, self._promotions).items():
             yield GaugeMetricFamily(f"food_{name}", text, value)
-        refused = GaugeMetricFamily("food_refused_connections", "Connections refused lately", labels=["reason"])
+        refused = GaugeMetricFamily(
+            "food_refused_connections", "Connections recently refused by the daemon.", labels=["reason"]
+        )
         for reason, count in {**dict.fromkeys(WRONG_KEYS, 0), **self._identity.status.refused}.items():
             if type(count) is int:
                 refused.add_metric([str(reason)], count)
         yield refused
         if (resident := self._resident_bytes) is not None:
-            # Prometheus's usual name, which dashboards for etcd ask for. The daemon is the process that holds the data.
-            yield GaugeMetricFamily("process_resident_memory_bytes", "Memory that this node's daemon takes", resident)
+            # The standard Prometheus name, which etcd dashboards query. It reports the daemon, which holds the data.
+            yield GaugeMetricFamily(
+                "process_resident_memory_bytes", "Resident memory of this node's daemon, in bytes.", resident
+            )
         yield from admission(self.refusals, self.expiries)
         yield from counters(self._identity.status)
         yield from latency_histograms(self._identity.status)
@@ -66,13 +70,18 @@ class Metrics:
 
 
 def admission(refusals: Mapping[str, int], expiries: Mapping[str, tuple[int, int]]) -> Iterator[Metric]:
-    refused = CounterMetricFamily("food_etcd_refusals", "Requests and certificates turned away", labels=["reason"])
+    """Yield the gateway's refusal counters, and the renewal and expiry times of its certificates."""
+    refused = CounterMetricFamily(
+        "food_etcd_refusals", "Total requests and certificates refused by the gateway.", labels=["reason"]
+    )
     for reason, count in refusals.items():
         refused.add_metric([reason], count)
     yield refused
     for at, (name, text) in enumerate((("renewal", "should be renewed"), ("expiry", "expires"))):
         metric = f"food_etcd_certificate_{name}_timestamp_seconds"
-        times = GaugeMetricFamily(metric, f"When a certificate of the etcd port {text}", labels=["parameter"])
+        times = GaugeMetricFamily(
+            metric, f"Unix time at which a certificate of the etcd port {text}.", labels=["parameter"]
+        )
         for parameter, both in expiries.items():
             times.add_metric([parameter], both[at])
         if expiries:
@@ -80,9 +89,9 @@ def admission(refusals: Mapping[str, int], expiries: Mapping[str, tuple[int, int
 
 
 def failover_blockers(status: NodeStatus) -> Iterator[Metric]:
-    """Only the primary knows them."""
+    """Yield the gauge of failover blockers per node, which only the primary knows."""
     if status.failover:
-        text = "Whether writes would stop if the node `lost` were lost now, and why"
+        text = "Whether writes would stop if the node `lost` failed now; `why` gives the reason."
         blocked = GaugeMetricFamily("food_failover_blocked", text, labels=["lost", "why"])
         for node, why in status.failover.items():
             blocked.add_metric([node, why], bool(why))
@@ -90,9 +99,12 @@ def failover_blockers(status: NodeStatus) -> Iterator[Metric]:
 
 
 def legacy_conditions(status: NodeStatus) -> Metric:
-    """Of all nodes that answer this one, because a node's own gateway may be down."""
+    """Return the gauge food_trouble: the health conditions of each node, labeled with their text.
+
+    It covers all nodes that reply to this one, because a node's own gateway may be down.
+    """
     found = GaugeMetricFamily(
-        "food_trouble", "What is amiss by the food-state of `node`", labels=["node", "kind", "why"]
+        "food_trouble", "Health conditions in the food-state of `node`, as text.", labels=["node", "kind", "why"]
     )
     for member in status.stores:
         for kind, text in dict.fromkeys(member.troubles):
@@ -103,8 +115,10 @@ def legacy_conditions(status: NodeStatus) -> Metric:
 
 
 def conditions(status: NodeStatus) -> Metric:
-    """Return the same conditions as `troubles` by code, for rules that must survive a rewording."""
-    found = GaugeMetricFamily("food_condition", "Health conditions of `node`", labels=["node", "code", "severity"])
+    """Return the gauge food_condition: each node's health conditions by code, which survives a rewording."""
+    found = GaugeMetricFamily(
+        "food_condition", "Health conditions of `node`, by code.", labels=["node", "code", "severity"]
+    )
     current = ((node, one.code, one.severity) for node, each in status.conditions.items() for one in each)
     for node, code, severity in dict.fromkeys(current):
         found.add_metric([node, str(code), severity.name.lower()], 1)
@@ -112,27 +126,27 @@ def conditions(status: NodeStatus) -> Metric:
 
 
 def counters(status: NodeStatus) -> Iterator[Metric]:
-    """Without those that this node does not know."""
+    """Yield the daemon's counters, omitting those that its status lacks."""
     for name, text, timed in (
-        ("save", "Times that this node has written to its disk", status.saves),
-        ("write", "Writes of all clients that this node has answered", status.writes),
-        ("read", "Up-to-date reads and renewals of leases that this node has answered", status.reads),
+        ("save", "disk syncs on this node", status.saves),
+        ("write", "client writes handled by this node", status.writes),
+        ("read", "linearizable reads and lease renewals handled by this node", status.reads),
     ):
         if timed:
             yield CounterMetricFamily(f"food_{name}s", text, timed[0])
-            yield CounterMetricFamily(f"food_{name}_seconds", "How long these took together", timed[1])
+            yield CounterMetricFamily(f"food_{name}_seconds", "Total duration, in seconds.", timed[1])
     if status.denied is not None:
-        yield CounterMetricFamily("food_denied", "Requests that this node has denied to users", status.denied)
+        yield CounterMetricFamily("food_denied", "Total requests denied by access control on this node.", status.denied)
     if status.failures is not None:
-        text = "How often food has failed on this node since the machine's start, for Pacemaker to recover it"
+        text = "Failures of food on this node since boot that Pacemaker had to recover from."
         yield CounterMetricFamily("food_failures", text, status.failures)
 
 
 def latency_histograms(status: NodeStatus) -> Iterator[Metric]:
     """Yield the histograms of disk syncs and commits, unless the daemon is too old to send them."""
     for name, text, buckets, total in (
-        ("disk_sync", "Time to write and sync one transaction to this node's disk", status.save_buckets, status.saves),
-        ("commit", "Time from receiving a write to acknowledging it", status.write_buckets, status.writes),
+        ("disk_sync", "Time to write and sync one transaction to this node's disk.", status.save_buckets, status.saves),
+        ("commit", "Time from receiving a write to acknowledging it.", status.write_buckets, status.writes),
     ):
         if buckets and total:
             bounds, counts = zip(*buckets, strict=True)
@@ -141,34 +155,43 @@ def latency_histograms(status: NodeStatus) -> Iterator[Metric]:
 
 
 def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[str, float]]:
-    """(help, value) by name, without the values that this node does not know."""
+    """Return (help text, value) for each gauge by name, omitting values that this node does not know."""
     own = next((member for member in status.members if member.node == status.node), None)
     voting = [member for member in status.members if member.voting]
     away = [member for member in status.members if member.away]
     last, usage = promotions[-1] if promotions else None, status.usage
     found: dict[str, tuple[str, float | None]] = {
-        "up": ("Whether this node's daemon answers", status.node is not None),
-        "primary": ("Whether this node is the primary", status.role == Role.PRIMARY),
-        "primary_known": ("Whether this node reaches a majority, and a primary", status.reaches_primary),
-        "epoch": ("The number of the epoch, which rises with each promotion", status.epoch),
-        "revision": ("The newest revision here", status.revision),
-        "members": ("Nodes that vote", len(voting) if voting else None),
-        "members_in_sync": ("Those of them that are in sync", sum(member.in_sync for member in voting) or None),
-        "members_differing": ("Nodes whose state differs from this node's", len(status.differing)),
-        "alone": ("Whether one of two nodes goes on alone, on one disk", bool(away) and len(voting) == 1),
-        "failover_ready": ("Whether writes would go on after the loss of any one node", status.failover_ready),
-        "users_on": ("Whether users and roles are turned on", status.users_on),
-        "lag_entries": ("How many log entries this node lacks", own.lag if own else None),
-        "no_space": ("Whether the disk is nearly full, so that only deletes are taken", status.no_space is not None),
-        "size_bytes": ("The store's size, as the quota counts it", usage.size if usage else None),
-        "quota_bytes": ("The size beyond which writes that need room are refused", usage.quota if usage else None),
-        "full": ("Whether such writes are being refused", usage.full if usage else None),
-        "importing": ("Whether an import is unfinished, so that no key is served", status.importing is not None),
-        "memory_limit_bytes": ("Memory that this node's daemon may take", status.memory_limit_bytes),
-        "role_seconds": ("For how long this node has had its role", own.since_s if own else None),
-        "promotion_timestamp_seconds": ("When a node became primary last", last.at_ms / 1000 if last else None),
+        "up": ("Whether this node's daemon responds.", status.node is not None),
+        "primary": ("Whether this node is the primary.", status.role == Role.PRIMARY),
+        "primary_known": ("Whether this node reaches a majority and a primary.", status.reaches_primary),
+        "epoch": ("Current epoch (Raft term), which increases with each promotion.", status.epoch),
+        "revision": ("Latest revision of the store on this node.", status.revision),
+        "members": ("Number of voting members.", len(voting) if voting else None),
+        "members_in_sync": (
+            "Number of voting members that are in sync.",
+            sum(member.in_sync for member in voting) or None,
+        ),
+        "members_differing": ("Number of nodes whose state differs from this node's.", len(status.differing)),
+        "alone": ("Whether one of two nodes continues alone, without replication.", bool(away) and len(voting) == 1),
+        "failover_ready": ("Whether writes would continue after the loss of any one node.", status.failover_ready),
+        "users_on": ("Whether authentication is enabled.", status.users_on),
+        "lag_entries": ("Number of log entries by which this node lags.", own.lag if own else None),
+        "no_space": (
+            "Whether the disk is nearly full, so that only deletes are accepted.",
+            status.no_space is not None,
+        ),
+        "size_bytes": ("Size of the store as counted for the quota, in bytes.", usage.size if usage else None),
+        "quota_bytes": (
+            "Size above which writes that need more space are refused, in bytes.",
+            usage.quota if usage else None,
+        ),
+        "full": ("Whether writes are being refused because the store is at its quota.", usage.full if usage else None),
+        "importing": ("Whether an import is unfinished, so that no key is served.", status.importing is not None),
+        "memory_limit_bytes": ("Memory limit of this node's daemon, in bytes.", status.memory_limit_bytes),
+        "role_seconds": ("Time since this node took its current role, in seconds.", own.since_s if own else None),
+        "promotion_timestamp_seconds": ("Unix time of the last promotion.", last.at_ms / 1000 if last else None),
         "promotion_unserved_seconds": (
-            "How long nobody had served then",
+            "Duration of the outage before the last promotion, in seconds.",
             last.unserved_ms / 1000 if last and last.unserved_ms >= 0 else None,
         ),
     }

@@ -12,7 +12,7 @@ from food.gateway.proto.key_values import KeyValues
 from food.gateway.proto.messages import Message
 from food.shared.queries import ROW_CREATED, ROW_KEY, ROW_REVISION, ROW_VALUE, ROW_VERSION, Row
 
-LARGE_KEYS = 10_000  # take about 0.05 s to convert
+LARGE_KEYS = 10_000  # this many keys take about 0.05 s to convert
 COLUMNS = (ROW_KEY, ROW_VERSION, ROW_CREATED, ROW_REVISION, ROW_VALUE)  # by SortTarget
 NONE, ASCEND, DESCEND = 0, 1, 2  # SortOrder
 KEY, VALUE = 0, 4  # SortTarget
@@ -74,7 +74,7 @@ class Selection:
     """
 
     def __init__(self, request: Message, first_page: list[Row]):
-        """The caller has charged for `first_page`."""
+        """Start a selection with `first_page`, which the caller has already charged to the memory budget."""
         self._request = request
         self._has_bounds = any(request[name] for name in BOUNDS)
         self._limit = max(0, request["limit"])
@@ -88,7 +88,7 @@ class Selection:
         self._append(first_page)
 
     async def add(self, page: list[Row]) -> None:
-        """Raises EtcdError if the memory budget is exhausted."""
+        """Add a page of rows. Raises EtcdError if the memory budget is exhausted."""
         self._append(page)
         if self._limit and len(self._rows) > 2 * (self._limit + 1):
             await self._trim()
@@ -97,8 +97,7 @@ class Selection:
             self._charged_bytes = self._bytes
 
     async def finish(self) -> tuple[list[Row], list[Row]]:
-        """Return the rows for `build_response`, and those of them whose values it needs. Both lists are in key
-        order."""
+        """Return the rows for `build_response`, and the subset whose values it needs, both in key order."""
         await self._trim()
         return self._rows, await in_thread_if_large(self._returned_rows, len(self._rows))
 
@@ -113,7 +112,7 @@ class Selection:
         self._rows, self._bytes = await in_thread_if_large(self._best_rows, len(self._rows))
 
     def _best_rows(self) -> tuple[list[Row], int]:
-        """Return the rows within the limit and one more, which shows that there are more; and their size."""
+        """Return the rows within the limit plus one, which signals `more`, and their size in bytes."""
         rows = sorted(self._rows, key=itemgetter(ROW_KEY))
         if not self._limit:
             return rows, self._bytes

@@ -1,7 +1,7 @@
-"""The call Snapshot of etcd's service Maintenance, which `etcdctl snapshot save` makes.
+"""The Snapshot call of etcd's Maintenance service, which `etcdctl snapshot save` uses.
 
-A process of its own makes each file (snapshot_process.py), and the gateway only passes it on. In a thread, that work
-would make every request wait for Python's lock, and a slow disk or a lack of memory would hit all clients.
+A subprocess builds each file (snapshot_process.py), and the gateway only relays it. In a thread, that work would make
+every request wait for the GIL, and a slow disk or a lack of memory would affect all clients.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from food.gateway.proto.messages import Message
 from food.shared import queries
 
 CONCURRENT_MAX = 2  # each takes a process, and a temporary file as large as the store
-UNREAD_S_MAX = 60.0  # a client that reads nothing for so long loses its snapshot, so that others get theirs
+UNREAD_S_MAX = 60.0  # a snapshot is aborted if its client reads nothing for this long, to free the slot
 BLOB_BYTES = 256 * 1024
 TOO_MANY = (
     RESOURCE_EXHAUSTED,
     f"food: this node is making {CONCURRENT_MAX} snapshots already: try again when one is done",
 )
-UNREAD = RESOURCE_EXHAUSTED, f"food: the snapshot was given up, since its client read nothing for {UNREAD_S_MAX:g} s"
+UNREAD = RESOURCE_EXHAUSTED, f"food: the snapshot was aborted because the client read nothing for {UNREAD_S_MAX:g} s"
 
 
 class Snapshots:
@@ -39,32 +39,38 @@ class Snapshots:
         self._running: set[_SnapshotProcess] = set()
 
     async def snapshot(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
-        """As in etcd, the last message has the hash alone, and `remaining_bytes` does not count it."""
+        """Stream a snapshot of the store in etcd's file format.
+
+        As in etcd, the last message holds only the hash, which `remaining_bytes` does not count.
+        """
         await self._require_root()
         refuse_if(len(self._running) >= CONCURRENT_MAX, TOO_MANY)
-        maker, timer = _SnapshotProcess(), None
-        self._running.add(maker)
+        process, timer = _SnapshotProcess(), None
+        self._running.add(process)
         try:
-            revision, left = await maker.start([*self._daemons.endpoints], CALLER.get().credential)
+            revision, left = await process.start([*self._daemons.endpoints], CALLER.get().credential)
             while left:
-                blob = await maker.read(min(BLOB_BYTES, left - HASH_BYTES) or HASH_BYTES)
+                blob = await process.read(min(BLOB_BYTES, left - HASH_BYTES) or HASH_BYTES)
                 left -= len(blob)
-                timer = asyncio.get_running_loop().call_later(UNREAD_S_MAX, self._end, maker)
+                timer = asyncio.get_running_loop().call_later(UNREAD_S_MAX, self._end, process)
                 header = self._identity.header(revision)
                 yield {"header": header, "remaining_bytes": max(0, left - HASH_BYTES), "blob": blob}
                 timer.cancel()
-                refuse_if(left and maker not in self._running, UNREAD)
+                refuse_if(left and process not in self._running, UNREAD)
         finally:
             if timer:
                 timer.cancel()
-            self._end(maker)
+            self._end(process)
 
-    def _end(self, maker: _SnapshotProcess) -> None:
-        self._running.discard(maker)
-        maker.close()
+    def _end(self, process: _SnapshotProcess) -> None:
+        self._running.discard(process)
+        process.close()
 
     async def _require_root(self) -> None:
-        """The daemons judge each piece, too. But nobody else shall start a process, or take root's place."""
+        """Raise EtcdError unless the caller may administer the cluster.
+
+        The daemons also authorize each chunk, but other users must not be able to start a process or occupy a slot.
+        """
         try:
             await self._daemons.query(queries.authorize("administer"), stale=True)
         except EtcdError as error:
@@ -73,14 +79,14 @@ class Snapshots:
 
 
 class _SnapshotProcess:
-    """One process, with a socket for its standard input and output. Everything here raises EtcdError."""
+    """A snapshot subprocess, with a socket as its standard input and output. Failures raise EtcdError."""
 
     _process: Process
     _reader: asyncio.StreamReader
     _transport: asyncio.Transport | None = None
 
     async def start(self, endpoints: list[str], credential: bytes) -> tuple[int, int]:
-        """Returns the store's revision and the file's size, once the process has all keys."""
+        """Start the subprocess, and return the store's revision and the file size once it has all keys."""
         try:
             ours, theirs = socket.socketpair()
             with theirs:
@@ -88,12 +94,12 @@ class _SnapshotProcess:
                 both = theirs.fileno()
                 self._process = await asyncio.create_subprocess_exec(*_command(), stdin=both, stdout=both)
         except OSError as error:
-            raise EtcdError(RESOURCE_EXHAUSTED, f"food: no process can be started for the snapshot: {error}") from None
+            raise EtcdError(RESOURCE_EXHAUSTED, f"food: cannot start the snapshot process: {error}") from None
         self._transport.write(json.dumps({"endpoints": endpoints, "claim": credential.hex()}).encode() + b"\n")
-        said = json.loads(await self._heard(self._reader.readuntil()))
-        if "error" in said:
-            raise EtcdError(*said["error"])
-        return said["revision"], said["size"]
+        reply = json.loads(await self._await_output(self._reader.readuntil()))
+        if "error" in reply:
+            raise EtcdError(*reply["error"])
+        return reply["revision"], reply["size"]
 
     async def _connect(self, ours: socket.socket) -> asyncio.Transport:
         self._reader = asyncio.StreamReader(BLOB_BYTES)
@@ -106,24 +112,25 @@ class _SnapshotProcess:
         return transport
 
     async def read(self, size: int) -> bytes:
-        return await self._heard(self._reader.readexactly(size))
+        return await self._await_output(self._reader.readexactly(size))
 
-    async def _heard(self, reading: Awaitable[bytes]) -> bytes:
+    async def _await_output(self, reading: Awaitable[bytes]) -> bytes:
+        """Await a read from the subprocess, and raise EtcdError if the subprocess has exited."""
         try:
             return await reading
         except (asyncio.IncompleteReadError, ConnectionError):
             status = await self._process.wait()
         how = f"was killed by signal {-status}, perhaps for lack of memory" if status < 0 else "failed: see food's log"
-        raise EtcdError(INTERNAL, f"food: the process that makes the snapshot {how}")
+        raise EtcdError(INTERNAL, f"food: the snapshot process {how}")
 
     def close(self) -> None:
-        """The process then ends."""
+        """Close the socket, which makes the subprocess exit."""
         if self._transport:
             self._transport.abort()
 
 
 def _command() -> list[str]:
-    """With the food and the options of this process."""
+    """Return the subprocess's command line, with the same food package and interpreter options as this process."""
     root = str(Path(__file__).absolute().parents[3])
     code = f"import sys; sys.path.insert(0, {root!r}); from food.gateway.snapshot_process import main; main()"
     return [sys.executable, *["-E"] * sys.flags.ignore_environment, *["-s"] * sys.flags.no_user_site, "-P", "-c", code]

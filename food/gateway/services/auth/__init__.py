@@ -1,1 +1,1 @@
-"""etcd's Auth service (service.py), the check of passwords (logins.py), and the tokens that a login gives."""
+"""Authentication: etcd's Auth service (service.py), password checks (logins.py) and tokens (tokens.py)."""

@@ -1,6 +1,7 @@
-"""Checks passwords, and what a call needs that the gateway answers by itself.
+"""Password checks, and authorization of the calls that the gateway handles by itself.
 
-A failed login costs its client PENALTY_S, this node one hash, and the primary nothing: the hash is read at this node.
+A failed login costs the client a delay of PENALTY_S, this node one hash computation, and the primary nothing, because
+the stored hash is read locally.
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ from food.gateway.services.auth.tokens import Tokens
 from food.shared import credentials, passwords, queries
 from food.shared.codec import pack
 
-PENALTY_S = 0.5  # by then this node also knows of a user that was made a moment ago
-WAITING_MAX = 200  # for their hash: 10 s of work
-RIGHT_MAX = 10_000  # passwords that were checked, and need not be again: Go's client logs in for each new stream
-REFRESH_EVERY_S = 5.0  # the tokens' ends, and the cluster's secret, which may be changed while food runs
-BUSY = UNAVAILABLE, "food: too many passwords wait to be checked: try again"  # clients repeat a call only at this code
+PENALTY_S = 0.5  # also long enough for this node to learn of a user that was just created
+WAITING_MAX = 200  # queued hash computations: 10 s of work
+RIGHT_MAX = 10_000  # cached successful password checks: the Go client logs in for each new stream
+REFRESH_EVERY_S = 5.0  # for token expiries and the cluster's secret, which may change at run time
+BUSY = UNAVAILABLE, "food: too many passwords wait to be checked: try again"  # clients retry only on this code
 CHECK_S = 0.5
 NO_KEYS = UNAVAILABLE, "food: logins need the cluster's keys, and this gateway has none: is plaintext set?"
 
@@ -40,23 +41,24 @@ class Logins:
     def __init__(self, daemons: Daemons, identity: Identity, refusals: Refusals):
         self.tokens = Tokens()
         self._daemons, self._identity, self._refusals = daemons, identity, refusals
-        self._hasher = ThreadPoolExecutor(1)  # a flood of logins takes one processor at most
+        self._hasher = ThreadPoolExecutor(1)  # a flood of logins uses at most one CPU
         self._waiting = 0
-        self._pepper = os.urandom(passwords.HASH_BYTES)  # of this process, for the keys of these two:
-        self._checks: dict[bytes, asyncio.Task[bool]] = {}  # under way
-        self._right: set[bytes] = set()
-        self._users_on = False  # as last heard
+        self._pepper = os.urandom(passwords.HASH_BYTES)  # per-process HMAC key for the keys of the next two fields
+        self._checks: dict[bytes, asyncio.Task[bool]] = {}  # in progress
+        self._verified: set[bytes] = set()
+        self._users_on = False  # as last reported
 
     async def refresh(self) -> None:
+        """Reload the token signing secret, and exchange token expiries with the daemons."""
         with suppress(EtcdError):
             self.tokens.use_secret(await self._daemons.secret(), self._identity.cluster)
         if self._identity.status.users_on is not None:
             self._users_on = self._identity.status.users_on
-        ends = self.tokens.expiries
-        ends.merge(None, time.time())
+        expiries = self.tokens.expiries
+        expiries.merge(None, time.time())
         if self._users_on:
-            for table in await self._daemons.exchange_token_expiries(ends.pack()):
-                ends.merge(table, time.time())
+            for table in await self._daemons.exchange_token_expiries(expiries.pack()):
+                expiries.merge(table, time.time())
 
     async def run(self) -> None:
         while True:
@@ -64,11 +66,17 @@ class Logins:
             await self.refresh()
 
     def begin_call(self, token: str, common_name: str | None) -> None:
-        """Both servers call this first in each call's task."""
+        """Set the current call's user from its token or certificate.
+
+        The gRPC and JSON transports call this in each call's task, before its handler.
+        """
         CALLER.set(self.tokens.caller(token, common_name))
 
     async def require(self, need: str) -> None:
-        """`need`: "log in" or "administer". Raises EtcdError. Without users, such calls work while no daemon does."""
+        """Raise EtcdError unless the current user may do `need`, which is "log in" or "administer".
+
+        With authentication disabled, this succeeds even if no daemon replies.
+        """
         try:
             async with asyncio.timeout(None if self._users_on else CHECK_S):
                 self._users_on = await self._daemons.query(queries.authorize(need), stale=True)
@@ -80,9 +88,10 @@ class Logins:
     # --- Passwords ---
 
     async def hash_password(self, password: str) -> bytes:
-        return await self._in_turn(passwords.hash_password, password.encode(errors="replace"))
+        return await self._run_in_hasher(passwords.hash_password, password.encode(errors="replace"))
 
-    async def _in_turn(self, work: Callable[..., Found], *args: bytes) -> Found:
+    async def _run_in_hasher(self, work: Callable[..., Found], *args: bytes) -> Found:
+        """Run `work` in the hashing thread. Raises EtcdError if too many jobs are queued."""
         refuse_if(self._waiting >= WAITING_MAX, BUSY)
         self._waiting += 1
         try:
@@ -91,6 +100,7 @@ class Logins:
             self._waiting -= 1
 
     async def authenticate(self, request: Message) -> Message:
+        """Handle Auth.Authenticate: verify the password and issue a token."""
         name, password = request["name"], request["password"].encode(errors="replace")
         if credentials.for_user(name) == credentials.NOBODY:  # no user has such a name
             name = ""
@@ -99,15 +109,18 @@ class Logins:
             await asyncio.sleep(PENALTY_S)
             tried, user = user, await self._user(name, stale=True)
             if user == tried or not await self._matches(name, password, user):
-                raise self._failed(name, user)
+                raise self._login_failure(name, user)
         newest = await self._user(name, stale=False)
         if not newest or (newest != user and not await self._matches(name, password, newest)):
-            raise self._failed(name, newest)
+            raise self._login_failure(name, newest)
         refuse_if(not self.tokens.has_key, NO_KEYS)
         return {"header": self._identity.header(), "token": self.tokens.issue(name, newest[1])}
 
     async def _user(self, name: str, stale: bool) -> queries.Password | None:
-        """Its password's hash and its generation; None if there is no such user. Raises EtcdError if users are off."""
+        """Return a user's password hash and generation, or None if there is no such user.
+
+        Raises EtcdError if authentication is disabled.
+        """
         with acting_as(GATEWAY):
             enabled, user = await self._daemons.query_auth(queries.login(name), stale=stale) or (False, None)
         if not enabled and stale:
@@ -116,20 +129,27 @@ class Logins:
         return user
 
     async def has_password(self, name: str, password: str) -> bool:
-        """Whether setting it would change nothing that anybody wants changed. Raises EtcdError for all but root."""
+        """Return whether the user already has this password, stored in a hash that needs no upgrade from bcrypt.
+
+        Raises EtcdError unless the caller is root.
+        """
         _, user = await self._daemons.query_auth(queries.login(name)) or (False, None)
         if not user or passwords.is_bcrypt(user[0]):
             return False
         return await self._matches(name, password.encode(errors="replace"), user)
 
     async def _matches(self, name: str, password: bytes, user: Any) -> bool:
-        """Equal checks are made once. The name counts, or the time would tell which names have no user."""
+        """Return whether the password matches the user's stored hash.
+
+        Identical checks share one computation. The name is part of the cache key, because otherwise the timing would
+        reveal which users do not exist.
+        """
         stored = user[0] if user else b""
         key = hmac.digest(self._pepper, pack([name, stored, password]), "sha256")
-        if key in self._right:
+        if key in self._verified:
             return True
         if key not in self._checks:
-            self._checks[key] = asyncio.create_task(self._in_turn(passwords.verify_password, password, stored))
+            self._checks[key] = asyncio.create_task(self._run_in_hasher(passwords.verify_password, password, stored))
             self._checks[key].add_done_callback(partial(self._on_checked, key))
         try:
             return await asyncio.shield(self._checks[key])
@@ -139,11 +159,14 @@ class Logins:
     def _on_checked(self, key: bytes, check: asyncio.Task[bool]) -> None:
         del self._checks[key]
         if not check.cancelled() and not check.exception() and check.result():
-            if len(self._right) >= RIGHT_MAX:
-                self._right.clear()
-            self._right.add(key)
+            if len(self._verified) >= RIGHT_MAX:
+                self._verified.clear()
+            self._verified.add(key)
 
-    def _failed(self, name: str, user: Any) -> EtcdError:
-        """An unknown name is not logged: it may be a password that was typed in the wrong place."""
-        self._refusals.add("login", f"a wrong password for the user {name!a}" if user else "a login of an unknown user")
+    def _login_failure(self, name: str, user: Any) -> EtcdError:
+        """Record a failed login, and return the error for the client.
+
+        An unknown user name is not logged: it may be a password typed into the wrong field.
+        """
+        self._refusals.add("login", f"wrong password for user {name!a}" if user else "login as an unknown user")
         return EtcdError(*LOGIN_FAILED)

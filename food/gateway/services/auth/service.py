@@ -1,4 +1,4 @@
-"""Etcd's Auth service: users and roles. The daemons keep them, and judge who may change them. Logins: logins.py."""
+"""etcd's Auth service for users and roles. The daemons store them and authorize changes; logins.py handles logins."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from food.shared import queries
 from food.shared.passwords import PASSWORD_BYTES_MAX
 
 NO_HASHES = UNIMPLEMENTED, "food: hashedPassword is not supported: send the password"
-LONG_PASSWORD = INVALID_ARGUMENT, f"food: a password has at most {PASSWORD_BYTES_MAX} bytes"
+LONG_PASSWORD = INVALID_ARGUMENT, f"food: the password exceeds the limit of {PASSWORD_BYTES_MAX} bytes"
 OLDER_PRIMARY = FAILED_PRECONDITION, "food: users and roles need food 0.2.0 or newer on every member: update them"
 
 
@@ -37,7 +37,7 @@ class Auth:
             revision = await self._daemons.execute(queries.change_users(change, [*args]))
         except EtcdError as error:
             refuse_if(error.reason == Reason.UNKNOWN_OPERATION, OLDER_PRIMARY)
-            if error.reason != Reason.NO_USERS:  # then there is nothing to change
+            if error.reason != Reason.NO_USERS:  # without any users, there is nothing to change
                 raise
             revision = 0
         return {"header": self._identity.header(revision)}
@@ -47,7 +47,10 @@ class Auth:
         return parse_users(found) if found else NO_USERS
 
     async def _table_for(self, user: str = "", role: str = "") -> Users:
-        """As in etcd, users may look at themselves and at their own roles."""
+        """Return the user table if the caller may look up this user or role.
+
+        As in etcd, users may look up themselves and their own roles. Anything else needs root.
+        """
         await self._logins.require("log in")
         with acting_as(GATEWAY):
             table = await self._table()
@@ -58,7 +61,7 @@ class Auth:
     async def _hash_of(self, request: Message) -> bytes:
         refuse_if(request["hashedPassword"] and not request["password"], NO_HASHES)
         refuse_if(len(request["password"].encode(errors="replace")) > PASSWORD_BYTES_MAX, LONG_PASSWORD)
-        await self._logins.require("administer")  # before the work
+        await self._logins.require("administer")  # authorize before the expensive hashing
         return await self._logins.hash_password(request["password"])
 
     async def enable(self, request: Message) -> Message:
@@ -84,14 +87,17 @@ class Auth:
         return {"header": self._identity.header(), "roles": user.roles}
 
     async def list_users(self, request: Message) -> Message:
-        """Without the built-in one: programs take this list for the users that they have made."""
+        """List the users, except the built-in one: programs assume that they created every user in the list."""
         return {"header": self._identity.header(), "users": sorted((await self._table()).users.keys() - {SHARED})}
 
     async def delete_user(self, request: Message) -> Message:
         return await self._change("delete_user", request["name"])
 
     async def change_password(self, request: Message) -> Message:
-        """The same one again, as tools for configuration set it, ends no login."""
+        """Change a user's password.
+
+        Setting the same password again, as configuration management tools do, does not invalidate the user's tokens.
+        """
         hashed = await self._hash_of(request)
         if await self._logins.has_password(request["name"], request["password"]):
             return {"header": self._identity.header()}

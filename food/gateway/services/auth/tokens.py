@@ -1,8 +1,9 @@
-"""The tokens of clients that have logged in. Each names a user, its generation and an end, under a signature.
+"""Authentication tokens. Each is a signed user name, user generation and expiry time.
 
-Every gateway has the key, so a token outlives a failover, and a login writes nothing. The daemons check the generation:
-a new password or a deleted user ends all tokens at once. The end is a time of day, and is checked when a call begins.
-Each call puts it off (shared/token_expiry.py). Only the renewal of a lease ignores it: see leases.py.
+Every gateway has the signing key, so a token survives a failover, and a login writes nothing. The daemons check the
+generation, so changing the password or deleting the user invalidates all of that user's tokens at once. The expiry is a
+wall-clock time, checked when a call starts, and each call extends it (shared/token_expiry.py). Only lease renewals
+ignore it: see leases.py.
 """
 
 from __future__ import annotations
@@ -17,20 +18,21 @@ from food.gateway.backend.caller import NOBODY, Caller
 from food.shared import credentials
 from food.shared.token_expiry import DIGEST_BYTES, TokenExpiries
 
-TOKEN_S = 300  # without use, as in etcd
-STEP_S = 10  # an end is put off by so much more, so a client that logs in for one call leaves no trace
+TOKEN_S = 300  # idle lifetime, as in etcd
+STEP_S = 10  # added to each expiry, so a client that logs in for one call needs no entry in the expiry table
 KNOWN_MAX = 10_000
 TOKEN_CHARS_MAX = 300
 SIGNATURE_BYTES = 16
-NUMBERS = Struct(">QQ")  # the generation and the end
-# No user has generation 1. So the daemons call this an old login while users are on, and else ignore it, as etcd does.
+NUMBERS = Struct(">QQ")  # the generation and the expiry
+# No user has generation 1. So the daemons reject this as an outdated login if authentication is enabled, and otherwise
+# ignore it, as etcd does.
 INVALID = Caller(credentials.for_user("-", 1))
 
 
 class Tokens:
     def __init__(self) -> None:
         self._key = b""
-        self._known: dict[str, tuple[Caller, int, bytes]] = {}  # with the signed end, and the digest
+        self._known: dict[str, tuple[Caller, int, bytes]] = {}  # verified tokens: caller, signed expiry, digest
         self.expiries = TokenExpiries()
 
     @property
@@ -48,20 +50,24 @@ class Tokens:
         return urlsafe_b64encode(self._signature(signed) + signed).decode()
 
     def caller(self, token: str, common_name: str | None) -> Caller:
-        """`common_name` is that of a verified certificate. It counts if there is no token."""
+        """Return the caller that a token identifies, and extend the token's expiry.
+
+        Without a token, use `common_name`, which comes from a verified client certificate.
+        """
         if not token:
             return Caller(credentials.for_user(common_name), common_name) if common_name else NOBODY
-        caller, signed_end, digest = self._known.get(token) or self._verified(token)
+        caller, signed_expiry, digest = self._known.get(token) or self._verify(token)
         if not digest:
             return INVALID
-        now, end = time.time(), max(signed_end, self.expiries.get(digest, 0))
-        if now >= end:
+        now, expiry = time.time(), max(signed_expiry, self.expiries.get(digest, 0))
+        if now >= expiry:
             return INVALID._replace(expired=caller.credential)
-        if end < now + TOKEN_S:
+        if expiry < now + TOKEN_S:
             self.expiries[digest] = int(now) + TOKEN_S + STEP_S
         return caller
 
-    def _verified(self, token: str) -> tuple[Caller, int, bytes]:
+    def _verify(self, token: str) -> tuple[Caller, int, bytes]:
+        """Verify a token's signature, and return its caller, signed expiry and digest. The digest is b"" if invalid."""
         try:
             data = urlsafe_b64decode(token.removeprefix("Bearer ")) if len(token) <= TOKEN_CHARS_MAX else b""
         except ValueError:
@@ -69,12 +75,12 @@ class Tokens:
         signature, signed = data[:SIGNATURE_BYTES], data[SIGNATURE_BYTES:]
         if not self._key or not hmac.compare_digest(signature, self._signature(signed)):
             return INVALID, 0, b""
-        generation, ends = NUMBERS.unpack_from(signed)
+        generation, signed_expiry = NUMBERS.unpack_from(signed)
         name = signed[NUMBERS.size :].decode()
         if len(self._known) >= KNOWN_MAX:
             self._known.clear()
         digest = blake2b(signature, digest_size=DIGEST_BYTES).digest()
-        found = self._known[token] = Caller(credentials.for_user(name, generation), name), ends, digest
+        found = self._known[token] = Caller(credentials.for_user(name, generation), name), signed_expiry, digest
         return found
 
     def _signature(self, signed: bytes) -> bytes:

@@ -1,10 +1,10 @@
 """etcd's Watch service.
 
-service.py      a client's requests
-feed.py         takes the changes to the watches
-history.py      asks the daemons
-permissions.py  ends watches whose users may not read their keys
-stream.py       what waits for a client to read it
-events.py       the changes in etcd's form
+service.py      handles a client's watch requests
+feed.py         delivers changes to the watches
+history.py      fetches changes from the daemons
+permissions.py  cancels watches whose users may not read their keys
+stream.py       queues responses until the client reads them
+events.py       converts changes to etcd's events
 span_index.py   finds watches by key
 """

@@ -1,4 +1,4 @@
-"""A daemon's changes as etcd's events. Each is built and encoded once, however many watches get it."""
+"""Conversion of a daemon's changes to etcd's events. Each is built and encoded once, and shared by all watches."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from food.gateway.proto.messages import SCHEMAS, Message, encode, to_json
 from food.gateway.services.kv import Span
 from food.shared.queries import ROW_KEY, ROW_REVISION
 
-PUT, DELETE = 0, 1  # EventType, and the FilterType that leaves it out
-EVENT_BYTES = 200  # that a response or an event takes besides its keys and values
-IDS_KEPT = 10_000  # encoded numbers of watches
+PUT, DELETE = 0, 1  # EventType, and the FilterType that filters it out
+EVENT_BYTES = 200  # overhead of a response or an event, on top of its keys and values
+IDS_KEPT = 10_000  # size of the cache of encoded watch IDs
 RESPONSE = SCHEMAS["WatchResponse"]
 
 
 class Header(dict[str, Any]):
-    """Shared by many responses, so nobody may change it."""
+    """A response header that caches its protobuf encoding. It is shared by many responses: do not modify it."""
 
     protobuf = b""
 
 
 class Event(dict[str, Any]):
-    """Shared by many responses, so nobody may change it."""
+    """A watch event that caches its encodings. It is shared by many responses: do not modify it."""
 
     __slots__ = ("json", "lacks_previous", "protobuf", "revision", "size")
 
@@ -33,7 +33,7 @@ class Event(dict[str, Any]):
         super().__init__(type=kind, kv=kv)
         self.revision: int = kv["mod_revision"]
         self.size = EVENT_BYTES + len(kv["key"]) + len(kv.get("value", b""))
-        self.lacks_previous = lacks_previous  # the watch wants it, and the daemon has left it out
+        self.lacks_previous = lacks_previous  # the watch wants prev_kv, but the daemon omitted it
         self.protobuf = b""
         self.json: Message | None = None
         if previous:
@@ -42,7 +42,7 @@ class Event(dict[str, Any]):
 
 
 class Events(list[Event]):
-    """The oldest first."""
+    """A list of watch events, oldest first, with their total size."""
 
     __slots__ = ("lack_previous", "size")
 
@@ -53,12 +53,12 @@ class Events(list[Event]):
 
 
 class EventsResponse(dict[str, Any]):
-    """A WatchResponse of `header`, `watch_id`, `events`, and perhaps `fragment`."""
+    """A WatchResponse with the fields `header`, `watch_id`, `events` and optionally `fragment`."""
 
     __slots__ = ()
 
     def protobuf(self) -> bytes:
-        """Protobuf's fields can be encoded one by one, and joined."""
+        """Encode the response as protobuf, by joining the cached encodings of its fields."""
         header = self["header"]
         header.protobuf = header.protobuf or encode(RESPONSE, {"header": dict(header)})
         parts = [header.protobuf, _encoded(self["watch_id"], "fragment" in self)]
@@ -79,10 +79,10 @@ def _encoded(watch_id: int, fragment: bool) -> bytes:
 
 
 class Batch:
-    """One answer of a daemon: all changes of the keys that it was asked for, up to `revision`."""
+    """One reply from a daemon: all changes to the requested keys, up to `revision`."""
 
     def __init__(self, header: Message, changes: Sequence[Any]):
-        """`changes` are [row, row before], as in food/core/watches.py."""
+        """Index `changes` by key. Each is a pair [row, previous row], as in food/core/watches.py."""
         self.header = Header(header)
         self.revision: int = header["revision"]
         self._changes = changes
@@ -93,10 +93,11 @@ class Batch:
 
     @property
     def revisions(self) -> int:
-        """How many have changed something."""
+        """The number of distinct revisions among the changes."""
         return len({row[ROW_REVISION] for row, _ in self._changes})
 
     def events_for(self, keys: Span, prev_kv: bool) -> Events:
+        """Return the events within a key range, in revision order."""
         found = self._lists.get((keys, prev_kv))
         if found is None:
             first, end = keys

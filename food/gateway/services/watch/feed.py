@@ -1,14 +1,17 @@
-"""Takes the daemons' changes to the watches. **A watch gets every change once and in order, or is told "compacted".**
+"""Delivery of the daemons' changes to the watches.
 
-A watch is in one of three places:
+**A watch gets every change once and in order, or is canceled as "compacted".** It is in one of three states:
 
-- It follows the feed: one question for all keys, usually to this node's daemon, whose answers are passed on by key.
-- It asks a daemon by itself, once, for what came after the revision that its client has named.
-- It is behind, because there was more, or because its client reads slowly. It then catches up from the daemons'
-  history, together with the others of its stream. Nothing is kept for it here.
+Following: it is served by the feed, a single poll for all keys, usually to the local daemon, whose replies are
+dispatched by key.
 
-Invariant: a watch is only told from an answer to a question that began at or before its `after`, and `after` only
-rises with what it was told. So there is no gap. Only a question that it has asked by itself can cancel it.
+Querying: it sends one query of its own, for the changes after the revision that its client named.
+
+Behind: there were more changes, or its client reads slowly. It catches up from the daemons' history, together with the
+other lagging watches of its stream. Nothing is buffered for it here.
+
+Invariant: a watch gets events only from a query that started at or before its `after`, and `after` advances only with
+what was delivered. So there is no gap. Only a watch's own query can cancel it as compacted.
 """
 
 from __future__ import annotations
@@ -29,29 +32,30 @@ from food.gateway.services.watch.span_index import SpanIndex
 from food.gateway.services.watch.stream import NO_ID, Stream, Watcher
 
 PROGRESS_S = 600.0  # etcd's default
-WORK_MAX = 5_000  # watches and events that are told at a time: about 10 ms
+WORK_MAX = 5_000  # watches and events to process before yielding to the event loop: about 10 ms
 ALL_KEYS = b"", None
 
 
 class Feed:
     def __init__(self, history: History, identity: Identity):
         self.streams: dict[Stream, None] = {}
-        self.after = 0  # those that follow were told all changes up to this revision, or are being told
-        self.progress_s = PROGRESS_S  # between reports to quiet watches; they come up to a second later
+        self.after = 0  # following watches have received, or are receiving, all changes up to this revision
+        self.progress_s = PROGRESS_S  # interval of progress notifications, which may be up to a second late
         self._history, self._identity = history, identity
         self._following = SpanIndex[Watcher]()
         self._delivering = False
         self._wanted = asyncio.Event()
-        self._reports: dict[Stream, int] = {}  # these have asked for their progress, when this revision was known
+        # Streams with a pending progress request, and the revision known at that time.
+        self._reports: dict[Stream, int] = {}
 
-    # --- Watches come and go ---
+    # --- Adding and removing watches ---
 
     def add(self, watcher: Watcher) -> None:
         self._skip_ahead()
         if watcher.after >= self.after:
             self._follow(watcher)
         else:
-            self._ask_alone(watcher)
+            self._start_own_query(watcher)
 
     def remove(self, watcher: Watcher) -> None:
         watcher.closed = True
@@ -63,10 +67,12 @@ class Feed:
         if watcher.querying:
             cancel_and_free(watcher.querying)
 
-    def cancel(self, watcher: Watcher, why: Message) -> None:
+    def cancel(self, watcher: Watcher, reason_fields: Message) -> None:
         if not watcher.closed:
             self.remove(watcher)
-            watcher.stream.put({"header": self._identity.header(), "watch_id": watcher.id, "canceled": True, **why})
+            watcher.stream.put(
+                {"header": self._identity.header(), "watch_id": watcher.id, "canceled": True, **reason_fields}
+            )
 
     def end(self, stream: Stream, error: EtcdError) -> None:
         stream.end(error)
@@ -82,7 +88,7 @@ class Feed:
             self.end(stream, EtcdError(*error.args))
 
     def _skip_ahead(self) -> None:
-        """While nobody follows, the feed stands still, and need not tell what has happened meanwhile."""
+        """Advance the feed to the newest known revision if no watch follows it, since no watch needs the gap."""
         if not self._following:
             self.after = max(self.after, self._identity.revision)
 
@@ -92,17 +98,18 @@ class Feed:
         self._following.add(watcher.keys, watcher)
         self._wanted.set()
 
-    def _leave(self, watcher: Watcher, told: int) -> None:
-        """The feed goes on without it. `told`: how far it has served it."""
+    def _detach(self, watcher: Watcher, delivered: int) -> None:
+        """Take a watch off the feed, which has served it up to revision `delivered`, so that it catches up."""
         self._following.remove(watcher.keys, watcher)
         watcher.following = False
-        if watcher.after > told:  # only a daemon knows whether the revision that it has waited for came, or was skipped
-            self._ask_alone(watcher)
+        if watcher.after > delivered:  # only a daemon knows whether its start revision occurred or was skipped
+            self._start_own_query(watcher)
         else:
-            watcher.after = told
+            watcher.after = delivered
             self._place(watcher)
 
     def _place(self, watcher: Watcher) -> None:
+        """Attach a watch to the feed if it is up to date, or else let it catch up with its stream."""
         stream = watcher.stream
         if watcher.after >= self.after:
             stream.behind.pop(watcher, None)
@@ -124,31 +131,33 @@ class Feed:
             self._send_reports()
             if clock() >= notify_at:
                 notify_at = clock() + self.progress_s
-                self._notify()
+                self._notify_idle_watches()
 
-    async def _step(self, told: int) -> None:
+    async def _step(self, delivered: int) -> None:
+        """Poll for the changes after revision `delivered`, and deliver them to the following watches."""
         try:
-            revision, changes = await self._history.changes(ALL_KEYS, told)
-        except Compacted as compacted:  # also if one revision is too large for an answer, which few watches may concern
+            revision, changes = await self._history.changes(ALL_KEYS, delivered)
+        # Also raised for a revision too large for one reply, which may concern few watches.
+        except Compacted as compacted:
             self.after = max(self.after, compacted.revision, self._identity.revision)
-            return self._send_back(lambda watcher: watcher.after < self.after, told)
+            return self._detach_matching(lambda watcher: watcher.after < self.after, delivered)
         except EtcdError as error:
             return self.end_all(error)
-        if self.after != told:  # it has skipped ahead meanwhile
+        if self.after != delivered:  # the feed has skipped ahead meanwhile
             return None
         batch = Batch(self._identity.header(revision), changes)
         self.after, self._delivering = revision, True
-        if batch.revisions < revision - told:
-            # The revisions have jumped. Whoever waits for one of those between may have it from another history.
-            self._send_back(lambda watcher: told < watcher.after < revision, told)
+        if batch.revisions < revision - delivered:
+            # The revisions have jumped. A watch that starts inside the gap may have its revision from another history.
+            self._detach_matching(lambda watcher: delivered < watcher.after < revision, delivered)
         watchers = self._following.candidates(batch.keys)
-        await self._deliver(batch, watchers, attrgetter("following"), lambda watcher: self._leave(watcher, told))
+        await self._deliver(batch, watchers, attrgetter("following"), lambda watcher: self._detach(watcher, delivered))
         self._delivering = False
         return None
 
-    def _send_back(self, concerns: Callable[[Watcher], bool], told: int) -> None:
-        for watcher in [*filter(concerns, self._following)]:
-            self._leave(watcher, told)
+    def _detach_matching(self, matches: Callable[[Watcher], bool], delivered: int) -> None:
+        for watcher in [*filter(matches, self._following)]:
+            self._detach(watcher, delivered)
 
     async def _deliver(
         self,
@@ -157,12 +166,15 @@ class Feed:
         is_served: Callable[[Watcher], bool],
         if_full: Callable[[Watcher], None] | None = None,
     ) -> None:
-        """Without `if_full`, the batch is queued in any case."""
+        """Queue a batch's events for each of the watches for which `is_served` is true.
+
+        If a watch's stream is full, call `if_full` instead. Without `if_full`, queue the events regardless.
+        """
         work = 0
         for watcher in watchers:
             if work >= WORK_MAX:
                 work = 0
-                await asyncio.sleep(0)  # the guardian kills a gateway that stands still
+                await asyncio.sleep(0)  # the guardian kills a gateway whose event loop stalls
             if is_served(watcher):
                 events = watcher.pending_events(batch)
                 work += 1 + len(batch.events_for(watcher.keys, watcher.prev_kv)) if watcher.filters else 1 + len(events)
@@ -174,11 +186,12 @@ class Feed:
 
     # --- Catching up ---
 
-    def _ask_alone(self, watcher: Watcher) -> None:
+    def _start_own_query(self, watcher: Watcher) -> None:
         watcher.stream.behind.pop(watcher, None)
-        watcher.querying = asyncio.create_task(self._alone(watcher))
+        watcher.querying = asyncio.create_task(self._run_own_query(watcher))
 
-    async def _alone(self, watcher: Watcher) -> None:
+    async def _run_own_query(self, watcher: Watcher) -> None:
+        """Query the changes that one watch has missed, and deliver them or cancel the watch as compacted."""
         stream = watcher.stream
         CALLER.set(stream.caller)  # this task may have been started for another client
         try:
@@ -188,11 +201,11 @@ class Feed:
         except Exception as error:
             self.end(stream, error if isinstance(error, EtcdError) else internal_error(error))
         else:
-            if watcher.closed:  # by the guard, in this very task
+            if watcher.closed:  # by the permission check, within this task
                 return
             batch = Batch(self._identity.header(revision), changes)
             events = watcher.pending_events(batch)
-            if not (events and stream.is_full):  # or else it asks again when there is room
+            if not (events and stream.is_full):  # otherwise it queries again when the queue has space
                 if events:
                     stream.put_events(watcher, batch.header, events)
                 watcher.after = max(watcher.after, revision)
@@ -201,21 +214,25 @@ class Feed:
         self._send_reports()
 
     async def _catch_up(self, stream: Stream) -> None:
-        """One question at a time, and only when the client has read enough: so a stream holds little, whatever it has
-        missed."""
+        """Catch up a stream's lagging watches from the daemons' history.
+
+        Only one query runs at a time, and only while the stream's queue has space. So a stream buffers little, however
+        much it has missed.
+        """
         try:
             while stream.behind:
                 if stream.is_full:
                     await stream.drain()
                     self._skip_ahead()
                 else:
-                    await self._together([*stream.behind])
+                    await self._catch_up_step([*stream.behind])
                     self._send_reports()
             stream.catching_up = None
         except Exception as error:
             self.end(stream, error if isinstance(error, EtcdError) else internal_error(error))
 
-    async def _together(self, watchers: Sequence[Watcher]) -> None:
+    async def _catch_up_step(self, watchers: Sequence[Watcher]) -> None:
+        """Fetch and deliver the next batch for several lagging watches, with one query that covers all their keys."""
         after, ends = min(watcher.after for watcher in watchers), [watcher.keys[1] for watcher in watchers]
         keys = min(watcher.keys[0] for watcher in watchers), max(filter(None, ends)) if all(ends) else None
         try:
@@ -223,7 +240,7 @@ class Feed:
         except Compacted as compacted:
             for watcher in watchers:
                 if not watcher.closed and watcher.after <= max(after, compacted.revision - 1):
-                    self._ask_alone(watcher)
+                    self._start_own_query(watcher)
             return
         batch = Batch(self._identity.header(revision), changes)
         await self._deliver(batch, watchers, lambda watcher: not watcher.closed)
@@ -232,11 +249,14 @@ class Feed:
                 watcher.after = max(watcher.after, revision)
                 self._place(watcher)
 
-    # --- Progress. A client goes on after the revision of a report, so it must have got all up to there, and no more.
+    # --- Progress notifications. A client resumes after the notified revision, so it must have received all events up
+    # to that revision, and none after it.
 
     def report_progress(self, stream: Stream) -> None:
-        """Answers once all watches of the stream have got what this gateway knows of. As in etcd, there is no answer
-        if one of them begins in the future."""
+        """Send a progress notification once all watches of the stream have reached the newest known revision.
+
+        As in etcd, nothing is sent if one of the watches starts at a future revision.
+        """
         known = self._identity.revision
         if stream.watchers and all(watcher.after <= known for watcher in stream.watchers.values()):
             self._reports.setdefault(stream, known)
@@ -244,15 +264,16 @@ class Feed:
 
     def _send_reports(self) -> None:
         for stream, known in [*self._reports.items()] if not self._delivering else ():
-            if known <= self.after and not stream.behind and all(map(self._is_level, stream.watchers.values())):
+            if known <= self.after and not stream.behind and all(map(self._is_in_sync, stream.watchers.values())):
                 del self._reports[stream]
                 stream.put({"header": self._identity.header(self.after), "watch_id": NO_ID})
 
-    def _notify(self) -> None:
+    def _notify_idle_watches(self) -> None:
+        """Send the periodic progress notification to each watch that wants one and has had no events."""
         for watcher in self._following:
-            if watcher.progress and watcher.quiet and self._is_level(watcher) and not watcher.stream.is_full:
+            if watcher.progress and watcher.quiet and self._is_in_sync(watcher) and not watcher.stream.is_full:
                 watcher.stream.put({"header": self._identity.header(self.after), "watch_id": watcher.id})
             watcher.quiet = True
 
-    def _is_level(self, watcher: Watcher) -> bool:
+    def _is_in_sync(self, watcher: Watcher) -> bool:
         return watcher.following and watcher.after <= self.after

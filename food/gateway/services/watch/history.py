@@ -1,6 +1,6 @@
-"""What watches ask the daemons, and what can still be told where the history ends.
+"""The watches' queries to the daemons, with fallbacks for revisions older than the retained history.
 
-Whatever is returned here is exact: if a change may be missing, the answer is Compacted.
+Every result is exact: if a change might be missing, Compacted is raised instead.
 """
 
 from __future__ import annotations
@@ -21,26 +21,27 @@ from food.gateway.services.watch.events import Event
 from food.shared import queries
 from food.shared.queries import ROW_KEY
 
-# If no daemon has answered a question for so long, all streams end, unless a failover is the reason (connectivity.py).
-# Daemons answer after 1 s at the latest, and after 1.2 s another one is asked. A node that is cut off answers for
-# another isolation_ms (1.5 s) before it refuses to. Clients are promised that both together take about 5 s.
+# If no daemon replies to a poll within this time, all streams end, unless a failover is the cause (connectivity.py). A
+# daemon replies within 1 s, and after 1.2 s another one is tried. An isolated node keeps replying for another
+# isolation_ms (1.5 s) before it refuses. Clients are promised that both together take about 5 s.
 FOLLOW_S = 3.3
-RETRY_S = 1.0  # the pause for a client that would be told "compacted" again at once
+RETRY_S = 1.0  # delay for a client that would otherwise get "compacted" again at once
 SAME_HISTORY_MAX = 10**9 // 2  # revisions jump by more after `foodctl member survive`
 PAGE_KEYS = 1_000
 
-Changes = tuple[int, Sequence[Any]]  # a revision, and [row, row before] of all changes up to it
+Changes = tuple[int, Sequence[Any]]  # a revision, and [row, previous row] for all changes up to it
 
 
 class History:
     def __init__(self, daemons: Daemons, identity: Identity, on_users: Callable[[int], Awaitable[None]]):
-        """`on_users` gets the hash of the users that comes with an answer, before that is passed on."""
+        """Store `on_users`, which is awaited with each reply's user table hash before the reply is passed on."""
         self._daemons, self._identity, self._on_users = daemons, identity, on_users
 
     async def start_revision(self, resumed: bool = False) -> int:
-        """The revision after which a new watch begins. Raises EtcdError.
+        """Return the revision after which a new watch starts. Raises EtcdError.
 
-        During an import none does. But one that is `resumed` at a revision waits, to be told "compacted" at the end.
+        During an import, new watches are refused. But a watch that is `resumed` from a revision waits, and gets
+        "compacted" when the import ends.
         """
         try:
             revision, _ = await self._watch(queries.WATCH_START)
@@ -53,40 +54,47 @@ class History:
         return max(revision, self._identity.revision)
 
     async def changes(self, keys: Span, after: int) -> Changes:
-        """Raises Compacted, EtcdError."""
+        """Poll for the changes to `keys` after revision `after`. Raises Compacted or EtcdError."""
         try:
             return await self._watch(queries.Watch(self._identity.cluster, *keys, after))
         except Unavailable:
             raise EtcdError(*STOPPED) from None
         except Compacted as compacted:
-            if not compacted.revision:  # the cluster has another name: this gateway is about to be started again
+            if not compacted.revision:  # the cluster ID has changed, so this gateway is about to be restarted
                 raise EtcdError(*STOPPED) from None
             raise
 
     async def _watch(self, watch: queries.Watch | tuple[bytes, None]) -> Changes:
-        ask = partial(self._daemons.watch, *watch, timeout_s=FOLLOW_S)
-        revision, changes, *users = await self._identity.connectivity.retry_during_failover(ask)
+        query = partial(self._daemons.watch, *watch, timeout_s=FOLLOW_S)
+        revision, changes, *users = await self._identity.connectivity.retry_during_failover(query)
         if users:
             await self._on_users(users[0])
         return revision, changes
 
     async def missed(self, keys: Span, after: int, prev_kv: bool) -> Changes:
-        """As `changes`, for one watch, which is cancelled if this raises Compacted."""
+        """Return the changes that a single watch has missed since revision `after`.
+
+        If the history is too short, try to reconstruct the changes of a single key. Otherwise raise Compacted, which
+        cancels the watch.
+        """
         try:
             return await self.changes(keys, after)
         except Compacted as compacted:
             since = compacted.revision
             same_history = not compacted.everywhere and since < after + SAME_HISTORY_MAX
             is_one_key = keys[1] == keys[0] + b"\0"
-            if same_history and is_one_key and (found := await self._of_one_key(keys, after, since, prev_kv)):
+            if same_history and is_one_key and (found := await self._reconstruct_one_key(keys, after, since, prev_kv)):
                 return found
             if since == after + 1 and since >= self._identity.revision:
-                await self._move_on(since)
+                await self._commit_empty_revision(since)
             raise
 
-    async def _of_one_key(self, keys: Span, after: int, since: int, prev_kv: bool) -> Changes | None:
-        """A key's row tells when it was last written. Go's locks and elections fail if their watch is cancelled, and
-        wait for the end of one key, which may have stayed as it is since before the history begins."""
+    async def _reconstruct_one_key(self, keys: Span, after: int, since: int, prev_kv: bool) -> Changes | None:
+        """Reconstruct one key's changes after revision `after` from its row, or return None if that is impossible.
+
+        The row shows when the key was last written. This matters for the Go client's locks and elections: they fail if
+        their watch is canceled, and they wait for the deletion of a key that may be older than the history.
+        """
         found = await self.page(keys, 1, since) or await self.page(keys, 1, 0)
         if found and found[0]:
             (row,), _, revision = found
@@ -97,11 +105,11 @@ class History:
                 return revision, [(row, None)]
         return None
 
-    async def _move_on(self, revision: int) -> None:
-        """Commits an empty revision after this one, the newest, of which the history has nothing.
+    async def _commit_empty_revision(self, revision: int) -> None:
+        """Commit an empty revision after `revision`, which is the newest one and is not in the history.
 
         Patroni watches from the very revision at which it has read. If that is refused, it reads and watches again
-        without a pause, and would be refused again until somebody writes.
+        without a delay, and would keep being refused until another client writes.
         """
         try:
             with acting_as(GATEWAY):
@@ -110,11 +118,12 @@ class History:
             await asyncio.sleep(RETRY_S)
 
     async def page(self, keys: Span, limit: int, revision: int) -> queries.Page | None:
-        """Rows as they were at this revision; None if they are no longer known."""
-        for stale in (True, False) if revision else (False,):  # this node may know more than the primary, or less
+        """Return a page of rows as of `revision`, or None if that revision is not available."""
+        # The local history may be longer or shorter than the primary's.
+        for stale in (True, False) if revision else (False,):
             try:
-                ask = partial(self._daemons.query, queries.rows(*keys, limit, False, revision), stale=stale)
-                return await self._identity.connectivity.retry_during_failover(ask)
+                query = partial(self._daemons.query, queries.rows(*keys, limit, False, revision), stale=stale)
+                return await self._identity.connectivity.retry_during_failover(query)
             except EtcdError as error:
                 if error.args not in (COMPACTED, FUTURE_REVISION):
                     raise EtcdError(*STOPPED) from None
@@ -122,19 +131,22 @@ class History:
 
 
 class PreviousValues:
-    """A daemon leaves out the rows before the changes if they do not fit into its answer. Here they are read."""
+    """Fetches the previous values (prev_kv) of events, which a daemon omits if they do not fit into its reply."""
 
     def __init__(self, history: History, end: bytes | None):
-        """`end`: of the watch's keys."""
+        """Prepare to read previous values for a watch whose key range ends at `end`."""
         self._history, self._end = history, end
         self._revision = 0  # of the events for which `_rows` were read
-        self._rows: dict[bytes, Any] | None = {}  # None: compacted. Then etcd has no previous values either
+        self._rows: dict[bytes, Any] | None = {}  # None if compacted; etcd has no previous values then either
 
-    async def add_to(self, event: Event, most: int) -> Event:
-        """`most`: how many events may still ask. Raises EtcdError."""
+    async def add_to(self, event: Event, remaining: int) -> Event:
+        """Return the event with its previous value, if that is still available. Raises EtcdError.
+
+        `remaining` is the number of events that may still need one, and limits the read-ahead.
+        """
         key = event["kv"]["key"]
         if event.revision != self._revision or (self._rows is not None and key not in self._rows):
-            found = await self._history.page((key, self._end), min(most, PAGE_KEYS), event.revision - 1)
+            found = await self._history.page((key, self._end), min(remaining, PAGE_KEYS), event.revision - 1)
             self._revision, self._rows = event.revision, {row[ROW_KEY]: row for row in found[0]} if found else None
         row = self._rows and self._rows.get(key)
         return Event(event["type"], event["kv"], to_key_value(row)) if row else event

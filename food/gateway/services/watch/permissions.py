@@ -1,7 +1,7 @@
-"""Keeps watches within their users' permissions. The gateway follows all keys as itself, so no daemon can do that.
+"""Authorization of watches. The daemons cannot do it, because the gateway polls all keys under its own identity.
 
-Invariant: before a daemon's answer is passed on, each watch has been judged by users that are at least as new as that
-answer. So a change that came after a withdrawal is never told.
+Invariant: before a daemon's reply is passed on, every watch has been checked against a user table at least as new as
+that reply. So no change made after a permission was revoked is ever delivered.
 """
 
 from __future__ import annotations
@@ -16,53 +16,58 @@ from food.gateway.services.kv import Span
 from food.gateway.services.watch.feed import Feed
 from food.shared import queries
 
-AT_ONCE = 64  # questions
+AT_ONCE = 64  # concurrent authorization queries
 
 
 class Denial(str):
-    """The `cancel_reason` of a watch that its user may not have."""
+    """The `cancel_reason` of a watch whose user lacks permission."""
 
 
 class Permissions:
-    def __init__(self, daemons: Daemons, reach: Connectivity, feed: Feed):
-        self._daemons, self._reach, self._feed = daemons, reach, feed
-        self._rounds = 0  # that have begun. None does in a cluster that never had a user
-        self._judged_by: int | None = None  # the users' hash
-        self._judging = asyncio.Lock()
+    def __init__(self, daemons: Daemons, connectivity: Connectivity, feed: Feed):
+        self._daemons, self._connectivity, self._feed = daemons, connectivity, feed
+        self._rounds = 0  # recheck rounds started; always 0 in a cluster that never had a user
+        self._checked_hash: int | None = None  # the user table hash of the last completed round
+        self._recheck_lock = asyncio.Lock()
 
     async def check(self, caller: Caller, keys: Span) -> str:
-        """Of a new watch, which must be added at once if there is none. Raises EtcdError."""
+        """Return why `caller` may not watch `keys`, or "" if the watch is allowed. Raises EtcdError.
+
+        An allowed watch must be added without awaiting anything first, or it could miss a recheck.
+        """
         reason, rounds = "", 0
-        while rounds != self._rounds:  # a round that begins meanwhile does not know this watch
+        while rounds != self._rounds:  # a round that starts meanwhile does not include this watch
             rounds = self._rounds
-            reason = await self._ask(caller, keys)
+            reason = await self._authorize(caller, keys)
         return reason
 
     async def on_users(self, users: int) -> None:
-        """An answer has come with this hash of the users. Raises EtcdError."""
-        if users == self._judged_by:
+        """Recheck all watches if the user table's hash, `users`, has changed. Raises EtcdError."""
+        if users == self._checked_hash:
             return
-        async with self._judging:
-            if users != self._judged_by:
+        async with self._recheck_lock:
+            if users != self._checked_hash:
                 self._rounds += 1
-                await self._judge_all()
-                self._judged_by = users
+                await self._recheck_all()
+                self._checked_hash = users
 
-    async def _judge_all(self) -> None:
+    async def _recheck_all(self) -> None:
         watchers = [watcher for stream in self._feed.streams for watcher in stream.watchers.values()]
-        asked = [*{(watcher.stream.caller, watcher.keys) for watcher in watchers}]
+        checks = [*{(watcher.stream.caller, watcher.keys) for watcher in watchers}]
         reasons: list[str] = []
-        for at in range(0, len(asked), AT_ONCE):
-            reasons += await asyncio.gather(*(self._ask(*one) for one in asked[at : at + AT_ONCE]))
-        by_question = dict(zip(asked, reasons, strict=True))
+        for at in range(0, len(checks), AT_ONCE):
+            reasons += await asyncio.gather(*(self._authorize(*one) for one in checks[at : at + AT_ONCE]))
+        by_check = dict(zip(checks, reasons, strict=True))
         for watcher in watchers:
-            if not watcher.closed and (reason := by_question[watcher.stream.caller, watcher.keys]):
+            if not watcher.closed and (reason := by_check[watcher.stream.caller, watcher.keys]):
                 self._feed.cancel(watcher, {"cancel_reason": reason})
 
-    async def _ask(self, caller: Caller, keys: Span) -> str:
+    async def _authorize(self, caller: Caller, keys: Span) -> str:
         try:
             with acting_as(caller):
-                await self._reach.retry_during_failover(lambda: self._daemons.query(queries.authorize("read", *keys)))
+                await self._connectivity.retry_during_failover(
+                    lambda: self._daemons.query(queries.authorize("read", *keys))
+                )
         except EtcdError as error:
             if error.args not in DENIALS:
                 raise EtcdError(*STOPPED) from None

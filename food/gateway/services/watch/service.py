@@ -1,8 +1,8 @@
-"""Etcd's Watch service: a client's requests.
+"""etcd's Watch service: handles a client's create, cancel and progress requests.
 
-**A client whose watch is silent believes that nothing has changed.** In a failover that is so, and watches stay. If no
-daemon answers for another reason, all streams end with an error, and clients go on at another gateway from the revision
-that they have reached.
+**A client whose watch is silent assumes that nothing has changed.** During a failover that is true, so watches stay
+open. If no daemon replies for any other reason, all streams end with an error, and clients resume at another gateway
+from the revision that they have reached.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Watches:
         try:
             async for response in stream.responses():
                 yield response
-                del response  # an idle stream must not keep a large one
+                del response  # an idle stream must not retain a large response
         finally:
             reader.cancel()
             self.feed.end(stream, EtcdError(*STOPPED))
@@ -46,7 +46,7 @@ class Watches:
     async def _read(self, stream: Stream, requests: AsyncIterator[Message]) -> None:
         try:
             async for request in requests:
-                await stream.drain()  # each request has a response
+                await stream.drain()  # backpressure: each request produces a response
                 if create := request["create_request"]:
                     revision = await self.history.start_revision(resumed=bool(create["start_revision"]))
                     denied = await self.permissions.check(stream.caller, _keys(create))
@@ -87,7 +87,7 @@ def _keys(request: Message) -> Span:
 
 
 def _refusal(stream: Stream, request: Message) -> str:
-    """In etcd's words."""
+    """Return etcd's cancel reason for an invalid create request, or "" if the request is valid."""
     if request["start_revision"] < 0:
         return COMPACTED[1]
     if request["range_end"] not in (b"", TO_END) and request["range_end"] <= (request["key"] or b"\0"):

@@ -1,4 +1,4 @@
-"""Finds what is filed under ranges of keys by the keys in them, without a look at every range."""
+"""An index that finds the key ranges that contain given keys, without scanning every range."""
 
 from __future__ import annotations
 
@@ -12,13 +12,16 @@ Item = TypeVar("Item")
 
 
 class SpanIndex(Generic[Item]):
-    """All keys of a range begin with its stem: what its two ends have in common. So a key can only be in ranges whose
-    stem is one of its own beginnings. Of ranges that do not overlap, at most 256 have the same stem."""
+    """Items indexed by key range.
+
+    All keys in a range start with its stem, the common prefix of its two bounds. So a key can only be in ranges whose
+    stem is a prefix of the key. At most 256 non-overlapping ranges have the same stem.
+    """
 
     def __init__(self) -> None:
         self._items: dict[Span, dict[Item, None]] = {}
-        self._ranges: dict[bytes, dict[Span, None]] = {}  # those of more than one key, by stem
-        self._lengths = Counter[int]()  # of the stems
+        self._ranges: dict[bytes, dict[Span, None]] = {}  # multi-key ranges, by stem
+        self._lengths = Counter[int]()  # number of ranges by stem length
 
     def __bool__(self) -> bool:
         return bool(self._items)
@@ -46,7 +49,7 @@ class SpanIndex(Generic[Item]):
                 del self._lengths[len(stem)]
 
     def candidates(self, keys: Sequence[bytes]) -> list[Item]:
-        """Each item whose range holds one of these keys, once; and a few others."""
+        """Return each item whose range contains one of the keys, once. The result may include false positives."""
         distinct = dict.fromkeys(keys)
         spans: list[Span] = [one for key in distinct if (one := (key, key + b"\0")) in self._items]
         stems = dict.fromkeys(self._ranges) if len(distinct) * len(self._lengths) > len(self._ranges) else None
@@ -56,7 +59,7 @@ class SpanIndex(Generic[Item]):
 
 
 def _stem(keys: Span) -> bytes | None:
-    """None for a single key."""
+    """Return the common prefix of a range's bounds, or None if the range is a single key."""
     first, end = keys
     if end == first + b"\0":
         return None

@@ -1,4 +1,4 @@
-"""One client's stream of watches, and the responses that wait for the client to read them."""
+"""One client's watch stream: its watches, and the queue of responses that the client has yet to read."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from food.gateway.services.kv import Span
 from food.gateway.services.watch.events import EVENT_BYTES, Batch, Event, Events, EventsResponse
 from food.gateway.services.watch.history import History, PreviousValues
 
-QUEUE_BYTES_MAX = 4 * 1024 * 1024  # beyond this, a stream takes no further batch: its watches fall behind
-FRAGMENT_BYTES_MAX = 2 * 1024 * 1024  # as in etcd. One event alone may have more
+QUEUE_BYTES_MAX = 4 * 1024 * 1024  # above this, a stream accepts no further batch, and its watches fall behind
+FRAGMENT_BYTES_MAX = 2 * 1024 * 1024  # as in etcd; a single event may be larger
 RESPONSE_BYTES_MAX = 16 * 1024 * 1024  # without `fragment`, no more previous values are added beyond this
 NO_ID = -1
 
@@ -25,18 +25,18 @@ class Watcher:
     stream: Stream
     id: int
     keys: Span
-    after: int  # it was told all up to this revision. While it follows the feed, also all that the feed has told
+    after: int  # delivered up to this revision; while following, also up to the feed's
     prev_kv: bool
     filters: frozenset[int]  # types of events that the client does not want
     fragment: bool
-    progress: bool  # the client wants to know the revision from time to time, even if nothing changes
-    quiet: bool = True  # it has had no event since the last such time
+    progress: bool  # the client wants periodic progress notifications
+    quiet: bool = True  # no event since the last notification interval
     following: bool = False
     closed: bool = False
-    querying: asyncio.Task[None] | None = None  # a daemon, for this watch alone
+    querying: asyncio.Task[None] | None = None  # the query for this watch alone, while it runs
 
     def pending_events(self, batch: Batch) -> Events:
-        """The events that the client has not got, and wants."""
+        """Return the batch's events that the client wants and has not yet received."""
         events = batch.events_for(self.keys, self.prev_kv)
         if events and (self.filters or events[0].revision <= self.after):
             return Events(one for one in events if one.revision > self.after and one["type"] not in self.filters)
@@ -52,10 +52,11 @@ class Stream:
         self.error: EtcdError | None = None
         self.bytes = 0  # in the queue
         self._history = history
-        self._queue: deque[tuple[Message, int, Watcher | None]] = deque()  # with the watch, if it must be put in shape
-        self._admitted: Message | None = None  # the header of the last batch that found room
+        # With the watch if the response needs `_parts`.
+        self._queue: deque[tuple[Message, int, Watcher | None]] = deque()
+        self._admitted: Message | None = None  # the header of the last admitted batch
         self._counted: Events | None = None
-        self._taken, self._news = asyncio.Event(), asyncio.Event()
+        self._dequeued, self._wakeup = asyncio.Event(), asyncio.Event()
         self._next_id = 0
 
     def free_id(self) -> int:
@@ -72,11 +73,14 @@ class Stream:
 
     async def drain(self) -> None:
         while self.is_full:
-            self._taken.clear()
-            await self._taken.wait()
+            self._dequeued.clear()
+            await self._dequeued.wait()
 
     def admits(self, batch: Batch) -> bool:
-        """If one of its watches finds room for a batch, all do: they share its values."""
+        """Return whether the queue accepts the batch.
+
+        Once a batch is accepted for one watch, it is accepted for all, because they share its values.
+        """
         if self._admitted is not batch.header and self.bytes > QUEUE_BYTES_MAX:
             return False
         self._admitted = batch.header
@@ -92,16 +96,16 @@ class Stream:
         if self.error is None:
             self._queue.append((response, size, unready))
             self.bytes += size
-            self._news.set()
+            self._wakeup.set()
 
     def end(self, error: EtcdError) -> None:
         self.error = self.error or error.copy()
-        self._news.set()
+        self._wakeup.set()
 
-    # --- Emptying it ---
+    # --- Draining the queue ---
 
     async def responses(self) -> AsyncGenerator[Message, None]:
-        """Raises EtcdError at the end."""
+        """Yield the queued responses until the stream ends, and then raise its EtcdError."""
         while True:
             while self._queue:
                 response, size, watcher = self._queue.popleft()
@@ -111,16 +115,19 @@ class Stream:
                     async for part in self._parts(response, watcher):
                         yield part
                 self.bytes -= size
-                self._taken.set()
-                del response  # an idle stream must not keep a large one
+                self._dequeued.set()
+                del response  # an idle stream must not retain a large response
             if self.error:
                 raise self.error.copy()
             self._counted = None
-            self._news.clear()
-            await self._news.wait()
+            self._wakeup.clear()
+            await self._wakeup.wait()
 
     async def _parts(self, response: Message, watcher: Watcher) -> AsyncGenerator[Message, None]:
-        """Adds previous values, and cuts into fragments. One fragment is in memory at a time, whatever was deleted."""
+        """Yield a response with its previous values added, split into fragments if the watch allows that.
+
+        Only one fragment is in memory at a time, however much was deleted.
+        """
         events, previous = response["events"], PreviousValues(self._history, watcher.keys[1])
         part, size = list[Event](), 0
         for number, event in enumerate(events):
