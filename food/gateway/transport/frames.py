@@ -1,4 +1,4 @@
-"""HTTP/2's frames, and the rules for them that depend on no state. Numbers of sections are those of RFC 9113."""
+"""HTTP/2 frame formats and their stateless validation. Section numbers refer to RFC 9113."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ SETTING_TABLE, SETTING_PUSH, SETTING_STREAMS, SETTING_WINDOW, SETTING_FRAME, SET
 NO_ERROR, PROTOCOL_ERROR, FLOW_CONTROL_ERROR, STREAM_CLOSED, FRAME_SIZE_ERROR = 0, 1, 3, 5, 6
 REFUSED_STREAM, CANCEL, COMPRESSION_ERROR, ENHANCE_YOUR_CALM = 7, 8, 9, 11
 
-FRAME_BYTES_MAX = 16_384  # that we accept; clients may accept more
+FRAME_BYTES_MAX = 16_384  # the largest frame that we accept; clients may accept larger ones
 INITIAL_WINDOW, WINDOW_LIMIT = 65_535, 2**31 - 1
-LOW_31_BITS = 2**31 - 1  # the highest bit of a stream's number, or of a window's increment, is reserved
+LOW_31_BITS = 2**31 - 1  # the highest bit of a stream ID or window increment is reserved
 
 FRAME_HEADER = Struct(">HBBBL")  # a frame's length (16 + 8 bits), type, flags, stream
 SETTING = Struct(">HL")
@@ -30,7 +30,7 @@ SETTING_RANGES = {
 
 
 class Http2ConnectionError(Exception):
-    """The client breaks the protocol. args: the error code for GOAWAY, and the cause in words."""
+    """An HTTP/2 connection error. The args are the error code for GOAWAY and a description."""
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"") -> bytes:
@@ -38,7 +38,10 @@ def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"")
 
 
 def check_control(kind: int, flags: int, stream: int, payload: bytes) -> None:
-    """Section 6, for all types but DATA and HEADERS. Unknown types pass. Raises Http2ConnectionError."""
+    """Validate a frame other than DATA or HEADERS (section 6). Raises Http2ConnectionError.
+
+    Frames of unknown types pass.
+    """
     size = len(payload)
     if kind in (PUSH_PROMISE, CONTINUATION):
         raise Http2ConnectionError(PROTOCOL_ERROR, "PUSH_PROMISE, or CONTINUATION without HEADERS")
@@ -57,18 +60,18 @@ def _check_priority(stream: int, priority: bytes) -> None:
 
 
 def parse_settings(payload: bytes) -> dict[int, int]:
-    """Raises Http2ConnectionError."""
-    found = {}
+    """Parse and validate the payload of a SETTINGS frame. Raises Http2ConnectionError."""
+    settings = {}
     for name, value in SETTING.iter_unpack(payload):
         if name in SETTING_RANGES and value not in SETTING_RANGES[name]:
             code = FLOW_CONTROL_ERROR if name == SETTING_WINDOW else PROTOCOL_ERROR
             raise Http2ConnectionError(code, f"setting {name} cannot be {value}")
-        found[name] = value
-    return found
+        settings[name] = value
+    return settings
 
 
 def strip_padding(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
-    """Of DATA or HEADERS, without padding and priority. Raises Http2ConnectionError."""
+    """Return a DATA or HEADERS payload without its padding and priority fields. Raises Http2ConnectionError."""
     padded, prioritized = bool(flags & PADDED), kind == HEADERS and bool(flags & PRIORITY_GIVEN)
     begin = padded + SIZES[PRIORITY] * prioritized
     if len(payload) < begin:

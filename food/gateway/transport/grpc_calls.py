@@ -1,4 +1,4 @@
-"""gRPC on the streams of one HTTP/2 connection: messages with their prefixes, gzip, deadlines, and the status."""
+"""gRPC over one HTTP/2 connection: length-prefixed messages, gzip, deadlines and status trailers."""
 
 from __future__ import annotations
 
@@ -32,41 +32,42 @@ from food.gateway.transport.header_blocks import literal
 from food.gateway.transport.http2_streams import MESSAGE_BYTES_MAX, Stream, Streams
 from food.gateway.transport.peer import Peer
 
-REQUEST_BYTES = 64  # that a request takes in memory besides its content
+REQUEST_BYTES = 64  # memory overhead per request, on top of its content
 STATUS_CHARS_MAX = 1_000  # so that the trailers fit into one frame
-DEADLINES_EVERY_S = 0.02  # at most so often, all streams are searched for deadlines that have passed
-# A few bytes of gzip can be a large message. Those are inflated in a thread, and only so many calls have one at a time.
+DEADLINES_EVERY_S = 0.02  # minimum interval between scans of all streams for expired deadlines
+# A few bytes of gzip can expand to a large message. Large messages are decompressed in a thread, and only a few calls
+# may hold one at a time.
 SMALL_BYTES_MAX, LARGE_CALLS_MAX = 16 * 1024, 8
 GZIP = 16 + zlib.MAX_WBITS
 
-TOO_LONG = RESOURCE_EXHAUSTED, f"food: a message has at most {MESSAGE_BYTES_MAX} bytes"
+TOO_LONG = RESOURCE_EXHAUSTED, f"food: the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes"
 NO_ENCODING = INTERNAL, "food: the message is marked as compressed, but there is no header grpc-encoding"
-BAD_PREFIX = INTERNAL, "food: a message of gRPC begins with the byte 0 or 1"
+BAD_PREFIX = INTERNAL, "food: a gRPC message must begin with the byte 0 or 1"
 TRUNCATED_MESSAGE = INTERNAL, "food: the request ends in the middle of a message"
 NOT_ONE = UNIMPLEMENTED, "food: this call takes exactly one message"  # gRPC prescribes this code
 
-PREFIX = Struct(">BL")  # of a message: compressed or not, length
+PREFIX = Struct(">BL")  # message prefix: compressed flag, length
 RESPONSE = b"\x88" + literal(b"content-type", b"application/grpc")  # 0x88: status 200
 SUCCESS = literal(b"grpc-status", b"0")
 ACCEPTED = literal(b"grpc-accept-encoding", b"gzip")
-# The three frames of a small answer, around its message. What does not depend on the call is packed already.
+# Templates for the three frames around a small response message, with the constant parts already packed.
 _BEFORE, _AFTER = Struct(f">5sL{len(RESPONSE)}sLBLBL"), Struct(f">5sL{len(SUCCESS)}s")
 _OPENS, _CLOSES = frame(HEADERS, END_HEADERS, 0, RESPONSE)[:5], frame(HEADERS, END_HEADERS | END_STREAM, 0, SUCCESS)[:5]
 
 
 class FastPathCall:
-    """Stands for a stream's task."""
+    """A call on the fast path, which takes the place of the stream's asyncio task."""
 
     __slots__ = ("began", "calls", "stop", "stream")
 
     def __init__(self, calls: GrpcCalls, stream: Stream):
         self.calls, self.stream, self.began = calls, stream, monotonic()
-        self.stop: Cancel | None = None  # while it is under way
+        self.stop: Cancel | None = None  # set while the call is in flight
 
-    def done(self, found: Message | bytes | EtcdError | None) -> None:
+    def done(self, result: Message | bytes | EtcdError | None) -> None:
         if self.stop:
             self.stop = self.stream.task = None
-            self._count(self.calls.end_fast_path(self.stream, found))
+            self._count(self.calls.end_fast_path(self.stream, result))
 
     def cancel(self) -> None:
         if stop := self.stop:
@@ -96,17 +97,17 @@ class GrpcCalls:
     # --- Requests ---
 
     def begin(self, stream: Stream) -> bool:
-        """The headers are there. Returns False if the call was refused."""
-        head = stream.headers
-        # No browser speaks HTTP/2 without TLS, or sends gRPC without Origin. So any name of the host will do.
-        if refusal := self._peer.check_request("", head.has_origin):
+        """Start a gRPC call whose headers have arrived, and return False if it was refused."""
+        headers = stream.headers
+        # Browsers never use HTTP/2 without TLS, or send gRPC without Origin. So the host name needs no check.
+        if refusal := self._peer.check_request("", headers.has_origin):
             return self._refuse(stream, refusal)
-        method = self._api.by_path.get(head.path)
+        method = self._api.by_path.get(headers.path)
         if method is None:
-            return self._refuse(stream, unknown_method_error(head.path))
-        stream.method = method = method.for_request(head)
-        if head.encoding and head.encoding != "gzip":
-            text = f"food: the compression {head.encoding!a} is not known: use gzip, or none"
+            return self._refuse(stream, unknown_method_error(headers.path))
+        stream.method = method = method.for_request(headers)
+        if headers.encoding and headers.encoding != "gzip":
+            text = f"food: the compression {headers.encoding!a} is not supported: use gzip, or none"
             return self._refuse(stream, EtcdError(UNIMPLEMENTED, text), ACCEPTED)
         if stream.timeout is not None:
             left_s = parse_timeout(stream.timeout)
@@ -123,22 +124,23 @@ class GrpcCalls:
         return True
 
     def on_data(self, stream: Stream, data: bytes) -> None:
-        """More of the request, or its end."""
+        """Handle more request data or the end of the request, and start the call once its request is complete."""
         is_whole = stream.ended and not stream.request_event and not stream.kept and len(data) >= 5
-        if is_whole and PREFIX.unpack_from(data) == (0, len(data) - 5):  # as nearly every call comes
+        # The common case: one complete, uncompressed message.
+        if is_whole and PREFIX.unpack_from(data) == (0, len(data) - 5):
             stream.requests.append(data)
-            return None if self._start_express(stream, data) else self._start(stream)
+            return None if self._start_fast_path(stream, data) else self._start(stream)
         if refusal := self._split(stream, data):
-            return self._give_up(stream, refusal)
+            return self._abort(stream, refusal)
         if stream.request_event:
             stream.request_event.set()
         elif stream.ended:
-            return self._start(stream)  # its task takes the request in the next turn of the event loop
+            return self._start(stream)  # its task takes the request in the next loop iteration
         self._streams.send_window_update(stream)
-        return self._streams.track_buffered(stream, self._give_up)
+        return self._streams.track_buffered(stream, self._abort)
 
     def _split(self, stream: Stream, data: bytes) -> tuple[int, str] | None:
-        """Moves whole messages to the stream's requests. Returns what is wrong with them."""
+        """Buffer `data`, move complete messages to `stream.requests`, and return a refusal if they are invalid."""
         received = stream.received
         received += data
         while len(received) >= 5:
@@ -159,19 +161,22 @@ class GrpcCalls:
         return NOT_ONE if stream.ended and not stream.request_event and not stream.requests else None
 
     def _start(self, stream: Stream) -> None:
-        """A call with one request."""
+        """Start the task for a call that takes a single request."""
         method = stream.method
         assert method
         if method.streaming:
             stream.task = self._loop.create_task(self._stream(stream))
         elif memory := self._streams.response_memory.get(method.response.name):
-            stream.task = self._loop.create_task(self._streams.respond_with_reservation(memory, self._answer, stream))
+            stream.task = self._loop.create_task(
+                self._streams.respond_with_reservation(memory, self._run_unary, stream)
+            )
         else:
-            stream.task = self._loop.create_task(self._answer(stream))
+            stream.task = self._loop.create_task(self._run_unary(stream))
 
     # --- Calls without a task: fast_path.py ---
 
-    def _start_express(self, stream: Stream, sent: bytes) -> bool:
+    def _start_fast_path(self, stream: Stream, sent: bytes) -> bool:
+        """Try to start a call on the fast path, and return whether that succeeded."""
         method = stream.method
         assert method
         if not method.fast_path or not self._streams.can_send:
@@ -180,27 +185,29 @@ class GrpcCalls:
         try:
             credential = self._api.caller(stream.headers.token, self._peer.common_name).credential
             call.stop = method.fast_path(decode(method.request, sent, 5), credential, call.done)
-        except (InvalidMessage, EtcdError):  # nothing was sent, and the ordinary way says what is wrong
+        except (InvalidMessage, EtcdError):  # nothing was sent; the regular path reports the error
             return False
         if call.stop:
             stream.task = call
         return call.stop is not None
 
-    def end_fast_path(self, stream: Stream, found: Message | bytes | EtcdError | None) -> int | None:
-        """Returns the status code, or None if the call goes on in a task."""
+    def end_fast_path(self, stream: Stream, result: Message | bytes | EtcdError | None) -> int | None:
+        """Send a fast-path call's result and return its status code, or restart it in a task and return None."""
         assert stream.method
-        if isinstance(found, bytes):
-            self._respond(stream, found)
+        if isinstance(result, bytes):
+            self._respond(stream, result)
             return 0
-        must_wait = not self._streams.can_send and stream.method.response.name == "RangeResponse"  # and hold no value
-        if found is None or must_wait:
-            Context().run(self._start, stream)  # whichever task has last used the daemons has left its own here
+        # Wait without holding the value.
+        must_wait = not self._streams.can_send and stream.method.response.name == "RangeResponse"
+        if result is None or must_wait:
+            # An empty context: the current one belongs to whichever task last used the daemons.
+            Context().run(self._start, stream)
             return None
-        if isinstance(found, EtcdError):
-            self._refuse(stream, found)
-            return found.code
+        if isinstance(result, EtcdError):
+            self._refuse(stream, result)
+            return result.code
         try:
-            message = encode(stream.method.response, found)
+            message = encode(stream.method.response, result)
         except Exception as error:
             return self.end_fast_path(stream, _as_status(error))
         self._respond(stream, message)
@@ -210,22 +217,25 @@ class GrpcCalls:
 
     def _set_timer(self, at: float) -> None:
         self.close()
-        self._timer, self._timer_at = self._loop.call_later(at - monotonic(), self._end_late_calls), at
+        self._timer, self._timer_at = self._loop.call_later(at - monotonic(), self._end_expired_calls), at
 
-    def _end_late_calls(self) -> None:
-        """As if their clients had cancelled them: a write may still take effect, and a lock's queue is left."""
+    def _end_expired_calls(self) -> None:
+        """End the calls whose deadline has passed, as if their clients had canceled them.
+
+        A write may still take effect. A call that waits for a lock leaves the queue.
+        """
         self._timer, self._timer_at, now = None, math.inf, monotonic()
         timed = [stream for stream in self._streams.open.values() if stream.deadline]
         for stream in timed:
             if stream.deadline <= now:
-                self._give_up(stream, DEADLINE_ERROR)
+                self._abort(stream, DEADLINE_ERROR)
         if later := [stream.deadline for stream in timed if stream.deadline > now]:
             self._set_timer(max(min(later), now + DEADLINES_EVERY_S))
 
     # --- Calls ---
 
-    async def _answer(self, stream: Stream) -> int:
-        """Returns the size of the answer."""
+    async def _run_unary(self, stream: Stream) -> int:
+        """Run a unary call, send its response or error, and return the response size in bytes."""
         method = stream.method
         assert method and method.unary
         self._api.begin_call(stream.headers.token, self._peer.common_name)
@@ -233,7 +243,7 @@ class GrpcCalls:
         try:
             sent = stream.requests.pop()
             if stream.kept:
-                self._streams.release(stream)  # from here on it may be executed, so nobody may refuse it
+                self._streams.release(stream)  # from here on the request may be executed, so it must not be evicted
             budget.charge(len(sent))
             if sent[0]:
                 response = await self._call_compressed(method, sent)
@@ -248,19 +258,19 @@ class GrpcCalls:
 
     async def _call_compressed(self, method: Method, sent: bytes) -> Message:
         assert method.unary
-        if (small := _inflated(sent, SMALL_BYTES_MAX)) is not None:
+        if (small := _decompress(sent, SMALL_BYTES_MAX)) is not None:
             return await method.unary(decode(method.request, small))
         async with self._large_calls:
-            message = await _inflated_in_thread(sent)
+            message = await _decompress_in_thread(sent)
             budget.charge(len(message))
             return await method.unary(decode(method.request, message))
 
     def _respond(self, stream: Stream, message: bytes) -> None:
-        streams, number, size = self._streams, stream.id, len(message) + 5
+        streams, stream_id, size = self._streams, stream.id, len(message) + 5
         if size <= streams.frame_max:
-            before = _BEFORE.pack(_OPENS, number, RESPONSE, size << 8 | DATA, 0, number, 0, size - 5)
+            before = _BEFORE.pack(_OPENS, stream_id, RESPONSE, size << 8 | DATA, 0, stream_id, 0, size - 5)
             if streams.try_send_response(
-                stream, size, b"".join((before, message, _AFTER.pack(_CLOSES, number, SUCCESS)))
+                stream, size, b"".join((before, message, _AFTER.pack(_CLOSES, stream_id, SUCCESS)))
             ):
                 return
         self._send_message(stream, message)
@@ -278,7 +288,7 @@ class GrpcCalls:
                         await streams.wait_writable()
                     data = response.protobuf() if type(response) is EventsResponse else encode(schema, response)
                     self._send_message(stream, data)
-                    del response, data  # an idle stream must not keep a large one
+                    del response, data  # an idle stream must not retain a large response
                     await streams.drain(stream)
         except Exception as error:
             self._refuse(stream, _as_status(error))
@@ -286,7 +296,7 @@ class GrpcCalls:
             self._end(stream, SUCCESS)
 
     async def _requests(self, stream: Stream) -> AsyncGenerator[Message, None]:
-        """Raises EtcdError."""
+        """Yield the stream's decoded requests as they arrive. Raises EtcdError."""
         while True:
             while stream.requests:
                 yield await self._next_request(stream)
@@ -300,15 +310,16 @@ class GrpcCalls:
     async def _next_request(self, stream: Stream) -> Message:
         assert stream.method
         sent = stream.requests.popleft()
-        stream.waiting = max(0, stream.waiting - REQUEST_BYTES - len(sent) + 5)  # a whole call was never counted
-        self._streams.track_buffered(stream, self._give_up)
+        # A request that arrived whole was never counted.
+        stream.waiting = max(0, stream.waiting - REQUEST_BYTES - len(sent) + 5)
+        self._streams.track_buffered(stream, self._abort)
         try:
             if not sent[0]:
                 return decode(stream.method.request, sent, 5)
-            if (small := _inflated(sent, SMALL_BYTES_MAX)) is not None:
+            if (small := _decompress(sent, SMALL_BYTES_MAX)) is not None:
                 return decode(stream.method.request, small)
             async with self._large_calls:
-                return decode(stream.method.request, await _inflated_in_thread(sent))
+                return decode(stream.method.request, await _decompress_in_thread(sent))
         except InvalidMessage as error:
             raise _as_status(error) from None
 
@@ -320,8 +331,12 @@ class GrpcCalls:
             stream.begun = True
         self._streams.send(stream, DATA, 0, PREFIX.pack(0, len(message)) + message)
 
-    def _give_up(self, stream: Stream, refusal: tuple[int, str] = TOO_MANY_REQUESTS) -> None:
-        """Ends the call now. Trailers would wait behind half a message for a client that does not read."""
+    def _abort(self, stream: Stream, refusal: tuple[int, str] = TOO_MANY_REQUESTS) -> None:
+        """End a call immediately with an error.
+
+        A blocked stream is reset instead, because trailers would queue behind a partly sent message that the client is
+        not reading.
+        """
         if stream in self._streams.blocked:
             self._streams.reset(stream.id, CANCEL if refusal == DEADLINE_ERROR else ENHANCE_YOUR_CALM)
         else:
@@ -342,23 +357,23 @@ def _as_status(error: Exception) -> EtcdError:
     return error if isinstance(error, EtcdError) else internal_error(error)
 
 
-def _inflated(sent: bytes, bytes_max: int) -> bytes | None:
-    """The message after the prefix; None if it is longer. Raises InvalidMessage."""
+def _decompress(sent: bytes, bytes_max: int) -> bytes | None:
+    """Decompress a length-prefixed gzip message, or return None if it exceeds `bytes_max`. Raises InvalidMessage."""
     inflater = zlib.decompressobj(GZIP)
     try:
         message = inflater.decompress(memoryview(sent)[5:], bytes_max + 1)
     except zlib.error as error:
-        raise InvalidMessage(f"the message is not in gzip's format: {error}") from None
+        raise InvalidMessage(f"the message is not valid gzip data: {error}") from None
     if len(message) > bytes_max:
         return None
     if not inflater.eof or inflater.unused_data:
-        raise InvalidMessage("the message does not end where its gzip does")
+        raise InvalidMessage("the message's gzip data is truncated or followed by extra bytes")
     return message
 
 
-async def _inflated_in_thread(sent: bytes) -> bytes:
-    """Raises InvalidMessage, EtcdError."""
-    message = await asyncio.to_thread(_inflated, sent, MESSAGE_BYTES_MAX)
+async def _decompress_in_thread(sent: bytes) -> bytes:
+    """Decompress a length-prefixed gzip message in a thread. Raises InvalidMessage or EtcdError."""
+    message = await asyncio.to_thread(_decompress, sent, MESSAGE_BYTES_MAX)
     if message is None:
         raise EtcdError(*TOO_LONG)
     return message

@@ -1,7 +1,7 @@
-"""HTTP/2's header compression (RFC 7541). python3-hpack supplies the static table and the Huffman code.
+"""HPACK, HTTP/2's header compression (RFC 7541). python3-hpack supplies the static table and the Huffman code.
 
-Its own decoder is not used. Go's clients put the time that is left into each call's header `grpc-timeout`, so no block
-equals the one before, and to decode each with that library took half as long again as the whole call.
+That library's decoder is too slow. Go clients put the remaining time into each call's `grpc-timeout` header, so no two
+blocks are equal, and decoding each with the library took 1.5 times as long as the whole call.
 """
 
 from __future__ import annotations
@@ -17,25 +17,27 @@ from food.gateway.transport.frames import COMPRESSION_ERROR, Http2ConnectionErro
 
 TABLE_BYTES = 4096  # the protocol's default
 INTEGER_BITS_MAX = 35
-SHORT_BYTES_MAX = 8  # a timeout in the Huffman code
-TIMEOUTS_KEPT = 2_000  # those of one client differ by the microseconds that each call took to leave it
+SHORT_BYTES_MAX = 8  # enough for a Huffman-coded timeout
+TIMEOUTS_KEPT = 2_000  # one client's timeouts differ only by the microseconds that each call took to send
 STATIC: tuple[Field, ...] = ((b"", b""), *HeaderTable.STATIC_TABLE)  # indexes begin at 1
 NEWEST = len(STATIC)  # the index of the dynamic table's newest entry
-NO_TABLE = b"\x20"  # in front of a block: the dynamic table has the size 0
+NO_TABLE = b"\x20"  # prefix of a block that sets the dynamic table's size to 0
 TIMEOUT_PLACEHOLDER: Field = TIMEOUT, b""
 
 
 class BlockDecoder:
-    """For all blocks that one client sends, in their order."""
+    """An HPACK decoder for one connection. It must be given all header blocks, in order."""
 
     def __init__(self) -> None:
         self._table = [*STATIC]
         self._bytes_max = self._free = TABLE_BYTES
-        self.changed = False  # the last block has changed the table, so the same bytes may mean something else now
+        self.changed = False  # the last block changed the table, so the same bytes may now decode differently
 
     def decode(self, block: bytes) -> tuple[tuple[Field, ...], bytes | None]:
-        """The fields, with TIMEOUT_PLACEHOLDER for `grpc-timeout`; and that header's value. Raises
-        Http2ConnectionError."""
+        """Decode a header block into its fields and the value of `grpc-timeout`. Raises Http2ConnectionError.
+
+        Among the fields, `grpc-timeout` is replaced by TIMEOUT_PLACEHOLDER, so that they can serve as a cache key.
+        """
         table, at, end = self._table, 0, len(block)
         fields: list[Field] = []
         timeout, self.changed = None, False
@@ -51,7 +53,7 @@ class BlockDecoder:
                 elif 0x40 <= first < 0x80:
                     field, at = _literal(table, block, at, first, 0x3F)
                     table.insert(NEWEST, field)
-                    self._take(FIELD_BYTES + len(field[0]) + len(field[1]))
+                    self._reserve(FIELD_BYTES + len(field[0]) + len(field[1]))
                 elif first < 0x20:
                     field, at = _literal(table, block, at, first, 0x0F)
                 elif first < 0x40 and not fields:
@@ -71,12 +73,15 @@ class BlockDecoder:
             size, at = _long_integer(block, at, size)
         if size > TABLE_BYTES:
             raise IndexError
-        self._take(self._bytes_max - size)
+        self._reserve(self._bytes_max - size)
         self._bytes_max = size
         return at
 
-    def _take(self, size: int) -> None:
-        """The oldest entries give way. One that is larger than the table empties it."""
+    def _reserve(self, size: int) -> None:
+        """Reserve `size` bytes in the dynamic table, evicting the oldest entries.
+
+        An entry that is larger than the table empties it.
+        """
         free = self._free - size
         while free < 0:
             name, value = self._table.pop()
@@ -85,7 +90,7 @@ class BlockDecoder:
 
 
 def _long_integer(block: bytes, at: int, number: int) -> tuple[int, int]:
-    """One that does not fit into its first byte, which has given `number`."""
+    """Decode the rest of a multi-byte HPACK integer with the prefix `number`, and return it with the next offset."""
     shift = 0
     while shift < INTEGER_BITS_MAX:
         byte = block[at]
@@ -119,10 +124,10 @@ def _string(block: bytes, at: int) -> tuple[bytes, int]:
         raise IndexError
     if first < 0x80:
         return block[at:end], end
-    return (_decoded_short if size <= SHORT_BYTES_MAX else _decoded)(block[at:end]), end
+    return (_huffman_decode_cached if size <= SHORT_BYTES_MAX else _huffman_decode)(block[at:end]), end
 
 
-def _decoded(coded: bytes) -> bytes:
+def _huffman_decode(coded: bytes) -> bytes:
     state, parts, complete = 0, [], True
     for byte in coded:
         state, part, complete = _STEPS[state + byte]
@@ -132,13 +137,13 @@ def _decoded(coded: bytes) -> bytes:
     return b"".join(parts)
 
 
-_decoded_short = lru_cache(TIMEOUTS_KEPT)(_decoded)
+_huffman_decode_cached = lru_cache(TIMEOUTS_KEPT)(_huffman_decode)
 
 
 class _Steps(dict[int, tuple[int, bytes, bool]]):
-    """The library's automaton for the Huffman code takes four bits at a time, and this one a byte. It is filled on use.
+    """A lazily filled Huffman decoding table that consumes a byte per step, where hpack's consumes four bits.
 
-    By state * 256 + byte: the next state * 256, the text so found, and whether the string may end there.
+    It maps state * 256 + byte to the next state * 256, the decoded bytes, and whether the string may end there.
     """
 
     def __missing__(self, key: int) -> tuple[int, bytes, bool]:
@@ -157,11 +162,11 @@ _STEPS = _Steps()
 
 
 def literal(name: bytes, value: bytes) -> bytes:
-    """A header that is not added to the client's table, so that it can be encoded once for all clients."""
-    return b"\0" + _text(name) + _text(value)
+    """Encode a header field as a literal without indexing, so that one encoding works for all clients."""
+    return b"\0" + _encode_string(name) + _encode_string(value)
 
 
-def _text(text: bytes) -> bytes:
+def _encode_string(text: bytes) -> bytes:
     if len(text) < 127:
         return bytes([len(text)]) + text
     size, rest = bytearray([127]), len(text) - 127

@@ -1,4 +1,4 @@
-"""A server for HTTP/1.1 and 1.0. http1_requests.py reads the requests, and json_api.py answers them."""
+"""A server for HTTP/1.1 and 1.0. http1_requests.py parses the requests, and json_api.py handles them."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ REASONS = {status.value: status.phrase for status in HTTPStatus}
 
 
 class Http1:
-    """One connection. Requests are answered one at a time, so it is also the json_api.Reply for each of them."""
+    """One HTTP/1 connection. It handles one request at a time, so it also serves as each request's json_api.Reply."""
 
     def __init__(self, transport: asyncio.Transport, api: Api, peer: Peer):
         self.peer = peer
         self._transport = transport
         self._api = api
         self._requests = RequestParser()
-        self._request: Request | None = None  # that is being answered
+        self._request: Request | None = None  # the request being handled
         self._task: asyncio.Task[None] | None = None
-        self._kept = 0  # bytes that `RequestBuffers` knows of
+        self._tracked_bytes = 0  # bytes last reported to `RequestBuffers`
         self._continued = False
-        self._sends_no_more = self._discards = False
+        self._eof_received = self._discards = False
         self._writable = asyncio.Event()
         self._writable.set()
 
@@ -42,35 +42,37 @@ class Http1:
             self._next()
         elif len(self._requests.buffer) > HEADER_BYTES_MAX:
             self._transport.pause_reading()
-        self._keep()
+        self._track_buffered()
 
-    def _keep(self) -> None:
-        """Counts what is in memory of the client's requests, without the one that is being answered."""
-        if self._kept != (size := self._requests.size):
-            self._kept = size
-            self._api.request_buffers.track(self, size, self._give_up)
+    def _track_buffered(self) -> None:
+        """Report the buffered request bytes to the shared limit, excluding the request being handled."""
+        if self._tracked_bytes != (size := self._requests.size):
+            self._tracked_bytes = size
+            self._api.request_buffers.track(self, size, self._evict)
 
-    def _give_up(self) -> None:
+    def _evict(self) -> None:
+        """Drop the buffered requests because the shared limit is exceeded, and end the connection."""
         self._requests.clear()
         if self._task or self._transport.is_closing():
             self._transport.abort()
-        else:  # if the connection were closed while the client sends, it would get a reset in place of the answer
+        else:  # closing while the client still sends would give it a reset instead of the response
             self._discards = True
             self.send_response(error_response(EtcdError(*TOO_MANY_REQUESTS)))
             asyncio.get_running_loop().call_later(LINGER_S, self._transport.close)
 
     def on_eof(self) -> bool:
-        """The client has closed its sending side. Returns whether it is still owed an answer.
+        """Handle the client's half-close, and return whether a response is still due.
 
-        It may as well have gone. So a call that waits ends: a lock must not go to a client that is not there.
+        The client may have disconnected entirely. So a call that waits for other clients ends: a lock must not go to a
+        client that is gone.
         """
-        self._sends_no_more = True
+        self._eof_received = True
         method = self._request and self._api.by_json_path.get(self._request.headers.call)
         return self._task is not None and not (method and method.waits)
 
     def lost(self) -> None:
         self._requests.clear()
-        self._keep()
+        self._track_buffered()
         if self._task:
             cancel_and_free(self._task)
 
@@ -100,43 +102,46 @@ class Http1:
 
     async def _serve(self, request: Request, body: bytes) -> None:
         try:
-            await self._writable.wait()  # or else the answers to a client that does not read would fill the memory
+            await self._writable.wait()  # otherwise responses to a client that does not read would fill the memory
             await json_api.handle_request(self._api, self.peer, request.headers, request.timeout, body, self)
-            await self._writable.wait()  # it is charged to this task until it has left
+            await self._writable.wait()  # the response stays charged to this task until it is sent
         finally:
             self._task = self._request = None
         if not self._transport.is_closing():
-            if not self._sends_no_more:
+            if not self._eof_received:
                 self._transport.resume_reading()
             if self._requests.buffer:
                 self._next()
-                self._keep()
-            if self._sends_no_more and not self.on_eof():
+                self._track_buffered()
+            if self._eof_received and not self.on_eof():
                 self._transport.close()
 
-    # --- The reply ---
+    # --- The json_api.Reply methods ---
 
     def send_response(self, response: Response) -> None:
-        """Without a request, it refuses what could not be read as one."""
+        """Send a complete response, and close the connection unless it can be reused.
+
+        Without a current request, the response rejects input that could not be parsed.
+        """
         request = self._request
-        keep = request is not None and request.keep_alive and not response.closes
-        more = f"Content-Length: {len(response.body)}\r\n" + (response.allow and f"Allow: {response.allow}\r\n")
+        keep_alive = request is not None and request.keep_alive and not response.closes
+        extra = f"Content-Length: {len(response.body)}\r\n" + (response.allow and f"Allow: {response.allow}\r\n")
         body = b"" if request and request.headers.verb == "HEAD" else response.body
-        self._write(_head(response.status, response.kind, more, keep) + body)
-        if not (keep or self._discards):
+        self._write(_response_header(response.status, response.kind, extra, keep_alive) + body)
+        if not (keep_alive or self._discards):
             self._transport.close()
 
     def begin(self) -> None:
-        """For HTTP/1.0, the end of the connection is the end of the body."""
+        """Send the headers of a streaming response. In HTTP/1.0, closing the connection ends the body."""
         assert self._request
         self._write(
-            _head(
+            _response_header(
                 200, JSON, "" if self._request.is_http10 else "Transfer-Encoding: chunked\r\n", self._request.keep_alive
             )
         )
 
     async def wait_writable(self) -> None:
-        """`drain` has waited, and nobody else writes."""
+        """Return at once: `drain` has already waited, and nothing else writes to this connection."""
 
     def write_chunk(self, data: bytes) -> None:
         assert self._request
@@ -153,12 +158,12 @@ class Http1:
             self._transport.close()
 
     def _write(self, data: bytes) -> None:
-        if not self._transport.is_closing():  # the client may have left, and `lost` is called a moment later
+        if not self._transport.is_closing():  # the client may have disconnected before `lost` is called
             self._transport.write(data)
 
 
-def _head(status: int, kind: str, more: str, keep: bool) -> bytes:
-    close = "" if keep else "Connection: close\r\n"
+def _response_header(status: int, kind: str, extra: str, keep_alive: bool) -> bytes:
+    close = "" if keep_alive else "Connection: close\r\n"
     return (
-        f"HTTP/1.1 {status} {REASONS[status]}\r\nContent-Type: {kind}\r\nDate: {date()}\r\n{more}{close}\r\n".encode()
+        f"HTTP/1.1 {status} {REASONS[status]}\r\nContent-Type: {kind}\r\nDate: {date()}\r\n{extra}{close}\r\n".encode()
     )

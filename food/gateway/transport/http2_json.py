@@ -1,4 +1,4 @@
-"""The JSON API and the pages on the streams of one HTTP/2 connection."""
+"""The JSON API and the monitoring endpoints over one HTTP/2 connection."""
 
 from __future__ import annotations
 
@@ -18,13 +18,14 @@ from food.gateway.transport.peer import Peer
 class JsonCalls:
     def __init__(self, streams: Streams, api: Api, peer: Peer):
         self._streams, self._api, self._peer = streams, api, peer
-        self._pages = ResponseMemory(READS_MAX)  # of their own, so that a health check waits for no range
+        self._endpoint_memory = ResponseMemory(READS_MAX)  # separate, so that a health check never waits for a range
 
     def begin(self, stream: Stream) -> bool:
-        """The headers are there. Returns False if the request was refused."""
+        """Start a request whose headers have arrived, and return False if it was refused."""
         if error := self._peer.check_request(stream.headers.host, stream.headers.has_origin):
             Reply(self._streams, stream).send_response(error_response(error))
-            if stream in self._streams.blocked:  # a stranger's streams take no memory, even if it does not read
+            # A refused client's streams must hold no memory, even if it does not read.
+            if stream in self._streams.blocked:
                 self._streams.reset(stream.id, CANCEL)
             return False
         if (stream.headers.length or 0) > BODY_BYTES_MAX:
@@ -35,36 +36,36 @@ class JsonCalls:
         return True
 
     def on_data(self, stream: Stream, data: bytes) -> None:
-        """More of the body, or its end."""
+        """Buffer more of the request body, and start handling the request once it is complete."""
         streams = self._streams
-        if stream.begun:  # it was refused, and the refusal waits for the client's window
+        if stream.begun:  # already refused; the error response waits for the client's window
             return None
         stream.received += data
         if len(stream.received) > BODY_BYTES_MAX:
-            return self._give_up(stream, text(*BODY_TOO_LARGE))
+            return self._abort(stream, text(*BODY_TOO_LARGE))
         if stream.ended:
             method = self._api.by_json_path.get(stream.headers.call)
-            memory = streams.response_memory.get(method.response.name) if method else self._pages
-            answer = streams.respond_with_reservation(memory, self._answer, stream) if memory else self._answer(stream)
-            stream.task = asyncio.create_task(answer)
+            memory = streams.response_memory.get(method.response.name) if method else self._endpoint_memory
+            handler = streams.respond_with_reservation(memory, self._handle, stream) if memory else self._handle(stream)
+            stream.task = asyncio.create_task(handler)
         streams.send_window_update(stream)
-        return streams.track_buffered(stream, self._give_up)
+        return streams.track_buffered(stream, self._abort)
 
-    def _give_up(self, stream: Stream, response: Response | None = None) -> None:
+    def _abort(self, stream: Stream, response: Response | None = None) -> None:
         stream.cancel_call()
         self._streams.release(stream)
         Reply(self._streams, stream).send_response(response or error_response(EtcdError(*TOO_MANY_REQUESTS)))
 
-    async def _answer(self, stream: Stream) -> int:
-        """Returns the size of the answer."""
+    async def _handle(self, stream: Stream) -> int:
+        """Handle a complete request, and return the response size in bytes."""
         body, reply = bytes(stream.received), Reply(self._streams, stream)
-        self._streams.release(stream)  # from here on it may be executed, so nobody may refuse it
+        self._streams.release(stream)  # from here on the request may be executed, so it must not be evicted
         await json_api.handle_request(self._api, self._peer, stream.headers, stream.timeout, body, reply)
         return reply.size
 
 
 class Reply:
-    """As json_api.Reply describes it."""
+    """The json_api.Reply implementation for one HTTP/2 stream."""
 
     def __init__(self, streams: Streams, stream: Stream):
         self._streams, self._stream = streams, stream

@@ -1,6 +1,6 @@
-"""The open streams of one HTTP/2 connection: what is kept of their requests, and how their responses leave.
+"""The open streams of one HTTP/2 connection: their request buffers, and flow-controlled sending of responses.
 
-Nothing is sent beyond the client's windows, and nothing on a stream that is not in `Streams.open`.
+Invariant: nothing is sent beyond the client's flow-control windows, or on a stream that is not in `Streams.open`.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ from food.gateway.transport.frames import (
 )
 from food.gateway.transport.header_blocks import NO_TABLE
 
-MESSAGE_BYTES_MAX = 4 * 1024 * 1024  # of gRPC's
-WINDOW_BYTES = MESSAGE_BYTES_MAX + 1024  # of each stream, so a whole message fits without an update
-FLUSH_BYTES = 256 * 1024  # of streams' responses that are sent together
+MESSAGE_BYTES_MAX = 4 * 1024 * 1024  # limit for one gRPC message
+WINDOW_BYTES = MESSAGE_BYTES_MAX + 1024  # per stream, so that a whole message fits without a WINDOW_UPDATE
+FLUSH_BYTES = 256 * 1024  # response bytes to coalesce into one write
 DROPPED_KEPT = 1_000
-# A client that is answered before it has sent everything is told to stop only after so long. If RST_STREAM follows at
-# once, curl and haproxy throw the answer away.
+# Delay before RST_STREAM if the response is complete before the request. If the reset follows at once, curl and haproxy
+# discard the response.
 LINGER_S = 1.0
 
 
@@ -64,22 +64,22 @@ class Stream:
         "waiting",
     )
 
-    def __init__(self, number: int, head: RequestHeaders, timeout: bytes | None):
-        self.id = number
-        self.headers = head
+    def __init__(self, stream_id: int, headers: RequestHeaders, timeout: bytes | None):
+        self.id = stream_id
+        self.headers = headers
         self.timeout = timeout  # the header grpc-timeout
         self.deadline = 0.0  # on the monotonic clock; 0: none
         self.method: Method | None = None
-        self.credit = 0  # how many bytes the client accepts, beyond its window for a new stream
+        self.credit = 0  # the stream's send window, relative to the initial window size
         self.received = bytearray()
-        self.body_bytes = 0  # so far; counted only if the head has a length
-        self.unread = 0  # bytes received for which the client may not send others yet
-        self.requests: deque[bytes] = deque()  # gRPC's whole messages, with their prefixes
-        self.waiting = 0  # bytes that they take
-        self.kept = 0  # bytes that `RequestBuffers` knows of
-        self.begun = False  # the response's first headers were sent
-        self.ended = False  # by the client
-        self.request_event: asyncio.Event | None = None  # if its task takes the requests as they come
+        self.body_bytes = 0  # received so far; counted only if there is a Content-Length
+        self.unread = 0  # bytes received since the last WINDOW_UPDATE
+        self.requests: deque[bytes] = deque()  # complete gRPC messages, with their prefixes
+        self.waiting = 0  # bytes held by `requests`
+        self.kept = 0  # bytes last reported to `RequestBuffers`
+        self.begun = False  # the response headers were sent
+        self.ended = False  # the client has sent END_STREAM
+        self.request_event: asyncio.Event | None = None  # set up only if the call reads a stream of requests
         self.task: Cancellable | None = None
         self.drained: asyncio.Event | None = None
 
@@ -94,38 +94,38 @@ class Stream:
 
 
 class Streams:
-    def __init__(self, transport: asyncio.Transport, unfinished: RequestBuffers):
+    def __init__(self, transport: asyncio.Transport, request_buffers: RequestBuffers):
         self.open: dict[int, Stream] = {}
-        # The latest ones that we have ended, so that their frames may still come; and whether the client may go on.
+        # Streams that we closed recently, whose frames may still arrive, and whether the client may still be sending.
         self.dropped: dict[int, bool] = {}
-        self.window = self.initial_window = INITIAL_WINDOW  # how many bytes the client accepts: in all, on a new stream
+        self.window = self.initial_window = INITIAL_WINDOW  # send windows: of the connection, of a new stream
         self.frame_max = FRAME_BYTES_MAX
-        self.must_resize = False  # the client has shrunk its table of headers, and waits for us to confirm it
-        self.blocked: dict[Stream, deque[tuple[int, int, memoryview]]] = {}  # frames that wait: type, flags, payload
-        self.writable = asyncio.Event()  # the socket takes more
+        self.must_resize = False  # the client has shrunk its HPACK table, and expects a size update
+        self.blocked: dict[Stream, deque[tuple[int, int, memoryview]]] = {}  # queued frames: type, flags, payload
+        self.writable = asyncio.Event()  # set while the socket accepts more data
         self.writable.set()
-        self.receiving = True  # if so, `flush` is called when all that was received has been read
+        self.receiving = True  # if true, `flush` is called after the received data is processed
         reads, writes = ResponseMemory(READS_MAX), ResponseMemory(WRITES_MAX)
-        # A small request may get one of these in any size.
+        # A small request can produce an arbitrarily large response of these types.
         self.response_memory = {"RangeResponse": reads, "TxnResponse": writes, "DeleteRangeResponse": writes}
         self._transport = transport
-        self._unfinished = unfinished
-        self._written: list[bytes] = []  # frames written in one turn of the event loop are sent together
+        self._request_buffers = request_buffers
+        self._written: list[bytes] = []  # frames written in one loop iteration are sent together
         self._streamed = 0  # bytes of DATA among them
 
     @property
     def can_send(self) -> bool:
-        """Whether the client takes what is sent."""
+        """Whether data can be sent now: no stream is blocked by flow control, and the socket is writable."""
         return not self.blocked and self.writable.is_set()
 
     # --- Requests ---
 
-    def track_buffered(self, stream: Stream, give_up: Callable[[Stream], None]) -> None:
-        """Counts what is in memory of the client's requests. `give_up` ends the stream if there is too much."""
+    def track_buffered(self, stream: Stream, abort: Callable[[Stream], None]) -> None:
+        """Report a stream's buffered request bytes to the shared limit, which calls `abort` to evict it."""
         size = len(stream.received) + stream.waiting
         if size != stream.kept:
             stream.kept = size
-            self._unfinished.track(stream, size, partial(give_up, stream))
+            self._request_buffers.track(stream, size, partial(abort, stream))
 
     def release(self, stream: Stream) -> None:
         stream.received.clear()
@@ -135,37 +135,40 @@ class Streams:
             self.track_buffered(stream, self.forget)
 
     def send_window_update(self, stream: Stream) -> None:
-        """Lets the client send more, but not before its requests have been taken: they are kept in memory."""
+        """Send a WINDOW_UPDATE for the stream once half of its window is used and its requests are consumed."""
         if stream.unread > WINDOW_BYTES // 2 and not stream.requests and not stream.ended and stream.id in self.open:
             self.write(frame(WINDOW_UPDATE, 0, stream.id, NUMBER.pack(stream.unread)))
             stream.unread = 0
 
-    # --- A stream's end ---
+    # --- Closing streams ---
 
-    def reset(self, number: int, code: int) -> None:
-        self.write(frame(RST_STREAM, 0, number, NUMBER.pack(code)))
-        self._drop(number, False)
+    def reset(self, stream_id: int, code: int) -> None:
+        self.write(frame(RST_STREAM, 0, stream_id, NUMBER.pack(code)))
+        self._drop(stream_id, False)
 
-    def linger(self, number: int) -> None:
-        """The response is whole, and the request is not."""
-        self._drop(number, True)
-        asyncio.get_running_loop().call_later(LINGER_S, self._end_lingering, number)
+    def linger(self, stream_id: int) -> None:
+        """Close a stream whose response is complete before its request, and reset it after LINGER_S if needed."""
+        self._drop(stream_id, True)
+        asyncio.get_running_loop().call_later(LINGER_S, self._end_lingering, stream_id)
 
-    def _end_lingering(self, number: int) -> None:
-        if self.dropped.get(number, True):
-            self.reset(number, NO_ERROR)
+    def _end_lingering(self, stream_id: int) -> None:
+        if self.dropped.get(stream_id, True):
+            self.reset(stream_id, NO_ERROR)
 
-    def ignores(self, number: int, is_last: bool) -> bool:
-        """Whether a frame for a stream that is not open is expected. `is_last`: the client ends the stream with it."""
-        if is_last and number in self.dropped:
-            self.dropped[number] = False
-        return number in self.dropped
+    def ignores(self, stream_id: int, is_last: bool) -> bool:
+        """Return whether frames for this closed stream are to be ignored, because we closed it recently.
 
-    def _drop(self, number: int, goes_on: bool) -> None:
-        self.dropped[number] = goes_on
+        `is_last` says that the client ends the stream with this frame, so that no delayed reset is needed.
+        """
+        if is_last and stream_id in self.dropped:
+            self.dropped[stream_id] = False
+        return stream_id in self.dropped
+
+    def _drop(self, stream_id: int, still_sending: bool) -> None:
+        self.dropped[stream_id] = still_sending
         if len(self.dropped) > DROPPED_KEPT:
             del self.dropped[next(iter(self.dropped))]
-        if stream := self.open.get(number):
+        if stream := self.open.get(stream_id):
             self.forget(stream)
 
     def forget(self, stream: Stream) -> None:
@@ -177,16 +180,16 @@ class Streams:
     # --- Waiting for the client to read ---
 
     async def respond_with_reservation(
-        self, memory: ResponseMemory, answer: Callable[[Stream], Coroutine[Any, Any, int]], stream: Stream
+        self, memory: ResponseMemory, handler: Callable[[Stream], Coroutine[Any, Any, int]], stream: Stream
     ) -> None:
-        """The call keeps its room until the answer has left: a client may ask for much, and never read.
+        """Run `handler` with a memory reservation that lasts until its response has been sent.
 
-        `answer` returns the answer's size.
+        A client may request a lot of data and never read it. `handler` returns the response size.
         """
         call = Reservation(memory)
         try:
             await memory.acquire(call)
-            size = await answer(stream)
+            size = await handler(stream)
             memory.resize(call, size)
             if size >= FRAME_BYTES_MAX:
                 self.flush()
@@ -198,19 +201,21 @@ class Streams:
             memory.release(call)
 
     async def wait_writable(self) -> None:
-        """Before each of a stream's responses. A window says nothing about the socket: nginx gives 2 GiB, whether or
-        not its client reads."""
+        """Wait until the socket accepts more data. Call this before each response of a streaming call.
+
+        The flow-control window says nothing about the socket: nginx grants 2 GiB whether or not its client reads.
+        """
         while not self.writable.is_set():
             await self.writable.wait()
 
     async def drain(self, stream: Stream) -> None:
-        """After each of a stream's responses."""
+        """Wait until the stream is not blocked by flow control. Call this after each response of a streaming call."""
         if flushes := self._streamed >= FLUSH_BYTES:
-            self.flush()  # only then does the socket say that it is full
+            self.flush()  # the transport reports a full buffer only after a write
         if stream in self.blocked:
             await self._drain(stream)
         elif flushes:
-            await asyncio.sleep(0)  # other clients are served, too
+            await asyncio.sleep(0)  # let other clients be served
 
     async def _drain(self, stream: Stream) -> None:
         stream.drained = asyncio.Event()
@@ -219,7 +224,10 @@ class Streams:
     # --- Sending ---
 
     def try_send_response(self, stream: Stream, size: int, frames: bytes) -> bool:
-        """Sends a whole response with so many bytes of DATA, if nothing stands in its way. Nearly every one does."""
+        """Send a complete response with `size` bytes of DATA at once if possible, and return whether it was sent.
+
+        Nearly every response takes this path.
+        """
         if size > self.window or size > self.initial_window + stream.credit or self.must_resize:
             return False
         self.window -= size
@@ -228,22 +236,24 @@ class Streams:
             self.write(frames)
             self._streamed += size
             if self._streamed >= FLUSH_BYTES:
-                self.flush()  # only then does the socket say that it is full
+                self.flush()  # the transport reports a full buffer only after a write
         elif not self._transport.is_closing():
             self._transport.write(frames)
         return True
 
     def send(self, stream: Stream, kind: int, flags: int, payload: bytes) -> None:
+        """Send a frame on an open stream, splitting and queuing it as flow control requires."""
         if stream.id not in self.open:
             return
         if stream in self.blocked or (kind == DATA and len(payload) > self._sendable(stream)):
-            self.blocked.setdefault(stream, deque()).append((kind, flags, memoryview(payload)))  # cut without copies
+            # Sliced without copying.
+            self.blocked.setdefault(stream, deque()).append((kind, flags, memoryview(payload)))
             self._send_some(stream)
         else:
             self._write_frame(stream, kind, flags, payload)
 
     def send_blocked(self) -> None:
-        for stream in sorted(self.blocked, key=lambda stream: len(self.blocked[stream][0][2])):  # small answers first
+        for stream in sorted(self.blocked, key=lambda stream: len(self.blocked[stream][0][2])):  # small responses first
             self._send_some(stream)
 
     def _sendable(self, stream: Stream) -> int:
@@ -279,10 +289,10 @@ class Streams:
             else:
                 self.linger(stream.id)
 
-    def write_headers(self, number: int, flags: int, block: bytes | memoryview) -> None:
+    def write_headers(self, stream_id: int, flags: int, block: bytes | memoryview) -> None:
         if self.must_resize:  # RFC 7541, 4.2
             block, self.must_resize = NO_TABLE + block, False
-        self.write(frame(HEADERS, flags, number, block))
+        self.write(frame(HEADERS, flags, stream_id, block))
 
     def write(self, data: bytes) -> None:
         if not self._written and not self.receiving:
@@ -293,6 +303,6 @@ class Streams:
         if self._written:
             data = b"".join(self._written)
             self._written.clear()
-            if not self._transport.is_closing():  # the client may have left, and we are told a moment later
+            if not self._transport.is_closing():  # the client may have disconnected before we are notified
                 self._transport.write(data)
         self._streamed = 0

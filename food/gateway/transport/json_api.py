@@ -1,4 +1,4 @@
-"""Answers what is not gRPC, in either version of HTTP: etcd's JSON API, and by http_endpoints.py everything else."""
+"""Handling of non-gRPC requests in both HTTP versions: etcd's JSON API here, the rest in http_endpoints.py."""
 
 from __future__ import annotations
 
@@ -23,52 +23,55 @@ from food.gateway.transport.peer import Peer
 from food.shared.text_file import encoding_of
 
 MESSAGES_MAX = 1_000  # in one body
-ONLY_PAGES = NOT_FOUND, "food: metrics_port has only /metrics and the health pages: use etcd_port"
+ONLY_MONITORING = NOT_FOUND, "food: metrics_port has only /metrics and the health endpoints: use etcd_port"
 DECODER = json.JSONDecoder(parse_float=Decimal)  # a float would round 7.000000000000000001 to a whole number
 
 
 class Reply(Protocol):
-    """Takes one request's answer: a whole one, or `begin`, any number of parts, and `end`."""
+    """The sink for one request's response: either `send_response`, or `begin`, any number of chunks, and `end`."""
 
     def send_response(self, response: Response) -> None: ...
 
     def begin(self) -> None: ...
 
     async def wait_writable(self) -> None:
-        """Before each part."""
+        """Wait until the connection accepts more data. Call this before each chunk."""
 
     def write_chunk(self, data: bytes) -> None: ...
 
     async def drain(self) -> None:
-        """After each part: waits while the client does not read."""
+        """Wait while the client is not reading. Call this after each chunk."""
 
     def end(self) -> None: ...
 
 
 async def handle_request(
-    api: Api, peer: Peer, head: RequestHeaders, timeout: bytes | None, body: bytes, reply: Reply
+    api: Api, peer: Peer, headers: RequestHeaders, timeout: bytes | None, body: bytes, reply: Reply
 ) -> None:
-    """In the request's own task. `timeout` is the header Grpc-Timeout."""
-    if error := peer.check_request(head.host, head.has_origin):
+    """Handle one non-gRPC request, and send its response or error through `reply`.
+
+    This must run in the request's own task. `timeout` is the value of the Grpc-Timeout header.
+    """
+    if error := peer.check_request(headers.host, headers.has_origin):
         return reply.send_response(error_response(error, closes=True))
     try:
-        if head.verb != "POST" or not head.call:
-            return reply.send_response(await http_endpoints.handle_request(api, head))
-        method = api.by_json_path.get(head.call)
+        if headers.verb != "POST" or not headers.call:
+            return reply.send_response(await http_endpoints.handle_request(api, headers))
+        method = api.by_json_path.get(headers.call)
         if method is None:
-            raise unknown_method_error(head.path) if api.by_json_path else EtcdError(*ONLY_PAGES)
-        method = method.for_request(head)
+            raise unknown_method_error(headers.path) if api.by_json_path else EtcdError(*ONLY_MONITORING)
+        method = method.for_request(headers)
         left_s = parse_timeout(timeout) if timeout else None
         refuse_if(timeout and left_s is None, (INVALID_ARGUMENT, INVALID_TIMEOUT))
         if method.unary and not method.waits:
             budget.begin_call(peer.account, budget.JSON_COPIES)
             budget.charge(len(body))
         messages = parse_body(method, body)
-        api.begin_call(head.token, peer.common_name)
+        api.begin_call(headers.token, peer.common_name)
         if method.streaming:
             return await _stream(method, messages, left_s, reply)
         assert method.unary
-        if left_s:  # as in etcd's JSON, 0 is no limit
+        if left_s:  # as in etcd's JSON API, 0 means no limit
             async with asyncio.timeout(left_s):
                 response = await method.unary(messages[0])
         else:
@@ -80,7 +83,7 @@ async def handle_request(
 
 
 async def _stream(method: Method, messages: Sequence[Message], left_s: float | None, reply: Reply) -> None:
-    """One line for each response."""
+    """Run a streaming call, and send each response as one line of JSON."""
     assert method.streaming
     begun = False
     try:
@@ -91,12 +94,12 @@ async def _stream(method: Method, messages: Sequence[Message], left_s: float | N
                 if not begun:
                     reply.begin()
                     begun = True
-                shaped = response.json() if type(response) is EventsResponse else to_json(method.response, response)
-                reply.write_chunk(encode_json({"result": shaped}) + b"\n")
+                as_json = response.json() if type(response) is EventsResponse else to_json(method.response, response)
+                reply.write_chunk(encode_json({"result": as_json}) + b"\n")
                 is_over = response.get("compact_revision") or isinstance(response.get("cancel_reason"), Denial)
                 if is_over and len(messages) == 1:
-                    break  # nothing more can come, and Patroni before 4.0.7 would wait for it, with old keys
-                del response, shaped  # an idle stream must not keep a large one
+                    break  # nothing more can come, and Patroni before 4.0.7 would keep waiting with stale keys
+                del response, as_json  # an idle stream must not retain a large response
                 await reply.drain()
     except Exception as raised:
         if not begun:
@@ -128,15 +131,15 @@ def _encode(schema: Schema, message: Message) -> bytes:
 
 
 def parse_body(method: Method, body: bytes) -> list[Message]:
-    """A body holds one message, or several for a stream. Raises InvalidMessage."""
+    """Parse a JSON body into one message, or several for a client-streaming call. Raises InvalidMessage."""
     found: list[Message] = []
-    most = MESSAGES_MAX if method.streaming and not method.server_streaming else 1
+    messages_max = MESSAGES_MAX if method.streaming and not method.server_streaming else 1
     try:
         text, at = body.decode(encoding_of(body)).strip() or "{}", 0
         while at < len(text):
             given, at = DECODER.raw_decode(text, at)
-            if len(found) >= most:
-                raise InvalidMessage(f"the body has more messages than the {most} that this call takes")
+            if len(found) >= messages_max:
+                raise InvalidMessage(f"the body has more messages than the {messages_max} that this call takes")
             found.append(from_json(method.request, given))
             while text[at : at + 1].isspace():
                 at += 1

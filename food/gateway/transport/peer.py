@@ -1,7 +1,8 @@
-"""What is known of the client at the other end of a connection, and the refusal of what a web page could send.
+"""The client at the other end of a connection, and the checks that block requests from web pages.
 
-A browser sends a page's POST to any port without asking, but names the page in the header Origin. A page whose own name
-was pointed at loopback (DNS rebinding) may read the answers, too, and its GET has no Origin. But its name is in Host.
+A browser sends a page's POST to any port without a preflight, but names the page in the Origin header. A page whose
+host name was pointed at loopback (DNS rebinding) can also read the responses, and its GET has no Origin. Its name
+appears in the Host header, though.
 """
 
 from __future__ import annotations
@@ -14,25 +15,28 @@ from food.gateway.memory.budget import Account
 from food.gateway.proto.errors import PERMISSION_DENIED, RESOURCE_EXHAUSTED, EtcdError
 from food.shared.addresses import is_numeric_address
 
-SHOWN_CHARS_MAX = 100  # of a header, in a refusal
+SHOWN_CHARS_MAX = 100  # of a header value quoted in an error
 HOST = re.compile(r"(?:\[(.*)\]|(.*?)\.?)(?::\d*)?", re.S)
 
 
 @dataclass(slots=True)
 class Peer:
-    loopback: bool = False  # it has connected to a loopback address
-    tls: bool = False  # if so, its certificate was verified
+    loopback: bool = False  # the client connected to a loopback address
+    tls: bool = False  # if true, the client's certificate was verified
     common_name: str | None = None  # in that certificate
-    uid: int | None = None  # of its socket; known only with etcd_local=group
-    rejection_reason: str = ""  # why none of its requests is served
-    over_capacity: bool = False  # that is for want of memory
-    hosts: Collection[str] = ()  # the names that it may call this node by on loopback, in lower case
+    uid: int | None = None  # owner of the client's socket; known only with etcd_local=group
+    rejection_reason: str = ""  # if set, all requests are refused for this reason
+    over_capacity: bool = False  # the rejection is due to the connection limit
+    hosts: Collection[str] = ()  # accepted Host names on loopback, in lowercase
     on_refusal: Callable[[str, str], None] = lambda reason, text: None
     account: Account | None = None
-    _good_host: str = ""  # of its last request
+    _good_host: str = ""  # the last Host value that passed the check
 
     def check_request(self, host: str, has_origin: bool) -> EtcdError | None:
-        """Of a request with these headers. Both servers ask before they look at anything else."""
+        """Return the error that refuses a request with these Host and Origin headers, or None if it is allowed.
+
+        Both HTTP servers call this before they handle a request.
+        """
         if self.over_capacity:
             self.on_refusal("connections", self.rejection_reason)
             return EtcdError(RESOURCE_EXHAUSTED, f"food: {self.rejection_reason}")
@@ -55,9 +59,9 @@ class Peer:
 
 
 def is_local_host(host: str, names: Collection[str]) -> bool:
-    """Whether no web page from elsewhere can have this Host."""
+    """Return whether a Host header is safe from DNS rebinding: empty, one of `names`, or an IP address."""
     found = HOST.fullmatch(host.lower())
-    assert found, "it matches any text"
+    assert found, "HOST matches any string"
     name = found[1] or found[2]
     if not name or name in names:
         return True
