@@ -1,4 +1,5 @@
-"""The gateway: etcd's v3 API in front of food's daemons. README.md beside this file says what works.
+"""The gateway, which serves etcd's v3 API in front of food's daemons.
 
-A request passes listen/, transport/, api.py, services/ and backend/, in this order. proto/ and memory/ serve them all.
+README.md in this folder lists what is supported. A request passes through listen/, transport/, api.py, services/ and
+backend/, in that order. All of them use proto/ and memory/.
 """

@@ -1,4 +1,4 @@
-"""The gateway as a process. Its guardian starts it, and starts it again if it ends."""
+"""Entry point of the gateway process. The guardian starts it, and restarts it if it exits."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ EXIT_ARGUMENTS, EXIT_INSTALLED = 2, 5
 def options() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="food.gateway", description="etcd's v3 API in front of food")
     parser.add_argument("--daemons", required=True, help="this node's client.sock, and the others' HOST:PORT")
-    parser.add_argument("--addresses", default="", help="where to listen besides loopback, separated by commas")
-    parser.add_argument("--port", type=int, default=2379, help="0: none")
-    parser.add_argument("--metrics-port", type=int, help="for /metrics and the health pages, without any keys")
+    parser.add_argument("--addresses", default="", help="comma-separated addresses to listen on besides loopback")
+    parser.add_argument("--port", type=int, default=2379, help="port for etcd's API; 0 disables it")
+    parser.add_argument("--metrics-port", type=int, help="port that serves only /metrics and the health endpoints")
     parser.add_argument(
-        "--local", choices=("open", "group", "certificate"), default="open", help="who is served on loopback"
+        "--local", choices=("open", "group", "certificate"), default="open", help="which loopback clients to admit"
     )
-    parser.add_argument("--hosts", default="", help="more names of this node on loopback, separated by commas")
-    parser.add_argument("--progress-s", type=int, help="between progress reports to quiet watches (default 600)")
+    parser.add_argument("--hosts", default="", help="comma-separated extra host names to accept on loopback")
+    parser.add_argument("--progress-s", type=int, help="seconds between watch progress notifications (default 600)")
     parser.add_argument("--cert", help="certificate (PEM)")
-    parser.add_argument("--key", help="its key (PEM)")
-    parser.add_argument("--ca", help="the authority that signs the clients' certificates (PEM)")
-    parser.add_argument("--crl", help="the certificates that were withdrawn (PEM or DER)")
+    parser.add_argument("--key", help="the certificate's private key (PEM)")
+    parser.add_argument("--ca", help="CA that signs the client certificates (PEM)")
+    parser.add_argument("--crl", help="certificate revocation list (PEM or DER)")
     parser.add_argument("--tls12", action="store_true", help="allow TLS 1.2, too")
     parser.add_argument(
-        "--plaintext", action="store_true", help="ask for no certificates: whoever reaches the port can read and write"
+        "--plaintext", action="store_true", help="disable TLS: anyone who reaches the port can read and write"
     )
     parser.add_argument(
         "--beats", action="store_true", help="send heartbeats to the guardian, which reads standard error"
@@ -60,6 +60,7 @@ def main() -> int:
 
 
 def check(args: argparse.Namespace) -> int:
+    """Validate the certificates, the CRL and kernel support for `--check`, and return the exit code."""
     from food.gateway.listen.local_users import check_kernel
     from food.gateway.listen.revocation import read_crl
     from food.gateway.listen.tls import context

@@ -1,4 +1,4 @@
-"""All calls of etcd's API in one table, for gRPC and JSON, with the function that answers each."""
+"""The routing table that maps each gRPC and JSON method of etcd's API to its handler."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from food.gateway.backend.connectivity import Connectivity
 from food.gateway.backend.daemons import Cancel, Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.memory.budget import Budget
-from food.gateway.memory.request_buffers import BYTES_MAX as UNFINISHED_BYTES_MAX
+from food.gateway.memory.request_buffers import BYTES_MAX as REQUEST_BUFFER_BYTES_MAX
 from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto.errors import NO_LEADER, UNIMPLEMENTED, EtcdError, refuse_if
 from food.gateway.proto.headers import RequestHeaders
@@ -42,13 +42,14 @@ Unary = Callable[[Message], Awaitable[Message]]
 Streaming = Callable[[AsyncIterator[Message]], AsyncGenerator[Message, None]]
 Handler = Unary | Streaming
 
-# What food has instead of a call, by a part of its path in gRPC or JSON.
+# Hints for unsupported methods, keyed by a substring of the gRPC or JSON path.
 INSTEAD = {
     "leader": "`foodctl switchover` or `pcs resource move` moves the primary",
     "/member": "`foodctl member` changes the member list",
 }
 PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # by service
-# What a call needs while users are on. The daemons judge most of them, by the keys and leases that they name.
+# The access that a call requires when authentication is enabled. The daemons authorize most calls themselves, based on
+# the keys and leases in the request.
 BY_DAEMONS, ANYBODY, USER, ROOT = "", "anybody", "log in", "administer"
 REQUIRED_ACCESS = {
     **dict.fromkeys(("KV", "Watch", "Lease", "Lock", "Election", "Auth"), BY_DAEMONS),
@@ -57,30 +58,35 @@ REQUIRED_ACCESS = {
     **dict.fromkeys(("Maintenance/Hash", "Maintenance/Defragment"), ROOT),
     **dict.fromkeys(("Maintenance/HashKV", "Maintenance/Snapshot"), BY_DAEMONS),
 }
-BIDIRECTIONAL = ("Watch/Watch", "Lease/LeaseKeepAlive")  # streams of requests, too
-WAITING = ("Watch/Watch", "Election/Observe", "Election/Campaign", "Lock/Lock")  # for what other clients do
+BIDIRECTIONAL = ("Watch/Watch", "Lease/LeaseKeepAlive")  # the requests are a stream too
+WAITING = ("Watch/Watch", "Election/Observe", "Election/Campaign", "Lock/Lock")  # these block until another client acts
 PAGES_UNFINISHED_BYTES = 4 * 1024 * 1024
 
 
 @dataclass(slots=True)
 class Method:
+    """One API method: its message schemas and its unary or streaming handler."""
+
     request: Schema
     response: Schema
     unary: Unary | None = None
     streaming: Streaming | None = None
     server_streaming: bool = False  # only its responses are a stream
     waits: bool = False
-    scope: Callable[[], AbstractAsyncContextManager[None]] = nullcontext  # in which a server runs the stream
-    leader_variant: Method | None = None  # the same for a client that needs a leader
-    fast_path: Start | None = None  # tried first, by gRPC
-    count: Callable[[int, float], None] | None = None  # takes the status code and the seconds of an express call
+    scope: Callable[[], AbstractAsyncContextManager[None]] = nullcontext  # context for running the stream
+    leader_variant: Method | None = None  # used instead if the client sends `hasleader`
+    fast_path: Start | None = None  # gRPC tries this before `unary`
+    count: Callable[[int, float], None] | None = None  # records a fast-path call's status code and duration
 
-    def for_request(self, head: RequestHeaders) -> Method:
-        return self.leader_variant if head.needs_leader and self.leader_variant else self
+    def for_request(self, headers: RequestHeaders) -> Method:
+        return self.leader_variant if headers.needs_leader and self.leader_variant else self
 
 
 async def convert_response(convert: Callable[[Schema, Message], bytes], schema: Schema, response: Message) -> bytes:
-    """Converts a large answer in a thread: if the loop stood still, the guardian would kill the process."""
+    """Encode a response with `convert`, in a thread if it contains many keys.
+
+    If the event loop stalled, the guardian would kill the process.
+    """
     keys = len(response.get("kvs", ()))
     for found in response.get("responses", ()):
         keys += len(found.get("response_range", {}).get("kvs", ()))
@@ -90,7 +96,7 @@ async def convert_response(convert: Callable[[Schema, Message], bytes], schema: 
 
 
 class Services:
-    """What answers the calls. All listeners share it."""
+    """The service objects that handle API calls, shared by all listeners."""
 
     def __init__(self, daemons: Daemons, identity: Identity):
         self.identity = identity
@@ -102,11 +108,11 @@ class Services:
         self.maintenance = Maintenance(daemons, identity)
         self.snapshots = Snapshots(daemons, identity)
         self.budget = Budget(memory.limits(), lambda: identity.status.resident_bytes or 0)
-        self.request_buffers = RequestBuffers(min(UNFINISHED_BYTES_MAX, self.budget.bytes_max))
+        self.request_buffers = RequestBuffers(min(REQUEST_BUFFER_BYTES_MAX, self.budget.bytes_max))
         self.refusals = Refusals()
         self.logins = Logins(daemons, identity, self.refusals)
         self.auth = Auth(daemons, identity, self.logins)
-        self.expiries: dict[str, tuple[int, int]] = {}  # of the certificates in use, as tls.py returns them
+        self.expiries: dict[str, tuple[int, int]] = {}  # of the loaded certificates; see tls.expiries
         self.metrics: Metrics | None = None
         if HAS_METRICS:
             self.metrics = Metrics(daemons, identity)
@@ -114,9 +120,10 @@ class Services:
 
 
 class Api:
-    """The calls, for the clients of some listeners. `url_of` returns the URL at which these clients reach a node.
+    """The method table for one group of listeners.
 
-    Without it there are no calls at all, only the pages: for clients that nobody has admitted.
+    `url_of` returns the URL at which their clients reach a given node. If it is None, the table is empty and only the
+    monitoring endpoints are served. That is for clients that have not been admitted.
     """
 
     def __init__(self, services: Services, url_of: Callable[[str, str], str] | None):
@@ -125,10 +132,11 @@ class Api:
         self.begin_call, self.caller = services.logins.begin_call, services.logins.tokens.caller
         self.connections = 0
         kv, leases, watches, locks, auth = services.kv, services.leases, services.watches, services.locks, services.auth
-        self.by_path: dict[str, Method] = {}  # gRPC's
+        self.by_path: dict[str, Method] = {}  # by gRPC path
         self.by_json_path: dict[str, Method] = {}  # without the /v3/
         if url_of is None:
-            self.request_buffers = RequestBuffers(PAGES_UNFINISHED_BYTES)  # strangers must not use up the others' room
+            # A separate limit, so that unadmitted clients cannot use up the others' buffers.
+            self.request_buffers = RequestBuffers(PAGES_UNFINISHED_BYTES)
             return
         table: dict[str, Handler] = {  # gRPC's name, JSON's path, request, response
             "KV/Range kv/range RangeRequest RangeResponse": kv.range,
@@ -176,8 +184,8 @@ class Api:
             "Election/Observe election/observe LeaderRequest LeaderResponse": locks.observe,
             "Election/Resign election/resign ResignRequest HeaderOnly": locks.resign,
         }
-        express = services.fast_path
-        starts: dict[str, Start] = {"KV/Range": express.range, "KV/Put": express.put, "KV/Txn": express.txn}
+        fast = services.fast_path
+        starts: dict[str, Start] = {"KV/Range": fast.range, "KV/Put": fast.put, "KV/Txn": fast.txn}
         for line, handler in table.items():
             name, json_path, request, response = line.split()
             package = PACKAGES.get(name.partition("/")[0], "etcdserverpb")
@@ -191,42 +199,47 @@ class Api:
             else:
                 method.unary = cast(Unary, handler)
                 if need in (USER, ROOT):
-                    method.unary = partial(_checked, services.logins, need, method.unary)
+                    method.unary = partial(_call_if_authorized, services.logins, need, method.unary)
                 if self.metrics:
                     method.unary, method.count = self.metrics.counted(name, method.unary), self.metrics.counter(name)
-            method.leader_variant = _led(method, identity.connectivity)
+            method.leader_variant = _with_leader_check(method, identity.connectivity)
             self.by_path[f"/{package}.{name}"] = self.by_json_path[json_path] = method
-        checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"])  # of load balancers
+        checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"])  # for load balancers
         self.by_path["/grpc.health.v1.Health/Check"] = checks(partial(health.check, identity))
         self.by_path["/grpc.health.v1.Health/Watch"] = checks(
             None, partial(health.watch, identity), server_streaming=True
         )
-        for name in ("revoke", "timetolive", "leases"):  # etcd has these twice
+        for name in ("revoke", "timetolive", "leases"):  # etcd serves these under two paths
             self.by_json_path[f"kv/lease/{name}"] = self.by_json_path[f"lease/{name}"]
 
 
-def _led(method: Method, reach: Connectivity) -> Method:
+def _with_leader_check(method: Method, connectivity: Connectivity) -> Method:
+    """Return a variant of `method` that fails with "no leader" when this node is isolated."""
+
     async def unary(request: Message) -> Message:
         assert method.unary
-        refuse_if(reach.is_isolated(method.waits), NO_LEADER)
-        async with reach.require_leader(True) if method.waits else nullcontext():
+        refuse_if(connectivity.is_isolated(method.waits), NO_LEADER)
+        async with connectivity.require_leader(True) if method.waits else nullcontext():
             return await method.unary(request)
 
-    def express(request: Message, credential: bytes, done: Done) -> Cancel | None:
+    def fast(request: Message, credential: bytes, done: Done) -> Cancel | None:
         return (
-            method.fast_path(request, credential, done) if method.fast_path and not reach.is_isolated(False) else None
+            method.fast_path(request, credential, done)
+            if method.fast_path and not connectivity.is_isolated(False)
+            else None
         )
 
-    scope = partial(reach.require_leader, method.waits)
-    return replace(method, unary=method.unary and unary, scope=scope, fast_path=method.fast_path and express)
+    scope = partial(connectivity.require_leader, method.waits)
+    return replace(method, unary=method.unary and unary, scope=scope, fast_path=method.fast_path and fast)
 
 
-async def _checked(logins: Logins, need: str, call: Unary, request: Message) -> Message:
+async def _call_if_authorized(logins: Logins, need: str, call: Unary, request: Message) -> Message:
     await logins.require(need)
     return await call(request)
 
 
 def unknown_method_error(path: str) -> EtcdError:
-    there_is = "food/gateway/README.md lists what does"
-    instead = next((text for part, text in INSTEAD.items() if part in path.lower()), there_is)
+    """Return the UNIMPLEMENTED error for an unknown API path, with a hint at the alternative."""
+    default_hint = "food/gateway/README.md lists the supported methods"
+    instead = next((text for part, text in INSTEAD.items() if part in path.lower()), default_hint)
     return EtcdError(UNIMPLEMENTED, f"food: {path} does not exist: {instead}")

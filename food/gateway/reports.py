@@ -1,30 +1,33 @@
-"""What the gateway tells its guardian, in lines on standard error. guardian/gateway_process.py reads them."""
+"""Reports from the gateway to its guardian, as lines on standard error. guardian/gateway_process.py parses them."""
 
 from __future__ import annotations
 
 import sys
 import time
 
-WARNING_PREFIX = "trouble: "  # is shown in food-state, while it is repeated
-NOTICE_PREFIX = "note: "  # is logged
-EXPIRES_PREFIX = "expires: "  # when the certificates do, in seconds since 1970: for `foodctl check`
+WARNING_PREFIX = "trouble: "  # shown in food-state for as long as it is repeated
+NOTICE_PREFIX = "note: "  # written to the log
+EXPIRES_PREFIX = "expires: "  # certificate expiry times as Unix timestamps, for `foodctl check`
 REASONS = ("user", "origin", "host", "revoked", "login", "handshake", "connections")
-LOG_EVERY_S = 60.0  # for each reason and cause: anybody can cause refusals
+LOG_EVERY_S = 60.0  # log rate limit per reason and cause, because anyone can trigger refusals
 
 
-def report(kind: str, text: object) -> None:
-    print(f"{kind}{text}", file=sys.stderr, flush=True)
+def report(prefix: str, text: object) -> None:
+    print(f"{prefix}{text}", file=sys.stderr, flush=True)
 
 
 class Refusals:
-    """Counts the clients and requests that were turned away, and logs some."""
+    """Counters of refused clients and requests, with rate-limited logging."""
 
     def __init__(self) -> None:
         self.counts = dict.fromkeys(REASONS, 0)
         self._quiet_until: dict[tuple[str, str], float] = {}
 
     def add(self, reason: str, text: str, cause: str = "") -> None:
-        """`cause` is one of few texts: no client can make one up."""
+        """Count a refusal, and log `text` unless the same reason and cause were logged recently.
+
+        `cause` must come from a small fixed set, never from the client, because it is part of the rate limit's key.
+        """
         self.counts[reason] += 1
         if (now := time.monotonic()) >= self._quiet_until.get((reason, cause), 0.0):
             self._quiet_until[reason, cause] = now + LOG_EVERY_S
@@ -32,4 +35,4 @@ class Refusals:
 
     def add_handshake(self, address: object, cause: str) -> None:
         host = address[0] if isinstance(address, tuple) else "an unknown address"
-        self.add("handshake", f"no TLS with {host}: {cause}", cause)
+        self.add("handshake", f"TLS handshake failed with {host}: {cause}", cause)

@@ -1,4 +1,4 @@
-"""Everything that runs in the gateway's process."""
+"""Start-up and top-level tasks of the gateway process."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from food.gateway.reports import NOTICE_PREFIX, report
 
 BEAT_S = 1.0
 STDERR = 2
-# Python searches new objects for garbage once there are so many. Its own limit of 700 is reached by a few requests at
-# the same time, and the searches took a twentieth of the processor time. 500 reads at the same time hold about 15,000.
+# Net allocations between garbage collections. A few concurrent requests reach Python's default of 700, and the
+# collections then took 5% of the CPU time. 500 concurrent reads hold about 15,000 objects.
 GC_THRESHOLD = 30_000
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Uses uvloop if it is installed: it is faster, and needs less memory for a connection with TLS."""
+    """Create an event loop, preferring uvloop, which is faster and needs less memory per TLS connection."""
     try:
         import uvloop
     except ImportError:
@@ -32,7 +32,10 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 
 
 async def serve(args: argparse.Namespace) -> None:
-    """Runs until one of its tasks fails. Then the process ends, so that clients go on at another node."""
+    """Run the gateway until one of its tasks fails.
+
+    The process then exits, so that clients fail over to another node.
+    """
     raise_open_file_limit()
     gc.set_threshold(GC_THRESHOLD)
     async with asyncio.TaskGroup() as tasks:
@@ -54,19 +57,22 @@ async def serve(args: argparse.Namespace) -> None:
             who = "whoever reaches it" if args.plaintext else "every local user"
             report(
                 NOTICE_PREFIX,
-                f"port {args.port} is open: {who} can read and write every key; etcd_local=group closes it",
+                f"port {args.port} is open: {who} can read and write every key; etcd_local=group restricts it",
             )
 
 
 def raise_open_file_limit() -> None:
-    """Every connection takes one, and the usual limit of 1024 is too low."""
+    """Raise the soft limit on open files to the hard limit: 1024 is too low for one per connection."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def keep_threads_from_preempting() -> None:
-    """Each request wakes a thread of ZeroMQ's. If no processor is idle, it would interrupt the event loop to send this
-    one request. With SCHED_BATCH it waits for its turn, and then sends all that there are."""
+    """Schedule all background threads with SCHED_BATCH, so that they do not preempt the event loop.
+
+    Each request wakes a ZeroMQ thread. With no idle CPU, that thread would interrupt the loop to send a single request.
+    With SCHED_BATCH it waits for its time slice, and then sends all queued requests.
+    """
     with suppress(OSError):  # if the kernel refuses, the gateway is only slower
         for thread in map(int, os.listdir("/proc/self/task")):
             if thread != os.getpid():
@@ -74,13 +80,16 @@ def keep_threads_from_preempting() -> None:
 
 
 class ParentGone(Exception):
-    """The guardian has ended. The next one starts a gateway of its own."""
+    """The guardian has exited. The next guardian starts its own gateway."""
 
 
 async def live_with_parent(parent: int, beats: bool) -> None:
-    """Ends with the parent. Sends the guardian a heartbeat each second: an empty line on standard error."""
+    """Watch the parent process, and raise ParentGone when it exits.
+
+    If `beats` is set, also send the guardian a heartbeat every second: an empty line on standard error.
+    """
     while os.getppid() == parent:
         if beats:
             os.write(STDERR, b"\n")
         await asyncio.sleep(BEAT_S)
-    raise ParentGone(f"process {parent}, which started this one, has ended")
+    raise ParentGone(f"parent process {parent} has exited")

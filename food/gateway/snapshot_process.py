@@ -1,7 +1,8 @@
-"""The process that makes one snapshot in etcd's format for the gateway (snapshots.py).
+"""The subprocess that builds one etcd-format snapshot for services/snapshots.py.
 
-Standard input has a line of JSON: the daemons, and the claim of the user who asks. Standard output gets a line of JSON,
-with an error or with the file's size, and then the file. The process ends when standard input does.
+It reads one line of JSON from standard input: the daemons' endpoints and the caller's credential (`claim`). It writes
+one line of JSON to standard output, with either an error or the revision and file size, and then the file. It exits
+when standard input is closed.
 """
 
 from __future__ import annotations
@@ -23,41 +24,42 @@ from food.etcd_snapshot.writer import Writer, writer_from_export
 from food.gateway.proto.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED, UNAVAILABLE, to_etcd_error
 
 TIMEOUT_S = 7.0  # as for the gateway's own requests
-TRIES_MAX = 3  # it begins again if the primary changes
-NICENESS = 5  # applications go first, but the primary gives an export up if nobody reads on for 10 s
+TRIES_MAX = 3  # the export restarts if the primary changes
+NICENESS = 5  # yield to applications, but only mildly: the primary aborts an export that is not read for 10 s
 WITHOUT_PRIMARY = "Without a primary, `foodctl backup --stale --format etcd` saves what one node has"
 
 
 class _UsersClient(Client):
-    """A request without a claim would count as root's."""
+    """A client that sends the user's credential with every request, which would otherwise run as root."""
 
     def __init__(self, endpoints: Sequence[str], credential: bytes):
         super().__init__(endpoints, TIMEOUT_S)
-        self._claim = credential
+        self._credential = credential
 
     def _run(self, request: Request, timeout_s: float | None = None) -> Any:
-        return super()._run(request._replace(credential=self._claim), timeout_s)
+        return super()._run(request._replace(credential=self._credential), timeout_s)
 
 
 def main() -> None:
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    orders = json.loads(sys.stdin.readline())
-    threading.Thread(target=_end_with_gateway, daemon=True).start()
+    job = json.loads(sys.stdin.readline())
+    threading.Thread(target=_exit_with_gateway, daemon=True).start()
     with suppress(OSError):
         os.nice(NICENESS)
     try:
-        with _UsersClient(orders["endpoints"], bytes.fromhex(orders["claim"])) as client:
-            writer = _fetched(client)
+        with _UsersClient(job["endpoints"], bytes.fromhex(job["claim"])) as client:
+            writer = _export(client)
     except (FoodError, NoSpace) as error:
-        return _say(error=_refusal(error))
+        return _print_json(error=_error_status(error))
     with closing(writer):
-        _say(revision=writer.revision - 1, size=writer.size())
+        _print_json(revision=writer.revision - 1, size=writer.size())
         sys.stdout.buffer.writelines(writer.chunks())
         sys.stdout.buffer.flush()
     return None
 
 
-def _fetched(client: Client, tries: int = TRIES_MAX) -> Writer:
+def _export(client: Client, tries: int = TRIES_MAX) -> Writer:
+    """Export the store into a snapshot writer, starting over if the export is refused."""
     try:
         export, users = client.export_with_users(whole=True)
         table = () if users.empty else users.for_loading()
@@ -65,24 +67,28 @@ def _fetched(client: Client, tries: int = TRIES_MAX) -> Writer:
     except Refused:
         if tries == 1:
             raise
-    return _fetched(client, tries - 1)
+    return _export(client, tries - 1)
 
 
-def _end_with_gateway() -> None:
+def _exit_with_gateway() -> None:
+    """Exit the process as soon as the gateway closes standard input."""
     with suppress(OSError):  # the gateway has left a part of the file unread
         os.read(sys.stdin.fileno(), 1)
     os._exit(1)
 
 
-def _say(**fields: Any) -> None:
+def _print_json(**fields: Any) -> None:
     print(json.dumps(fields), flush=True)
 
 
-def _refusal(error: FoodError | NoSpace) -> tuple[int, str]:
-    """Never UNAVAILABLE: etcdctl would ask again for ever, and cron would hear of nothing."""
+def _error_status(error: FoodError | NoSpace) -> tuple[int, str]:
+    """Return the gRPC status code and text for a failed snapshot.
+
+    The code is never UNAVAILABLE: etcdctl would retry forever, and a cron job would never report the failure.
+    """
     if isinstance(error, NoSpace):
         return RESOURCE_EXHAUSTED, f"food: {error}"
     if isinstance(error, Unavailable):
         return FAILED_PRECONDITION, f"food: {error}. {WITHOUT_PRIMARY}"
-    found = to_etcd_error(error)
-    return FAILED_PRECONDITION if found.code == UNAVAILABLE else found.code, found.text
+    etcd_error = to_etcd_error(error)
+    return FAILED_PRECONDITION if etcd_error.code == UNAVAILABLE else etcd_error.code, etcd_error.text
