@@ -133,8 +133,8 @@ def counters(status: NodeStatus) -> Iterator[Metric]:
         ("read", "linearizable reads and lease renewals handled by this node", status.reads),
     ):
         if timed:
-            yield CounterMetricFamily(f"food_{name}s", text, timed[0])
-            yield CounterMetricFamily(f"food_{name}_seconds", "Total duration, in seconds.", timed[1])
+            yield CounterMetricFamily(f"food_{name}s", f"Total number of {text}.", timed[0])
+            yield CounterMetricFamily(f"food_{name}_seconds", f"Total duration of {text}, in seconds.", timed[1])
     if status.denied is not None:
         yield CounterMetricFamily("food_denied", "Total requests denied by access control on this node.", status.denied)
     if status.failures is not None:
