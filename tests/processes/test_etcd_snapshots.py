@@ -249,7 +249,7 @@ def test_a_client_that_never_reads_loses_its_place(alone):
         eventually("the processes end", lambda: not makers(gateway), UNREAD_S_MAX + HANG_TIMEOUT_S)
         with unread_snapshot(gateway):
             *_, last = first
-    assert "its client read nothing" in json.loads(last)["error"]["message"]
+    assert "the client read nothing" in json.loads(last)["error"]["message"]
 
 
 def test_with_users_on_it_needs_the_role_root_and_keeps_them(shared, tmp_path):

@@ -27,8 +27,8 @@ pytestmark = only_long  # the plain run has test_full_memory.py and test_reply_b
 PORT = 19_340
 WRITERS, RANGES, MIXES = 500, 50, size(0, 2, 20)
 VALUE = os.urandom(MIB)
-CLEAR = "too many requests", "memory for large requests and answers is in use", "lacks the memory", "space exceeded"
-CLEAR += ("change faster than the history",)
+CLEAR = "too many requests", "memory for large requests and responses is in use", "lacks the memory", "space exceeded"
+CLEAR += ("changed too fast for a consistent read",)
 CLEAR += "request timed out", "no leader"  # on a busy machine
 
 

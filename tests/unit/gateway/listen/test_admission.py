@@ -177,7 +177,7 @@ def test_a_port_that_changes_hands_during_the_question_is_not_trusted(monkeypatc
 def test_if_the_kernel_does_not_tell_nobody_is_served(monkeypatch, capfd):
     monkeypatch.setattr(local_users, "NETLINK_SOCK_DIAG", 999)
     status, text = visit(lambda port: once(connect(port)), local="group")
-    assert status == 403 and "the kernel does not tell" in text
+    assert status == 403 and "the kernel cannot identify the owner" in text
     assert "trouble: etcd_local=group, but the kernel" in capfd.readouterr().err
 
 
@@ -186,7 +186,7 @@ def test_beyond_the_bound_on_connections_a_client_is_told_so(monkeypatch):
 
     def client(port):
         with connect(port):
-            assert "all that its memory allows" in str(once(connect(port)))
+            assert "the most that its memory allows" in str(once(connect(port)))
 
     visit(client)
 

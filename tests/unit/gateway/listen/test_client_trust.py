@@ -197,7 +197,7 @@ def test_a_removed_authority_ends_all_access(site, capfd, chain, before, after, 
         return has_access_after(lambda: site.write("ca", f"{after} other"), site, port, chain)
 
     assert site.visit(client, f"{before} other") == keeps_access
-    assert ("etcd_ca no longer has the authority of 'app'" in capfd.readouterr().err) != keeps_access
+    assert ("etcd_ca no longer contains the CA of 'app'" in capfd.readouterr().err) != keeps_access
 
 
 @pytest.mark.parametrize(

@@ -73,8 +73,8 @@ def test_each_refused_handshake_is_counted_and_each_cause_logged_once(pki, eithe
         "issuer is not in etcd_ca": {"name": "foreign"},
         "extendedKeyUsage=clientAuth": {"name": "server"},
         "keyUsage=digitalSignature": {"name": "unsigning"},
-        "same subject as its authority": {"name": "namesake"},
-        "has sent no certificate": {"name": ""},
+        "same subject as its CA": {"name": "namesake"},
+        "client sent no certificate": {"name": ""},
         "does not trust etcd_cert": {"name": "good", "trusts": "sibling"},
         "etcd_tls12=true": {"name": "good", "newest": ssl.TLSVersion.TLSv1_2},
     }
@@ -100,7 +100,7 @@ def test_an_authority_that_was_withdrawn_counts_however_far_up_it_is(pki, tmp_pa
 
 def test_https_at_a_plain_port_fails_at_once(pki, either_loop, capfd):
     assert not visit(lambda port: get(port, pki, "good"))  # a timeout would be raised
-    assert "it speaks TLS, and this address does not" in capfd.readouterr().err
+    assert "the client uses TLS, but this address does not" in capfd.readouterr().err
 
 
 def post(path, body):

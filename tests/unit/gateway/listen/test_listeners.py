@@ -82,7 +82,7 @@ def test_a_refusal_names_what_food_has_instead() -> None:
             status, answer = ask(connection, f"/v3/{path}", "{}")
             assert status == 501 and instead in answer["message"]
         status, answer = ask(connection, "/v3/maintenance/alarm", '{"action": "ACTIVATE", "alarm": "NOSPACE"}')
-        assert status == 501 and "lack of space" in answer["message"]
+        assert status == 501 and "cannot be activated manually" in answer["message"]
         connection.close()
 
     visit(client)

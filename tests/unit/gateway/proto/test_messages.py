@@ -143,7 +143,7 @@ def test_broken_protobuf_is_refused(name, data):
 def test_every_field_counts_against_the_limit(field, monkeypatch):
     monkeypatch.setattr(ItemLimit, "left", 100)
     decode(PUT, bytes.fromhex(field) * 50)
-    with pytest.raises(InvalidMessage, match="at most"):
+    with pytest.raises(InvalidMessage, match="exceeds the limit"):
         decode(PUT, bytes.fromhex(field) * 101)
 
 

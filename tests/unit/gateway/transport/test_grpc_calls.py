@@ -32,14 +32,14 @@ def zipped(value_bytes):
         ([], b"\0\0", "13", "in the middle of a message"),
         ([], prefixed(KEY) + b"\0", "13", "in the middle of a message"),
         ([], prefixed(b"\n\5a"), "13", "cannot be decoded"),
-        ([], b"\0" + NUMBER.pack(MESSAGE_BYTES_MAX + 1), "8", "at most 4194304 bytes"),
+        ([], b"\0" + NUMBER.pack(MESSAGE_BYTES_MAX + 1), "8", "limit of 4194304 bytes"),
         ([], prefixed(KEY, 1), "13", "no header grpc-encoding"),
         ([("grpc-encoding", "identity")], prefixed(KEY, 1), "13", "no header grpc-encoding"),
         ([GZIP], prefixed(KEY, 2), "13", "the byte 0 or 1"),
-        ([GZIP], prefixed(KEY, 1), "13", "not in gzip's format"),
-        ([GZIP], prefixed(gzip.compress(KEY)[:-1], 1), "13", "does not end where"),
-        ([GZIP], prefixed(gzip.compress(KEY) + b"a", 1), "13", "does not end where"),
-        ([GZIP], zipped(MESSAGE_BYTES_MAX), "8", "at most 4194304 bytes"),
+        ([GZIP], prefixed(KEY, 1), "13", "not valid gzip data"),
+        ([GZIP], prefixed(gzip.compress(KEY)[:-1], 1), "13", "truncated or followed by"),
+        ([GZIP], prefixed(gzip.compress(KEY) + b"a", 1), "13", "truncated or followed by"),
+        ([GZIP], zipped(MESSAGE_BYTES_MAX), "8", "limit of 4194304 bytes"),
         ([("grpc-encoding", "snappy")], prefixed(KEY), "12", "use gzip"),
         ([("grpc-timeout", "5")], prefixed(KEY), "13", "such as 500m"),
         ([("grpc-timeout", "0n")], prefixed(KEY), "4", "deadline exceeded"),
@@ -136,7 +136,7 @@ async def test_a_deadline_ends_a_call_whose_request_or_answer_is_stuck():
     await turns()
     wire.take()
     wire.connection._streams.open[3].deadline = 1
-    wire.connection._grpc._end_late_calls()
+    wire.connection._grpc._end_expired_calls()
     await turns()
     assert wire.take() == [(RST_STREAM, 3, NUMBER.pack(CANCEL))]
 

@@ -149,7 +149,7 @@ async def test_a_refused_body_is_not_executed_while_the_refusal_waits():
     await turns()
     assert [found[":status"] for kind, _, found in wire.take() if kind == HEADERS] == ["413"] and not waiter.begun
     wire.connection.receive(frame(WINDOW_UPDATE, 0, 1, b"\0\0\1\0"))
-    assert wire.take() == [(DATA, 1, b"a body has at most 6291456 bytes\n")]
+    assert wire.take() == [(DATA, 1, b"the body exceeds the limit of 6291456 bytes\n")]
 
 
 @pytest.mark.parametrize("window", [0, 65_535])

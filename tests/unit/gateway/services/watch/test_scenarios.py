@@ -217,8 +217,8 @@ def the_first_member_decides(patch):
 
 
 def a_slow_reader_loses_a_batch(patch):
-    leave = Feed._leave
-    patch.setattr(Feed, "_leave", lambda self, watcher, told: leave(self, watcher, self.after))
+    leave = Feed._detach
+    patch.setattr(Feed, "_detach", lambda self, watcher, told: leave(self, watcher, self.after))
 
 
 def jumps_are_not_noticed(patch):
@@ -226,7 +226,7 @@ def jumps_are_not_noticed(patch):
 
 
 def progress_overtakes_events(patch):
-    patch.setattr(Feed, "_is_level", lambda self, watcher: True)
+    patch.setattr(Feed, "_is_in_sync", lambda self, watcher: True)
 
 
 @pytest.mark.parametrize(
