@@ -1,14 +1,15 @@
-"""Whether there is room for a write. The primary decides before the write enters the log.
+"""Quota admission control: the primary decides whether a write fits before it appends the write.
 
-Nothing is decided when a write is applied: so every log replays, and every store opens, whatever the quota is.
+Applying an entry never checks the quota, so every log replays and every store opens under any quota.
 
 Invariants:
-- Once the log is applied, the state's size is at most `_most`, whichever way the compares go.
-- No write takes `_most` beyond the quota, except into the reserve.
-- A refused write is not in the log, and has not used its seq. A write that may be in the log is never refused.
+- Once the log is applied, the state's size is at most `_size_bound`, whichever branch each transaction takes.
+- No write raises `_size_bound` above the quota, except into the reserve.
+- A refused write is not in the log and has not used its sequence number. A write that may be in the log is never
+  refused.
 
-The reserve lets an application fail over on a full store. That takes a lease, a leader key, and a few more bytes in
-keys that exist. Leases with few keys may use all of it; other small growth, which may be a flood, only half.
+The reserve lets an application fail over on a full store, which takes a lease, a leader key, and a few more bytes in
+existing keys. Leases with few keys may use the whole reserve. Other small writes may be a flood, so they get half.
 """
 
 from __future__ import annotations
@@ -27,41 +28,50 @@ from food.core.state import growth
 from food.core.state.commands import decode_committed, needs_space
 from food.core.state.machine import Result
 
-SMALL_BYTES = 4 * 1024  # of growth that may use the reserve
+SMALL_BYTES = 4 * 1024  # the largest growth that may use the reserve
 FEW_KEYS = 8
 UNKNOWN = 2**63  # a size
 BEAT_EVERY_ENTRIES = 64
-UNDECIDED = Result("busy", {"text": "the store is nearly full, and writes under way may take the rest: try again"})
+UNDECIDED = Result(
+    "busy", {"text": "the store is nearly full, and writes in flight may use the remaining space: try again"}
+)
 
 
 class Admission:
-    """Serves one epoch's primary, once its barrier is applied."""
+    """The quota check of one epoch's primary, used once its barrier (the epoch's no-op entry) is applied."""
 
     def __init__(self, local: ReplicaState, quota: Quota):
         self._local = local
         self._quota = quota
-        self._most = UNKNOWN
+        self._size_bound = UNKNOWN
         self._full_at = UNKNOWN  # the size from which the reserve counts: a store may be far above its quota
         self._recount_at = 0  # a commit index
-        # Keys whose room a transaction in the log has counted on, and its index. Nobody else may count on them.
+        # Keys whose deletion a pending transaction has offset against its growth, and that transaction's index. No
+        # other write may count on the same space.
         self._spent: set[bytes] = set()
         self._spenders: deque[tuple[int, set[bytes]]] = deque()
-        self._sent: dict[bytes, int] = {}  # index by `_attempt`, of entries up to `_looked_at`
+        self._sent: dict[bytes, int] = {}  # log index by `_write_digest`, for entries up to `_examined`
         self._examined = 0
 
     def check_write(self, command: bytes, op: str, args: list[Any]) -> Result | None:
-        """None if there is room for this checked command. It must then be appended."""
+        """Return a refusal if a validated command does not fit the quota or the disk, else None.
+
+        If the result is None, the caller must append the command.
+        """
         if (no_space := self._local.environment.no_space) and needs_space(op, args):
             self._recount()
             return None if self._is_repeated(command) else Result("no_space", {"text": no_space})
-        most = self._most + growth.upper_bound(op, args)
+        most = self._size_bound + growth.upper_bound(op, args)
         if most <= self._quota.limit.bytes:  # far from the quota, every write ends here
-            self._most = self._full_at = most
+            self._size_bound = self._full_at = most
             return None
-        return None if most == self._most else self._check_closely(command, op, args)
+        return None if most == self._size_bound else self._check_near_quota(command, op, args)
 
     def check_import(self, args: list[Any]) -> Result | None:
-        """None if all that an import announces has room now. Its rows are admitted one command at a time, too."""
+        """Return a refusal if the total size that an import announces does not fit now, else None.
+
+        The import's rows are also checked later, one command at a time.
+        """
         wanted, limit = growth.of_import(args), self._quota.limit
         if no_space := self._local.environment.no_space:
             return Result("no_space", {"text": no_space})
@@ -71,16 +81,17 @@ class Admission:
         text = f"the import needs {format_mib(wanted)}, and the quota is {format_mib(limit.bytes)}, {limit.reason}"
         return Result("no_space", {"text": f"{text}: {remedy}, or leave keys out with --without"})
 
-    def _check_closely(self, command: bytes, op: str, args: list[Any]) -> Result | None:
+    def _check_near_quota(self, command: bytes, op: str, args: list[Any]) -> Result | None:
+        """Check a write near the quota, using its exact growth and the reserve."""
         state, limit = self._local.state, self._quota.limit.bytes
         self._recount()
-        self._full_at = max(limit, min(self._full_at, self._most))
+        self._full_at = max(limit, min(self._full_at, self._size_bound))
         wanted, offset_by = growth.of_command(state, op, args)
         reserve = self._reserve_for(op, args, wanted)
         allowed = self._full_at + reserve if reserve else limit
         contested = not self._spent.isdisjoint([*offset_by, *(put.key for put in growth.puts(op, args))])
-        if not contested and (not wanted or self._most + wanted <= allowed):
-            self._most += wanted
+        if not contested and (not wanted or self._size_bound + wanted <= allowed):
+            self._size_bound += wanted
             if offset_by:
                 self._spent.update(offset_by)
                 self._spenders.append((self._local.log.last.index + 1, {*offset_by}))
@@ -90,6 +101,7 @@ class Admission:
         return UNDECIDED if contested or growth.size(state) + wanted <= allowed else self._quota.refuse(wanted)
 
     def _reserve_for(self, op: str, args: list[Any], wanted: int) -> int:
+        """Return how many bytes above the quota a write that grows the store by `wanted` may use."""
         if wanted > SMALL_BYTES:
             return 0
         state, reserve = self._local.state, self._quota.reserve
@@ -102,9 +114,9 @@ class Admission:
         return reserve
 
     def _recount(self) -> None:
-        """Makes `_most` as low as it can be: it rises with every write, and learns of no deletion.
+        """Recompute the upper bound on the store's size, which otherwise grows with each write and ignores deletions.
 
-        Half of the entries that were looked at must be applied before the next time, so each is looked at about twice.
+        Half of the scanned entries must be applied before the next recount, so each is scanned about twice.
         """
         local, state = self._local, self._local.state
         while self._spenders and self._spenders[0][0] <= local.commit:
@@ -114,15 +126,18 @@ class Admission:
         self._recount_at = local.commit + 1 + (local.log.last.index - local.commit) // 2
         self._sent, self._examined = {}, 0
         longest: dict[bytes, int] = {}
-        self._most = growth.size(state)
+        self._size_bound = growth.size(state)
         for _, (_, _, _, op, args) in self._commands_after(local.commit):
-            self._most += growth.LEASE_BYTES * growth.new_leases(state, op, args)
+            self._size_bound += growth.LEASE_BYTES * growth.new_leases(state, op, args)
             for key, value, _ in growth.puts(op, args):
                 longest[key] = max(longest.get(key, 0), len(value))
-        self._most += sum(max(0, growth.of_put(state, key, size)) for key, size in longest.items())
+        self._size_bound += sum(max(0, growth.of_put(state, key, size)) for key, size in longest.items())
 
     def _is_repeated(self, command: bytes) -> bool:
-        """Whether an earlier attempt may have been executed, or still may be. Then this one changes nothing more."""
+        """Return whether the command retries a write that may have been executed or is still in the log.
+
+        Such a retry changes nothing, so it needs no space.
+        """
         local = self._local
         number, seq, *_ = parts = decode_committed(command)
         if not number:
@@ -131,9 +146,9 @@ class Admission:
         if session is None or seq <= session.seq:  # a session that is gone may have executed it
             return True
         for index, other in self._commands_after(max(local.commit, self._examined)):
-            self._sent[_attempt(*other)] = index
+            self._sent[_write_digest(*other)] = index
         self._examined = local.log.last.index
-        return self._sent.get(_attempt(*parts), 0) > local.commit
+        return self._sent.get(_write_digest(*parts), 0) > local.commit
 
     def _commands_after(self, index: int) -> Iterator[tuple[int, tuple[int, int, int, str, list[Any]]]]:
         local = self._local
@@ -144,6 +159,9 @@ class Admission:
                 yield entry.index, decode_committed(entry.data)
 
 
-def _attempt(session: int, seq: int, done: int, op: str, args: list[Any]) -> bytes:
-    """Equal for all attempts of one write. The seq alone would let a large write pass for a small one out of order."""
+def _write_digest(session: int, seq: int, done: int, op: str, args: list[Any]) -> bytes:
+    """Return a digest that is equal for all retries of one write.
+
+    With the sequence number alone, a large write could pass as a retry of a small one that arrived out of order.
+    """
     return blake2b(msgpack.packb([session, seq, op, args]), digest_size=16).digest()

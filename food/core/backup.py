@@ -1,7 +1,7 @@
-"""A backup's side of an epoch: match the primary's log, fetch what is missing, acknowledge what matches.
+"""The backup role (Raft's follower): match the primary's log, fetch missing entries and acknowledge them.
 
-food/core/replica.py has checked the epoch of every message that arrives here. Invariant: commit <= matched. An Ack
-carries `matched`, never how much the log merely holds (PROTOCOL.md, L2).
+replica.py has already checked the epoch of every message that arrives here. Invariant: commit <= matched. An Ack
+reports the matched index, never the length of the local log (PROTOCOL.md, L2).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from food.core.snapshot import SnapshotProgress
 
 
 class Backup:
-    """Follows the primary of one epoch, from its first message on."""
+    """The follower state for one epoch, created when the first message from its primary arrives."""
 
     def __init__(self, local: ReplicaState, primary: Member, epoch: Epoch, now_ms: int):
         self._local = local
@@ -29,7 +29,7 @@ class Backup:
 
     @property
     def lag_entries(self) -> int:
-        """How many entries the primary has and we lack."""
+        """The number of the primary's entries that this backup has not matched yet."""
         return max(0, self.primary_last.index - self.matched)
 
     @property
@@ -39,7 +39,7 @@ class Backup:
     def on_append(self, message: Append | FetchReply, now_ms: int) -> None:
         self.received_ms = now_ms
         if isinstance(message, FetchReply):
-            self._fetcher.on_range(now_ms)
+            self._fetcher.on_fetch_reply(now_ms)
         if message.entries:
             newest = message.entries[-1]
             self.primary_last = max(self.primary_last, Position(newest.epoch, newest.index))
@@ -74,7 +74,7 @@ class Backup:
         assert self._local.commit <= self.matched <= self._local.log.last.index
 
     def acknowledge(self) -> None:
-        """One Ack a turn. It leaves after the save of everything that it acknowledges."""
+        """Send at most one Ack per loop iteration, after the acknowledged entries are saved."""
         if self._ack_due:
             self._ack_due = False
             self._local.outbox.send(self.primary.node, Ack(self.epoch, self.matched, self._round))

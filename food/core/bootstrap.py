@@ -1,4 +1,7 @@
-"""With which nodes this process would found a cluster, and whether it would at all. candidate.py does the founding."""
+"""Which nodes must bootstrap a new cluster together, and whether this node may take part.
+
+candidate.py performs the bootstrap (PROTOCOL.md, M7 and M10).
+"""
 
 from __future__ import annotations
 
@@ -6,29 +9,29 @@ from collections.abc import Callable
 
 from food.core.environment import Environment
 
-# In place of the founding nodes, from a node that takes part in no founding. It equals no list of nodes, so an older
-# food does not found either, and shows these words.
+# Advertised instead of the bootstrap nodes by a node that refuses to bootstrap. It equals no real node list, so older
+# versions do not bootstrap either, and they display this text.
 HAD_STORE = ("none: it had a store, see its food-state",)
 
 
 class Bootstrap:
     def __init__(self, environment: Callable[[], Environment]):
         self._environment = environment
-        self.operator_nodes: tuple[str, ...] | None = None  # by an operator, for this process only
-        self.requested = False  # an operator has asked this process for a founding
+        self.operator_nodes: tuple[str, ...] | None = None  # named by an operator; not persisted
+        self.requested = False  # an operator has told this process to bootstrap
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """The nodes that must found the cluster together: Corosync's, unless an operator named fewer."""
+        """The nodes that must bootstrap together: Corosync's node list, unless an operator named a subset."""
         nodes = self._environment().nodes
         return self.operator_nodes if self.operator_nodes and {*self.operator_nodes} <= {*nodes} else nodes
 
     @property
     def refused(self) -> bool:
-        """A node that had a store knows that this is no first start. It founds a cluster only by command."""
+        """Whether this node refuses to bootstrap, because it once had a store and no operator has requested it."""
         return bool(self._environment().recovery_commands) and not self.requested
 
     @property
     def advertised_nodes(self) -> tuple[str, ...]:
-        """The founding nodes, as this node tells them to others."""
+        """The bootstrap nodes as reported to peers, or HAD_STORE if this node refuses to bootstrap."""
         return HAD_STORE if self.refused else self.nodes

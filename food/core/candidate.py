@@ -1,10 +1,12 @@
-"""A candidate's way to an epoch, from top to bottom.
+"""The candidate role: win an epoch after Pacemaker promotes this node.
 
-1. Ask every node (`on_poll_reply`). Once a majority has answered, choose an epoch.
-2. Seal it (`on_saved`, `on_sealed`): a majority promises to refuse older epochs. If somebody refuses, go back to 1.
-3. Adopt the best log among them (`on_range`, `on_chunk`), and count the seals again in that log's member list.
+1. Poll every node, like Raft's Pre-Vote (`on_poll_reply`). Once a majority has replied, choose an epoch.
+2. Request votes with Seal (`on_saved`, `on_sealed`). A majority must promise to refuse older epochs. After a
+   refusal, go back to step 1.
+3. Fetch the most up-to-date log among the voters (`on_fetch_reply`, `on_chunk`), and recount the votes under that log's
+   membership. Raft would reject a candidate with a stale log instead.
 
-Ends with `won` or `failed`. It appends nothing: the barrier is the new primary's first entry (food/core/primary.py).
+The outcome is in `won` or `failed`. A candidate creates no entries; primary.py appends the epoch's first one.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ from food.core.pair import FencingOutlook, Pair
 from food.core.replica_state import ReplicaState
 
 RESEND_MS = 100
-DONOR_TIMEOUT_MS = 700  # without progress: then another donor is tried
+DONOR_TIMEOUT_MS = 700  # try another donor after this long without progress
 NO_PROOF = {
     FencingOutlook.DISABLED: "; fencing is disabled",
     FencingOutlook.FAILED: "; its fencing failed",
@@ -38,38 +40,38 @@ NO_PROOF = {
 
 
 class Candidate:
-    """One promote order, until its deadline. Needs several epochs if others outbid it."""
+    """One promotion attempt, which retries with higher epochs until it wins, fails or reaches its deadline."""
 
     def __init__(self, local: ReplicaState, pair: Pair, round_: int, now_ms: int, deadline_ms: int):
         self._local = local
         self._pair = pair
         self.started_ms = now_ms
-        self._round = round_  # answers to older questions do not count
+        self._round = round_  # replies to earlier polls do not count
         self.deadline_ms = deadline_ms
         self._isolation_ms = local.environment.isolation_ms
-        self._majority_ms = now_ms  # when a majority last answered, or could not be expected to
+        self._majority_ms = now_ms  # when a majority last replied, or no reply was expected
         self._sent_ms = now_ms
-        self._answers: dict[str, PollReply] = {}  # by store, as are the next two
+        self._replies: dict[str, PollReply] = {}  # by store, as are the next two
         self._sealed: dict[str, Sealed] = {}
         self._members: dict[str, Member] = {local.store: local.member}
-        self._highest = local.promise.number  # number of any epoch that we know of
+        self._highest = local.promise.number  # the highest epoch number seen
         self._fetcher: Fetcher | None = None
         self._matched = 0  # up to here our log equals the donor's
-        self._silent: set[str] = set()  # donors that stopped answering
-        self._patience_ms = DONOR_TIMEOUT_MS  # the promote's deadline bounds it
+        self._silent: set[str] = set()  # donors that timed out
+        self._timeout_ms = DONOR_TIMEOUT_MS  # the promote's deadline bounds it
         self._logged_missing = ""
-        self.epoch: Epoch | None = None  # None while it asks
-        # The epoch's first entry, if it is a member list: that of the founding, or of a member that goes on alone.
+        self.epoch: Epoch | None = None  # None while polling
+        # The membership that opens the epoch, if any: at bootstrap, or when this member continues alone.
         self.first_membership: MemberList | None = None
         self.won = False
         self.failed: str | None = None
 
-    # --- 1. Ask. This promises nothing, so an isolated candidate cannot outbid a healthy primary. ---
+    # --- 1. Poll. This promises nothing, so an isolated candidate cannot disrupt a healthy primary. ---
 
     def begin(self, now_ms: int) -> None:
         members = self._local.log.members
         if members and not self._local.is_voter and not self._pair.forced_membership:
-            self.failed = _unlisted(members)  # before it asks: its seals would only disturb the others
+            self.failed = _unlisted(members)  # fail early: its Seals would only disrupt the others
             return
         self._debug(f"polling the other nodes, log ends at {_describe(self._local.log.last)}")
         self._pair.expedite_peer_check(now_ms)
@@ -83,10 +85,10 @@ class Candidate:
 
     def on_poll_reply(self, sender: Member, answer: PollReply, now_ms: int) -> None:
         if self.epoch is None and answer.incarnation == self._local.incarnation and answer.round >= self._round:
-            if sender.store not in self._answers:
+            if sender.store not in self._replies:
                 self._debug(f"{sender.node} answered, promised epoch {answer.promise.number}")
             self._members[sender.store] = sender
-            self._answers[sender.store] = answer
+            self._replies[sender.store] = answer
             self._highest = max(self._highest, answer.promise.number, answer.last.epoch.number)
             if self._local.log.members is None and answer.last != START:
                 self.failed = f"this store is empty, and {sender.node} has a log: it must catch up first"
@@ -94,8 +96,11 @@ class Candidate:
                 self._seal_if_answered(now_ms)
 
     def _may_proceed(self, stores: set[str], now_ms: int) -> bool:
-        """A majority of our member list; before the founding, every founding node. One of two members needs nobody once
-        the other one's end is proven."""
+        """Return whether replies from `stores` are enough to proceed with the election.
+
+        That takes a quorum, or every bootstrap node in a new cluster. In a two-member cluster, no reply is needed
+        once the peer's termination is proven.
+        """
         if self._pair.forced_membership:
             return True
         if self._local.log.members is None:
@@ -104,11 +109,11 @@ class Candidate:
             return not self._pair.leadership_blocker(self.started_ms)
         return self._pair.membership_without_peer(now_ms) is not None
 
-    # --- 2. Seal: each member promises, durably, to refuse older epochs, and says how far its log goes. ---
+    # --- 2. Seal: each member durably promises to refuse older epochs, and reports its last log position. ---
 
     def _seal_if_answered(self, now_ms: int) -> None:
         local = self._local
-        if not self._may_proceed({local.store, *self._answers}, now_ms):
+        if not self._may_proceed({local.store, *self._replies}, now_ms):
             return
         number = max(self._highest, local.promise.number, local.log.last.epoch.number) + 1
         self.epoch = Epoch(number, local.store)
@@ -127,7 +132,7 @@ class Candidate:
                 self._local.outbox.send(node, Seal(self.epoch))
 
     def on_saved(self, now_ms: int) -> None:
-        """This member's own promise is durable, and counts."""
+        """Count this member's own vote, now that its promise is durable."""
         if self.epoch:
             local = self._local
             self._sealed[local.store] = Sealed(self.epoch, local.log.last, 0, local.bootstrap.advertised_nodes)
@@ -142,25 +147,26 @@ class Candidate:
             self._count(now_ms)
 
     def on_refused(self, refused: Refused, now_ms: int) -> None:
-        """Somebody promised a newer epoch: begin again with a higher number."""
+        """Restart the election with a higher epoch number after a peer refused the current one."""
         if self.epoch and refused.promise.number >= self.epoch.number:
             self._debug(f"epoch {self.epoch.number} refused, a peer promised epoch {refused.promise.number}: retrying")
             self._highest = max(self._highest, refused.promise.number)
             self.epoch = None
-            self._answers, self._fetcher, self._majority_ms = {}, None, now_ms
+            self._replies, self._fetcher, self._majority_ms = {}, None, now_ms
             if refused.promise.candidate < self._local.store:
                 self._poll(now_ms)
             else:
-                self._sent_ms = now_ms  # one of the two waits: else they could refuse each other for ever
+                self._sent_ms = now_ms  # one of two rivals waits, or they could refuse each other forever
 
     # --- 3. Adopt the best log, then count again in the member list of that log. ---
 
     def _count(self, now_ms: int) -> None:
+        """Count the votes, and either decide the election or fetch a more up-to-date log."""
         local = self._local
         if local.store not in self._sealed:
             return  # our own promise is not durable yet
-        # A seal counts only once our log is as good as that member's: a donor's seal never counts together with our own
-        # shorter log. If the donor dies before its log is here, a majority without it is needed.
+        # A vote counts only once our log is at least as up to date as the voter's (P3). If the donor dies before its
+        # log has arrived, we need a majority without it.
         counted = {
             store for store, sealed in self._sealed.items() if store == local.store or sealed.last <= local.log.last
         }
@@ -168,7 +174,7 @@ class Candidate:
         if self._pair.forced_membership:
             self.first_membership, self.won = self._pair.forced_membership, True
         elif members is None:
-            self._found_cluster()
+            self._try_bootstrap()
         elif not local.is_quorum(counted):
             self.first_membership = self._pair.membership_without_peer(now_ms)
             self.won = self.first_membership is not None
@@ -179,61 +185,64 @@ class Candidate:
         if not self.won and not self.failed:
             self._fetch_better(counted, now_ms)
 
-    def _found_cluster(self) -> None:
-        """Founds the cluster once every founding node has sealed this epoch with an empty log and the same node list.
+    def _try_bootstrap(self) -> None:
+        """Bootstrap the cluster once every bootstrap node has voted with an empty log and the same node list.
 
-        A disk that is lost meanwhile does no harm: the list names the stores that sealed.
+        Losing a disk meanwhile is harmless, because the first membership names the stores that voted.
         """
         local = self._local
         sealed = {self._members[store]: answer for store, answer in self._sealed.items()}
         if any(answer.last != START for answer in sealed.values()):
             return
         if former := next((m.node for m, answer in sorted(sealed.items()) if answer.nodes == HAD_STORE), None):
-            self.failed = f"{former} had a store: not founding an empty cluster; see its food-state"
+            self.failed = f"{former} had a store: not bootstrapping an empty cluster; see its food-state"
             return
         nodes = local.bootstrap.nodes
         different = next((m.node for m, answer in sorted(sealed.items()) if answer.nodes != nodes), None)
         if different:
-            self.failed = f"{different} has another node list than {', '.join(nodes)}: not founding"
+            self.failed = f"{different} has a different node list than {', '.join(nodes)}: not bootstrapping"
             return
         if sorted(member.node for member in sealed) != list(nodes):
             return
-        assert not local.bootstrap.refused, "a node that had a store founds a cluster only by command"
+        assert not local.bootstrap.refused, "a node that had a store bootstraps only on request"
         self.first_membership = MemberList(1, f"{local.store}-{local.incarnation}", tuple(sorted(sealed)))
         self.won = True
 
     def _fetch_better(self, counted: set[str], now_ms: int) -> None:
-        """Fetches from one member whose log is better than ours, if there is one."""
+        """Fetch entries from a voter whose log is more up to date than ours, if there is one."""
         better = {store: sealed.last for store, sealed in self._sealed.items() if store not in counted}
         if not better:
             return
-        if self._fetcher and now_ms - self._fetcher.progress_ms >= self._patience_ms:
-            # It may only be slow. Then beginning anew after the same time would never end.
-            self._debug(f"fetch from {self._fetcher.source.node} timed out after {self._patience_ms} ms")
-            self._patience_ms *= 2
+        if self._fetcher and now_ms - self._fetcher.progress_ms >= self._timeout_ms:
+            # The donor may just be slow, and restarting with the same timeout would never finish.
+            self._debug(f"fetch from {self._fetcher.source.node} timed out after {self._timeout_ms} ms")
+            self._timeout_ms *= 2
             self._silent.add(self._fetcher.source.store)
             self._fetcher = None
         if self._fetcher is None or self._fetcher.source.store not in better:
             donor = self._best_donor(better)
             assert self.epoch is not None
             self._fetcher = Fetcher(self._local, self.epoch, donor, now_ms)
-            self._matched = self._local.commit  # the best log holds what was committed; of the rest we know nothing
+            self._matched = self._local.commit  # the best log has all committed entries; the rest may differ
             self._local.outbox.log(
-                "notice", f"promotion: fetching the better log of {donor.node} after entry {self._matched}"
+                "notice", f"promotion: fetching the newer log of {donor.node} after entry {self._matched}"
             )
         self._fetcher.request(self._matched, now_ms)
 
     def _best_donor(self, better: dict[str, Position]) -> Member:
-        """Who has the best log among those that still answer. If none of them does, all are tried again."""
+        """Return the responsive voter with the most up-to-date log; if all have timed out, consider all again."""
         if not better.keys() - self._silent:
             self._silent.clear()
         return self._members[max(better.keys() - self._silent, key=lambda store: (better[store], store))]
 
-    def on_range(self, sender: Member, message: FetchReply, now_ms: int) -> None:
-        """A piece of the donor's log. A log that was fetched in part is a valid, shorter log."""
+    def on_fetch_reply(self, sender: Member, message: FetchReply, now_ms: int) -> None:
+        """Merge entries fetched from the donor, then recount the votes.
+
+        A partly fetched log is a valid, shorter log.
+        """
         if self._fetcher is None or self._fetcher.source != sender or message.prev.index != self._matched:
             return
-        self._fetcher.on_range(now_ms)
+        self._fetcher.on_fetch_reply(now_ms)
         matched = self._local.merge(message.prev, message.entries, self._matched)
         if matched is not None:
             self._matched = max(self._matched, matched)
@@ -249,13 +258,14 @@ class Candidate:
     # --- Time ---
 
     def tick(self, now_ms: int) -> None:
-        looks_decide = self._pair.can_take_over() or self._pair.awaits_peer_check(self.started_ms)  # and may be slow
-        if looks_decide or (self.epoch and self._may_proceed({*self._sealed}, now_ms)):
+        # Check the promotion's timeouts and resend requests that have no reply..
+        awaits_checks = self._pair.can_take_over() or self._pair.awaits_peer_check(self.started_ms)
+        if awaits_checks or (self.epoch and self._may_proceed({*self._sealed}, now_ms)):
             self._majority_ms = now_ms
         if self.epoch is None:
-            self._seal_if_answered(now_ms)  # the proof about the other one of two may have come
+            self._seal_if_answered(now_ms)  # proof of the peer's termination may have arrived
         if now_ms >= self.deadline_ms:
-            self.failed = f"no promotion in the time given: {self.describe_wait()}"
+            self.failed = f"promotion timed out: {self.describe_wait()}"
         elif now_ms - self._majority_ms >= self._isolation_ms:
             # Pacemaker restarts daemons that died only after this promote has ended: do not wait for them.
             self.failed = f"isolated: {self._unanswered()}"
@@ -270,16 +280,16 @@ class Candidate:
                 self._count(now_ms)
 
     def describe_wait(self) -> str:
-        """What the promotion waits for: a log, or members by name."""
+        """Describe what the promotion is waiting for: a donor's log, or replies from named members."""
         if self._fetcher:
-            return f"the log of {self._fetcher.source.node} is better and did not arrive"
+            return f"the newer log of {self._fetcher.source.node} did not arrive"
         return self._unanswered()
 
     def _unanswered(self) -> str:
         local = self._local
         if waits := self._pair.leadership_blocker(self.started_ms):
             return waits.text
-        answered = {local.store, *(self._sealed if self.epoch else self._answers)}
+        answered = {local.store, *(self._sealed if self.epoch else self._replies)}
         names = {self._members[store].node for store in answered if store in self._members}
         wanted = {m.node for m in local.log.members.members} if local.log.members else set(local.bootstrap.nodes)
         silent = ", ".join(sorted(wanted - names))

@@ -1,7 +1,8 @@
-"""Commits that stand still although the primary lives: since when, why, and whether another member could do better.
+"""Detect commit stalls on a live primary, find their cause, and decide whether to yield the role.
 
-Heartbeats and reads are small, and pass where entries do not: a wrong MTU drops only large packets. So contact with a
-majority does not show that writes work. All this decides only about texts and scores; no write depends on it.
+Heartbeats and reads are small and can get through where entries do not: a wrong MTU drops only large packets.
+Contact with a majority therefore does not show that writes work. This module affects only status texts and promotion
+scores, never the safety of a write.
 """
 
 from __future__ import annotations
@@ -13,23 +14,23 @@ from food.core.primary import Primary
 from food.core.replica_state import ReplicaState
 
 STALL_MS = 5_000  # without a commit, while an entry waits for one
-HEARD_AFTER_MS = 2_000  # a member that was heard only before that may have died at the beginning
-# If the fault is not this node's, the role would go round in a circle. So each offer takes twice as long as the last.
+HEARD_AFTER_MS = 2_000  # a member last heard earlier in the stall may have died when it began
+# If this node is not at fault, the role would circulate forever, so the delay before each offer doubles.
 OFFER_BACKOFF_MS_MAX, FORGET_MS = 600_000, 3_600_000
-YIELD_MS = 10_000  # after the demote. Its log is the longest, so it would have the best score
+YIELD_MS = 10_000  # show no score this long after the demote; with the longest log, this node would win again
 
 
 class CommitStall:
     def __init__(self, local: ReplicaState, peers: Peers, donor: Donor):
         self._local, self._peers, self._donor = local, peers, donor
-        self.why: Condition | None = None  # None while commits go on
+        self.why: Condition | None = None  # None while commits progress
         self.has_specific_cause = False  # `why` says more than that members are silent
-        self.offers_role = False  # its role, because another member would have a majority without this one
+        self.offers_role = False  # the primary offers its role, because another member has a majority without it
         self._at: object = None  # the epoch and commit index at which an entry waits
         self._since_ms = 0
-        self._progress: tuple[object, int] = None, 0  # what the members have of the log or a snapshot, and since when
+        self._progress: tuple[object, int] = None, 0  # the members' log and snapshot progress, and since when
         self._offer_ms = STALL_MS
-        self._gave_way_ms: int | None = None
+        self._yielded_ms: int | None = None
 
     def tick(self, primary: Primary | None, now_ms: int) -> None:
         local = self._local
@@ -38,9 +39,10 @@ class CommitStall:
             self._at, self._since_ms = at, now_ms
         self.why, self.has_specific_cause, self.offers_role = None, False, False
         if primary and at:
-            self._judge(primary, now_ms)
+            self._diagnose(primary, now_ms)
 
-    def _judge(self, primary: Primary, now_ms: int) -> None:
+    def _diagnose(self, primary: Primary, now_ms: int) -> None:
+        """Set the stall's cause, and whether to offer the primary role, once an entry has waited for STALL_MS."""
         local, donor = self._local, self._donor
         stores = {*local.voters, *local.extra_quorum_stores} - {local.store}
         lacking = [store for store in sorted(stores) if primary.matched(store) <= local.commit]
@@ -59,8 +61,8 @@ class CommitStall:
             self.why = Code.COMMITS_AWAIT_CATCH_UP(nodes=names)
         else:
             self.why = Code.ENTRIES_NOT_DELIVERED(nodes=names)
-            if self._gave_way_ms is not None and now_ms - self._gave_way_ms >= FORGET_MS:
-                self._offer_ms, self._gave_way_ms = STALL_MS, None
+            if self._yielded_ms is not None and now_ms - self._yielded_ms >= FORGET_MS:
+                self._offer_ms, self._yielded_ms = STALL_MS, None
             self.offers_role = idle_ms >= self._offer_ms and self._has_successor(now_ms)
 
     def _heard_ms(self, primary: Primary, store: str) -> int:
@@ -72,18 +74,19 @@ class CommitStall:
         return peer.member.node if peer else members.node_of(store) if members else store
 
     def _has_successor(self, now_ms: int) -> bool:
-        """Whether Pacemaker may promote a member that has a majority without this one."""
-        answers = (peer.reply for peer in self._peers.recent(now_ms, STALL_MS).values())
-        return any(
-            answer.score is not None and not answer.failover_blocker and answer.independent for answer in answers
-        )
+        """Return whether Pacemaker could promote another member that has a majority without this node."""
+        replies = (peer.reply for peer in self._peers.recent(now_ms, STALL_MS).values())
+        return any(reply.score is not None and not reply.failover_blocker and reply.independent for reply in replies)
 
     def on_demote(self, now_ms: int) -> None:
-        """Also if it was only isolated: where large packets are lost, connections break now and then."""
+        """Record that the primary gave up its role during a stall, and double the delay before the next offer.
+
+        This also applies if it was only isolated: connections break intermittently when large packets are lost.
+        """
         if self._at and now_ms - self._since_ms >= min(STALL_MS, self._local.environment.isolation_ms):
-            self._gave_way_ms, self._offer_ms = now_ms, min(2 * self._offer_ms, OFFER_BACKOFF_MS_MAX)
+            self._yielded_ms, self._offer_ms = now_ms, min(2 * self._offer_ms, OFFER_BACKOFF_MS_MAX)
 
     def has_yielded(self, now_ms: int) -> bool:
-        """Whether this former primary lets another member go first."""
-        lately = self._gave_way_ms is not None and now_ms - self._gave_way_ms < YIELD_MS
-        return lately and self._has_successor(now_ms)
+        """Return whether this node was just demoted during a commit stall and lets another member take over."""
+        is_recent = self._yielded_ms is not None and now_ms - self._yielded_ms < YIELD_MS
+        return is_recent and self._has_successor(now_ms)

@@ -1,11 +1,12 @@
-"""Compares this member's state with the others', by their hashes at indexes that all of them pass.
+"""Detect diverged replicas by comparing state hashes at common log indexes (PROTOCOL.md, D1).
 
-Every state results from one log. If two hashes at one index differ, one of the states is wrong: by a tampered disk, a
-flipped bit of memory, or a bug.
-- A majority that agrees outvotes a member that differs, even the primary: its store must not be used any more. Nothing
-  is lost with it, because a full majority that answers now holds everything that was ever committed.
-- Where no majority can decide, the primary's state counts, because clients have seen it. A backup that differs from it
-  stops voting, and keeps its store for an operator to look at.
+All states result from the same log. If two hashes at one index differ, one state is corrupt, through a tampered
+disk, a flipped memory bit or a bug.
+
+- A majority that agrees outvotes a member that differs, even the primary, and that member's store must not be used
+  again. Nothing is lost, because a responsive majority holds every committed entry.
+- Without such a majority, the primary's state wins, because clients have seen it. A backup that differs from it
+  stops voting, and keeps its store for an operator to inspect.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from food.core import quorum
 from food.core.messages import Digest, Member
 from food.core.replica_state import ReplicaState
 
-HASHES_SENT = 8  # the newest ones: a receiver that is a little behind has passed some of them as well
+HASHES_SENT = 8  # several recent hashes, so that a slightly lagging receiver shares an index
 RECENT_MS = 1_500  # an older digest does not count
 TIEBREAK_TIMEOUT_MS = 1_000  # a third member has this long to decide between a backup and its primary
 # Do not give a store up before Pacemaker has recorded this process's start as successful. It does not repeat a failed
@@ -32,7 +33,7 @@ class PeerDigest(NamedTuple):
 
 
 class Difference(NamedTuple):
-    """Of two states, at the newest index that both have passed."""
+    """Two state hashes to compare, at the newest log index that both members have applied."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which nobody calls
     here: int
@@ -56,16 +57,19 @@ class Divergence:
         return Digest(tuple(hashes[-HASHES_SENT - 1 :]), not self.reason)
 
     def _own_hashes(self) -> dict[int, int]:
-        """In the order of indexes. Before the first entry there is nothing to compare."""
+        """Return this member's state hashes by ascending log index; empty before the first entry is applied."""
         state = self._local.state
         return {**self._local.state_hashes, state.applied: state.hash} if state.applied else {}
 
     def on_digest(self, sender: Member, digest: Digest, primary: Member | None, now_ms: int) -> str | None:
-        """`primary` is the one that this member follows. Returns why this store must not be used any more, or None."""
+        """Compare a peer's state hashes with ours; return why our store is unusable, or None.
+
+        `primary` is the primary that this member follows, if any.
+        """
         received = self._digests[sender.node] = PeerDigest(sender, dict(digest.hashes), now_ms)
         self._digests = {n: peer for n, peer in self._digests.items() if now_ms - peer.received_ms <= RECENT_MS}
         own = self._own_hashes()
-        self._note_difference(received, own)
+        self._record_difference(received, own)
         passed_by_others = {index for peer in self._digests.values() for index in peer.hashes}
         for index in sorted(own.keys() & passed_by_others, reverse=True):
             here = own[index]
@@ -89,8 +93,8 @@ class Divergence:
             self._local.voters, {member.store for member, found in hashes.items() if found == value}
         )
 
-    def _note_difference(self, peer: PeerDigest, own: dict[int, int]) -> None:
-        """Remembers which members differ, and logs it once for each."""
+    def _record_difference(self, peer: PeerDigest, own: dict[int, int]) -> None:
+        """Track whether a peer's state differs from ours, and log each new difference once."""
         self.differing = {node: found for node, found in self.differing.items() if node in self._digests}
         index, node = max(own.keys() & peer.hashes.keys(), default=None), peer.sender.node
         if index is None:

@@ -1,12 +1,14 @@
-"""What this node sends to those who fetch: pieces of the log, or a snapshot where the log was compacted away.
+"""Serve catch-up requests with log entries, or with a snapshot if the entries were compacted.
 
-food/core/replica.py has checked who may ask. Four rules keep a fetch from starving:
-- One snapshot is read out at a time, for one reader. Two readers that took turns would make each other begin again.
-- The log after a snapshot is kept until its reader has fetched it. Otherwise it could be compacted away before the
-  snapshot has arrived, and the reader would need another one.
-- A primary sends within a byte budget (throttle.py), and a request beyond it waits for the next tick.
-  A reader that would otherwise have to begin again is exempt.
-- If clients still fill the memory that is set aside for the reader faster than it reads, their large writes wait.
+The donor is the node that serves; a reader is a node that fetches. replica.py has already checked that the reader
+may fetch. Four rules keep a reader from starving:
+
+- Only one snapshot is sent at a time, to one reader. Alternating readers would force each other to restart.
+- The log after a snapshot is retained until the reader has fetched it. Otherwise it could be compacted during the
+  transfer, and the reader would need another snapshot.
+- A primary sends within a byte budget (throttle.py), and defers other requests to the next tick. A reader that would
+  otherwise have to restart is exempt.
+- If clients still fill the memory reserved for the reader faster than it reads, large writes are delayed.
 """
 
 from __future__ import annotations
@@ -17,13 +19,14 @@ from food.core.snapshot import ITEM_BYTES, SnapshotProgress, SnapshotSender
 from food.core.throttle import BURST_BYTES, CatchUpThrottle, ReaderLink
 
 RANGE_BYTES_MAX = 256 * 1024
-# A reader gets one Range a turn, in which every client may add an entry. So of large entries a Range has more bytes.
+# A reader gets one FetchReply per loop iteration, in which every client may add an entry. To keep up, a reply with
+# large entries may exceed RANGE_BYTES_MAX.
 LARGE_ENTRY_BYTES, LARGE_RANGE_ENTRIES = 4 * 1024, 64
-READER_TIMEOUT_MS = 1_000  # a reader that is silent for this long loses its turn to another; doubles each time
-BACKPRESSURE_TIMEOUT_MS = 5_000  # and after this long, writes no longer wait for it: its turns can be long
-CAUGHT_UP_MS = 700  # a reader that lacks something asks again sooner, whenever it hears from the primary
-SOURCE_IDLE_MS = 10_000  # this long after the last request, the snapshot is closed and the reader's log let go
-HELD_COMMAND_BYTES = 1024  # smaller ones are never held back: a snapshot outruns them, and failovers need them
+READER_TIMEOUT_MS = 1_000  # a reader that is silent this long loses its place to another; doubles each time
+BACKPRESSURE_TIMEOUT_MS = 5_000  # writes stop waiting for a reader that is silent this long; its iterations can be slow
+CAUGHT_UP_MS = 700  # a lagging reader fetches again sooner than this, whenever it hears from the primary
+SOURCE_IDLE_MS = 10_000  # this long after the last request, close the snapshot and stop retaining the log
+HELD_COMMAND_BYTES = 1024  # smaller commands are never delayed: a snapshot outruns them, and failovers need them
 
 NOBODY = ("", -READER_TIMEOUT_MS)
 
@@ -31,20 +34,20 @@ NOBODY = ("", -READER_TIMEOUT_MS)
 class Donor:
     def __init__(self, local: ReplicaState):
         self._local = local
-        self._source: SnapshotSender | None = None  # the snapshot that is being read out
+        self._source: SnapshotSender | None = None  # the snapshot being sent
         self._reader = ""  # the store that it is for
         self._opened_ms = self._read_ms = 0
-        self._patience_ms = READER_TIMEOUT_MS
-        self._next = NOBODY  # the store that was turned away first, and when it asked
-        self._positions: dict[str, tuple[int, int]] = {}  # by reader: where its log ends, and when it last asked
+        self._timeout_ms = READER_TIMEOUT_MS
+        self._next = NOBODY  # the next store in line for a snapshot, and the time of its request
+        self._positions: dict[str, tuple[int, int]] = {}  # by reader: its last index, and the time of its last request
         self._waiting: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
         self.throttle = CatchUpThrottle(local)
         self._links: dict[str, ReaderLink] = {}  # by store
         self._holding = False  # writes may have to wait for the reader
-        self._installing: int | None = None  # the snapshot's index, from its last piece until the reader has that
-        self._allowed_bytes: int | None = None  # after that: up to where clients may raise `Log.appended_bytes`
-        self._sent_bytes = 0  # of the reader's last Range
-        self._advanced: tuple[object, int] = (None, 0)  # what the reader has asked for last, and when first
+        self._installing: int | None = None  # the snapshot's index, from its last chunk until it is installed
+        self._allowed_bytes: int | None = None  # after the install: the limit for `Log.appended_bytes`
+        self._sent_bytes = 0  # size of the last FetchReply to the reader
+        self._advanced: tuple[object, int] = (None, 0)  # the reader's latest request, and when it was first made
         self._now_ms = 0  # of the last tick
 
     # --- Requests ---
@@ -78,7 +81,7 @@ class Donor:
             self._send_chunk(sender, fetch, fetch, now_ms)
 
     def on_ack(self, store: str, matched: int, now_ms: int) -> None:
-        """Writes stop waiting for the reader once it has the snapshot, and has all entries or fetches no more."""
+        """End write backpressure once the reader has installed the snapshot and caught up or stopped fetching."""
         if not self._holding or store != self._reader:
             return
         if self._installing is not None and matched >= self._installing:
@@ -88,25 +91,28 @@ class Donor:
             self._holding = matched < self._local.log.last.index and now_ms - asked_ms <= CAUGHT_UP_MS
 
     def _needs_snapshot(self, after: int) -> bool:
-        """Whether the log after that index was compacted away, or would mislead a new store.
+        """Return whether a reader needs a snapshot instead of the entries after index `after`.
 
-        If an operator gave the former cluster up, the log still begins with that cluster's name. A new store that has
-        received only the beginning would take itself for one of that cluster.
+        It does if they were compacted. An empty store also does after `foodctl member survive`: the log still starts
+        with the former cluster's name, so a store with only a prefix would assume that it belongs to that cluster.
         """
         members = self._local.committed_members
         return after < self._local.log.base.index or (after == 0 and members is not None and bool(members.replaces))
 
     def take_deferred_requests(self) -> list[tuple[Member, Fetch | FetchChunk]]:
-        """Requests that had to wait. The caller checks again who may ask: that may have changed meanwhile."""
+        """Remove and return the fetch requests that the throttle deferred.
+
+        The caller must check again that each sender may fetch, because the epoch may have changed.
+        """
         waiting, self._waiting = list(self._waiting.values()), {}
         return waiting
 
     # --- Snapshots ---
 
     def _send_chunk(self, sender: Member, fetch: Fetch | FetchChunk, wanted: FetchChunk | None, now_ms: int) -> None:
-        """Sends the piece that is wanted, or the first piece of a new snapshot if that one is no longer read out."""
-        if not self._is_its_turn(sender.store, now_ms) or not self._may_send(sender, fetch, now_ms):
-            return  # it asks again, or its request waits
+        """Send the requested chunk, or the first chunk of a new snapshot if the requested one is unavailable."""
+        if not self._acquire_snapshot(sender.store, now_ms) or not self._may_send(sender, fetch, now_ms):
+            return  # the reader retries, or its request was deferred
         source, chunk, link = self._source, None, self._links[sender.store]
         if source and wanted and wanted.at == source.at:
             gentle = self.throttle.has_clients(now_ms) and not self._is_urgent(sender, fetch)
@@ -116,31 +122,34 @@ class Donor:
             self._source = source = self._open()
             self._opened_ms, chunk = now_ms, source.chunk(fetch.epoch, 0)
             self._local.outbox.log("debug", f"catch-up: sending a snapshot at {source.at.index} to {sender.node}")
-        assert chunk is not None, "piece 0 is there from the start"
+        assert chunk is not None, "chunk 0 is always available"
         self._read_ms, self._holding, self._allowed_bytes = now_ms, True, None
         self._installing = chunk.at.index if chunk.final else None
-        self._note_advance((chunk.at, chunk.number), now_ms)
+        self._record_progress((chunk.at, chunk.number), now_ms)
         self.throttle.spend(source.cost)
         link.sent(fetch, source.cost, now_ms)
         self._keep_log_for(sender.store, chunk.at.index, now_ms)
         self._local.outbox.send(sender.node, chunk)
 
     def snapshot_progress(self, store: str) -> SnapshotProgress | None:
-        """How much was sent of a snapshot to that store, if it is receiving one."""
+        """Return the progress of the snapshot being sent to `store`, or None if there is none."""
         source = self._source
         if source is None or source.finished or store != self._reader:
             return None
         return SnapshotProgress(source.sent_keys, source.keys, self._opened_ms)
 
     def last_fetch_ms(self, store: str) -> int | None:
-        """When that store last asked for a piece, if it did so lately."""
+        """Return when `store` last sent a fetch request, or None if it has not done so recently."""
         link = self._links.get(store)
         return link.requested_ms if link else None
 
-    def _is_its_turn(self, store: str, now_ms: int) -> bool:
-        """One reader at a time; the one that was turned away first comes next."""
+    def _acquire_snapshot(self, store: str, now_ms: int) -> bool:
+        """Make `store` the snapshot's reader if possible, and return whether it is.
+
+        There is one reader at a time. The first store to be turned away goes next.
+        """
         unfinished = self._source is not None and not self._source.finished
-        reading = unfinished and now_ms - self._read_ms < self._patience_ms
+        reading = unfinished and now_ms - self._read_ms < self._timeout_ms
         if reading and store == self._reader:
             return True
         first, asked_ms = self._next
@@ -149,8 +158,8 @@ class Donor:
             if not others_turn:
                 self._next = (store, now_ms)
             return False
-        if store != self._reader:  # two that are only slow would make each other begin again for ever
-            self._patience_ms = min(2 * self._patience_ms, SOURCE_IDLE_MS) if unfinished else READER_TIMEOUT_MS
+        if store != self._reader:  # back off, or two slow readers would restart each other forever
+            self._timeout_ms = min(2 * self._timeout_ms, SOURCE_IDLE_MS) if unfinished else READER_TIMEOUT_MS
             self._close()
             self._reader, self._next, self._holding = store, NOBODY, False
         return True
@@ -158,7 +167,7 @@ class Donor:
     def _open(self) -> SnapshotSender:
         local = self._local
         members = local.log.members_at(local.commit)
-        assert members is not None, "what was committed was founded"
+        assert members is not None, "a committed log has a membership"
         return SnapshotSender(local.log.position(local.commit), members, local.state.open_view())
 
     def _close(self) -> None:
@@ -172,8 +181,8 @@ class Donor:
         self._positions[store] = (index, now_ms)
         self._local.keep_after = min(after for after, _ in self._positions.values())
 
-    def _note_advance(self, asked: object, now_ms: int) -> bool:
-        """Whether the reader has got further, and does not merely ask again."""
+    def _record_progress(self, asked: object, now_ms: int) -> bool:
+        """Record the reader's request, and return whether it is new rather than a retry."""
         advanced = asked != self._advanced[0]
         if advanced:
             self._advanced = asked, now_ms
@@ -181,8 +190,8 @@ class Donor:
 
     def _on_readers_fetch(self, fetch: Fetch, now_ms: int) -> None:
         appended = self._local.log.appended_bytes
-        advanced = self._note_advance(fetch.after, now_ms)
-        if fetch.after == self._installing:  # a reminder while it loads the snapshot, which may take long
+        advanced = self._record_progress(fetch.after, now_ms)
+        if fetch.after == self._installing:  # a keepalive while it loads the snapshot, which may be slow
             self._advanced, self._read_ms = (fetch.after, now_ms), now_ms
         elif self._installing is not None:
             self._end_installing()
@@ -193,10 +202,10 @@ class Donor:
         self._installing, self._allowed_bytes = None, self._local.log.appended_bytes
 
     def must_delay_write(self, command: bytes) -> bool:
-        """Whether a write must wait for the reader of a snapshot, which would otherwise begin again for ever.
+        """Return whether a write must wait so that a snapshot's reader does not have to restart forever.
 
-        A quarter of the reader's memory may be used at once, and another half as the snapshot is read out. While it
-        fetches the log behind that, clients may write half as much as it gets.
+        Writes may use a quarter of the memory reserved for the reader at once, and another half as the snapshot is
+        sent. While the reader fetches the log after the snapshot, clients may write half as much as it receives.
         """
         if not self._holding or len(command) < HELD_COMMAND_BYTES:
             return False
@@ -223,7 +232,7 @@ class Donor:
     # --- Byte budget ---
 
     def _may_send(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> bool:
-        """Whether to answer now. A request beyond the budget waits."""
+        """Return whether a fetch may be served now, and defer it if it exceeds the byte budget."""
         self._waiting.pop(sender.store, None)
         if self._links.setdefault(sender.store, ReaderLink(self._local, now_ms)).is_in_flight(fetch, now_ms):
             return False
@@ -233,18 +242,21 @@ class Donor:
         return False
 
     def _is_urgent(self, sender: Member, fetch: Fetch | FetchChunk) -> bool:
-        """A donor of a candidate has no clients."""
+        """Return whether a fetch bypasses the throttle: its sender is a candidate, or the snapshot is falling behind.
+
+        A candidate's donor has no clients to protect.
+        """
         return sender.store == fetch.epoch.candidate or self._falling_behind()
 
     def _falling_behind(self) -> bool:
-        """Whether the memory for the log after the snapshot, or for its old rows, fills faster than it is read out."""
+        """Return whether the memory for retained entries or old rows fills faster than the snapshot is sent."""
         source = self._source
         if source is None or source.finished:
             return False
         return self._used(source) * source.keys > source.sent_keys
 
     def _used(self, source: SnapshotSender) -> float:
-        """Return the used share of the memory that is kept for this reader. At 1, what it needs gets dropped."""
+        """Return the used fraction of the memory reserved for the reader; at 1, data that it needs is dropped."""
         normal, with_reader = self._local.log_limits_bytes
         log_share = (self._local.log.size - normal) / (with_reader - normal)
         return max(log_share, source.kept_bytes / self._local.budget.views)

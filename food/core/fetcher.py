@@ -1,6 +1,6 @@
-"""Fetching what this log lacks from another member: entries, or a snapshot where the entries were compacted away.
+"""Fetch missing entries from another member, or a snapshot if the entries were compacted.
 
-A backup fetches from the primary, and a candidate from the member with the best log.
+A backup fetches from the primary. A candidate fetches from the voter with the most up-to-date log.
 """
 
 from __future__ import annotations
@@ -12,70 +12,70 @@ from food.core.state import growth
 from food.shared.plurals import pluralize
 
 FETCH_RETRY_MS = 300
-OVERLAP_BYTES = 32 * 1024  # while a piece of this size is saved, the donor puts the next one together
+OVERLAP_BYTES = 32 * 1024  # from this chunk size on, request the next chunk while the current one is being saved
 
 
 class Fetcher:
-    """Has one request outstanding: for entries, or for the next piece of a snapshot."""
+    """A catch-up client with one outstanding request, for entries or for the next snapshot chunk."""
 
     def __init__(self, local: ReplicaState, epoch: Epoch, source: Member, now_ms: int):
         self._local = local
         self._epoch = epoch
         self.source = source
-        self._requested_ms: int | None = None  # None while no answer is awaited
-        self._assembly: SnapshotReceiver | None = None  # the snapshot that is being received
-        self._began_ms = now_ms  # when its first piece came
-        self.progress_ms = now_ms  # when an answer last came
+        self._requested_ms: int | None = None  # None while no request is outstanding
+        self._receiver: SnapshotReceiver | None = None  # the snapshot that is being received
+        self._began_ms = now_ms  # when its first chunk arrived
+        self.progress_ms = now_ms  # when the last reply arrived
 
     @property
     def snapshot_progress(self) -> SnapshotProgress | None:
-        """How much has arrived of a snapshot, if one is being received."""
-        assembly = self._assembly
-        return SnapshotProgress(assembly.received_keys, assembly.snapshot.keys, self._began_ms) if assembly else None
+        """The progress of the snapshot being received, or None if there is none."""
+        receiver = self._receiver
+        return SnapshotProgress(receiver.received_keys, receiver.snapshot.keys, self._began_ms) if receiver else None
 
     def request(self, after: int, now_ms: int) -> None:
-        """Asks for the entries after that index, or for the snapshot's next piece, unless an answer is awaited."""
-        if self._assembly and self._assembly.at.index <= self._local.commit:
-            self._assembly = None  # entries have overtaken it
+        """Request the entries after index `after`, or the next snapshot chunk, unless a request is outstanding."""
+        if self._receiver and self._receiver.at.index <= self._local.commit:
+            self._receiver = None  # entries have overtaken it
         if self._requested_ms is None or now_ms - self._requested_ms >= FETCH_RETRY_MS:
             self._requested_ms = now_ms
-            assembly = self._assembly
-            request = FetchChunk(self._epoch, assembly.at, assembly.next) if assembly else Fetch(self._epoch, after)
+            receiver = self._receiver
+            request = FetchChunk(self._epoch, receiver.at, receiver.next) if receiver else Fetch(self._epoch, after)
             self._local.outbox.send(self.source.node, request)
-            if not assembly:
+            if not receiver:
                 self._local.outbox.log("debug", f"catch-up: requesting entries after {after} from {self.source.node}")
 
-    def on_range(self, now_ms: int) -> None:
-        """Entries have arrived; the caller merges them."""
-        self._requested_ms, self._assembly, self.progress_ms = None, None, now_ms
+    def on_fetch_reply(self, now_ms: int) -> None:
+        """Mark the outstanding request as complete; the caller merges the received entries."""
+        self._requested_ms, self._receiver, self.progress_ms = None, None, now_ms
 
     def on_chunk(self, chunk: Chunk, now_ms: int) -> Position | None:
-        """Takes a piece of a snapshot. Returns the snapshot's position once all of it is here and installed."""
+        """Stage a snapshot chunk; return the snapshot's position once it is complete and installed, else None."""
         local = self._local
         if chunk.at.index <= local.commit or local.installing:
             return None  # too late, or too early: then it is requested again
         try:
             if chunk.number == 0:  # also when the source no longer had the snapshot and began another
-                self._assembly, self._began_ms = SnapshotReceiver(chunk.at, chunk.data), now_ms
-                local.require_version(self._assembly.snapshot.numbers.log_version)
-                local.stage(self._assembly.begin())
+                self._receiver, self._began_ms = SnapshotReceiver(chunk.at, chunk.data), now_ms
+                local.require_version(self._receiver.snapshot.numbers.log_version)
+                local.stage(self._receiver.begin())
                 local.outbox.log(
                     "notice", f"catch-up: receiving a snapshot at {chunk.at.index} from {self.source.node}"
                 )
-            elif self._assembly and (self._assembly.at, self._assembly.next) == (chunk.at, chunk.number):
-                local.stage(self._assembly.add(chunk))
+            elif self._receiver and (self._receiver.at, self._receiver.next) == (chunk.at, chunk.number):
+                local.stage(self._receiver.add(chunk))
                 if chunk.final:
-                    keys = pluralize(self._assembly.snapshot.keys, "key", grouped=False)
-                    local.install(self._assembly.snapshot, self._assembly.finish())
-                    self.on_range(now_ms)
+                    keys = pluralize(self._receiver.snapshot.keys, "key", grouped=False)
+                    local.install(self._receiver.snapshot, self._receiver.finish())
+                    self.on_fetch_reply(now_ms)
                     local.outbox.log("notice", f"catch-up: installed a snapshot at {chunk.at.index} with {keys}")
                     return chunk.at
-                self._stage_if_too_large(self._assembly)
+                self._stage_if_too_large(self._receiver)
             else:
-                return None  # a piece of another snapshot, or a piece that came twice
+                return None  # a duplicate, or a chunk of another snapshot
         except ValueError as error:
-            local.outbox.log("warning", f"snapshot from {self.source.node} refused, asking again: {error}")
-            self._assembly = None
+            local.outbox.log("warning", f"snapshot from {self.source.node} rejected, retrying: {error}")
+            self._receiver = None
             return None
         self._requested_ms, self.progress_ms = None, now_ms
         if len(chunk.data) < OVERLAP_BYTES:
@@ -85,18 +85,24 @@ class Fetcher:
         return None
 
     def _request_before_save(self, request: FetchChunk, now_ms: int) -> None:
-        """It must not overtake a repeated request for the last piece: that would make the donor begin again."""
+        """Request the next chunk without waiting for this iteration's save.
+
+        Queued chunk requests are dropped: if one arrived after this request, the donor would restart the snapshot.
+        """
         ready, self._requested_ms = self._local.outbox.ready, now_ms
         ready.send = [(node, message) for node, message in ready.send if not isinstance(message, FetchChunk)]
         ready.fetch.append((self.source.node, request))
 
-    def _stage_if_too_large(self, assembly: SnapshotReceiver) -> None:
-        """Once the snapshot no longer fits beside the state, its rows are only checked and staged."""
+    def _stage_if_too_large(self, receiver: SnapshotReceiver) -> None:
+        """Stop keeping the snapshot's rows in memory once they no longer fit beside the current state.
+
+        From then on, rows are only validated and staged on disk.
+        """
         local = self._local
-        if not local.staged_only and growth.size(local.state) + assembly.size > local.budget.default_quota:
+        if not local.staged_only and growth.size(local.state) + receiver.size > local.budget.default_quota:
             local.staged_only = True
             local.outbox.log(
                 "notice", "catch-up: the snapshot does not fit beside the old keys: it will be read from the disk"
             )
         if local.staged_only:
-            assembly.discard_rows()
+            receiver.discard_rows()

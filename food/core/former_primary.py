@@ -1,4 +1,4 @@
-"""Who served last, and what happened to it: a new primary tells the others from whom it took over."""
+"""Track the previous primary and what happened to it, for the promotion history."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LONG_MS = 10**9
 
 
 class LastPrimary(NamedTuple):
-    """A process that was primary."""
+    """The process that last served as primary, and when it was last heard."""
 
     member: Member
     incarnation: str
@@ -26,22 +26,22 @@ class FormerPrimary:
         self._peers = peers
         self._pair = pair
         self._last: LastPrimary | None = None
-        self.wall_clock_offset_ms = 0  # add this to the core's time to get the time since 1970
+        self.wall_clock_offset_ms = 0  # add this to the core's time to get Unix time
 
     @property
     def last_served_ms(self) -> int:
-        """When this node last heard of a primary that serves; a time long ago if never."""
+        """When this node last heard from a serving primary, or a time in the distant past if never."""
         return self._last.until_ms if self._last else -LONG_MS
 
     def record(self, primary: Member, until_ms: int) -> None:
-        """`primary` served at `until_ms`, and has not been heard since."""
+        """Record that `primary` was last known to serve at `until_ms`."""
         if self._last and (self._last.member, self._last.until_ms) == (primary, until_ms):
             return  # the process that answers now may be another one
         peer = self._peers.known.get(primary.store)
         self._last = LastPrimary(primary, peer.reply.own_incarnation if peer else "", until_ms)
 
     def describe(self, epoch: int, asked_ms: int, now_ms: int) -> Promotion:
-        """This node's promotion, for which it asked the others at `asked_ms`."""
+        """Return the history record for this node's promotion, whose election began at `asked_ms`."""
         served, at_ms = self._last, now_ms + self.wall_clock_offset_ms
         if served is None:
             return Promotion(epoch, self._own.node, "", "", at_ms, -1)

@@ -1,8 +1,8 @@
-"""The end of a turn: publish, save, send. The daemon and the simulator run this same function.
+"""Carry out the effects of one event loop iteration: publish, save, send.
 
-In a turn the shell first hands everything that has arrived to the core. Then `finish_iteration` publishes new entries
-to the backups, saves them in one transaction, and sends what may leave only after the save. All writes of a turn share
-that transaction: this is the group commit.
+The shell (the daemon or the simulator) first passes all received input to the core. `finish_iteration` then
+publishes new entries to the backups, saves them in one transaction, and sends the messages that had to wait for the
+save. All writes of an iteration share that transaction (group commit).
 """
 
 from __future__ import annotations
@@ -16,36 +16,36 @@ from food.core.ready import Save, Severity
 from food.core.replica import Replica
 from food.core.state.machine import Result, State
 
-SAVES_MAX = 8  # in one turn: a promise, a barrier, a commit; more is a bug
+SAVES_MAX = 8  # per iteration: a promise, a barrier, a commit; more is a bug
 
 
 class Shell(Protocol):
-    """Carries out the effects of a turn."""
+    """The I/O that the core needs, implemented by the daemon and by the simulator."""
 
     def publish(self, message: Message) -> None:
-        """To every other node; may be lost silently."""
+        """Broadcast a message to all other nodes; it may be lost silently."""
 
     def save(self, save: Save) -> None:
-        """One transaction, durable on return. Any failure must end the process."""
+        """Write `save` to disk in one durable transaction; any failure must terminate the process."""
 
     def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
-        """Reads the state that the last save has installed. Sends `reminders` now and then, if that takes long."""
+        """Load the snapshot state that the last save installed, resending `reminders` periodically meanwhile."""
 
     def send(self, node: str, message: Message) -> None:
-        """To one node; may be lost silently."""
+        """Send a message to one node; it may be lost silently."""
 
     def reply(self, request: object, result: Result) -> None:
-        """To the client or operator that sent `request`."""
+        """Send `result` to the client or operator that made `request`."""
 
     def log_line(self, severity: Severity, text: str) -> None:
         """Write a log line. A debug line must have no other effect."""
 
 
 def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> None:
-    """Carries out what the turn's steps want, until nothing is left to save.
+    """Carry out the replica's pending effects until nothing is left to save.
 
-    A primary may publish entries before its own save, because it counts itself only after it. Nothing else leaves this
-    node before everything that it speaks of is saved.
+    A primary may publish entries before saving them, because it counts itself toward the quorum only after the save.
+    Nothing else leaves this node before the state that it refers to is durable (PROTOCOL.md, L5).
     """
     readies = []
     while True:
@@ -59,11 +59,11 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> None:
             break
         shell.save(ready.save)
         if replica.local.unloaded:
-            # A donor keeps the log after its snapshot only for a reader that goes on asking.
+            # A donor retains the log after its snapshot only while the reader keeps sending requests.
             fetches = [(node, message) for node, message in ready.send if isinstance(message, Fetch)]
             replica.local.load(partial(shell.load_state, fetches))
         replica.saved(now_ms)
-        assert len(readies) <= SAVES_MAX, "a turn does not come to rest"
+        assert len(readies) <= SAVES_MAX, "a loop iteration needs too many saves"
     for ready in readies:
         for message in ready.publish_saved:
             shell.publish(message)

@@ -1,6 +1,7 @@
-"""How much readers and committed commands may cost in one turn. The rest waits for the next one.
+"""Limit the work spent on reads and committed commands in one loop iteration; the rest waits for the next.
 
-Otherwise clients could keep a node busy until its watchdog acts, and the next primary again. Cost is `State.work`.
+Otherwise clients could keep a node busy until its watchdog kills it, and then do the same to the next primary. Cost
+is measured in units of `State.work`.
 """
 
 WORK_MAX = 20_000  # for readers: about 50 ms. Committed commands may cause twice as much
@@ -8,10 +9,10 @@ WORK_MAX = 20_000  # for readers: about 50 ms. Committed commands may cause twic
 
 class IterationBudget:
     def __init__(self) -> None:
-        self.read_bytes = 0  # that readers have got in this turn
-        self.budget_exhausted = False  # the last turn had no bytes left for more readers
-        self._applied_work = 0  # what commands have cost in this turn
-        self._work_before_readers = 0  # what `State.work` would be now if nobody had read in this turn
+        self.read_bytes = 0  # returned to readers in this iteration
+        self.budget_exhausted = False  # the last iteration used up its bytes for readers
+        self._applied_work = 0  # the cost of the commands applied in this iteration
+        self._work_before_readers = 0  # what `State.work` would be without this iteration's reads
 
     def readers_must_wait(self, work: int, bytes_max: int) -> bool:
         return work - self._work_before_readers >= WORK_MAX or self.read_bytes >= bytes_max

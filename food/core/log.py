@@ -1,7 +1,7 @@
-"""The log in memory: the entries after a compacted base, and the member lists among them.
+"""The in-memory Raft log: the entries after the compacted prefix, and the memberships among them.
 
-Knows nothing of roles, promises or the disk. Invariants: indexes rise by one from `base.index` + 1; epochs never fall;
-the last member list in the log rules, committed or not.
+This module knows nothing of roles, promises or the disk. Invariants: indexes rise by one from `base.index` + 1;
+epochs never decrease; the last membership in the log is in effect, whether or not it is committed.
 """
 
 from __future__ import annotations
@@ -15,22 +15,22 @@ import msgpack
 from food.core.messages import MEMBERS, START, Entry, Member, MemberList, Position
 from food.shared.unpack import is_uint63, new, unpack_one
 
-MEMBERS_MAX = 1_000  # of a list that is read; Corosync's lists are far shorter
+MEMBERS_MAX = 1_000  # when decoding; Corosync's node lists are far shorter
 VERSION_DIGITS_MAX = 9
-ENTRY_BYTES = 160  # of memory that an entry takes besides its data
+ENTRY_BYTES = 160  # memory overhead per entry
 
 
 def pack_members(members: MemberList) -> bytes:
-    """The data of an entry of kind MEMBERS."""
+    """Encode a member list as the data of a MEMBERS entry."""
     fields = [members.number, members.cluster, [list(member) for member in members.members]]
-    if members.away or members.replaces:  # only then: an older food refuses a list that it does not understand
+    if members.away or members.replaces:  # omitted otherwise, because older versions reject these fields
         fields += [list(members.away), list(members.replaces)]
     packed: bytes = msgpack.packb(fields)
     return packed
 
 
 def unpack_members(data: bytes) -> MemberList:
-    """Raises ValueError when `data` is not a member list."""
+    """Decode the data of a MEMBERS entry; raise ValueError if it is malformed."""
     match unpack_one(data, MEMBERS_MAX):
         case [number, str(cluster), [*members]] if is_uint63(number):
             return MemberList(number, cluster, tuple(map(_member, members)))
@@ -42,12 +42,12 @@ def unpack_members(data: bytes) -> MemberList:
 
 
 def pack_version(version: int) -> bytes:
-    """The data of an entry of kind VERSION."""
+    """Encode a log version as the data of a VERSION entry."""
     return b"%d" % version
 
 
 def unpack_version(data: bytes) -> int:
-    """Raises ValueError when `data` is not a version."""
+    """Decode the data of a VERSION entry; raise ValueError if it is malformed."""
     if not data.isdigit() or len(data) > VERSION_DIGITS_MAX:
         raise ValueError("not a version of the log")
     return int(data)
@@ -77,12 +77,12 @@ class Log:
 
     @property
     def members(self) -> MemberList | None:
-        """The list that rules; None before the founding."""
+        """The current membership, committed or not; None before bootstrap."""
         return self._lists[-1][1] if self._lists else None
 
     @property
     def members_index(self) -> int:
-        """Index of the entry that set the ruling list."""
+        """The index of the entry that set the current membership."""
         return self._lists[-1][0] if self._lists else 0
 
     @property
@@ -95,30 +95,33 @@ class Log:
         return self._entries[index - self.base.index - 1]
 
     def between(self, after: int, upto: int) -> list[Entry]:
-        """Entries from `after` + 1 to `upto`; none if `upto` is not greater than `after`."""
+        """Return the entries from `after` + 1 through `upto`, which may be none."""
         if upto <= after:
             return []
         assert self.base.index <= after and upto <= self.last.index, f"entries {after + 1} to {upto} are not in the log"
         return self._entries[after - self.base.index : upto - self.base.index]
 
     def position(self, index: int) -> Position:
-        """Position of an entry in the log, or of the base."""
+        """Return the (epoch, index) position of the entry at `index`, which may be the compacted base."""
         return self.base if index == self.base.index else Position(self.entry(index).epoch, index)
 
     def members_at(self, index: int) -> MemberList | None:
-        """The list that rules where `index` is the log's last entry."""
+        """Return the membership in effect at log index `index`."""
         return next((members for at, members in reversed(self._lists) if at <= index), None)
 
     def index_of(self, members: MemberList) -> int:
-        """Where `members` rules from, or the base if that was compacted. It must be one of the lists here."""
+        """Return the index of the entry that set `members`, or the base index if it was compacted.
+
+        `members` must be an object that this log returned.
+        """
         return next(at for at, known in self._lists if known is members)
 
     def has(self, position: Position) -> bool:
-        """Whether `position` is in this log. If so, all before it is equal, too (log matching, Raft 5.3)."""
+        """Return whether the log contains `position`, and thus the same prefix (log matching, Raft 5.3)."""
         return self.base.index <= position.index <= self.last.index and self.position(position.index) == position
 
     def after(self, index: int, bytes_max: int) -> tuple[Entry, ...]:
-        """Entries after `index`: as many as fit into `bytes_max` of data, but at least one if there is one."""
+        """Return as many entries after `index` as fit in `bytes_max`, but at least one if any exists."""
         start = stop = index - self.base.index
         size = 0
         while stop < len(self._entries):
@@ -142,7 +145,7 @@ class Log:
         self.last = new(Position, (last_epoch, last))
 
     def truncate(self, index: int) -> None:
-        """Cuts entry `index` and all after it. Member lists among them are undone."""
+        """Remove the entries from `index` on, reverting any membership changes among them."""
         assert self.base.index < index, f"cannot cut at {index}: compacted up to {self.base.index}"
         before = self.position(index - 1)
         self._remove(index - self.base.index - 1, len(self._entries))
@@ -151,9 +154,9 @@ class Log:
             self._lists.pop()
 
     def compact(self, index: int) -> None:
-        """Removes entries up to `index`. The state holds their effect."""
+        """Discard the entries through `index`, which the state machine has already applied."""
         position, members = self.position(index), self.members_at(index)
-        assert members is not None, "what is removed was committed, and so founded"
+        assert members is not None, "a committed log has a membership"
         self._remove(0, index - self.base.index)
         self.base = position
         self._lists = [(index, members), *((at, later) for at, later in self._lists if at > index)]
@@ -163,7 +166,7 @@ class Log:
         del self._entries[start:stop]
 
     def compaction_index(self, bytes_max: int, entries_max: int) -> int:
-        """The index after which the entries take at most `bytes_max`. Looks at the first `entries_max` only."""
+        """Return the index to compact through so that at most `bytes_max` remain, removing at most `entries_max`."""
         index, size = self.base.index, self.size
         for entry in islice(self._entries, entries_max):
             if size <= bytes_max:
@@ -172,7 +175,7 @@ class Log:
         return index
 
     def reset(self, base: Position, members: MemberList) -> Sequence[Entry]:
-        """Starts again after a snapshot at `base`. Keeps and returns the entries that continue it."""
+        """Restart the log from a snapshot at `base`; keep and return any entries that follow it."""
         suffix = self._entries[base.index - self.base.index :] if self.has(base) else []
         self._remove(0, len(self._entries))
         self.base = self.last = base

@@ -1,8 +1,8 @@
-"""Operators' commands about members: what must hold before the primary appends the member list that they ask for.
+"""Validate an operator's membership change before the primary appends it.
 
-Any list that food/core/primary.py accepts is safe. The rules here keep an operator from a list that could not commit
-anything. A list rules from the moment it is appended, so if a majority of it is gone nobody can ever undo it. With
-`force` members may have yet to catch up, which delays writes; but a majority of the new list must answer in any case.
+Every change that primary.py accepts is safe. The checks here protect availability: a membership takes effect when it
+is appended, so if a majority of it is down, nobody can ever undo it. With `force`, members may still be catching up,
+which delays writes, but a majority of the new membership must always be responsive.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from food.core.messages import START, Member, MemberList
 from food.core.replica_state import ReplicaState
 from food.core.state.machine import Result
 
-RESPONSIVE_MS = 1_500  # a node counts as answering if it answered a question this recent
-IN_SYNC_ENTRIES = 1_000  # a store that lacks no more has caught up: under load every backup is some batches behind
+RESPONSIVE_MS = 1_500  # a node is responsive if it replied to a poll this recent
+IN_SYNC_ENTRIES = 1_000  # the most lag that counts as caught up: under load, every backup is some batches behind
 
 
 class MembershipChange(NamedTuple):
-    """What an operator asks for. A repeated request harms nothing: it makes list `number` + 1, or none."""
+    """An operator's idempotent request to add or remove one member; it creates membership `number` + 1 or nothing."""
 
-    number: int  # of the list that the operator looked at
+    number: int  # of the membership that the operator saw
     op: str  # "add" or "remove"
     member: Member
     force: bool
 
 
 def parse(body: list[Any]) -> MembershipChange | None:
-    """The change in a request's body [op, number, node, store, force]; None if it is none."""
+    """Parse a request body [op, number, node, store, force]; return None if it is malformed."""
     match body:
         case ["add" | "remove" as op, int(number), str(node), str(store), bool(force)] if node and store:
             return MembershipChange(number, op, Member(node, store), force)
@@ -39,20 +39,20 @@ def parse(body: list[Any]) -> MembershipChange | None:
 def next_membership(
     change: MembershipChange, local: ReplicaState, answering: Collection[Member], behind: Callable[[str], int]
 ) -> MemberList | Result:
-    """The list that `change` asks for, or what to answer instead.
+    """Return the membership that `change` produces, or the Result to reply with instead.
 
-    `answering` are the other nodes that answer; `behind` tells how many entries a store lacks.
+    `answering` holds the responsive peers. `behind` returns a store's lag in entries.
     """
     current = local.log.members
-    assert current is not None, "a primary's log was founded"
+    assert current is not None, "a primary's log has a membership"
     if local.log.members_index > local.commit:
         return Result("busy", {"text": "the previous change of members is not committed yet: try again"})
     present = {local.store, *(member.store for member in answering)}
     if change.op == "remove" and change.member.node in current.away and change.number == current.number:
-        new = current.with_members(current.members, change.member.node)  # it does not become a member again by itself
+        new = current.with_members(current.members, change.member.node)  # the node no longer rejoins automatically
         return _missing_of_two(current, present) or new
     if (change.member in current.members) == (change.op == "add"):
-        return Result(0, current)  # done already: the first answer was lost, or another operator did it
+        return Result(0, current)  # already done: the first reply was lost, or another operator did it
     if change.number != current.number:
         text = f"the member list is now number {current.number}, not {change.number}: read it again"
         return Result("list_changed", {"text": text})
@@ -89,7 +89,10 @@ def _without_removed(removed: Member, current: MemberList, local: ReplicaState) 
 
 
 def _missing_of_two(current: MemberList, present: Collection[str]) -> Result | None:
-    """Either of two members may go on alone after the other one's end, so no list may follow without both."""
+    """Return a refusal if either member of a two-member cluster is unresponsive.
+
+    Either may continue alone after the other terminates, so a membership change needs both (T6).
+    """
     silent = [member.node for member in current.members if member.store not in present]
     if len(current.members) != 2 or not silent:
         return None
@@ -105,7 +108,10 @@ def _missing_of_two(current: MemberList, present: Collection[str]) -> Result | N
 def _why_not_committable(
     change: MembershipChange, new: MemberList, present: Collection[str], behind: Callable[[str], int]
 ) -> Result | None:
-    """An added member must have caught up even with `force`: it makes the majority larger, and could not help it."""
+    """Return a refusal if the new membership lacks a responsive, caught-up majority.
+
+    An added member must have caught up even with `force`: it enlarges the majority but could not contribute to it.
+    """
     silent = [member.node for member in new.members if member.store not in present]
     if not quorum.has_majority(new.stores, present):
         without = "without" if change.op == "remove" else "with"
@@ -131,27 +137,27 @@ def _refuse(text: str) -> Result:
 
 
 def join_command(members: MemberList, node: str) -> str:
-    """What an operator types to make the store that `node` has now a member."""
+    """Return the foodctl command that makes the current store of `node` a member."""
     verb = "replace" if any(member.node == node for member in members.members) else "add"
     return f"foodctl member {verb} {node}"
 
 
 def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:
-    """An operator names the nodes that are to found the cluster, on each of them. Holds until this process ends.
+    """Set the nodes that must bootstrap the cluster, as named by an operator, until this process exits.
 
-    This is safe because it only says whom the founding must ask. It still needs every named node to be empty, and to
-    have been given the same names. It is also the consent without which a node that had a store founds nothing.
+    The operator runs this on each of them. It is safe because every named node must still be empty and have been
+    given the same names. It is also the consent that a node which once had a store needs to bootstrap (M10).
     """
     node, nodes = local.member.node, local.nodes
     named = tuple(sorted(set(names)))
     unknown = sorted(set(named) - set(nodes))
     if local.log.last != START or local.log.members:
-        return _refuse(f"{node} has a log: its cluster is founded already")
+        return _refuse(f"{node} has a log: its cluster is already bootstrapped")
     if unknown:
         return _refuse(f"Corosync's node list of {node} lacks {', '.join(unknown):.200}")
     if node not in named:
-        return _refuse(f"{node} is not among those that are to found the cluster")
+        return _refuse(f"{node} is not one of the named bootstrap nodes")
     local.bootstrap.operator_nodes = None if named == nodes else named
     local.bootstrap.requested = True
-    local.outbox.log("notice", f"first start: by command, {', '.join(named)} found the cluster")
+    local.outbox.log("notice", f"bootstrap requested by an operator, nodes: {', '.join(named)}")
     return Result(0, list(named))

@@ -1,11 +1,11 @@
-"""How a node shares out its memory. Every bound in bytes that depends on the node's size is worked out here.
+"""Divide a node's memory among its uses. Every byte limit that depends on the node's size is computed here.
 
-    an eighth        spare: exports, replies, messages, entries that wait, what the allocator cannot use again, and the
-                     gateway's large calls (food/gateway/memory/budget.py)
-    PROCESS_BYTES    Python, its libraries, SQLite's cache, and what one turn needs
-    kept log         entries for backups that fell behind
-    history          changes for watches and for reads at older revisions
-    the rest         the state, as the quota counts it
+  one eighth       spare: exports, replies, messages, pending entries, allocator fragmentation, and the
+                   gateway's large calls (food/gateway/memory/budget.py)
+  PROCESS_BYTES    Python, its libraries, SQLite's cache, and the needs of one loop iteration
+  kept log         entries for lagging backups
+  history          changes for watches and for reads at older revisions
+  the rest         the state, as the quota counts it
 
 Nodes differ in memory, so no command's effect may depend on a MemoryBudget.
 """
@@ -22,30 +22,33 @@ READER_LOG_BYTES_MAX, READER_LOG_PART = 512 * MIB, 16
 LOG_BYTES_MAX = 1024 * MIB
 SPARE_PART = 8
 VIEWS_PART = 16
-LOW_MEMORY_BYTES = MIB  # of history and of kept log stay, however large the state is
-SHORT_PART = 4  # of history and of kept log stay while the process is really short of memory
+LOW_MEMORY_BYTES = MIB  # the minimum for the history and for the kept log, however large the state is
+SHORT_PART = 4  # in low-memory mode, the history and the kept log shrink by this factor
 REPLIES_BYTES_MAX, REPLIES_PART = 16 * MIB, 32
 STATE_PERCENT = 110  # a state takes up to this much of what the quota counts
 QUOTA_BYTES_MIN = 4 * MIB  # of the default: a node that is too small for this formula still takes some keys
 
 
 class MemoryBudget(NamedTuple):
-    """All in bytes."""
+    """The memory limits of one daemon, all in bytes."""
 
     memory: int  # what the daemon's process may take
     default_quota: int  # what this node's memory allows. food/core/quota.py finds the cluster's
     configured_quota: int | None
     history: int
-    kept_log: int  # entries that the state has already
+    kept_log: int  # applied entries
     reader_log: int  # the same, while another node is receiving a snapshot
     log: int  # all entries, uncommitted ones included
     spare: int
     views: int  # old rows that exports and a snapshot keep
-    replies: int  # that clients have not read yet; and as much again for large requests on their way
+    replies: int  # unread replies; large incoming requests get the same amount
 
     @property
     def read_bytes_per_iteration(self) -> int:
-        """Of values that one turn copies for readers, and again for watches: they are in memory together."""
+        """The maximum bytes of values to copy for reads in one loop iteration.
+
+        Watches get the same allowance, so both copies can be in memory at once.
+        """
         return self.replies // 4
 
     @property
@@ -54,7 +57,7 @@ class MemoryBudget(NamedTuple):
 
     @classmethod
     def of(cls, memory: int, quota_mib: int | None = None, history_mib: int | None = None) -> MemoryBudget:
-        """The two parameters are None unless an operator has set them."""
+        """Compute the budget for `memory` bytes; `quota_mib` and `history_mib` are None unless configured."""
         spare = memory // SPARE_PART
         kept_log = min(KEPT_LOG_BYTES_MAX, memory // KEPT_LOG_PART)
         shared = memory - spare - PROCESS_BYTES - kept_log  # by state and history
@@ -76,7 +79,7 @@ class MemoryBudget(NamedTuple):
         )
 
     def for_state_size(self, state_bytes: int) -> MemoryBudget:
-        """What is left beside a state that counts so much. If it is too large, history and kept log give way."""
+        """Return this budget with the history and the kept log reduced by as much as the state exceeds the quota."""
         excess = max(0, state_bytes - self.default_quota) * STATE_PERCENT // 100
         shared = self.history + self.kept_log
         history, kept_log = (
@@ -85,7 +88,10 @@ class MemoryBudget(NamedTuple):
         return self.with_retention(history, kept_log)
 
     def for_low_memory(self) -> MemoryBudget:
-        """Small changes that the history drops leave nothing behind that large ones could use."""
+        """Return this budget with the history and the kept log reduced for low-memory mode.
+
+        Memory freed by dropping small changes from the history cannot be reused for large ones.
+        """
         history, kept_log = (
             max(min(part, LOW_MEMORY_BYTES), part // SHORT_PART) for part in (self.history, self.kept_log)
         )
@@ -96,4 +102,4 @@ class MemoryBudget(NamedTuple):
         return self._replace(history=history, kept_log=kept_log, reader_log=self.reader_log - less, log=self.log - less)
 
 
-LARGE = MemoryBudget.of(16 * 1024 * MIB)  # every bound that has a greatest value has it here
+LARGE = MemoryBudget.of(16 * 1024 * MIB)  # large enough that every capped limit is at its cap

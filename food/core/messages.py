@@ -1,6 +1,14 @@
-"""The protocol's terms and messages: values only, with no behaviour but order and equality.
+"""The replication protocol's value types and messages.
 
-food/daemon/net/wire.py turns them into frames. What they mean is in the other files of this package, and PROTOCOL.md.
+food/daemon/net/wire.py encodes them, and PROTOCOL.md has the rules. The Raft equivalents are:
+
+  Epoch              term
+  Poll, PollReply    Pre-Vote, also used for continuous health checks
+  Seal, Sealed       RequestVote and a granted vote; an epoch is "sealed" once a majority has voted for it
+  promise            currentTerm and votedFor
+  barrier            the no-op entry that a new leader appends
+  Append, Heartbeat  AppendEntries, answered by Ack
+  Chunk              InstallSnapshot
 """
 
 from __future__ import annotations
@@ -11,14 +19,14 @@ from typing import NamedTuple
 
 
 class Epoch(NamedTuple):
-    """One promotion. The number alone would not do: two candidates may pick the same one at the same time."""
+    """Raft's term, paired with the candidate's store ID because two candidates may pick the same number."""
 
     number: int
     candidate: str  # store of the member that leads this epoch, or tries to
 
 
 class Position(NamedTuple):
-    """How far a log goes. Of two logs the better one has the later last epoch, then the greater index (Raft 5.4.1)."""
+    """A log position; tuple order is Raft's "more up to date" comparison (Raft 5.4.1)."""
 
     epoch: Epoch
     index: int  # type: ignore[assignment]  # hides tuple.index, which nobody calls
@@ -29,52 +37,58 @@ START = Position(NO_EPOCH, 0)
 
 
 class Member(NamedTuple):
-    """A voter is a store, not a node: a node whose disk was replaced is another member."""
+    """A node name and its store ID.
+
+    Votes belong to the store, so a node whose disk was replaced is a different member.
+    """
 
     node: str
     store: str
 
 
 class MemberList(NamedTuple):
-    """Who votes. `number` rises by one with every change. `cluster` is given at the founding."""
+    """The voting membership (Raft's configuration).
+
+    `number` rises by one with every change. `cluster` is the cluster ID assigned at bootstrap.
+    """
 
     number: int
     cluster: str
     members: tuple[Member, ...]
-    away: tuple[str, ...] = ()  # nodes that one of two members went on without: they become members again by themselves
-    replaces: tuple[str, ...] = ()  # former clusters, whose other stores an operator gave up: `foodctl member survive`
+    away: tuple[str, ...] = ()  # nodes dropped when their peer continued alone; they rejoin automatically
+    replaces: tuple[str, ...] = ()  # former cluster IDs, abandoned by `foodctl member survive`
 
     @property
     def stores(self) -> tuple[str, ...]:
         return tuple(member.store for member in self.members)
 
     def node_of(self, store: str) -> str:
-        """The name of a listed store's node; the store itself if it is not listed."""
+        """Return the node name of the member with this store ID, or the ID itself if there is none."""
         return next((member.node for member in self.members if member.store == store), store)
 
     def with_members(self, members: Iterable[Member], back: str = "") -> MemberList:
-        """The next list: these members vote, and the node `back` is not away any more."""
+        """Return the next membership, with `members` as voters and the node `back` no longer listed as away."""
         away = tuple(node for node in self.away if node != back)
         return self._replace(number=self.number + 1, members=tuple(members), away=away)
 
 
 def incarnation(start: int, nonce: str) -> str:
-    """Names one process of a store."""
+    """Return the ID of one daemon process, built from its store's start count and a random nonce."""
     return f"{start}-{nonce}"
 
 
 def start_number(incarnation: str) -> int:
-    """Which start of its store a process is. 0 if the name does not say, as with food before the two-node mode."""
+    """Return the store's start count from a process ID, or 0 for IDs from versions without two-node support."""
     number, dash, _ = incarnation.partition("-")
     return int(number) if dash and len(number) < 20 and number.isascii() and number.isdecimal() else 0
 
 
 class Kind(IntEnum):
-    """What an entry holds."""
+    """The type of a log entry."""
 
     COMMAND = 0  # a client's command: food/core/state/machine.py
-    BARRIER = 1  # begins an epoch, after its member list if it has one; data for operators: food/core/promotions.py
-    MEMBERS = 2  # a member list: `pack_members`; a founder's or survivor's begins its epoch
+    BARRIER = 1  # the no-op that opens an epoch, after its membership if any; data: food/core/promotions.py
+    MEMBERS = 2  # a membership (`pack_members`); it opens the epoch at bootstrap or when continuing alone
     VERSION = 3  # from here on the log may hold newer operations: `pack_version`, food/core/state/commands.py
 
 
@@ -89,49 +103,52 @@ class Entry(NamedTuple):
     data: bytes
 
 
-# --- All the time: who answers, and who could be promoted ---
+# --- Continuous polling: who is responsive, and who could be promoted ---
 
 
 class Poll(NamedTuple):
-    """A question that asks for no promise. An answer counts only for the process that asked: its `incarnation`."""
+    """A status request to a peer, which asks for no promise.
+
+    A reply counts only for the process that sent the poll, identified by `incarnation`.
+    """
 
     incarnation: str
     round: int
 
 
 class Verdict(IntEnum):
-    """What the node that answers believes of the process that asked (food/core/pair.py)."""
+    """Whether the replying node considers the polling process terminated (food/core/pair.py)."""
 
     RUNNING = 0
-    TERMINATED = 1  # it holds a proof of its end
-    EVICTED = 2  # and has acted upon it
+    TERMINATED = 1  # it holds proof of the process's termination
+    EVICTED = 2  # and has continued without it
 
 
 class PollReply(NamedTuple):
-    """What a node says of itself when asked. An older food sends no field that has a default."""
+    """A node's status, sent in reply to a Poll. Older versions omit the fields that have defaults."""
 
-    incarnation: str  # of the process that asked
+    incarnation: str  # of the polling process
     round: int
     promise: Epoch
     last: Position
     commit: int
-    membership_number: int  # of the member list that rules there; 0 before the founding
-    nodes: tuple[str, ...]  # that it would found the cluster with, sorted
+    membership_number: int  # of the sender's current membership; 0 before bootstrap
+    nodes: tuple[str, ...]  # its bootstrap nodes, sorted
     role: str
     score: int | None
     matched: bool  # its log equals the current primary's, as far as it knows that one
     role_age_ms: int  # how long it has had this role
-    starts: int  # of its store; 0 until the process that asks has said what it remembers of that store
-    own_incarnation: str  # of the process that answers
-    known_start: tuple[int, str] | None  # starts and incarnation that it last knew of the store that asks
+    starts: int  # its store's start count; 0 until the poller has reported what it remembers of that store
+    own_incarnation: str  # of the replying process
+    known_start: tuple[int, str] | None  # the last start count and incarnation that it saw of the poller's store
     verdict: int = 0  # a Verdict
-    alone: bool = False  # its list has no other member, and names the node that asks as away
-    failover_blocker: str = ""  # why it could not go on if another member's node were lost now
+    alone: bool = False  # it is the only member, and lists the poller as away
+    failover_blocker: str = ""  # why it could not continue if another member's node were lost now
     # Sizes of the store: food/core/quota.py
     quota: int = 0  # what its memory allows
     low_memory_quota: int | None = None  # what it allows for now, if its process is short of memory
-    refused_bytes: int = 0  # the growth of the write that was refused last, while there is no room for it
-    independent: bool = False  # it reaches a majority without the node that asks
+    refused_bytes: int = 0  # the growth of the last refused write, while that still does not fit
+    independent: bool = False  # it reaches a majority without the poller
     conditions: tuple[tuple[str, str], ...] = ()  # the kind and text of each of `Environment.conditions`
     # Codes from food/conditions/catalog.py. They trail, because released daemons accept no other shape of the above.
     failover_blocker_code: str = ""
@@ -139,20 +156,20 @@ class PollReply(NamedTuple):
 
 
 class Digest(NamedTuple):
-    """Comes with each Answer: hashes of the sender's state, at indexes where other nodes keep theirs as well."""
+    """Recent hashes of the sender's state, sent with each PollReply to detect divergence."""
 
     hashes: tuple[tuple[int, int], ...]  # (applied index, the state's hash there)
     votes: bool  # a store whose state diverged neither seals nor acknowledges
 
 
 class SupportedVersion(NamedTuple):
-    """Comes with each Answer until the log has this version: the newest that the sender can apply."""
+    """The newest log version that the sender can apply, sent with each PollReply until the log reaches it."""
 
     log_version: int
 
 
 class Goodbye(NamedTuple):
-    """The last message of a process that was stopped in order: it does nothing any more."""
+    """The last message of a process that shuts down cleanly; it proves that the process has terminated."""
 
     incarnation: str
 
@@ -161,13 +178,13 @@ class Goodbye(NamedTuple):
 
 
 class Seal(NamedTuple):
-    """Asks for a durable promise to refuse epochs older than this one."""
+    """Raft's RequestVote: a request for a durable promise to refuse older epochs."""
 
     epoch: Epoch
 
 
 class Sealed(NamedTuple):
-    """The promise, which is durable by now, and how far the sender's log goes."""
+    """A granted vote: the sender has durably promised `epoch`, and its log ends at `last`."""
 
     epoch: Epoch
     last: Position
@@ -176,7 +193,7 @@ class Sealed(NamedTuple):
 
 
 class Refused(NamedTuple):
-    """The receiver's epoch is older than the one that the sender promised."""
+    """The rejection of a message from a stale epoch, with the epoch that the sender has promised."""
 
     promise: Epoch
     led: bool  # the sender knows that a primary leads that epoch
@@ -186,7 +203,7 @@ class Refused(NamedTuple):
 
 
 class Append(NamedTuple):
-    """Published by the primary. `entries` follow directly after `prev`."""
+    """Raft's AppendEntries, broadcast by the primary; `entries` directly follow `prev`."""
 
     epoch: Epoch
     prev: Position
@@ -195,7 +212,7 @@ class Append(NamedTuple):
 
 
 class Heartbeat(NamedTuple):
-    """Published by the primary. A published message may be lost silently: `last` shows a backup what it missed."""
+    """The primary's periodic broadcast; `last` lets a backup detect lost Append messages."""
 
     epoch: Epoch
     last: Position
@@ -204,7 +221,7 @@ class Heartbeat(NamedTuple):
 
 
 class Ack(NamedTuple):
-    """The sender's log is durable and equals this epoch's primary's up to `matched`. It may hold more."""
+    """A backup's confirmation that its durable log matches this epoch's primary through index `matched`."""
 
     epoch: Epoch
     matched: int
@@ -212,14 +229,14 @@ class Ack(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """Asks the primary, or a donor during a promotion, for the entries after this index."""
+    """A request to the primary, or to a candidate's donor, for the entries after index `after`."""
 
     epoch: Epoch
     after: int
 
 
 class FetchReply(NamedTuple):
-    """Answers Fetch with a piece of the log."""
+    """The reply to Fetch: a range of log entries that directly follow `prev`."""
 
     epoch: Epoch
     prev: Position
@@ -228,7 +245,7 @@ class FetchReply(NamedTuple):
 
 
 class FetchChunk(NamedTuple):
-    """Asks for piece `number` of the snapshot that was taken at `at`."""
+    """A request for chunk `number` of the snapshot taken at position `at`."""
 
     epoch: Epoch
     at: Position
@@ -236,7 +253,7 @@ class FetchChunk(NamedTuple):
 
 
 class Chunk(NamedTuple):
-    """A piece of a snapshot. Answers FetchChunk, and Fetch when the entries were compacted away."""
+    """One chunk of a snapshot, sent in reply to FetchChunk, or to Fetch if the entries were compacted."""
 
     epoch: Epoch
     at: Position

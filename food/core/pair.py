@@ -1,20 +1,23 @@
-"""Two members: when one of them may go on alone.
+"""The two-node rules: when one of two members may continue without its peer.
 
-With two members every acknowledged write is on both disks. So either one may go on without the other, but never both of
-them, and never one that missed writes. Therefore a member goes on alone only after the other one's process has ended.
-Each of these rules prevents a loss of writes (PROTOCOL.md, "Two members"):
+With two members, every acknowledged write is on both disks. Either may therefore continue alone, but never both, and
+never one that missed writes. So a member continues alone only after the peer's process has terminated. Each of these
+rules prevents lost writes (PROTOCOL.md, "Two members"):
 
-- **Paired**: the other member's latest process has told this very process that it committed the same list of two. From
-  then on the other one knows of this process, and cannot go on alone before this process has ended.
-- **Ended**: Pacemaker showed that process running, and later showed its end (food/core/proof.py). Or its guardian wrote
-  that there, or the process said so itself, as its last message. Or another store answers from that node, which runs
-  one food at a time.
-- **Alone**: a member that is paired with a process that has ended goes on with a member list of its own, which names
-  the other node as `away`. When that node returns, it is not paired with anybody until it is a member again.
-- **Taken for ended**: a process that may have been reported as fenced is not paired until the other one has answered
-  again. If that one has gone on without it, it is told so, and has to restart.
+- **Paired**: the peer's latest process has told this process that it committed the same two-member list. From then
+  on the peer knows of this process, and cannot continue alone until this process has terminated.
+- **Terminated**: Pacemaker showed the peer's process running, and later stopped or fenced (proof.py). Or its
+  guardian recorded the exit in the CIB, or it sent a Goodbye. Or another store replies from that node, which runs
+  only one daemon at a time.
+- **Alone**: a member that is paired with a terminated process appends a membership of only itself, which lists the
+  peer as `away`. A returning node is unpaired until it has rejoined.
+- **Declared dead**: a process that may have been reported as fenced is unpaired until the peer replies again. If the
+  peer has continued without it, the reply says so, and the process must restart.
 
-A process that starts with a list of one first asks whether there is a newer list (`leadership_blocker`).
+A process that starts as the only member first checks that no node has a newer membership (`leadership_blocker`).
+
+A peer check is one reading of what Pacemaker and Corosync report about another node. This module schedules peer
+checks, and the guardian runs them.
 """
 
 from __future__ import annotations
@@ -27,22 +30,20 @@ from food.core.peers import Peer, Peers
 from food.core.proof import Moment, PeerCheck, ProcessId, Termination, TerminationProofs
 from food.core.replica_state import ReplicaState
 
-SILENT_MS = 600  # the other member counts as silent after this time, which is two questions without an answer
-# How often to look at what Pacemaker shows of the other node:
-PEER_CHECK_MS = 150  # while the other member is silent, because a failover waits for the result
-PEER_CHECK_IDLE_MS = (
-    1_000  # while it answers but something is amiss, or was within LONG_SILENT_MS; or it is silent for longer
-)
-PEER_CHECK_HEALTHY_MS = 5_000  # while all is well: its answers can erase only the evidence that was seen
+SILENT_MS = 600  # the peer counts as silent after this long, which is two polls without a reply
+# Intervals between peer checks:
+PEER_CHECK_MS = 150  # while the peer is silent, because a failover waits for the result
+PEER_CHECK_IDLE_MS = 1_000  # while degraded, within LONG_SILENT_MS after a silence, or during a longer silence
+PEER_CHECK_HEALTHY_MS = 5_000  # while healthy: the peer's replies can invalidate only evidence that a check has seen
 LONG_SILENT_MS = 60_000
-PEER_CHECK_TIMEOUT_MS = 5_000  # then the order is repeated, in case it was lost. A look that is under way goes on
-ABSENT_MS = 12_000  # how long the promotion score relies on a quick look that found no food on a node
-SEEN_WITHIN_MS = 10_000  # a returned process that Pacemaker does not show by then is taken in all the same
-WARN_MS = 3_600_000  # for so long the node's state tells of a false proof
+PEER_CHECK_TIMEOUT_MS = 5_000  # then the request is repeated in case it was lost; a running check continues
+ABSENT_MS = 12_000  # how long the promotion score relies on a fast check that found no daemon on a node
+SEEN_WITHIN_MS = 10_000  # a returning process rejoins after this long even if Pacemaker does not show it
+WARN_MS = 3_600_000  # how long the node's status reports a false proof
 
 
 class FencingOutlook(StrEnum):
-    """Why fencing may never prove that the other member has ended."""
+    """Whether fencing can prove the peer's termination, and if not, why."""
 
     POSSIBLE = ""
     DISABLED = "disabled"
@@ -52,51 +53,53 @@ class FencingOutlook(StrEnum):
 
 
 class DeclaredDead(Exception):
-    """The other one of two members has gone on without this process, which therefore must end. The store stays."""
+    """The peer has continued alone without this process, which must therefore exit. Its store is kept."""
 
 
 class Pair:
+    """The two-node state of this process: its pairing, proofs of the peer's termination, and peer check schedule."""
+
     def __init__(self, local: ReplicaState, peers: Peers):
         self._local = local
         self._peers = peers
         self._list_at_start = local.log.members.number if local.log.members else 0
-        self._paired: tuple[int, ProcessId] | None = None  # the number of the list of two, and the other one's process
-        self._doubted_round = 0  # only the answer to a later question pairs
+        self._paired: tuple[int, ProcessId] | None = None  # the membership's number, and the peer's process
+        self._unpaired_round = 0  # only a reply to a later poll round restores the pairing
         self._proofs = TerminationProofs()
-        self._left_behind: dict[str, ProcessId] = {}  # by node: the last process whose proven end this one acted upon
+        self._evicted: dict[str, ProcessId] = {}  # by node: the last process that this one continued without
         self._false_proof: tuple[str, ProcessId, str, int] | None = None  # the last one: node, process, how, and when
-        self._last_looks: dict[str, PeerCheck] = {}  # by node, since the last look that failed
-        self._absent_ms: dict[str, int] = {}  # by node: when the last look began that found no food there
-        self._asked_ms: dict[str, int] = {}  # by node: when food there last asked this process
-        # By store: the process that could be taken in again, and since when.
+        self._last_checks: dict[str, PeerCheck] = {}  # by node, since the last failed check
+        self._absent_ms: dict[str, int] = {}  # by node: the start of the last check that found no daemon there
+        self._polled_ms: dict[str, int] = {}  # by node: when it last polled this process
+        # By store: the process that is waiting to rejoin, and since when.
         self._returned: dict[str, tuple[ProcessId, int]] = {}
-        self._looked_ms: dict[str, int] = {}  # by node: when the last look at it began
-        self._look_ended_ms: int | None = None  # None: the next one is due at once
-        self._look_awaited_ms = 0  # until then the result of the last one may still come
-        self._looking_at = ""  # the node of the look that has no result yet
-        self._look_took_ms = 0  # the last one that saw something
-        self._looks_since_ms: int | None = None  # when the present series of looks began that somebody waits for
+        self._checked_ms: dict[str, int] = {}  # by node: when its last check began
+        self._check_ended_ms: int | None = None  # None: the next one is due at once
+        self._check_deadline_ms = 0  # until then the result of the last one may still come
+        self._checking_node = ""  # the node whose check is in progress
+        self._check_took_ms = 0  # the duration of the last successful check
+        self._checks_since_ms: int | None = None  # since when a failover or promotion has waited for checks
         self._silent_ms: int | None = None  # when the other member was last silent
-        self.unpaired_reason = ""  # why this process gave its pairing up
+        self.unpaired_reason = ""  # why this process lost its pairing
         self.forced_membership: MemberList | None = None  # an operator's command `survive`: lead with this list
 
     # --- Paired ---
 
     def tick(self) -> None:
-        """Notes a pairing when an answer proves it. A later answer, of a node that has fallen behind, may not."""
+        """Record the pairing as soon as a poll reply proves it, because later replies from a lagging peer may not."""
         members, peer = self._local.committed_members, self._other_member()
         if members is None or peer is None or peer.reply.membership_number != members.number:
             return
-        if peer.reply.round > self._doubted_round and peer.reply.commit >= self._local.log.index_of(members):
+        if peer.reply.round > self._unpaired_round and peer.reply.commit >= self._local.log.index_of(members):
             self._paired, self.unpaired_reason = (members.number, _process(peer)), ""
 
     def paired_peer(self) -> Peer | None:
-        """The other member, if this process is paired with it. Without that, this one never goes on alone."""
+        """Return the other member if this process is paired with it, which continuing alone requires (T1)."""
         members, peer = self._local.committed_members, self._other_member()
         return peer if members and peer and self._paired == (members.number, _process(peer)) else None
 
     def _other_member(self) -> Peer | None:
-        """The other one of two members, unless a later process of it has asked since it last answered."""
+        """Return the other member of a two-member cluster, unless it has restarted since its last reply (T3)."""
         own, members, peers = self._local.member, self._local.committed_members, self._peers
         if members is None or len(members.members) != 2 or own not in members.members:
             return None
@@ -107,17 +110,17 @@ class Pair:
         return peer if _process(peer).start >= peers.latest_starts.get(member.store, 0) else None
 
     def silent_peer(self, now_ms: int) -> Peer | None:
-        """The other member, if it has stopped answering."""
+        """Return the paired peer if it has not replied for SILENT_MS, else None."""
         peer = self.paired_peer()
         return peer if peer and now_ms - peer.polled_ms >= SILENT_MS else None
 
     def may_rejoin(self, member: Member, now_ms: int) -> bool:
-        """Whether a member that was away can be taken in again: once Pacemaker shows its process.
+        """Return whether a returning member may rejoin: Pacemaker shows its process, or SEEN_WITHIN_MS has passed.
 
-        If that process died before, its end could not be proven, and nobody could write any more.
+        If the process died before Pacemaker showed it, its termination could not be proven, and writes would block.
         """
         peer = self._peers.known[member.store]
-        if self._is_left_behind(member.node):
+        if self._is_evicted(member.node):
             return False
         process, since_ms = self._returned.get(member.store, (None, now_ms))
         if process != _process(peer):
@@ -126,57 +129,66 @@ class Pair:
         return self._seen_running(peer) or now_ms - since_ms >= SEEN_WITHIN_MS
 
     def _returning(self, now_ms: int) -> Peer | None:
-        """A node that was away and answers again, but is not shown yet. Only who has led takes nodes back in."""
+        """Return an `away` peer that replies again but that Pacemaker does not show running yet.
+
+        Only a process that has been primary lets nodes rejoin.
+        """
         members = self._local.log.members
         if members is None or self._list_at_start:
             return None
         peers = (peer for peer in self._peers.known.values() if peer.member.node in members.away)
         return next((p for p in peers if now_ms - p.polled_ms < SILENT_MS and not self._seen_running(p)), None)
 
-    # --- Ended ---
+    # --- Terminated ---
 
-    def on_peer_check(self, look: PeerCheck | None, now_ms: int) -> None:
-        """None: one of Pacemaker's tools failed, so nothing was seen."""
-        self._look_ended_ms, self._look_awaited_ms, self._looking_at = now_ms, 0, ""
-        if look is None:
-            self._last_looks.clear()
+    def on_peer_check(self, check: PeerCheck | None, now_ms: int) -> None:
+        """Record what Pacemaker and Corosync report about a peer; `check` is None if a Pacemaker CLI call failed."""
+        self._check_ended_ms, self._check_deadline_ms, self._checking_node = now_ms, 0, ""
+        if check is None:
+            self._last_checks.clear()
             return
-        began = look.began or self.moment(now_ms)
-        self._last_looks[look.node], self._look_took_ms = look._replace(began=began), now_ms - began.ms
-        self._proofs.on_peer_check(look, self._peers.round)
-        absent = look.ended if look.process else look.absent
-        if absent and self._asked_ms.get(look.node, began.ms) <= began.ms:
-            self._absent_ms[look.node] = began.ms
-        elif look.process:
-            self._absent_ms.pop(look.node, None)
+        began = check.began or self.moment(now_ms)
+        self._last_checks[check.node], self._check_took_ms = check._replace(began=began), now_ms - began.ms
+        self._proofs.on_peer_check(check, self._peers.round)
+        absent = check.ended if check.process else check.absent
+        if absent and self._polled_ms.get(check.node, began.ms) <= began.ms:
+            self._absent_ms[check.node] = began.ms
+        elif check.process:
+            self._absent_ms.pop(check.node, None)
 
     def on_goodbye(self, sender: Member, ended: Goodbye, now_ms: int) -> None:
-        """The other process says so itself, before Pacemaker does. After a fencing, nobody can say anything."""
+        """Accept a peer's Goodbye as proof that its process has terminated.
+
+        If the process was already reported as fenced, that report was false: a fenced node sends nothing.
+        """
         process = _named(sender, ended.incarnation)
         if self._proofs.termination_cause(sender.node, process) == "fenced":
-            self._note_false_proof(sender.node, process, "fenced", now_ms)
+            self._record_false_proof(sender.node, process, "fenced", now_ms)
         self._proofs.prove(
             sender.node, process, Termination("stopped", self._peers.round, self._peers.round, own_word=True)
         )
 
-    def _refute(self, sender: Member, answer: PollReply, now_ms: int) -> None:
-        """The sender ran after the question was asked. A list that was made without it is never undone."""
-        process = _named(sender, answer.own_incarnation)
-        if how := self._proofs.on_poll_reply(sender.node, process, answer.round):
-            self._note_false_proof(sender.node, process, how, now_ms)
+    def _refute(self, sender: Member, reply: PollReply, now_ms: int) -> None:
+        """Invalidate termination evidence that the sender's reply disproves, and report a false proof.
 
-    def _note_false_proof(self, node: str, process: ProcessId, how: str, now_ms: int) -> None:
+        A membership that was already created without the sender is never undone (T8).
+        """
+        process = _named(sender, reply.own_incarnation)
+        if how := self._proofs.on_poll_reply(sender.node, process, reply.round):
+            self._record_false_proof(sender.node, process, how, now_ms)
+
+    def _record_false_proof(self, node: str, process: ProcessId, how: str, now_ms: int) -> None:
         if (self._false_proof or ())[:3] != (node, process, how):
             self._false_proof = node, process, how, now_ms
             self._local.outbox.log("error", f"FALSE PROOF: {node} was reported as {how}, and its food still answers")
 
     def on_poll(self, sender: Member, now_ms: int) -> None:
-        """Food runs on the sender's node."""
-        self._asked_ms[sender.node] = now_ms
+        """Record that a daemon is running on the sender's node."""
+        self._polled_ms[sender.node] = now_ms
         self._absent_ms.pop(sender.node, None)
 
     def termination_cause(self, peer: Peer) -> str:
-        """How the peer's process has ended: "fenced", "stopped" or "replaced"; "" if that is not proven."""
+        """Return how the peer's process terminated: "fenced", "stopped" or "replaced"; "" if there is no proof."""
         return self._how_ended(peer.member.node, _process(peer))
 
     def _how_ended(self, node: str, process: ProcessId) -> str:
@@ -190,20 +202,23 @@ class Pair:
 
     @property
     def fencing(self) -> FencingOutlook:
-        """Return why the other member's end may never be proven."""
+        """Whether fencing can still prove the peer's termination, and if not, why."""
         peer = self._other_member()
-        if peer is None or self.termination_cause(peer) or (look := self._last_looks.get(peer.member.node)) is None:
+        if peer is None or self.termination_cause(peer) or (check := self._last_checks.get(peer.member.node)) is None:
             return FencingOutlook.POSSIBLE
-        if look.fencing_disabled:
+        if check.fencing_disabled:
             return FencingOutlook.DISABLED
-        if self._proofs.has_fencing_failed(_process(peer), look):
+        if self._proofs.has_fencing_failed(_process(peer), check):
             return FencingOutlook.FAILED
         if not self._seen_running(peer):
             return FencingOutlook.POSSIBLE
-        return FencingOutlook.UNPROVEN if look.off else FencingOutlook.LEFT if look.left else FencingOutlook.POSSIBLE
+        return FencingOutlook.UNPROVEN if check.off else FencingOutlook.LEFT if check.left else FencingOutlook.POSSIBLE
 
     def can_take_over(self) -> bool:
-        """Whether the end of the other process could be proven: without that, a promote would only fail."""
+        """Return whether this process is paired and the peer's termination is proven or could be.
+
+        Otherwise a promotion without the peer would fail.
+        """
         peer = self.paired_peer()
         if peer is None:
             return False
@@ -211,59 +226,68 @@ class Pair:
             self._seen_running(peer) and self.fencing != FencingOutlook.DISABLED
         )
 
-    # --- Taken for ended ---
+    # --- Declared dead ---
 
     def on_pause(self, paused_s: float) -> None:
-        """This node stood still for so long that the other one may have fenced it, with an agent that left it alive."""
-        self._doubt(f"this node was paused for {paused_s:.1f} s")
+        """Drop the pairing after a pause so long that the peer may believe that it has fenced this node (T9)."""
+        self._unpair(f"this node was paused for {paused_s:.1f} s")
 
-    def _doubt(self, why: str) -> None:
+    def _unpair(self, why: str) -> None:
         if self.paired_peer():
             self.unpaired_reason = why
-            self._local.outbox.log(
-                "warning", f"{why}: it does not go on alone before the other member has answered again"
-            )
-        self._paired, self._doubted_round = None, self._peers.round
+            self._local.outbox.log("warning", f"{why}: it cannot continue alone until the peer replies again")
+        self._paired, self._unpaired_round = None, self._peers.round
 
-    def verdict_on(self, sender: Member, ask: Poll) -> Verdict:
-        """Every answer tells the process that asks whether it is taken for ended."""
-        process = _named(sender, ask.incarnation)
-        if self._left_behind.get(sender.node) == process:
+    def verdict_on(self, sender: Member, poll: Poll) -> Verdict:
+        """Return whether the polling process is considered running, terminated or evicted (T10)."""
+        process = _named(sender, poll.incarnation)
+        if self._evicted.get(sender.node) == process:
             return Verdict.EVICTED
         return Verdict.TERMINATED if self._how_ended(sender.node, process) else Verdict.RUNNING
 
-    def _hear_verdict(self, sender: Member, answer: PollReply) -> None:
-        if answer.verdict != Verdict.RUNNING:
-            self._doubt(f"{sender.node} was told that food has ended here")
-        if answer.verdict == Verdict.EVICTED and not self.split_brain():
+    def _hear_verdict(self, sender: Member, reply: PollReply) -> None:
+        """Drop the pairing if the peer considers this process terminated; raise DeclaredDead if it was evicted."""
+        if reply.verdict != Verdict.RUNNING:
+            self._unpair(f"{sender.node} was told that food has ended here")
+        if reply.verdict == Verdict.EVICTED and not self.split_brain():
             raise DeclaredDead(f"{sender.node} went on alone while food ran here: check fencing; never suspend a node")
 
     def goodbye_recipients(self) -> list[str]:
-        """Who may be told that this process ends. One that it left behind could go on without what was written."""
-        return [node for node in self._local.peers() if not self._is_left_behind(node)]
+        """Return the nodes to notify when this process exits.
 
-    def _is_left_behind(self, node: str) -> bool:
-        """Whether the process that answered last from there is one that this one went on without."""
+        An evicted peer is excluded, because it could then continue alone without the writes that it missed.
+        """
+        return [node for node in self._local.peers() if not self._is_evicted(node)]
+
+    def _is_evicted(self, node: str) -> bool:
+        """Return whether this process has continued alone without the process that last replied from `node`."""
         peers = (peer for peer in self._peers.known.values() if peer.member.node == node)
-        return any(_process(peer) == self._left_behind.get(node) for peer in peers)
+        return any(_process(peer) == self._evicted.get(node) for peer in peers)
 
     def is_alone_without(self, node: str) -> bool:
         members = self._local.log.members
         return members is not None and members.members == (self._local.member,) and node in members.away
 
     def may_follow(self, sender: Member) -> bool:
-        """Not a node that this one went on without, unless it has a newer list: both may have written alone."""
+        """Return whether this node may follow `sender` as primary (T11).
+
+        After continuing alone without the sender's node, it may only if the sender has a newer membership, because
+        both may have accepted writes.
+        """
         members = self._local.log.members
         if members is None or not self.is_alone_without(sender.node):
             return True
         return self._peers.known[sender.store].reply.membership_number > members.number
 
     def split_brain(self) -> Condition | None:
-        """Says so if each of the two has gone on without the other. Only an operator can choose between the stores."""
+        """Return the split-brain condition if both members have continued alone, else None.
+
+        Only an operator can choose between the two stores.
+        """
         members = self._local.log.members
         for peer in self._peers.known.values():
-            node, answer = peer.member.node, peer.reply
-            if members and answer.alone and answer.membership_number == members.number and self.is_alone_without(node):
+            node, reply = peer.member.node, peer.reply
+            if members and reply.alone and reply.membership_number == members.number and self.is_alone_without(node):
                 return Code.SPLIT_BRAIN(node=node)
         return None
 
@@ -273,12 +297,12 @@ class Pair:
             return None
         node, process, how, at_ms = self._false_proof
         code = Code.FALSE_FENCING_REPORT if how == "fenced" else Code.FALSE_STOP_REPORT
-        if self._is_left_behind(node) and self._left_behind[node] == process:
+        if self._is_evicted(node) and self._evicted[node] == process:
             return code(node=node, restart=f"restart the cluster on {node}, ")
         return code(node=node, restart="") if now_ms - at_ms < WARN_MS else None
 
     def failover_blocker(self) -> Condition | None:
-        """Return why this one of two members could not continue if its peer's node were lost now."""
+        """Return why this member of a two-member cluster could not continue if its peer's node were lost now."""
         members, own = self._local.committed_members, self._local.member
         if members is None or len(members.members) != 2 or own not in members.members:
             return None
@@ -289,20 +313,23 @@ class Pair:
                 node=own.node, peer=node, cause=f": {self.unpaired_reason}" if self.unpaired_reason else ""
             )
         node = peer.member.node  # the list has its former name, if it was renamed
-        if (look := self._last_looks.get(node)) is None:
+        if (check := self._last_checks.get(node)) is None:
             return Code.BLOCKED_PEER_CHECK_FAILS(node=own.node, peer=node)
-        if look.fencing_disabled:
+        if check.fencing_disabled:
             return Code.BLOCKED_FENCING_DISABLED()
         if not self._seen_running(peer):
             return Code.BLOCKED_PEER_NOT_SHOWN(node=own.node, peer=node)
-        if look.left:
+        if check.left:
             return Code.BLOCKED_PACEMAKER_STOPPED(peer=node)
-        return Code.BLOCKED_MAINTENANCE() if look.maintenance else None
+        return Code.BLOCKED_MAINTENANCE() if check.maintenance else None
 
     # --- Alone ---
 
-    def _gone(self, now_ms: int) -> Member | None:
-        """The other member, if its end is proven. Pacemaker's word counts only once it is silent, too (T13)."""
+    def _terminated_peer(self, now_ms: int) -> Member | None:
+        """Return the paired peer if its termination is proven, else None.
+
+        Pacemaker's report counts only once the peer is also silent (T13).
+        """
         peer = self.paired_peer()
         if peer is None or not self.termination_cause(peer):
             return None
@@ -310,24 +337,24 @@ class Pair:
         return peer.member if sure else None
 
     def membership_without_peer(self, now_ms: int) -> MemberList | None:
-        """The member list with which this member goes on alone now, or None."""
-        gone, members = self._gone(now_ms), self._local.log.members
+        """Return the single-member list with which this member may continue alone now, or None if it may not."""
+        gone, members = self._terminated_peer(now_ms), self._local.log.members
         if gone is None or members is None or self._local.members_pending:
             return None
         away = tuple(sorted({*members.away, gone.node}))
         return members._replace(number=members.number + 1, members=(self._local.member,), away=away)
 
     def mark_peer_evicted(self) -> None:
-        """Call this before acting on the proof of the other one's end."""
+        """Record that this process is continuing without its terminated peer; call it before acting on the proof."""
         if (peer := self.paired_peer()) and self.termination_cause(peer):
-            self._left_behind[peer.member.node] = _process(peer)
+            self._evicted[peer.member.node] = _process(peer)
 
     def exempt_peer_from_quorum(self, now_ms: int) -> bool:
-        """Lets an operator's change that is under way go on without the other member, if that one has ended.
+        """Let a pending membership change commit without a terminated peer; return whether the exemption is new.
 
-        See `ReplicaState.extra_quorum_stores`. Returns whether this is new.
+        See `ReplicaState.extra_quorum_stores`.
         """
-        gone, members = self._gone(now_ms), self._local.committed_members
+        gone, members = self._terminated_peer(now_ms), self._local.committed_members
         if gone is None or members is None or not self._local.members_pending:
             return False
         self.mark_peer_evicted()
@@ -335,9 +362,9 @@ class Pair:
         return self._local.quorum_exemption != excused
 
     def survive(self, members: MemberList) -> tuple[str, ...]:
-        """The next promotion uses a list with this member only, in a cluster with a new name. Returns who is away."""
+        """Make the next promotion start a new cluster with only this member; return the abandoned nodes."""
         local = self._local
-        # With the list's number, because this very process may have named the former cluster, too.
+        # Include the membership number, because this process may have named the former cluster too.
         name = f"{local.store}-{local.incarnation}-{members.number + 1}"
         committed = local.committed_members or members  # it still names a member whose removal is under way
         given_up = {member.node for member in (*members.members, *committed.members)} | {*members.away}
@@ -350,88 +377,94 @@ class Pair:
         )
         return self.forced_membership.away
 
-    def on_poll_reply(self, sender: Member, answer: PollReply, now_ms: int) -> None:
-        """Raises DeclaredDead."""
-        if answer.incarnation == self._local.incarnation:
-            self._refute(sender, answer, now_ms)
-            self._hear_verdict(sender, answer)
-        # A member that has data is not lost: an operator's command to go on without it does not hold any more.
-        if self.forced_membership and answer.last != START:
+    def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
+        """Apply a poll reply to the two-node state; raise DeclaredDead if the peer has evicted this process."""
+        if reply.incarnation == self._local.incarnation:
+            self._refute(sender, reply, now_ms)
+            self._hear_verdict(sender, reply)
+        # A member that replies with data is not lost, which cancels the operator's `survive` command.
+        if self.forced_membership and reply.last != START:
             self.forced_membership = None
-            self._local.outbox.log("warning", "the command to go on without the others is void: another node has data")
+            self._local.outbox.log("warning", "member survive canceled: another node has data")
 
     def leadership_blocker(self, since_ms: int) -> Condition | None:
-        """Return why a member whose list of one is older than its process must not lead yet, or None if it may.
+        """Return why a process that started as the only member must not lead yet, or None if it may (T5).
 
-        Another node may have gone on with a newer list, while this disk was away or before it was restored. So every
-        other node has to answer, or a look after `since_ms` has to show that it runs no food.
+        Another node may have created a newer membership while this one was down, or before its disk was restored. So
+        every other node must reply, or a peer check begun after `since_ms` must show that it runs no daemon.
         """
         local, members = self._local, self._local.log.members
         if members is None or len(members.members) != 1 or members.number != self._list_at_start:
             return None
-        answers = {peer.member.node: peer.reply for peer in self._peers.known.values()}
+        replies = {peer.member.node: peer.reply for peer in self._peers.known.values()}
         for node in local.nodes:
             if node == local.member.node or node in self._peers.abandoned_nodes:
                 continue
-            if node in answers:
-                if answers[node].membership_number > members.number:
+            if node in replies:
+                if replies[node].membership_number > members.number:
                     return Code.PEER_IS_NEWER(node=node)
             elif node not in self._absent_ms or self._absent_ms[node] < since_ms:
                 return Code.PEER_MAY_BE_NEWER(node=node)
         return None
 
     def absent_since(self, now_ms: int) -> int:
-        """`since_ms` for what is no promotion. A slow look counts until the next one at that node can have ended."""
-        return now_ms - ABSENT_MS - 2 * len(self._local.nodes) * self._look_took_ms
+        """Return the oldest peer check time that `leadership_blocker` should accept outside a promotion.
+
+        A slow check stays valid until the next check of the same node can have finished.
+        """
+        return now_ms - ABSENT_MS - 2 * len(self._local.nodes) * self._check_took_ms
 
     def awaits_peer_check(self, since_ms: int) -> bool:
-        """Whether `leadership_blocker` lacks a look that has begun since then."""
-        looks = (self._last_looks.get(node) for node in self._unanswered())
-        return any(look is None or look.began is None or look.began.ms < since_ms for look in looks)
+        """Return whether a node that `leadership_blocker` waits for has no peer check begun since `since_ms`."""
+        checks = (self._last_checks.get(node) for node in self._unanswered())
+        return any(check is None or check.began is None or check.began.ms < since_ms for check in checks)
 
     def on_lead(self) -> None:
-        """This process leads, so it need not ask for a newer list any more."""
+        """Clear the startup membership check and any forced membership, now that this process leads."""
         self._list_at_start, self.forced_membership = 0, None
 
-    # --- Looks ---
+    # --- Peer checks ---
 
     def moment(self, now_ms: int) -> Moment:
-        """For `PeerCheck.began`."""
+        """Return the current time and poll round, to mark the start of a peer check."""
         return Moment(now_ms, self._peers.round)
 
     def expedite_peer_check(self, now_ms: int) -> None:
-        """A promote waits for the next look."""
-        self._look_ended_ms, self._look_awaited_ms, self._looks_since_ms = None, now_ms, None
+        """Make the next peer check due immediately, because a promotion is waiting for it."""
+        self._check_ended_ms, self._check_deadline_ms, self._checks_since_ms = None, now_ms, None
 
     def node_to_check(self, now_ms: int) -> str | None:
-        """Which node the shell is to look at now. It answers with `on_peer_check`, unless a look is under way: then
-        that one goes on, and keeps its own beginning."""
+        """Return the node on which the shell should start a peer check now, or None if no check is due.
+
+        The shell reports the result to `on_peer_check`. A check that is already running continues and keeps its
+        original start time.
+        """
         node = self._unknown_node(now_ms)
         if node is None or not self._somebody_waits(now_ms):
-            self._looks_since_ms = None
-        elif self._looks_since_ms is None:
-            self._looks_since_ms = now_ms
+            self._checks_since_ms = None
+        elif self._checks_since_ms is None:
+            self._checks_since_ms = now_ms
         if self.silent_peer(now_ms):
             self._silent_ms = now_ms
-        if node is None or now_ms < self._look_awaited_ms:
+        if node is None or now_ms < self._check_deadline_ms:
             return None
-        if self._look_ended_ms is not None and now_ms - self._look_ended_ms < self._look_every_ms(now_ms):
+        if self._check_ended_ms is not None and now_ms - self._check_ended_ms < self._check_interval_ms(now_ms):
             return None
-        node = self._looking_at = self._looking_at or node
-        self._looked_ms[node], self._look_awaited_ms = now_ms, now_ms + PEER_CHECK_TIMEOUT_MS
+        node = self._checking_node = self._checking_node or node
+        self._checked_ms[node], self._check_deadline_ms = now_ms, now_ms + PEER_CHECK_TIMEOUT_MS
         return node
 
     def _unknown_node(self, now_ms: int) -> str | None:
-        """Of the nodes that this member needs to know about, the one that it looked at longest ago."""
+        """Return the least recently checked node among those whose state this member needs to know."""
         peer, nodes = self.paired_peer(), self._unanswered()
         if peer and not self.termination_cause(peer):
             nodes.append(peer.member.node)
         elif returning := self._returning(now_ms):
             return returning.member.node
-        return min(nodes, key=lambda node: self._looked_ms.get(node, -1), default=None)
+        return min(nodes, key=lambda node: self._checked_ms.get(node, -1), default=None)
 
     def _unanswered(self) -> list[str]:
-        """The nodes that have not answered a process which started with a list of one (`leadership_blocker`)."""
+        """Return the nodes that have not replied yet, if this process started as the only member."""
         members, own = self._local.log.members, self._local.member
         if members is None or members.members != (own,) or members.number != self._list_at_start:
             return []
@@ -439,10 +472,10 @@ class Pair:
         return [node for node in self._local.nodes if node not in {own.node, *answered, *self._peers.abandoned_nodes}]
 
     def _somebody_waits(self, now_ms: int) -> bool:
-        # A member whose list of one is not committed yet is paired, and waits for the other nodes all the same.
+        # A member whose single-member list is uncommitted is still paired, but also waits for the other nodes.
         return bool(self._unanswered() or self.silent_peer(now_ms))
 
-    def _look_every_ms(self, now_ms: int) -> int:
+    def _check_interval_ms(self, now_ms: int) -> int:
         if not self._somebody_waits(now_ms):
             # A fence agent that has only woken a suspended machine reports after that machine has answered again.
             was_silent = self._silent_ms is not None and now_ms - self._silent_ms < LONG_SILENT_MS
@@ -451,15 +484,18 @@ class Pair:
                 if was_silent or not self.paired_peer() or self.failover_blocker()
                 else PEER_CHECK_HEALTHY_MS
             )
-        long = self._looks_since_ms is not None and now_ms - self._looks_since_ms >= LONG_SILENT_MS
+        long = self._checks_since_ms is not None and now_ms - self._checks_since_ms >= LONG_SILENT_MS
         if not self._unanswered():
             return PEER_CHECK_IDLE_MS if long else PEER_CHECK_MS  # an operator may confirm the fencing at any time
-        in_turn = max(1, len(self._local.nodes) - 1)  # a list of one looks at every silent node
+        in_turn = max(1, len(self._local.nodes) - 1)  # a sole member checks each silent node in turn
         return min(PEER_CHECK_HEALTHY_MS, ABSENT_MS // 2 // in_turn) if long else PEER_CHECK_MS // in_turn
 
 
 def _named(sender: Member, incarnation: str) -> ProcessId:
-    """0 as the start number for a peer whose version does not know these rules: nobody can be paired with it."""
+    """Return the ID of the sender's process.
+
+    The start number is 0 for versions without two-node support, which can never be paired.
+    """
     return ProcessId(sender.store, start_number(incarnation))
 
 

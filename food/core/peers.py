@@ -1,7 +1,7 @@
-"""What this node knows of the others. It asks them all the time and keeps each one's newest answer.
+"""Poll the other nodes continuously and keep each one's latest reply.
 
-Also finds out whether this store was copied or rolled back: a member that restarts from older data has lost promises
-and must not vote (PROTOCOL.md, M8).
+The replies also reveal whether the local store was copied or rolled back. A member that restarts from older data has
+lost promises and must not vote (PROTOCOL.md, M8).
 """
 
 from __future__ import annotations
@@ -16,22 +16,20 @@ from food.core.replica_state import ReplicaState
 from food.shared.roles import Role
 
 POLL_INTERVAL_MS = 250
-STARTUP_POLL_INTERVAL_MS = (
-    50  # until a majority has answered this process: a start should not wait for the next question
-)
-ROUNDS_KEPT_MAX = 512  # an answer to an older question is lost: 25 s even of eager ones
+STARTUP_POLL_INTERVAL_MS = 50  # until a majority has replied, so that startup does not wait for the next regular poll
+ROUNDS_KEPT_MAX = 512  # replies to older polls are ignored: 25 s even at the startup interval
 
 
 class Peer(NamedTuple):
-    """Another member or learner, and what it last answered."""
+    """Another member or learner, with its latest poll reply."""
 
     member: Member
     reply: PollReply
-    polled_ms: int  # when the question was sent: the answer is at least that recent
+    polled_ms: int  # when the poll was sent: the reply is at least that recent
 
     @property
     def accepts_writes(self) -> bool:
-        """Return whether this peer is a primary that reports nothing that stops its writes."""
+        """Whether this peer is a primary that reports no condition that blocks writes."""
         return self.reply.role == Role.PRIMARY and Kind.WRITES not in dict(self.reply.conditions)
 
 
@@ -39,25 +37,25 @@ class Peers:
     def __init__(self, local: ReplicaState):
         self._local = local
         self.round = 0
-        self._asked_ms: dict[int, int] = {}  # by round
-        self.known: dict[str, Peer] = {}  # by store: who has answered this process
-        self.identified: set[str] = set()  # stores that have named their process in an answer, which pairing needs
-        self.latest_starts: dict[str, int] = {}  # by store: the latest process that asked or answered, by its number
-        self.replaced: dict[str, Peer] = {}  # by store: the last answer of one whose node has another store now
-        self._replaced_round: dict[str, int] = {}  # by store: the last question before that became known
+        self._polled_ms: dict[int, int] = {}  # by round
+        self.known: dict[str, Peer] = {}  # by store: the peers that have replied to this process
+        self.identified: set[str] = set()  # stores that have sent their process ID, which pairing needs
+        self.latest_starts: dict[str, int] = {}  # by store: the highest start number seen in a poll or reply
+        self.replaced: dict[str, Peer] = {}  # by store: its last reply before its node showed another store
+        self._replaced_round: dict[str, int] = {}  # by store: the last poll round before the replacement was seen
         self.log_versions: dict[str, int] = {}  # by store: the newest version of the log that it can apply
-        self.not_voting: set[str] = set()  # stores that say of themselves that they do not vote
+        self.not_voting: set[str] = set()  # stores that report that they do not vote
         self._foreign_ms: dict[str, int] = {}  # by node: when it last showed a store of another cluster
         self.abandoned_nodes: set[str] = (
             set()
-        )  # nodes whose store is of the cluster that an operator gave up for this one
+        )  # nodes with a store of the cluster that `foodctl member survive` abandoned
 
     def poll(self, now_ms: int) -> int:
-        """Asks every other node; returns the round's number."""
+        """Send a Poll to every other node, and return the new round number."""
         self.round += 1
-        self._asked_ms[self.round] = now_ms
-        self._asked_ms.pop(self.round - ROUNDS_KEPT_MAX, None)
-        copy = self._local.copied_from  # our cluster's nodes would take this process for the true store's next one
+        self._polled_ms[self.round] = now_ms
+        self._polled_ms.pop(self.round - ROUNDS_KEPT_MAX, None)
+        copy = self._local.copied_from  # our cluster's nodes would mistake a copy for a restart of the original
         for node in self._local.peers():
             if copy and node not in self._foreign_ms:
                 continue
@@ -66,12 +64,12 @@ class Peers:
 
     def tick(self, now_ms: int) -> None:
         every_ms = POLL_INTERVAL_MS if self._enough_answered else STARTUP_POLL_INTERVAL_MS
-        if now_ms - self._asked_ms.get(self.round, now_ms - POLL_INTERVAL_MS) >= every_ms:
+        if now_ms - self._polled_ms.get(self.round, now_ms - POLL_INTERVAL_MS) >= every_ms:
             self.poll(now_ms)
 
     @property
     def _enough_answered(self) -> bool:
-        """Return whether this process has heard enough to vote, to be paired, or to take part in the bootstrap."""
+        """Whether enough peers have replied for this process to vote, pair or bootstrap."""
         if self._local.log.members is None:
             return len(self.known) >= len(self._local.bootstrap.nodes) - 1
         if self.awaits_identity:
@@ -80,43 +78,43 @@ class Peers:
 
     @property
     def awaits_identity(self) -> bool:
-        """Return whether this is one of two members, and the other one has never named its process to this one.
+        """Whether this is a two-member cluster in which the peer has not sent its process ID yet.
 
-        A first answer may omit the name (see `Replica._on_ask`). Without it, the peer's exit cannot be proven.
+        A first reply may omit the ID (see `Replica._on_poll`). Without it, the peer's exit cannot be proven.
         """
         voters = self._local.voters
         return len(voters) == 2 and not self.identified.intersection(voters)
 
-    def on_poll_reply(self, sender: Member, answer: PollReply) -> str | None:
-        """Returns why this store must not be used any more, or None."""
-        if answer.incarnation != self._local.incarnation:
+    def on_poll_reply(self, sender: Member, reply: PollReply) -> str | None:
+        """Record a poll reply; return an error text if it shows that our store was rolled back or copied."""
+        if reply.incarnation != self._local.incarnation:
             return None
-        if answer.round > self._replaced_round.get(sender.store, answer.round):  # it runs after all: PROTOCOL.md, T8
+        if reply.round > self._replaced_round.get(sender.store, reply.round):  # it runs after all: PROTOCOL.md, T8
             del self.replaced[sender.store], self._replaced_round[sender.store]
             self._local.outbox.log(
                 "error", f"FALSE PROOF: {sender.node} answers with a store that seemed to be replaced"
             )
-        if (asked_ms := self._asked_ms.get(answer.round)) is not None:
-            self._note_answer(sender, answer, asked_ms)
-        # Also in an answer to an older question, because a candidate counts that.
-        if answer.known_start is None or self._was_incarnation(*answer.known_start):
+        if (polled_ms := self._polled_ms.get(reply.round)) is not None:
+            self._record_reply(sender, reply, polled_ms)
+        # Check replies to expired polls too, because a candidate counts them.
+        if reply.known_start is None or self._was_incarnation(*reply.known_start):
             return None
         return (
-            f"this store was rolled back or copied: {sender.node} saw a start {answer.known_start[0]} that this disk "
+            f"this store was rolled back or copied: {sender.node} saw a start {reply.known_start[0]} that this disk "
             f"does not know; this process is start {self._local.starts}"
         )
 
-    def _note_answer(self, sender: Member, answer: PollReply, asked_ms: int) -> None:
-        self.known[sender.store] = Peer(sender, answer, asked_ms)
-        if answer.own_incarnation:
+    def _record_reply(self, sender: Member, reply: PollReply, polled_ms: int) -> None:
+        self.known[sender.store] = Peer(sender, reply, polled_ms)
+        if reply.own_incarnation:
             self.identified.add(sender.store)
-        self._note_start(sender, answer.own_incarnation)
+        self._record_start(sender, reply.own_incarnation)
         for store in [s for s, peer in self.known.items() if peer.member.node == sender.node and s != sender.store]:
             former = self.known.pop(store)  # the node's disk was replaced: it has one store at a time
-            if former.polled_ms < asked_ms:  # else this answer is the late one, and the other store is the present one
+            if former.polled_ms < polled_ms:  # otherwise this reply is stale, and the other store is the current one
                 self.replaced[store], self._replaced_round[store] = former, self.round
             self.not_voting.discard(store)
-        self._remember_start(sender.store, answer.starts, answer.own_incarnation)
+        self._remember_start(sender.store, reply.starts, reply.own_incarnation)
 
     def _remember_start(self, store: str, starts: int, incarnation: str) -> None:
         """Persist how often a peer's store was started, so that an older copy of it is recognized.
@@ -130,36 +128,36 @@ class Peers:
         """Return whether that start of this store was this process, or an earlier one on this disk."""
         return self._local.known_starts.get(f"{self._local.store} {starts}") == (starts, incarnation)
 
-    def on_poll(self, sender: Member, ask: Poll) -> None:
-        self._note_start(sender, ask.incarnation)
+    def on_poll(self, sender: Member, poll: Poll) -> None:
+        self._record_start(sender, poll.incarnation)
 
-    def _note_start(self, sender: Member, incarnation: str) -> None:
+    def _record_start(self, sender: Member, incarnation: str) -> None:
         number, former = start_number(incarnation), self.latest_starts.get(sender.store, 0)
         if number > former:
             self.latest_starts[sender.store] = number
             if former:
-                self.log_versions.pop(sender.store, None)  # another food may run there now
+                self.log_versions.pop(sender.store, None)  # the node may have restarted with another version
 
     def on_votes(self, store: str, votes: bool) -> None:
-        """A store says whether it votes."""
+        """Record whether a peer's store votes, as reported in its Digest."""
         if votes:
             self.not_voting.discard(store)
         elif store in self.known:
             self.not_voting.add(store)
 
     def on_foreign_message(self, node: str, cluster: str, now_ms: int) -> None:
-        """A node has sent a message of another cluster than ours."""
+        """Record that `node` sent a message with a different cluster ID."""
         members = self._local.log.members
         if members and cluster in members.replaces:
-            self.abandoned_nodes.add(node)  # it has nothing that counts here, and must not outnumber this store
+            self.abandoned_nodes.add(node)  # its data is obsolete, and must not outnumber this store
         elif node in self._local.nodes:
             self._foreign_ms[node] = now_ms
 
     def foreign_store_condition(self, now_ms: int, max_ms: int) -> Condition | None:
-        """Why this store seems to belong to another cluster than the nodes around it, or None.
+        """Return a condition if the local store seems to belong to another cluster than its peers, else None.
 
-        It does if at least as many nodes hold a store of another cluster as hold one of ours. Without this check a
-        store whose member list has one member would lead a cluster of its own among the others.
+        It does if at least as many nodes hold a foreign store as hold one of our cluster. Without this check, a
+        store that is its own only member would lead a separate cluster among the other nodes.
         """
         if not self._foreign_ms:
             return None
@@ -170,6 +168,6 @@ class Peers:
         return Code.FOREIGN_STORE(nodes=", ".join(foreign))
 
     def recent(self, now_ms: int, max_ms: int) -> dict[str, Peer]:
-        """Peers that vote and answered a question at most `max_ms` old. One that does not vote counts as absent."""
+        """Return the peers, by store, that replied to a poll at most `max_ms` old, except diverged ones."""
         known = self.known.items()
         return {s: peer for s, peer in known if now_ms - peer.polled_ms <= max_ms and s not in self.not_voting}

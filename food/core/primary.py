@@ -1,8 +1,8 @@
-"""A primary's side of an epoch: append, publish, count, answer.
+"""The primary role (Raft's leader): append, publish and commit entries, and reply to clients.
 
-A Primary exists from the barrier's append until its leadership ends, and never comes back. Invariants:
+A Primary lives from the append of its barrier (the epoch's no-op entry) until it steps down. Invariants:
 - The commit index advances only by counting entries of this epoch (Raft figure 8).
-- This node counts itself only after its own save.
+- This node counts itself toward a quorum only after its own save.
 - Nothing is served before the barrier is committed.
 """
 
@@ -40,14 +40,17 @@ from food.shared.unpack import new
 HEARTBEAT_MS = 100
 APPEND_BYTES_MAX = 512 * 1024
 PENDING_MAX = 20_000
-# Of memory for the log. Committed entries take half of it at most (replica_state.py). Without a majority the others
-# would grow without end.
+# The memory limit for the log. Committed entries take at most half of it (replica_state.py). Without a majority,
+# uncommitted entries would grow without bound.
 LOG_BYTES_MAX = 1024 * 1024 * 1024
 READ_MS_MAX = 2_000  # or `isolation_ms`, which an operator raises for slow members
-NEED_KEYS = ("enable", "load", "add_key")  # changes of users
+NEED_KEYS = ("enable", "load", "add_key")  # auth commands that require encryption keys
 PLAINTEXT = Result(
     "refused",
-    {"text": "without keys nobody can tell who asks: unset the parameter plaintext first", "reason": Reason.PLAINTEXT},
+    {
+        "text": "clients cannot be authenticated without encryption keys: unset the parameter plaintext first",
+        "reason": Reason.PLAINTEXT,
+    },
 )
 
 
@@ -60,7 +63,7 @@ class PendingRead(NamedTuple):
 
 
 class Primary:
-    """Leads one epoch, which a majority sealed for this very process."""
+    """The leader state for one epoch, which this process won with a majority of votes."""
 
     def __init__(self, local: ReplicaState, epoch: Epoch, now_ms: int, quota: Quota | None = None):
         assert local.promise == epoch and epoch.candidate == local.store
@@ -69,14 +72,14 @@ class Primary:
         self.draining = False  # demoted: no new writes, those in flight may still commit
         self._published = local.log.last
         self._saved = 0  # up to here the log is on our own disk: 0 until a save of this epoch
-        # By store, from its Acks: up to where its log matches, its newest round, and when it was last heard.
+        # By store, from its Acks: the matched index, the newest read round, and the time of the last Ack.
         self._matched: dict[str, int] = {}
         self._echoed: dict[str, int] = {}
         self._heard_ms: dict[str, int] = {}
         self._began_ms = now_ms
         self._heartbeat_ms = now_ms - HEARTBEAT_MS
         self._round = 0
-        self._reads_next: list[PendingRead] = []  # they wait for the next round; never for one that is under way
+        self._reads_next: list[PendingRead] = []  # they wait for the next round, never for one in progress
         self._reads_sent: deque[tuple[int, list[PendingRead]]] = deque()  # (round, its reads)
         self._reads_waiting = 0  # in both
         self.pending: dict[int, object] = {}  # the request that waits for an entry to be committed, by its index
@@ -85,28 +88,32 @@ class Primary:
         self._grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
         self._import_begins = 0  # index of the newest command that may begin one
         self.log_version = local.state.log_version  # once everything in the log is applied
-        self.rejoin_index = (0, 0)  # index of the list with which it took a member back in, and when
+        self.rejoin_index = (0, 0)  # the index and time of the membership entry that let a member rejoin
         self.barrier = local.log.last.index + 1  # index of this epoch's first entry, of whichever kind
 
     def begin(self, first_list: MemberList | None, promotion: bytes = b"") -> None:
-        """Appends the epoch's first entries. `promotion` describes for operators how this primary came to lead."""
+        """Append the epoch's first entries: a membership, if given, and the barrier (Raft's no-op).
+
+        `promotion` is the encoded record for the promotion history.
+        """
         if first_list:
             self._append(Kind.MEMBERS, pack_members(first_list))
-        if not first_list or first_list.number > 1:  # the founding has no former primary to describe
+        if not first_list or first_list.number > 1:  # at bootstrap there is no former primary to describe
             self._append(Kind.BARRIER, promotion)
 
     @property
     def serving(self) -> bool:
-        """Whether the barrier is committed. Only then does the log surely hold every acknowledged write."""
+        """Whether the epoch's first entry is committed, so that the state includes every acknowledged write."""
         return self._local.commit >= self.barrier
 
     # --- Clients ---
 
     def propose(self, request: object, command: bytes, caller: bytes = ROOT) -> None:
-        """Appends a client's command. It is answered once it is committed and applied.
+        """Validate and append a client's command; the reply follows once it is committed and applied.
 
-        Raises NeedsVersion instead of answering. From that version on, every command has its caller in front. Nobody
-        can make a user before the version is applied here, so no command after the first user lacks one.
+        Raise NeedsVersion, without replying, if the command needs a newer log version. From that version on, each
+        command is prefixed with its caller. No user can be created before that version is applied here, so every
+        command after the first user has a caller.
         """
         if not self.serving or self.draining:
             return self._refuse(request, "not_primary", "the primary is changing: ask again")
@@ -143,13 +150,16 @@ class Primary:
         return None
 
     def _import_refusal(self, op: str, args: list[Any]) -> Result | None:
-        """Why an import could not be finished here, if this command begins one."""
+        """Return a refusal if the command begins an import that could not be completed, else None."""
         if op != imports.BEGIN:
             return None
         return PLAINTEXT if args[-1] and self._local.environment.plaintext else self._admission.check_import(args)
 
     def _refuse_by_sizes(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
-        """Such a refusal tells how large keys are. Who may not write them is denied as always: by the log."""
+        """Reject a write for its size or the quota.
+
+        That would reveal key sizes, so an unauthorized caller gets "permission denied" through the log instead.
+        """
         state = self._local.state
         op, args = decode_committed(command)[3:]
         if (
@@ -162,12 +172,12 @@ class Primary:
         return self._append_substitute(request, command, caller, harmless)
 
     def _append_substitute(self, request: object, command: bytes, caller: bytes, substitute: Sequence[Any]) -> None:
-        """Append another operation under the command's session and sequence number, and answer with its result."""
+        """Append a substitute operation under the command's session and sequence number, and reply with its result."""
         session, seq, done, _, _ = decode_committed(command)
         self.pending[self._append(COMMAND, caller + msgpack.packb([session, seq, done, *substitute]))] = request
 
     def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
-        """A linearizable read. It is answered after a round of heartbeats that begins after its arrival."""
+        """Queue a linearizable read until a majority confirms the next heartbeat round (Raft's ReadIndex)."""
         if not self.serving:
             return self._refuse(request, "not_primary", "the primary is changing: ask again")
         if self._reads_waiting >= PENDING_MAX:
@@ -176,7 +186,7 @@ class Primary:
             case "renew", [int(number)]:
                 if refusal := self._local.check_read_access(
                     caller, op, args
-                ):  # it must not be allowed only by its answer
+                ):  # check now: the renewal takes effect before the reply
                     return self._local.outbox.reply(request, refusal)
                 self.leases.on_renewal(number, now_ms)
         self._reads_waiting += 1
@@ -184,7 +194,10 @@ class Primary:
         return None
 
     def change_members(self, members: MemberList, request: object = None) -> str | None:
-        """Appends the next member list, which rules at once, or returns why not. Answered once it is committed."""
+        """Append a membership change, which takes effect immediately; return an error text if it is not allowed.
+
+        `request` gets its reply once the change is committed.
+        """
         local, current = self._local, self._local.log.members
         assert current is not None
         if not self.serving or local.log.members_index > local.commit:
@@ -201,28 +214,28 @@ class Primary:
         return None
 
     def force_membership(self, members: MemberList) -> None:
-        """Appends a list of this member alone, even if the former list or the barrier is not committed yet.
+        """Append a membership of only this member, even if the previous one or the barrier is uncommitted.
 
-        Right only if the other one of two has ended, or never counted.
+        This is safe only if the peer has terminated, or its rejoin was never committed.
         """
         assert members.stores == (self._local.store,) and members.away
         self._append(Kind.MEMBERS, pack_members(members))
 
     def raise_log_version(self, version: int) -> None:
-        """Allows newer operations. Every member must know them."""
+        """Append an entry that enables the operations of a newer log version, which every member must support."""
         assert version > self.log_version
         self._append(Kind.VERSION, pack_version(version))
         self.log_version = version
 
     def revoke_expired_leases(self, now_ms: int) -> None:
         if self._local.state.importing or self._import_begins > self._local.commit:
-            return  # nobody could renew them. Their time begins with the first look after the import
+            return  # nobody can renew during an import; the TTLs start at the first tick after it
         self._grants = {number: index for number, index in self._grants.items() if index > self._local.commit}
         for number in self.leases.tick(now_ms, self._grants):
             self._append(Kind.COMMAND, revoke_command(number))
 
     def step_down(self) -> None:
-        """The leadership is over for good. Writes that were not answered may or may not happen."""
+        """Fail all pending requests because the leadership is over; pending writes get "outcome unknown"."""
         for request in self.pending.values():
             self._refuse(request, "unknown", "the primary changed before the write was committed: outcome unknown")
         reads = [read for _, reads in self._reads_sent for read in reads] + self._reads_next
@@ -242,7 +255,7 @@ class Primary:
         return index
 
     def publish(self, now_ms: int) -> None:
-        """Publishes what was appended since the last call, and a heartbeat when one is due or reads wait for it."""
+        """Broadcast newly appended entries, and a heartbeat if one is due or reads are waiting for it."""
         self._publish_entries()
         if self._reads_next:
             self._round += 1
@@ -266,7 +279,7 @@ class Primary:
         while self._published.index < log.last.index:
             entries = log.after(self._published.index, APPEND_BYTES_MAX)
             append = Append(self.epoch, self._published, entries, self._local.commit)
-            # A member list must be saved before it is published, because it rules here from its append on.
+            # A membership must be saved before it is published, because it takes effect on append (M5).
             after_save = ready.publish_saved or any(entry.kind == Kind.MEMBERS for entry in entries)
             (ready.publish_saved if after_save else ready.publish).append(append)
             self._published = Position(entries[-1].epoch, entries[-1].index)
@@ -274,7 +287,7 @@ class Primary:
     # --- Counting ---
 
     def on_saved(self, now_ms: int) -> None:
-        """Everything appended so far is on our own disk."""
+        """Count this node's own log as durable, then commit entries and serve reads if possible."""
         self._saved = self._local.log.last.index
         self.maybe_commit()
         self._serve_reads(now_ms)
@@ -292,7 +305,7 @@ class Primary:
         return self._serve_reads(now_ms)
 
     def maybe_commit(self) -> None:
-        """Commits what a majority holds, and answers it."""
+        """Commit the entries that a quorum holds, if the last is from this epoch, and reply to their clients."""
         local = self._local
         held = local.quorum_value({**self._matched, local.store: self._saved})
         if held <= local.commit or local.log.entry(held).epoch != self.epoch:
@@ -306,9 +319,9 @@ class Primary:
                 self._local.outbox.ready.replies.append((request, result))
 
     def _serve_reads(self, now_ms: int) -> None:
-        """Answers the reads of each round that a majority, still promised to this epoch, has echoed.
+        """Serve the reads of each heartbeat round that a majority has confirmed in this epoch.
 
-        Whatever was acknowledged when the round began is applied here: a write is answered only then.
+        Every write acknowledged before the round began is already applied here, because replies follow the apply.
         """
         if not self._reads_sent:
             return
@@ -317,7 +330,7 @@ class Primary:
         while self._reads_sent and self._reads_sent[0][0] <= confirmed and local.promise == self.epoch:
             round_, reads = self._reads_sent[0][0], self._pop_reads()
             for number, read in enumerate(reads):
-                if local.readers_must_wait:  # the others wait for the next turn
+                if local.readers_must_wait:  # the rest waits for the next loop iteration
                     self._reads_sent.appendleft((round_, reads[number:]))
                     self._reads_waiting += len(reads) - number
                     return
@@ -343,17 +356,17 @@ class Primary:
         self._reads_waiting -= len(reads)
         return reads
 
-    # --- How the backups are ---
+    # --- Replication progress ---
 
     def quorum_contact_ms(self, now_ms: int) -> int:
-        """When a majority was last heard, this node included."""
+        """Return the latest time by which a quorum, including this node, had been heard from."""
         local = self._local
         stores = (*local.voters, *local.extra_quorum_stores)
         heard = {store: self.last_ack_ms(store) for store in stores}
         return local.quorum_value({**heard, local.store: now_ms})
 
     def in_sync(self, since_ms: int) -> list[str]:
-        """Voters that were heard after `since_ms` and lack only the newest entries. Includes this node."""
+        """Return this store and the voters that acknowledged after `since_ms` and lag by at most IN_SYNC_ENTRIES."""
         enough = self._local.log.last.index - IN_SYNC_ENTRIES
         heard, matched = self._heard_ms, self._matched
         return [
@@ -367,15 +380,15 @@ class Primary:
         return self._matched.get(store, 0)
 
     def last_ack_ms(self, store: str) -> int:
-        """When `store` last acknowledged anything; at first, when this primary began."""
+        """Return when `store` last sent an Ack, or when this leadership began if it has sent none."""
         return self._heard_ms.get(store, self._began_ms)
 
     def has_caught_up(self, member: Member, index: int) -> bool:
-        """Whether `member` has acknowledged entry `index`, and lacks only the newest ones."""
+        """Return whether `member` has acknowledged entry `index` and lags by at most IN_SYNC_ENTRIES."""
         return self._matched.get(member.store, 0) >= index and self.lag_entries(member.store) <= IN_SYNC_ENTRIES
 
     def lag_entries(self, store: str) -> int:
-        """How many entries `store`, a voter or a learner, may lack."""
+        """Return an upper bound on the number of entries that a voter's or learner's store lacks."""
         last, matched = self._local.log.last.index, self._matched.get(store, 0)
         if store == self._local.store:
             return 0

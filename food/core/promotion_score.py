@@ -1,6 +1,6 @@
-"""Which promotion score this node should have: a table of cases over a `ScoreInputs`, and hysteresis against flapping.
+"""Compute this node's Pacemaker promotion score, with hysteresis against flapping.
 
-Pacemaker promotes the node with the best score. A score is a hint: a wrong one costs availability, never an
+Pacemaker promotes the node with the highest score. A score is only a hint: a wrong one costs availability, never an
 acknowledged write.
 """
 
@@ -19,12 +19,12 @@ from food.core.pair import FencingOutlook
 from food.core.peers import Peer
 from food.shared.roles import Role
 
-SCORE_PRIMARY = 1000  # larger than any difference among backups: the role does not wander
+SCORE_PRIMARY = 1000  # larger than any difference among backups, so that the role stays put
 SCORE_IN_SYNC = 100
 SCORE_ELIGIBLE = 10
 
 SETTLE_MS = 3_000  # a node that could be a candidate shows a score this long after its start or change of role
-HOLD_MS = 1_000  # a better score must be deserved for this long; doubles with every loss, so that nothing flaps
+HOLD_MS = 1_000  # a higher score must be deserved this long; doubles with every loss, to prevent flapping
 HOLD_MS_MAX = 60_000
 PEER_SILENT = {
     FencingOutlook.POSSIBLE: Code.PEER_SILENT,
@@ -51,204 +51,215 @@ class DesiredScore(NamedTuple):
 
 
 class ScoreInputs(NamedTuple):
-    """Everything that the score depends on, at one moment."""
+    """A point-in-time view of everything that the promotion score depends on."""
 
     role: Role
     lost_role: Condition | None  # why this node does not lead although Pacemaker believes it promoted
-    leads: bool  # it has sealed an epoch, and is not being demoted
+    leads: bool  # it has won an epoch, and is not being demoted
     isolated: bool  # it leads, and has not reached a majority for `isolation_ms`
     indispensable: bool  # no majority is possible without it
     reaches_majority: bool  # enough members answer to elect a primary
-    silent_peer: str  # the other one of two members, if it has stopped answering
-    fencing: FencingOutlook  # why the end of that one may never be proven
-    can_take_over: bool  # this one of two may go on alone once the other one's end is proven
-    survives: bool  # an operator gave all others up
+    silent_peer: str  # the peer in a two-member cluster, if it has stopped replying
+    fencing: FencingOutlook  # whether fencing can prove that peer's termination
+    can_take_over: bool  # this member may continue alone once the peer's termination is proven
+    survives: bool  # an operator ran `foodctl member survive`
     leadership_blocker: Condition | None  # why a member whose list names no other must not lead yet
     handing_over: bool  # it was demoted a moment ago
     diverged: Condition | None  # why its state counts as wrong
     in_sync: bool
     foreign: Condition | None  # why its store seems to belong to another cluster
     member: Member
-    members: MemberList | None  # None before the founding
+    members: MemberList | None  # None before bootstrap
     bootstrap_nodes: tuple[str, ...]
-    peers: Mapping[str, Peer]  # by store: those that answered recently. Empty for a leader that is not isolated
+    peers: Mapping[str, Peer]  # by store: those that replied recently. Empty for a primary that is not isolated
     environment: Environment
-    unpaired_reason: str = ""  # why this one of two members gave its pairing up
-    refuses_bootstrap: bool = False  # this node had a store, and no operator has asked for a founding
+    unpaired_reason: str = ""  # why this member lost its pairing
+    refuses_bootstrap: bool = False  # this node had a store, and no operator has requested a bootstrap
     yield_reason: Condition | None = (
         None  # why this primary offers its role although it is not isolated (commit_stall.py)
     )
     has_yielded: bool = False  # it has given the role up for that, and nobody has taken it yet
 
 
-def promotion_score(now: ScoreInputs) -> DesiredScore | None:
-    """The first case that applies decides. None: the score stays as it is."""
-    if now.lost_role:  # Pacemaker has to move the role
-        return DesiredScore(None, now.lost_role)
-    if now.leads and now.yield_reason:
-        return DesiredScore(None, now.yield_reason, if_replaceable=True)
-    if now.leads and not now.isolated:
+def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
+    """Return the promotion score that this node should have, or None to leave the current score unchanged."""
+    if inputs.lost_role:  # Pacemaker has to move the role
+        return DesiredScore(None, inputs.lost_role)
+    if inputs.leads and inputs.yield_reason:
+        return DesiredScore(None, inputs.yield_reason, if_replaceable=True)
+    if inputs.leads and not inputs.isolated:
         return DesiredScore(SCORE_PRIMARY, Code.PRIMARY())
-    if now.leads and now.indispensable:  # giving the score up helps nobody: no other node could lead
-        reason = _waiting_for_proof(now) if now.silent_peer else _missing_stores(now) or _waiting_in_doubt(now)
+    if inputs.leads and inputs.indispensable:  # giving the score up helps nobody: no other node could lead
+        reason = (
+            _waiting_for_proof(inputs) if inputs.silent_peer else _missing_stores(inputs) or _waiting_in_doubt(inputs)
+        )
         return DesiredScore(SCORE_PRIMARY, (reason or Code.NO_MAJORITY()).stopping_writes())
-    if now.leads:  # the others may have a majority without it
-        return DesiredScore(None, (_missing_stores(now) or Code.NO_MAJORITY()).stopping_writes(), if_replaceable=True)
-    if now.role == Role.CANDIDATE:  # it keeps the score that it was promoted for
+    if inputs.leads:  # the others may have a majority without it
+        return DesiredScore(
+            None, (_missing_stores(inputs) or Code.NO_MAJORITY()).stopping_writes(), if_replaceable=True
+        )
+    if inputs.role == Role.CANDIDATE:  # it keeps the score that it was promoted for
         return None
-    backup = _backup_score(now)
-    if now.has_yielded and backup.score is not None:
+    backup = _backup_score(inputs)
+    if inputs.has_yielded and backup.score is not None:
         return DesiredScore(None, Code.YIELDING())
-    if not now.environment.adopted:
+    if not inputs.environment.adopted:
         return DesiredScore(None, Code.NOT_ADOPTED().followed_by(backup.reason))
-    if now.environment.agent_fault:  # a promote would fail, and Pacemaker would then stop this healthy daemon
+    if inputs.environment.agent_fault:  # a promote would fail, and Pacemaker would then stop this healthy daemon
         return DesiredScore(None, backup.reason)
-    if now.handing_over and backup.score is not None:  # the new primary's score comes first: a tie keeps the old one
+    if inputs.handing_over and backup.score is not None:  # the new primary's score comes first: a tie keeps the old one
         return None
     return backup
 
 
-def _backup_score(now: ScoreInputs) -> DesiredScore:
-    """Eligible is a voter that knows the newest member list and reaches a majority. Being in sync only adds points:
-    after a restart of all nodes somebody must be eligible although there is no primary to be in sync with."""
-    if now.diverged:
-        return DesiredScore(None, now.diverged)
-    if now.survives:
+def _backup_score(inputs: ScoreInputs) -> DesiredScore:
+    """Return the promotion score of a node that is neither primary nor candidate.
+
+    A voter is eligible if it knows the newest membership and reaches a majority. Being in sync only adds points:
+    after a full restart, some node must be eligible although there is no primary to be in sync with.
+    """
+    if inputs.diverged:
+        return DesiredScore(None, inputs.diverged)
+    if inputs.survives:
         return DesiredScore(SCORE_ELIGIBLE, Code.SURVIVING())
-    if now.members is None:
-        return _founding_score(now)
-    store, members = now.member.store, now.members
+    if inputs.members is None:
+        return _bootstrap_score(inputs)
+    store, members = inputs.member.store, inputs.members
     if store not in members.stores:
-        if now.member.node in members.away:
-            silent = _silent_members(now, members)
+        if inputs.member.node in members.away:
+            silent = _silent_members(inputs, members)
             waiting = Code.PEER_NOT_SEEN(node=silent[0].node) if silent else Code.REJOINING()
-            return DesiredScore(None, _missing_stores(now) or waiting)
-        command = join_command(members, now.member.node)
-        has_primary = any(peer.accepts_writes for peer in now.peers.values())
+            return DesiredScore(None, _missing_stores(inputs) or waiting)
+        command = join_command(members, inputs.member.node)
+        has_primary = any(peer.accepts_writes for peer in inputs.peers.values())
         return DesiredScore(None, Code.LEARNER(number=members.number, command=command, with_remedy=has_primary))
-    if newer := next((peer for peer in now.peers.values() if _leads_with_newer_list(peer, members)), None):
+    if newer := next((peer for peer in inputs.peers.values() if _leads_with_newer_list(peer, members)), None):
         return DesiredScore(None, Code.MEMBER_LIST_OUTDATED(node=newer.member.node))
-    if now.foreign:
-        return DesiredScore(None, now.foreign)
-    if now.leadership_blocker:
-        return DesiredScore(None, now.leadership_blocker)
-    if not now.reaches_majority:
-        return _isolated_score(now, members)
-    if now.in_sync:
+    if inputs.foreign:
+        return DesiredScore(None, inputs.foreign)
+    if inputs.leadership_blocker:
+        return DesiredScore(None, inputs.leadership_blocker)
+    if not inputs.reaches_majority:
+        return _isolated_score(inputs, members)
+    if inputs.in_sync:
         return DesiredScore(SCORE_IN_SYNC, Code.IN_SYNC())
     return DesiredScore(SCORE_ELIGIBLE, Code.CATCHING_UP())
 
 
-def _isolated_score(now: ScoreInputs, members: MemberList) -> DesiredScore:
-    """One of two members keeps its score when the other one dies: it holds every acknowledged write, and Pacemaker has
-    to find somebody to promote."""
-    if now.can_take_over and now.fencing:
-        return DesiredScore(SCORE_IN_SYNC, _waiting_for_proof(now).preceded_by(Code.IN_SYNC()))
-    if now.can_take_over:
-        return DesiredScore(SCORE_IN_SYNC, Code.AWAITING_TAKEOVER(node=now.silent_peer))
-    if now.silent_peer:
-        return DesiredScore(None, _waiting_for_proof(now))
-    if missing := _missing_stores(now):
+def _isolated_score(inputs: ScoreInputs, members: MemberList) -> DesiredScore:
+    """Return the promotion score of a backup that cannot reach a majority.
+
+    In a two-member cluster it keeps its score when the peer dies: it holds every acknowledged write, and Pacemaker
+    needs a node to promote.
+    """
+    if inputs.can_take_over and inputs.fencing:
+        return DesiredScore(SCORE_IN_SYNC, _waiting_for_proof(inputs).preceded_by(Code.IN_SYNC()))
+    if inputs.can_take_over:
+        return DesiredScore(SCORE_IN_SYNC, Code.AWAITING_TAKEOVER(node=inputs.silent_peer))
+    if inputs.silent_peer:
+        return DesiredScore(None, _waiting_for_proof(inputs))
+    if missing := _missing_stores(inputs):
         return DesiredScore(None, missing)
-    silent = _nodes_to_start(now, members)
+    silent = _nodes_to_start(inputs, members)
     if not silent:  # the store that is missing is one that this list removes
         return DesiredScore(None, Code.REMOVAL_PENDING(number=members.number))
     if len(members.members) == 2:
-        return DesiredScore(None, _waiting_in_doubt(now) or Code.PEER_NOT_SEEN(node=silent[0]))
+        return DesiredScore(None, _waiting_in_doubt(inputs) or Code.PEER_NOT_SEEN(node=silent[0]))
     return DesiredScore(None, Code.ISOLATED(nodes=", ".join(silent)))
 
 
-def _silent_members(now: ScoreInputs, members: MemberList) -> list[Member]:
+def _silent_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
     """Return the members whose stores do not answer. Their nodes may answer with other stores."""
-    return [member for member in members.members if member.store not in {now.member.store, *now.peers}]
+    return [member for member in members.members if member.store not in {inputs.member.store, *inputs.peers}]
 
 
-def _replaced_members(now: ScoreInputs, members: MemberList) -> list[Member]:
+def _replaced_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
     """Return the silent members whose nodes answer with other stores.
 
     A member whose name has left Corosync counts if a node with a new name does so, and no such node is silent.
     """
-    answering = {now.member.node, *(peer.member.node for peer in now.peers.values())}
-    with_new_store = {peer.member.node for peer in now.peers.values() if peer.member.store not in members.stores}
-    new_names = _new_names(now, members)
+    answering = {inputs.member.node, *(peer.member.node for peer in inputs.peers.values())}
+    with_new_store = {peer.member.node for peer in inputs.peers.values() if peer.member.store not in members.stores}
+    new_names = _new_names(inputs, members)
     was_renamed = bool(new_names & with_new_store) and new_names <= answering
     return [
         member
-        for member in _silent_members(now, members)
-        if member.node in answering or (was_renamed and member.node not in now.environment.nodes)
+        for member in _silent_members(inputs, members)
+        if member.node in answering or (was_renamed and member.node not in inputs.environment.nodes)
     ]
 
 
-def _nodes_to_start(now: ScoreInputs, members: MemberList) -> list[str]:
+def _nodes_to_start(inputs: ScoreInputs, members: MemberList) -> list[str]:
     """Return the silent nodes that may hold a member's store. A renamed node is known only by its new name."""
-    replaced = _replaced_members(now, members)
-    silent = [member.node for member in _silent_members(now, members) if member not in replaced]
-    present = [node for node in silent if node in now.environment.nodes]
-    renamed = _new_names(now, members) - {now.member.node, *(peer.member.node for peer in now.peers.values())}
+    replaced = _replaced_members(inputs, members)
+    silent = [member.node for member in _silent_members(inputs, members) if member not in replaced]
+    present = [node for node in silent if node in inputs.environment.nodes]
+    renamed = _new_names(inputs, members) - {inputs.member.node, *(peer.member.node for peer in inputs.peers.values())}
     return [*present, *sorted(renamed)] if renamed and present != silent else silent
 
 
-def _new_names(now: ScoreInputs, members: MemberList) -> set[str]:
-    return {*now.environment.nodes} - {member.node for member in members.members}
+def _new_names(inputs: ScoreInputs, members: MemberList) -> set[str]:
+    return {*inputs.environment.nodes} - {member.node for member in members.members}
 
 
-def _missing_stores(now: ScoreInputs) -> Condition | None:
+def _missing_stores(inputs: ScoreInputs) -> Condition | None:
     """Return the condition for a majority that is impossible because nodes have come back with other stores.
 
     `foodctl member survive` is named only when it would be accepted, and with every store that could still help.
     """
-    assert now.members is not None
-    silent, replaced = _silent_members(now, now.members), _replaced_members(now, now.members)
-    if quorum.has_majority(now.members.stores, {*now.members.stores} - {member.store for member in replaced}):
+    assert inputs.members is not None
+    silent, replaced = _silent_members(inputs, inputs.members), _replaced_members(inputs, inputs.members)
+    if quorum.has_majority(inputs.members.stores, {*inputs.members.stores} - {member.store for member in replaced}):
         return None
     nodes = ", ".join(member.node for member in replaced)
-    if silent != replaced or any(peer.reply.last != START for peer in now.peers.values()):
+    if silent != replaced or any(peer.reply.last != START for peer in inputs.peers.values()):
         return Code.STORE_MISSING(nodes=nodes)
     # This node's member list may be outdated, so a node that it does not list may have every acknowledged write.
-    unlisted = {*now.environment.nodes} - {now.member.node, *(peer.member.node for peer in now.peers.values())}
+    unlisted = {*inputs.environment.nodes} - {inputs.member.node, *(peer.member.node for peer in inputs.peers.values())}
     code = Code.LAST_ANSWERING_STORE if unlisted else Code.LAST_STORE
-    return code(nodes=nodes, here=now.member.node, silent=", ".join(sorted(unlisted)))
+    return code(nodes=nodes, here=inputs.member.node, silent=", ".join(sorted(unlisted)))
 
 
-def _waiting_for_proof(now: ScoreInputs) -> Condition:
-    return PEER_SILENT[now.fencing](node=now.silent_peer)
+def _waiting_for_proof(inputs: ScoreInputs) -> Condition:
+    return PEER_SILENT[inputs.fencing](node=inputs.silent_peer)
 
 
-def _waiting_in_doubt(now: ScoreInputs) -> Condition | None:
-    if not now.unpaired_reason or now.members is None:
+def _waiting_in_doubt(inputs: ScoreInputs) -> Condition | None:
+    if not inputs.unpaired_reason or inputs.members is None:
         return None
-    other = ", ".join(member.node for member in now.members.members if member != now.member)
-    return Code.PAIRING_LOST(cause=now.unpaired_reason, node=other)
+    other = ", ".join(member.node for member in inputs.members.members if member != inputs.member)
+    return Code.PAIRING_LOST(cause=inputs.unpaired_reason, node=other)
 
 
 def _leads_with_newer_list(peer: Peer, members: MemberList) -> bool:
-    """Whether a peer with a newer list than `members` could be promoted itself, so that this node may wait for it.
+    """Return whether a peer has a newer membership than `members` and could be promoted in this node's place.
 
-    An uncommitted list may be known only to members that it removes. They show no score, and nobody would ever send
-    the list to this node.
+    An uncommitted membership may be known only to members that it removes. They show no score, so nobody would ever
+    send that membership to this node.
     """
-    answer = peer.reply
-    return answer.membership_number > members.number and (answer.score is not None or answer.role_age_ms < SETTLE_MS)
+    reply = peer.reply
+    return reply.membership_number > members.number and (reply.score is not None or reply.role_age_ms < SETTLE_MS)
 
 
-def _founding_score(now: ScoreInputs) -> DesiredScore:
-    """The founding needs every founding node, each with an empty store and the same list of founding nodes.
+def _bootstrap_score(inputs: ScoreInputs) -> DesiredScore:
+    """Return the promotion score of an empty node before bootstrap.
 
-    An empty node that an operator left out of a founding with fewer still prevents it while it answers: its list is
-    the longer one. All nodes are there then, and can found the cluster together.
+    Bootstrap needs every bootstrap node, each with an empty store and the same node list. An empty node that an
+    operator left out still blocks it while it replies, because its list is longer. All nodes are then present, and
+    can bootstrap together.
     """
-    peers, nodes = now.peers.values(), now.bootstrap_nodes
+    peers, nodes = inputs.peers.values(), inputs.bootstrap_nodes
     if with_data := [peer for peer in peers if peer.reply.last != START]:
         may_lead = any(peer.reply.score is not None or peer.reply.role != Role.BACKUP for peer in with_data)
         code = Code.EMPTY_AWAITING_LOG if may_lead else Code.EMPTY_AWAITING_PRIMARY
         return DesiredScore(None, code(node=with_data[0].member.node))
-    missing = ", ".join(sorted(set(nodes) - {now.member.node} - {peer.member.node for peer in peers}))
-    if now.refuses_bootstrap:
-        return DesiredScore(None, _after_loss(now, missing))
+    missing = ", ".join(sorted(set(nodes) - {inputs.member.node} - {peer.member.node for peer in peers}))
+    if inputs.refuses_bootstrap:
+        return DesiredScore(None, _after_loss(inputs, missing))
     if former := next((peer.member.node for peer in peers if peer.reply.nodes == HAD_STORE), None):
         return DesiredScore(None, Code.EMPTY_PEER_HAD_STORE(node=former))
     if missing:
-        code = Code.BOOTSTRAP_NEEDS_ALL if nodes == now.environment.nodes else Code.BOOTSTRAP_NEEDS_NAMED
+        code = Code.BOOTSTRAP_NEEDS_ALL if nodes == inputs.environment.nodes else Code.BOOTSTRAP_NEEDS_NAMED
         return DesiredScore(None, code(nodes=", ".join(nodes), missing=missing))
     if other := next((peer for peer in peers if peer.reply.nodes != nodes), None):
         differing = Code.BOOTSTRAP_NODES_DIFFER(node=other.member.node, nodes=", ".join(other.reply.nodes))
@@ -256,16 +267,19 @@ def _founding_score(now: ScoreInputs) -> DesiredScore:
     return DesiredScore(SCORE_ELIGIBLE, Code.BOOTSTRAP_READY())
 
 
-def _after_loss(now: ScoreInputs, missing: str) -> Condition:
-    """A founding is suggested only once every node has said that it is empty: a silent one may hold all data."""
+def _after_loss(inputs: ScoreInputs, missing: str) -> Condition:
+    """Return the condition of a node that has lost its store.
+
+    It suggests a bootstrap only once every node reports being empty, because a silent one may hold all the data.
+    """
     if missing:
         return Code.EMPTY_AWAITING_PEERS(missing=missing)
-    nodes = " ".join(now.bootstrap_nodes)
-    return Code.ALL_STORES_LOST(node=now.member.node, recovery=now.environment.recovery_commands, nodes=nodes)
+    nodes = " ".join(inputs.bootstrap_nodes)
+    return Code.ALL_STORES_LOST(node=inputs.member.node, recovery=inputs.environment.recovery_commands, nodes=nodes)
 
 
 class Hysteresis:
-    """The score that is shown: lowered at once, and raised only after a better one was deserved for a while."""
+    """The published promotion score, which drops immediately and rises only after a hold time."""
 
     def __init__(self) -> None:
         self.current = DesiredScore(None, Code.STARTING())
@@ -274,7 +288,7 @@ class Hysteresis:
         self._raised_ms = 0
 
     def update(self, desired: DesiredScore, now_ms: int, at_once: bool) -> None:
-        """`at_once`: the score follows a change of role, which is no measurement that may flap."""
+        """Move the published score toward `desired`; `at_once` skips the hold time, as after a role change."""
         current = self.current
         if desired.score == current.score and desired.if_replaceable == current.if_replaceable:
             self.current, self._better = desired, None
@@ -292,7 +306,7 @@ class Hysteresis:
 
     @property
     def hold_ms(self) -> int:
-        """For how long a better score must be deserved now."""
+        """How long a higher score must be deserved before it is published."""
         return self._hold_ms if self.current.score is None else HOLD_MS
 
 

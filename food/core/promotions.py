@@ -1,7 +1,7 @@
-"""The last promotions, for operators: which node took over from which, when, why, and how long nobody served.
+"""The promotion history for operators: which node took over from which, when, why, and after what outage.
 
-A new primary describes its promotion in its barrier, so all nodes read the same from the log. Nothing else depends on
-it: a barrier that another version of food wrote without this, or otherwise, is passed over.
+A new primary records its promotion in its barrier (the epoch's no-op entry), so all nodes read the same history.
+Nothing else depends on it, and a barrier with missing or unknown data is skipped.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ class Promotion(NamedTuple):
 
 
 def pack_promotion(promotion: Promotion) -> bytes:
-    """The data of a barrier."""
+    """Encode a promotion record as the data of a barrier (no-op) entry."""
     packed: bytes = msgpack.packb(promotion[1:])
     return packed
 
 
 def with_barrier(promotions: Sequence[Promotion], barrier: Entry) -> tuple[Promotion, ...]:
-    """The promotions, and the one that `barrier` describes, unless it is known already."""
+    """Return the promotion history extended by the record in the `barrier` entry, if that is valid and new."""
     try:
         fields = unpack_one(barrier.data, len(Promotion._fields))
     except ValueError:

@@ -1,14 +1,15 @@
-"""Whether another node's process has ended: the evidence, and when it is void (PROTOCOL.md, T2 and T8).
+"""Collect and invalidate evidence that a peer's process has terminated (PROTOCOL.md, T2 and T8).
 
-Pacemaker's word alone is no proof. Fence agents report a suspended machine as off, and an operator can push a status
-section of yesterday. So only what is new counts: new since Pacemaker showed the process running, and new since the
-process last answered.
+Pacemaker's report alone is no proof. Fence agents can report a suspended machine as off, and an operator can push an
+outdated CIB status section. Only new evidence counts: newer than when Pacemaker first showed the process running,
+and newer than the process's last poll reply.
 
-A look takes time, and nobody knows at which moment of it something was seen. So it has two dates (T12).
+A peer check takes time, and its observations may date from any moment of it. It is therefore stamped with the poll
+rounds at both its start and its end (T12).
 
 Invariants:
-- No proof of a process's end rests on a look that began before a question which that process answered.
-- What a look saw is erased only by the answer to a question that was asked after the look had ended.
+- No proof rests on a peer check that began before a poll to which the process replied.
+- A check's evidence is invalidated only by the reply to a poll sent after the check ended.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-PROCESSES_MAX = 16  # that are remembered. To forget one can only cost a proof
-UNANSWERED_MAX = 16  # differing looks since a process last answered; older ones count as answered
+PROCESSES_MAX = 16  # tracked at a time; forgetting one can only lose a proof
+UNANSWERED_MAX = 16  # distinct check results since a process last replied; older ones join the baseline
 FENCINGS_MAX = 10_000  # remembered of one node; Pacemaker's own history has 500
 
 
@@ -30,7 +31,7 @@ class ProcessId(NamedTuple):
 
 
 class Moment(NamedTuple):
-    """A time of this process, and the round of the last question that it had asked by then."""
+    """A local timestamp, with the number of the last poll round sent by then."""
 
     ms: int
     round: int
@@ -41,71 +42,83 @@ class PeerCheck(NamedTuple):
 
     node: str
     process: ProcessId | None  # the process that the node's attributes name
-    ended: bool  # that process has ended: its guardian, the parent, says so
-    stopped: bool  # Pacemaker has stopped food there, or has looked for it since and found none
+    ended: bool  # its guardian, the parent process, reports that it has exited
+    stopped: bool  # Pacemaker has stopped food there, or a later probe found it not running
     off: bool  # Pacemaker does not run there, and the node's operations were erased, as after a fencing
-    absent: bool  # food does not run there: `stopped` or `off`, or Pacemaker has looked and found none
+    absent: bool  # food does not run there: `stopped`, `off`, or a probe found it not running
     fenced: tuple[int, ...] = ()  # a checksum of each successful fencing of the node: they have no ids
     fencing_failed: str = ""  # when the last attempt to fence it failed; "" if it succeeded, or there was none
     fencing_disabled: bool = False
-    operation: tuple[int, int] | None = None  # food's last one there: when it ended by that node's clock, and its call
+    operation: tuple[int, int] | None = None  # food's last operation there: end time by that node's clock, call ID
     lost: bool = False  # the node is not in Corosync's membership
     joins: int | None = None  # how often it has joined that membership; None if that is unknown
-    left: bool = False  # Pacemaker was stopped there in order, so nobody will fence the node
+    left: bool = False  # Pacemaker was shut down cleanly there, so nobody will fence the node
     maintenance: bool = False  # the cluster is in maintenance mode
-    former: ProcessId | None = None  # a process whose death its guardian has noted. Another one may run there by now
-    began: Moment | None = None  # when the look was ordered; None if it took no time
+    former: ProcessId | None = None  # a process whose exit its guardian has recorded; another may run there by now
+    began: Moment | None = None  # when the check was requested; None if it took no time
 
 
 class Baseline(NamedTuple):
-    """What has happened to a node while its process still ran. It proves nothing."""
+    """The fencings, operation and Corosync joins seen while a process was still alive, which prove nothing."""
 
     fenced: Counter[int]
     operation: tuple[int, int]
     joins: int | None
 
     @classmethod
-    def of(cls, look: PeerCheck) -> Baseline:
-        return cls(Counter(look.fenced), look.operation or (0, 0), look.joins)
+    def of(cls, check: PeerCheck) -> Baseline:
+        return cls(Counter(check.fenced), check.operation or (0, 0), check.joins)
 
     def including(self, later: Baseline) -> Baseline:
-        """It only grows: a history that was cleaned up, and a status section that jumped back, may return."""
+        """Return the union of this baseline and a later one.
+
+        A baseline only grows, because a cleaned-up fencing history or a reverted CIB status may reappear.
+        """
         joins = self.joins if later.joins is None else later.joins
         return Baseline(self.fenced | later.fenced, max(self.operation, later.operation), joins)
 
-    def has_later_operation(self, look: PeerCheck) -> bool:
-        """Calls alone do not tell: their numbers begin anew with Pacemaker."""
-        return look.operation is not None and look.operation > self.operation
+    def has_later_operation(self, check: PeerCheck) -> bool:
+        """Return whether the CIB shows a newer operation than this baseline.
 
-    def has_new_fencing(self, look: PeerCheck) -> bool:
-        """Times do not tell: they are of whichever node did the fencing, and may have whole seconds only."""
-        return bool(Counter(look.fenced) - self.fenced)
+        Compare (time, call ID), because call IDs reset when Pacemaker restarts.
+        """
+        return check.operation is not None and check.operation > self.operation
 
-    def was_lost_since(self, look: PeerCheck) -> bool:
-        """A node that never left Corosync was not switched off. One that boots fast is back before any look."""
-        return look.lost or (None not in (look.joins, self.joins) and look.joins != self.joins)
+    def has_new_fencing(self, check: PeerCheck) -> bool:
+        """Return whether the fencing history has a successful fencing that is not in this baseline.
+
+        Timestamps are unusable: they come from whichever node did the fencing, and may have whole seconds only.
+        """
+        return bool(Counter(check.fenced) - self.fenced)
+
+    def was_lost_since(self, check: PeerCheck) -> bool:
+        """Return whether the node has left or rejoined Corosync's membership since this baseline.
+
+        A node that never left was not powered off. One that boots fast may be back before any check sees it missing.
+        """
+        return check.lost or (None not in (check.joins, self.joins) and check.joins != self.joins)
 
 
 class Termination(NamedTuple):
-    """What was told of a process's end."""
+    """A report that a process has terminated."""
 
     how: str  # "stopped" or "fenced"
-    began_round: int  # the last round of questions before the look began
+    began_round: int  # the last poll round before the check began
     ended_round: int  # and before it ended
-    own_word: bool  # the process itself or its guardian has told it, so no fence agent can have lied
+    own_word: bool  # reported by the process or its guardian, so it does not depend on a fence agent
 
 
 @dataclass
 class ProcessRecord:
-    """What is known of one process."""
+    """The evidence collected about one peer process."""
 
     past: Baseline | None = None  # None until Pacemaker has shown the process running
     fencing_failed: str = ""  # as it was then
     unanswered: list[tuple[int, Baseline]] = field(
         default_factory=list
-    )  # seen since, each after which round of questions
+    )  # seen since the last reply, each with its poll round
     end: Termination | None = None
-    answered_round: int = 0  # of the last question that it has answered
+    answered_round: int = 0  # the last poll round that it replied to
 
     @property
     def proof(self) -> Termination | None:
@@ -113,7 +126,10 @@ class ProcessRecord:
 
 
 class TerminationProofs:
-    """`round_` is always the number of the last question that this process has asked (food/core/peers.py)."""
+    """The termination evidence for recent peer processes.
+
+    In all methods, `round_` is the last poll round that this process has sent (peers.py).
+    """
 
     def __init__(self) -> None:
         # With the node, because a copy of a store may run elsewhere under the same number. The oldest comes first.
@@ -130,36 +146,39 @@ class TerminationProofs:
         proof = self._known(node, process).proof
         return proof is not None and proof.own_word
 
-    def has_fencing_failed(self, process: ProcessId, look: PeerCheck) -> bool:
-        """Whether the last attempt to fence the node has failed, and was made after this process was shown."""
-        record = self._known(look.node, process)
-        return record.past is not None and look.fencing_failed not in ("", record.fencing_failed)
+    def has_fencing_failed(self, process: ProcessId, check: PeerCheck) -> bool:
+        """Return whether the node's last fencing attempt failed after `process` was first seen running."""
+        record = self._known(check.node, process)
+        return record.past is not None and check.fencing_failed not in ("", record.fencing_failed)
 
-    def on_peer_check(self, look: PeerCheck, round_: int) -> None:
-        began_round = look.began.round if look.began else round_
-        if look.former:
-            self.prove(look.node, look.former, Termination("stopped", began_round, round_, own_word=True))
-        if look.process and look.ended:
-            self.prove(look.node, look.process, Termination("stopped", began_round, round_, own_word=True))
-        elif look.process and look.operation and not look.stopped:  # after a stop, somebody started it by hand
-            record = self._record(look.node, look.process)
-            if record.past is None:  # once: a later look may already hold the fencing that ends this process
-                record.past, record.fencing_failed = Baseline.of(look), look.fencing_failed
+    def on_peer_check(self, check: PeerCheck, round_: int) -> None:
+        began_round = check.began.round if check.began else round_
+        if check.former:
+            self.prove(check.node, check.former, Termination("stopped", began_round, round_, own_word=True))
+        if check.process and check.ended:
+            self.prove(check.node, check.process, Termination("stopped", began_round, round_, own_word=True))
+        elif check.process and check.operation and not check.stopped:  # after a stop, somebody started it by hand
+            record = self._record(check.node, check.process)
+            if record.past is None:  # only once: a later check may already include the fencing that kills it
+                record.past, record.fencing_failed = Baseline.of(check), check.fencing_failed
         for (node, process), record in list(self._records.items()):
-            if node == look.node and record.past is not None:
-                if how := _how_ended(record.past, look):
+            if node == check.node and record.past is not None:
+                if how := _how_ended(record.past, check):
                     self.prove(node, process, Termination(how, began_round, round_, own_word=False))
-                self._note(record, Baseline.of(look), round_)
+                self._record_observation(record, Baseline.of(check), round_)
 
     def prove(self, node: str, process: ProcessId, end: Termination) -> None:
-        """The first proof stays."""
+        """Record a termination report for `process`, keeping an earlier valid proof if there is one."""
         record = self._record(node, process)
         first = record.proof or end
         record.end = first._replace(own_word=first.own_word or end.own_word)
 
     def on_poll_reply(self, node: str, process: ProcessId, answered_round: int) -> str:
-        """Erases all evidence that is older than the question. Returns how the process was falsely said to have ended,
-        or "". One that has only answered while the look ran may have ended since."""
+        """Invalidate the evidence that predates a poll to which `process` has replied.
+
+        Return the cause from a disproven report ("stopped" or "fenced"), or "". A reply sent while the peer check
+        was running disproves nothing, because the process may have terminated since.
+        """
         record = self._known(node, process)
         record.answered_round = max(record.answered_round, answered_round)
         while record.unanswered and record.unanswered[0][0] < answered_round:
@@ -169,7 +188,7 @@ class TerminationProofs:
         false_report, record.end = record.end.how, None
         return false_report
 
-    def _note(self, record: ProcessRecord, seen: Baseline, round_: int) -> None:
+    def _record_observation(self, record: ProcessRecord, seen: Baseline, round_: int) -> None:
         if not record.unanswered or record.unanswered[-1][1] != seen:
             record.unanswered.append((round_, seen))
         if len(record.unanswered) > UNANSWERED_MAX:
@@ -185,16 +204,18 @@ class TerminationProofs:
         return record
 
 
-def _how_ended(past: Baseline, look: PeerCheck) -> str:
-    if look.process:
+def _how_ended(past: Baseline, check: PeerCheck) -> str:
+    """Return "stopped" or "fenced" if the check shows a termination since the baseline, else an empty string."""
+    if check.process:
         return ""
-    if look.stopped and past.has_later_operation(look):
+    if check.stopped and past.has_later_operation(check):
         return "stopped"
     # Never the history alone: a fencer that restarts learns old events from the others, and they look new.
-    return "fenced" if look.off and past.has_new_fencing(look) and past.was_lost_since(look) else ""
+    return "fenced" if check.off and past.has_new_fencing(check) and past.was_lost_since(check) else ""
 
 
 def _erase_oldest(record: ProcessRecord) -> None:
+    """Merge the oldest pending observation into the baseline, so that it no longer counts as evidence."""
     _, seen = record.unanswered.pop(0)
     past = record.past.including(seen) if record.past else None
     record.past = past if past and len(past.fenced) <= FENCINGS_MAX else None  # then it has to be shown again

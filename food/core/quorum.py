@@ -9,20 +9,19 @@ from collections.abc import Collection, Mapping
 
 
 def majority(stores: Collection[str]) -> int:
-    """How many of `stores` make a majority."""
+    """Return the size of a majority of `stores`."""
     return len(stores) // 2 + 1
 
 
 def has_majority(stores: Collection[str], present: Collection[str]) -> bool:
-    """Whether the listed ones among `present` are a majority of `stores`."""
+    """Return whether `present` includes a majority of `stores`."""
     return sum(store in present for store in stores) >= majority(stores)
 
 
 def majority_value(stores: Collection[str], values: Mapping[str, int]) -> int:
-    """The greatest value that a majority of `stores` has reached. A store without a value has reached 0.
+    """Return the greatest value that a majority of `stores` has reached; a missing value counts as 0.
 
-    The values may be indexes (what is committed), rounds (which reads are confirmed) or times (when a majority was last
-    heard).
+    The values may be log indexes (for commits), heartbeat rounds (for reads) or times (for quorum contact).
     """
     descending = sorted([values.get(store, 0) for store in stores], reverse=True)
     return descending[majority(stores) - 1] if descending else 0

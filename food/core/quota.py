@@ -1,8 +1,8 @@
-"""Which quota holds, and whether the store is full. Every node works that out, and the primary acts upon it.
+"""Determine the effective quota and whether the store is full. Every node computes it; the primary enforces it.
 
-The parameter quota_mib holds if it is set. Otherwise the member with the least memory decides, also while it is absent:
-it must be able to come back. A member whose process is really short of memory lowers the quota further, for as long as
-it says so. An older food says nothing, and is taken to be like this node. Learners do not count.
+The parameter quota_mib applies if it is set. Otherwise the member with the least memory decides, even while it is
+down, because it must be able to return. A member in low-memory mode lowers the quota further for as long as it
+reports that. Older versions report no quota, and are assumed to match this node. Learners do not count.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from food.core.state import growth
 from food.core.state.machine import Result
 
 RESERVE_BYTES_MAX, RESERVE_PART = 16 * MIB, 8  # beyond the quota, for failovers of applications: food/core/admission.py
-# Operators are told of room only below this share of the quota: each change of food-state makes Pacemaker plan anew.
+# The "full" condition clears only below this share of the quota, because each change of food-state makes Pacemaker
+# recompute its transition.
 RELIEVED_PERCENT = 90
 
 
@@ -52,20 +53,20 @@ def format_mib(size: int) -> str:
 class Quota:
     def __init__(self, local: ReplicaState):
         self._local = local
-        self._told: dict[str, PeerQuota] = {}  # by node
+        self._reported: dict[str, PeerQuota] = {}  # by node
         self._wanted = 0
         self.reached = False  # the store is full, or was and still is nearly
-        self._settle(0)
+        self._update_limit(0)
 
     @property
     def refused_bytes(self) -> int:
-        """The growth of the write that was refused last, while there is no room for it. Backups hear of it."""
+        """The growth of the last refused write while it still does not fit, else 0; backups learn it by polling."""
         fits = growth.size(self._local.state) + self._wanted <= self.limit.bytes
         return 0 if fits or self._wanted > self.limit.bytes else self._wanted  # no deletion would make room for that
 
     @property
     def full(self) -> bool:
-        """Large writes are refused before the size has reached the quota."""
+        """Whether the store has reached its quota, or the last refused write still does not fit."""
         return bool(self.refused_bytes) or growth.size(self._local.state) >= self.limit.bytes
 
     def describe(self) -> str:
@@ -76,11 +77,11 @@ class Quota:
         self._wanted = wanted
         return Result("no_space", {"text": f"no space for {wanted} more bytes: {self.describe()}"})
 
-    def on_poll_reply(self, sender: Member, answer: PollReply, now_ms: int) -> None:
+    def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
         local = self._local
-        self._told[sender.node] = PeerQuota(sender.store, answer, now_ms)
-        # On the disk, because this node may start again while that one is absent.
-        quota = answer.quota if answer.quota < local.budget.default_quota else 0
+        self._reported[sender.node] = PeerQuota(sender.store, reply, now_ms)
+        # Persist it, because this node may restart while the peer is down.
+        quota = reply.quota if reply.quota < local.budget.default_quota else 0
         if quota != self._quota_of(sender.node):
             local.record(f"{sender.node} quota", quota, "")
 
@@ -88,53 +89,54 @@ class Quota:
         """Return the recorded quota that another node's memory allows, or 0 if that node sets no limit here."""
         return self._local.known_starts.get(f"{node} quota", (0, ""))[0]
 
-    def on_primary_reply(self, answer: PollReply) -> None:
-        """Takes an answer of the primary that this backup follows."""
-        self._wanted = answer.refused_bytes
+    def on_primary_reply(self, reply: PollReply) -> None:
+        """Adopt the size of the last refused write from the primary's poll reply."""
+        self._wanted = reply.refused_bytes
 
     def tick(self, now_ms: int) -> None:
-        self._settle(now_ms)
+        self._update_limit(now_ms)
         self._wanted = self.refused_bytes
         if self.full:
             if not self.reached:
-                self._local.outbox.log("warning", f"full, writes that need room are refused: {self.describe()}")
+                self._local.outbox.log("warning", f"full, writes that need space are refused: {self.describe()}")
             self.reached = True
         elif self.reached and growth.size(self._local.state) * 100 < self.limit.bytes * RELIEVED_PERCENT:
             self._local.outbox.log("notice", "the store is well below its quota again")
             self.reached = False
 
-    def _settle(self, now_ms: int) -> None:
+    def _update_limit(self, now_ms: int) -> None:
+        """Recompute the effective quota and the reserve from the members' memory limits."""
         local = self._local
         budget, here = local.budget, local.member.node
-        least, ceilings = QuotaLimit(budget.default_quota, here), {here: local.environment.low_memory_quota}
+        least, low_quotas = QuotaLimit(budget.default_quota, here), {here: local.environment.low_memory_quota}
         for node in self._members():
             if 0 < (quota := self._quota_of(node)) < least.bytes:
                 least = QuotaLimit(quota, node)
-            if (told := self._told.get(node)) and now_ms - told.at_ms <= RESPONSIVE_MS:
-                ceilings[node] = told.reply.low_memory_quota
+            if (told := self._reported.get(node)) and now_ms - told.at_ms <= RESPONSIVE_MS:
+                low_quotas[node] = told.reply.low_memory_quota
         self._least = least
         self.limit = least if budget.configured_quota is None else QuotaLimit(budget.configured_quota)
         self.reserve = min(RESERVE_BYTES_MAX, min(least.bytes, self.limit.bytes) // RESERVE_PART)
-        for node, ceiling in ceilings.items():
-            if ceiling is not None and ceiling < self.limit.bytes:
-                self.limit = QuotaLimit(ceiling, node, low_memory=True)
+        for node, low_quota in low_quotas.items():
+            if low_quota is not None and low_quota < self.limit.bytes:
+                self.limit = QuotaLimit(low_quota, node, low_memory=True)
 
     def _members(self) -> list[str]:
-        """The nodes of the voters, by their present names, and those that are away."""
+        """Return the current node names of the voters, and the nodes that are away."""
         members = self._local.log.members
         if members is None:
             return []
-        names = {told.store: node for node, told in self._told.items()}
+        names = {told.store: node for node, told in self._reported.items()}
         return [*(names.get(store, node) for node, store in members.members), *members.away]
 
     def check_new_member(self, change: MembershipChange) -> Result | None:
-        """Refuses a new member that has too little memory for the store, unless no more than the others have."""
+        """Return a refusal if a new member has too little memory for the store and less than the current members."""
         node, size = change.member.node, growth.size(self._local.state)
         quota = self._quota_of(node)
         if change.op != "add" or change.force or not 0 < quota < min(size, self._least.bytes):
             return None
         text = (
             f"the memory of {node} allows a store of {format_mib(quota)}, and this one holds {format_mib(size)}:"
-            f" give {node} more memory, or delete keys; --force adds it all the same"
+            f" give {node} more memory, or delete keys; --force adds it anyway"
         )
         return Result("refused", {"text": text})

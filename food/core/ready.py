@@ -1,6 +1,6 @@
-"""Effects: what the core wants done, and in which order.
+"""The core's output: effects for the shell to carry out, like `Ready` in etcd's raft library.
 
-The protocol is safe only if a Ready is carried out in the order of its fields (food/core/iteration.py).
+The protocol is safe only if a Ready is carried out in the order of its fields (iteration.py).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from food.core.snapshot import SnapshotHeader, StagedChunk
 from food.core.state.machine import Changes, Result
 from food.core.state.recent_changes import UnsavedHistory
 
-STAGE_CHUNKS = 4  # pieces of a snapshot that share a transaction, unless something else needs one earlier
+STAGE_CHUNKS = 4  # snapshot chunks per transaction, unless something else needs a save earlier
 
 # error: an assumption that safety rests on is violated. warning: service or redundancy is reduced.
 # notice: a normal change of state. debug: a step of a promotion or a catch-up, never of a write or a read.
@@ -27,17 +27,17 @@ class Save:
 
     staged: list[StagedChunk] = field(
         default_factory=list
-    )  # pieces of a snapshot; without effect until it is installed
-    snapshot: SnapshotHeader | None = None  # the staged pieces become the state, and the log is emptied
+    )  # snapshot chunks; without effect until the snapshot is installed
+    snapshot: SnapshotHeader | None = None  # the staged chunks become the state, and the log is emptied
     truncate_from: int | None = None  # cut saved entries from this index on
     entries: list[Entry] = field(default_factory=list)
     promise: Epoch | None = None
     known_starts: dict[str, tuple[int, str]] = field(default_factory=dict)  # store: (starts, incarnation)
-    history: UnsavedHistory | None = None  # outside the transaction, and before it; its failure ends nothing
+    history: UnsavedHistory | None = None  # written before the transaction; a failure is not fatal
     changes: Changes | None = None  # to the state tables
     promotions: tuple[Promotion, ...] = ()  # the last ones, if there is a new one; not worth a transaction of its own
-    compact: tuple[Position, MemberList] | None = None  # remove entries up to this position; the list that ruled there
-    commit: int = 0  # saved with every transaction; only the end of a change of members is worth one of its own
+    compact: tuple[Position, MemberList] | None = None  # remove entries through this position; the membership there
+    commit: int = 0  # saved with every transaction; only a committed membership change forces one
     members_committed: bool = False
 
     @property
@@ -56,22 +56,22 @@ class Save:
         )
 
     def truncate(self, index: int) -> None:
-        """Cuts entries from `index` on, and those that this transaction would have added."""
+        """Remove the entries from `index` on, both on disk and among those that this transaction would add."""
         self.entries = [entry for entry in self.entries if entry.index < index]
         self.truncate_from = index if self.truncate_from is None else min(self.truncate_from, index)
 
     def install(self, snapshot: SnapshotHeader, suffix: list[Entry]) -> None:
-        """The log becomes `suffix`, which follows the snapshot. Drops what this transaction had of both so far."""
+        """Install `snapshot` with `suffix` as the new log, discarding pending changes to the log and the state."""
         self.snapshot, self.truncate_from, self.entries = snapshot, None, suffix
         self.history, self.changes, self.compact = None, None, None
 
 
 @dataclass(slots=True)
 class Ready:
-    """What one turn of the core wants. Only `publish` and `fetch` may leave the node before `save` is durable."""
+    """A batch of effects from the core; only `publish` and `fetch` may be sent before `save` is durable."""
 
     publish: list[Message] = field(default_factory=list)  # to all nodes; may leave before the save
-    fetch: list[tuple[str, FetchChunk]] = field(default_factory=list)  # so may these: they speak of nothing saved
+    fetch: list[tuple[str, FetchChunk]] = field(default_factory=list)  # may too: they refer to no saved state
     save: Save | None = None
     publish_saved: list[Message] = field(default_factory=list)  # to all nodes, after the save
     send: list[tuple[str, Message]] = field(default_factory=list)  # (node, message), after the save
@@ -80,7 +80,7 @@ class Ready:
 
 
 class Outbox:
-    """Collects what is to leave the node, until the turn's next Ready is taken."""
+    """The buffer for outgoing messages, replies and log lines until the next Ready is taken."""
 
     def __init__(self) -> None:
         self.ready = Ready()

@@ -1,25 +1,27 @@
-"""One member of the cluster: its role, and which message goes to which part of it.
+"""The replication state machine of one node: it tracks the role and dispatches messages.
 
-Only Pacemaker changes roles, through `promote` and `demote`. A backup never promotes itself.
+Pacemaker chooses the leader by calling `promote` and `demote`. There is no election timeout, and a backup never
+promotes itself. messages.py maps food's terms to Raft's, and pair.py has the two-node rules.
 
-    role       part             until
-    backup     Backup           Pacemaker promotes this node
-    candidate  Candidate        a majority has sealed its epoch, and the best log is here
-    candidate  Primary          a majority holds the barrier
-    primary    the same object  it is demoted, or learns of a newer epoch
-If a promote fails, or the leadership ends, the node is a backup again.
+  role       object           until
+  backup     Backup           Pacemaker promotes this node
+  candidate  Candidate        a majority has voted for its epoch, and it holds the most up-to-date log
+  candidate  Primary          the barrier (the epoch's no-op entry) is committed
+  primary    the same object  it is demoted, or learns of a newer epoch
 
-A promote, from the order to the role "primary":
-    promote                     makes a Candidate, which asks, seals and adopts the best log (food/core/candidate.py)
+After a failed promotion or a lost leadership, the node is a backup again.
+
+A promotion:
+    promote                     creates a Candidate, which polls, requests votes and fetches the best log
     _check_candidate            checks after each event whether it has won or failed
-    _lead                       makes the Primary, whose `begin` appends the barrier (food/core/primary.py)
-    Primary.maybe_commit        commits the barrier: `role` is "primary"
+    _lead                       creates the Primary, whose `begin` appends the barrier
+    Primary.maybe_commit        commits the barrier; `role` is now "primary"
 
-A write, from the client's frame to the answer:
+A write:
     propose, Primary.propose    appends the command to the log
-    ready, Primary.publish      publishes it; then the shell saves it (food/core/iteration.py)
+    ready, Primary.publish      broadcasts it; then the shell saves it (iteration.py)
     saved; step with an Ack     this node, or a backup, holds it durably
-    Primary.maybe_commit        commits it once a majority holds it, applies it, and answers
+    Primary.maybe_commit        commits it once a majority holds it, applies it, and replies
 """
 
 from __future__ import annotations
@@ -83,11 +85,11 @@ HANDOVER_MS = 1_000
 
 
 class StoreUnusable(Exception):
-    """This store must not vote any more: it was copied or rolled back, or its state diverged. The text says which."""
+    """The local store must never vote again, because it was copied or rolled back, or its state diverged."""
 
 
 class Replica:
-    """`step`, `tick` and the orders take messages and time in; `ready` returns the effects."""
+    """One node of the protocol: `step`, `tick` and the request methods take input, and `ready` returns effects."""
 
     def __init__(self, local: ReplicaState, now_ms: int):
         self.local = local
@@ -99,11 +101,12 @@ class Replica:
         self.commit_stall = CommitStall(local, self.peers, self.donor)
         self.watches = Watches(local)
         self.former_primary = FormerPrimary(local.member, self.peers, self.pair)
-        # One of the three, or none before a primary's first message. A candidate that still asks remains a Backup, too.
+        # At most one is set, except that a candidate remains a Backup while it polls. None is set before the first
+        # message from a primary.
         self.backup: Backup | None = None
         self.candidate: Candidate | None = None
         self.primary: Primary | None = None
-        self.promoted = False  # Pacemaker's view: it ordered a promote, and no demote since
+        self.promoted = False  # Pacemaker's view: it requested a promote, and no demote since
         self.failure: str | None = None  # why the last promote failed, or why the leadership was lost
         self.role_since_ms = self._began_ms = now_ms
         self._role = Role.BACKUP  # as it was logged last
@@ -111,8 +114,8 @@ class Replica:
         self._drain_until_ms: int | None = None
         self._demoted_ms = now_ms - HANDOVER_MS
         self._caught_up_ms = now_ms - LONG_MS  # when this backup last held all that the primary had
-        self._refused: set[str] = set()  # stores that were refused in this turn: one refusal is enough
-        self._last_piece: tuple[Member, Chunk] | None = None  # of a snapshot; it waits for the end of the turn
+        self._refused: set[str] = set()  # stores refused in this iteration: one refusal each is enough
+        self._last_chunk: tuple[Member, Chunk] | None = None  # of a snapshot; deferred to the end of the iteration
         self._score = Hysteresis()
         self._scored_adopted = True  # `Environment.adopted`, as the score last took it into account
 
@@ -122,7 +125,7 @@ class Replica:
 
     @environment.setter
     def environment(self, environment: Environment) -> None:
-        """The shell's only way to tell the core of a change around it."""
+        """Replace the environment; this is how the shell reports external changes to the core."""
         self.local.environment = environment
 
     @property
@@ -133,12 +136,12 @@ class Replica:
 
     @property
     def deposed(self) -> bool:
-        """Pacemaker believes this node promoted, and it neither leads nor tries to."""
+        """Whether Pacemaker considers this node promoted although it is neither primary nor candidate."""
         return self.promoted and not self.primary and not self.candidate
 
     @property
     def lost_role(self) -> Condition | None:
-        """Return why this node is deposed, or None if it is not."""
+        """Why this node does not lead although Pacemaker considers it promoted, or None."""
         if not self.deposed:
             return None
         return Code.PROMOTION_LOST(epoch=self.local.promise.number, cause=self.failure or "superseded")
@@ -160,12 +163,12 @@ class Replica:
             return Code.BLOCKED_NO_SPACE(node=node)
         return None
 
-    # --- Orders of Pacemaker: promote ---
+    # --- Pacemaker's promote action ---
 
     def promote(self, now_ms: int, deadline_ms: int, time_ms: int = 0) -> None:
-        """Try to lead until `deadline_ms`. `role` or `failure` tells the outcome.
+        """Try to become primary by `deadline_ms`; the outcome appears in `role` or `failure`.
 
-        `time_ms` is the time since 1970, for the history of promotions.
+        `time_ms` is the Unix time, for the promotion history.
         """
         self.former_primary.wall_clock_offset_ms = time_ms - now_ms
         if self.primary and self.primary.draining:
@@ -189,7 +192,7 @@ class Replica:
         self._check_candidate(self.candidate, now_ms)
 
     def _check_candidate(self, candidate: Candidate, now_ms: int) -> None:
-        """Called after every event that may have brought the candidate further."""
+        """Become primary if the candidate has won, or step down if it has failed."""
         if candidate.epoch:
             self.backup = None  # this member promised its own epoch: the former primary's entries do not count any more
         if candidate.failed:
@@ -198,7 +201,7 @@ class Replica:
             self._lead(candidate, now_ms)
 
     def _lead(self, candidate: Candidate, now_ms: int) -> None:
-        """A majority sealed the epoch and the best log is here. The Primary appends its barrier."""
+        """Become the leader of the epoch that the candidate won, and append its first entries."""
         assert candidate.epoch is not None and candidate.epoch == self.local.promise
         self.candidate = None
         promotion = pack_promotion(self.former_primary.describe(candidate.epoch.number, candidate.started_ms, now_ms))
@@ -213,7 +216,11 @@ class Replica:
         self.local.outbox.log("notice", f"epoch {candidate.epoch.number}: sealed, barrier at {self.primary.barrier}")
 
     def _raise_log_version(self, primary: Primary, demanded: bool = False) -> None:
-        """Allows newer operations as soon as every member knows them. Nobody must be away, who might not."""
+        """Raise the log version to the newest that all members support.
+
+        Do nothing while a node is away, since its version is unknown. ON_DEMAND_VERSION also requires `demanded`
+        (U4).
+        """
         local, members = self.local, self.local.log.members
         if primary.log_version >= self.environment.log_version or members is None or members.away:
             return
@@ -222,12 +229,12 @@ class Replica:
         newest -= newest == ON_DEMAND_VERSION and not demanded
         if newest > primary.log_version:
             primary.raise_log_version(newest)
-            local.outbox.log("notice", f"the log's version is now {newest}: every member runs a food that knows it")
+            local.outbox.log("notice", f"log version raised to {newest}: all members support it")
 
-    # --- Orders of Pacemaker: demote ---
+    # --- Pacemaker's demote action ---
 
     def demote(self, now_ms: int, drain_ms: int) -> None:
-        """Stop leading. Writes in flight get `drain_ms` to commit. Done once `role` is "backup"."""
+        """Stop leading, giving writes in flight `drain_ms` to commit; the demote is complete once `role` is backup."""
         self.promoted, self.failure = False, None
         if self.candidate:
             self._step_down(None)
@@ -238,7 +245,7 @@ class Replica:
             self._drain_until_ms = now_ms if self._isolated(self.primary, now_ms) else now_ms + drain_ms
 
     def _step_down(self, why: str | None) -> None:
-        """Ends a candidacy or a leadership for good. `why` is None if Pacemaker wanted it."""
+        """End the candidacy or leadership; `why` is the failure reason, or None if Pacemaker requested it."""
         if self.primary:
             self.primary.step_down()
         if self.primary or self.candidate:
@@ -293,7 +300,7 @@ class Replica:
         self.local.outbox.reply(request, found)
 
     def watch(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
-        """Answered by any node, once something has changed or after a while: food/core/watches.py."""
+        """Register a watch, which gets its reply when its keys change or it times out (watches.py)."""
         if self.divergence.reason:
             return self.local.outbox.reply(request, Result("no_quorum", {"text": self.divergence.reason.text}))
         if now_ms - self._followed_ms > self.environment.isolation_ms:
@@ -302,11 +309,11 @@ class Replica:
 
     @property
     def _followed_ms(self) -> int:
-        """When this node last had all that a primary had."""
+        """When this node was last caught up with a primary."""
         return self._caught_up_ms if self.backup else self.former_primary.last_served_ms
 
     def change_members(self, request: object, change: MembershipChange, now_ms: int) -> None:
-        """An operator's command to the primary. Answered with the list once it is committed, or with why not."""
+        """Handle an operator's membership change; reply with the new membership once committed, or with a refusal."""
         primary = self.primary
         if not primary or not primary.serving or primary.draining:
             return self._refuse_request(request)
@@ -322,33 +329,35 @@ class Replica:
         return self.local.outbox.log("notice", f"member list {members.number}: {change.member.node} {verb} by command")
 
     def bootstrap_cluster(self, request: object, names: list[str]) -> None:
-        """An operator names the nodes that are to found the cluster."""
+        """Handle an operator's request to bootstrap the cluster with the named nodes."""
         self.local.outbox.reply(request, set_bootstrap_nodes(names, self.local))
 
     def survive(self, request: object, now_ms: int) -> None:
-        """An operator gives up the other members, whose disks are lost for good. The next promotion leads without them.
+        """Handle `foodctl member survive`: make the next promotion abandon the other, permanently lost members.
 
-        The cluster gets a new identity, so a store that was given up and comes back counts as another cluster's.
+        The cluster gets a new ID, so an abandoned store that returns counts as foreign.
         """
         local, members = self.local, self.local.log.members
         answering = self.peers.recent(now_ms, RESPONSIVE_MS).values()
         with_data = sorted(peer.member.node for peer in answering if peer.reply.last != START)
         if members is None:
-            answer = Result("refused", {"text": f"{local.member.node} has no data that could survive"})
-        elif node := local.copied_from:  # it asks nobody, so it does not know whether the others are lost
+            reply = Result("refused", {"text": f"{local.member.node} has no data that could survive"})
+        elif node := local.copied_from:  # a copy polls nobody, so it cannot know whether the others are lost
             text = f"this is the store of {node}: if that node is lost for good, remove it from Corosync's list first"
-            answer = Result("refused", {"text": text})
+            reply = Result("refused", {"text": text})
         elif with_data:
-            answer = Result("refused", {"text": f"not lost, but running with data: {', '.join(with_data)}"})
+            reply = Result("refused", {"text": f"not lost, but running with data: {', '.join(with_data)}"})
         elif local.is_quorum({local.store}) and not self.pair.leadership_blocker(self.pair.absent_since(now_ms)):
-            answer = Result("refused", {"text": f"{local.member.node} needs no other member to go on"})
+            reply = Result("refused", {"text": f"{local.member.node} needs no other member to continue"})
         else:
             given_up = self.pair.survive(members)
-            local.outbox.log("warning", f"by command, the next promotion goes on without {', '.join(given_up)}")
+            local.outbox.log(
+                "warning", f"member survive accepted: the next promotion continues without {', '.join(given_up)}"
+            )
             if self.primary:  # it leads, and waits for a member that never comes back
                 self._seal_again(self.primary, now_ms)
-            answer = Result(0, list(given_up))
-        local.outbox.reply(request, answer)
+            reply = Result(0, list(given_up))
+        local.outbox.reply(request, reply)
 
     def _refuse_request(self, request: object) -> None:
         text = f"{self.local.member.node} is not the primary"
@@ -357,11 +366,11 @@ class Replica:
     # --- Messages ---
 
     def step(self, sender: Member, message: Message, now_ms: int) -> None:
-        """Takes one message of another node."""
+        """Process one message from another node."""
         if sender.store == self.local.store:
             self._on_same_store(sender, message, now_ms)
             return
-        match message:  # first those that clients wait for: each case that does not fit takes time
+        match message:  # latency-critical messages first, because each failed case costs time
             case Ack():
                 if self.primary and message.epoch == self.primary.epoch:
                     self.primary.on_ack(sender, message, now_ms)
@@ -369,9 +378,9 @@ class Replica:
             case Heartbeat() | Append():
                 self._on_published(sender, message, now_ms)
             case Poll():
-                self._on_ask(sender, message, now_ms)
+                self._on_poll(sender, message, now_ms)
             case PollReply():
-                self._on_answer(sender, message, now_ms)
+                self._on_poll_reply(sender, message, now_ms)
             case Digest():
                 self._on_digest(sender, message, now_ms)
             case SupportedVersion():
@@ -386,7 +395,7 @@ class Replica:
             case Refused():
                 self._on_refused(sender, message, now_ms)
             case Chunk(final=True) if self.local.staged_only:
-                self._last_piece = sender, message  # after it there is no state until the save is done
+                self._last_chunk = sender, message  # after it there is no state until the save is done
             case FetchReply() | Chunk():
                 self._on_fetched(sender, message, now_ms)
             case _:  # Fetch or FetchChunk
@@ -395,7 +404,7 @@ class Replica:
             self._check_candidate(self.candidate, now_ms)
 
     def _on_same_store(self, sender: Member, message: Message, now_ms: int) -> None:
-        """One of the two is a copy, or both are. Raises StoreUnusable if this one has to give way."""
+        """Handle a message from a node with our own store ID; raise StoreUnusable if ours counts as the copy."""
         if sender.node == self.local.member.node or now_ms - self._began_ms < START_MS:
             return
         is_copy = sender.node == self.local.copied_from
@@ -404,22 +413,23 @@ class Replica:
         if is_copy or follows or both_empty:
             raise StoreUnusable(f"this store is a copy of that of {sender.node}, which runs")
 
-    def _on_ask(self, sender: Member, ask: Poll, now_ms: int) -> None:
+    def _on_poll(self, sender: Member, poll: Poll, now_ms: int) -> None:
+        """Reply to a Poll with this node's status, state hashes and supported log version."""
         local = self.local
         if local.copied_from:
-            return  # the others would take this process for the next one of the true store
-        self.peers.on_poll(sender, ask)
+            return  # peers would mistake this copy for a restart of the original
+        self.peers.on_poll(sender, poll)
         self.pair.on_poll(sender, now_ms)
-        # A peer learns of this incarnation only after it has said what it remembers of our store. If this store is a
-        # copy, the peer's memory of the true one is the only evidence, and our answer would overwrite it.
+        # Reveal this incarnation only after the peer has reported what it remembers of our store. If this store is a
+        # copy, the peer's record of the original is the only evidence, and our reply would overwrite it.
         introduce = sender.store in self.peers.known
         reached = {local.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
-        obstacle, troubles = self.failover_blocker(now_ms), self.environment.conditions
+        blocker, conditions = self.failover_blocker(now_ms), self.environment.conditions
         local.outbox.send(
             sender.node,
             PollReply(
-                incarnation=ask.incarnation,
-                round=ask.round,
+                incarnation=poll.incarnation,
+                round=poll.round,
                 promise=local.promise,
                 last=local.log.last,
                 commit=local.commit,
@@ -432,33 +442,33 @@ class Replica:
                 starts=local.starts if introduce else 0,
                 own_incarnation=local.incarnation if introduce else "",
                 known_start=local.known_starts.get(sender.store),
-                verdict=int(self.pair.verdict_on(sender, ask)),
+                verdict=int(self.pair.verdict_on(sender, poll)),
                 alone=self.pair.is_alone_without(sender.node),
-                failover_blocker=obstacle.text if obstacle else "",
+                failover_blocker=blocker.text if blocker else "",
                 quota=local.budget.default_quota,
                 low_memory_quota=self.environment.low_memory_quota,
                 refused_bytes=self.quota.refused_bytes,
                 independent=local.is_quorum(reached - {sender.store}),
-                conditions=tuple((trouble.kind, trouble.text) for trouble in troubles),
-                failover_blocker_code=str(obstacle.code) if obstacle else "",
-                condition_codes=tuple(str(trouble.code) for trouble in troubles),
+                conditions=tuple((condition.kind, condition.text) for condition in conditions),
+                failover_blocker_code=str(blocker.code) if blocker else "",
+                condition_codes=tuple(str(condition.code) for condition in conditions),
             ),
         )
         local.outbox.send(sender.node, self.divergence.digest())
         if local.state.log_version < self.environment.log_version:
             local.outbox.send(sender.node, SupportedVersion(self.environment.log_version))
 
-    def _on_answer(self, sender: Member, answer: PollReply, now_ms: int) -> None:
-        if unusable := self.peers.on_poll_reply(sender, answer):
+    def _on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
+        if unusable := self.peers.on_poll_reply(sender, reply):
             raise StoreUnusable(unusable)
-        self.pair.on_poll_reply(sender, answer, now_ms)
-        self.quota.on_poll_reply(sender, answer, now_ms)
+        self.pair.on_poll_reply(sender, reply, now_ms)
+        self.quota.on_poll_reply(sender, reply, now_ms)
         if self.backup and self.backup.primary == sender:
-            self.quota.on_primary_reply(answer)
-        if answer.alone and (forked := self.pair.split_brain()):
-            self._step_down(forked.text)
+            self.quota.on_primary_reply(reply)
+        if reply.alone and (split_brain := self.pair.split_brain()):
+            self._step_down(split_brain.text)
         if self.candidate and sender.store not in self.peers.not_voting:
-            self.candidate.on_poll_reply(sender, answer, now_ms)
+            self.candidate.on_poll_reply(sender, reply, now_ms)
 
     def _on_digest(self, sender: Member, digest: Digest, now_ms: int) -> None:
         self.peers.on_votes(sender.store, digest.votes)
@@ -469,12 +479,12 @@ class Replica:
             self._step_down(self.divergence.reason.text)
 
     def _may_vote_for(self, sender: Member) -> bool:
-        """Whether a majority, and `sender`, who would count its vote, have told this process what they remember of this
-        store.
+        """Return whether this store has passed the rollback check and may vote for or follow `sender` (M8).
 
-        A store that was copied or rolled back has lost promises, and the first answers expose it (food/core/peers.py).
-        The same applies to a store missing from its own member list: peers may hold a newer one. An empty store knows
-        no list.
+        A majority, and `sender` itself, must have reported what they remember of this store. A copied or rolled-back
+        store has lost promises, and the first poll replies expose it (peers.py). The check also applies to a store
+        that is missing from its own membership, because peers may hold a newer one. An empty store has no
+        membership.
         """
         local, known = self.local, self.peers.known
         if local.copied_from or sender.store not in known:
@@ -483,12 +493,15 @@ class Replica:
             return True
         if quorum.has_majority(local.voters, {local.store, *known}):
             return True
-        # While this node was away everybody else in its list may have been replaced: a majority of the nodes will do.
+        # Every other member may have been replaced while this node was down, so accept a majority of the nodes.
         nodes = {peer.member.node for peer in known.values()}
         return quorum.has_majority(local.nodes, {local.member.node, *nodes})
 
     def _on_seal(self, sender: Member, epoch: Epoch) -> None:
-        """Promise to refuse older epochs. Step down first; the answer leaves after the promise is durable."""
+        """Handle a vote request: step down and promise the epoch, or refuse it if it is stale.
+
+        The vote is sent only after the promise is durable.
+        """
         local = self.local
         if epoch.candidate != sender.store or not self._may_vote_for(sender) or self.divergence.reason:
             return None
@@ -506,7 +519,7 @@ class Replica:
         self.local.promise_epoch(epoch)
 
     def _refuse(self, sender: Member) -> None:
-        """Tells the sender of an older epoch which one is promised."""
+        """Send Refused, with the promised epoch, to the sender of a stale message, at most once per iteration."""
         if sender.store not in self._refused:
             self._refused.add(sender.store)
             led = self.backup is not None or self.primary is not None
@@ -520,20 +533,20 @@ class Replica:
             return
         if refused.led:
             self._step_down(f"superseded: {sender.node} follows a primary of epoch {refused.promise.number}")
-        elif primary.serving and not primary.draining and self._nobody_stands(now_ms):
+        elif primary.serving and not primary.draining and self._has_no_rival(now_ms):
             # The sender promised a candidate that failed, and would refuse this epoch for ever (PROTOCOL.md, P7).
             number = primary.epoch.number
             self.local.outbox.log("notice", f"epoch {number}: renewing, {sender.node} promised a candidate that failed")
             self._seal_again(primary, now_ms)
 
-    def _nobody_stands(self, now_ms: int) -> bool:
-        """Whether a majority answers this primary, and no candidate is among those that answer."""
+    def _has_no_rival(self, now_ms: int) -> bool:
+        """Return whether a quorum is responsive and no responsive peer is a candidate."""
         answering = self.peers.recent(now_ms, RESPONSIVE_MS)
         candidates = [peer for peer in answering.values() if peer.reply.role == Role.CANDIDATE]
         return not candidates and self.local.is_quorum({self.local.store, *answering})
 
     def _seal_again(self, primary: Primary, now_ms: int) -> None:
-        """A primary becomes a candidate for a newer epoch, without an order."""
+        """Step down and run for a newer epoch, without a promote from Pacemaker."""
         primary.step_down()
         self.primary = None
         self._promote_deadline_ms = now_ms + RENEW_MS
@@ -551,7 +564,7 @@ class Replica:
             self._caught_up_ms = now_ms
 
     def _backup_of(self, sender: Member, epoch: Epoch, now_ms: int) -> Backup | None:
-        """The Backup of this epoch, made if it is new. None if the sender was refused or ignored."""
+        """Return the follower state for the sender's epoch, creating it if needed; None if the sender is rejected."""
         local = self.local
         if epoch.candidate != sender.store or not self._may_vote_for(sender):
             return None
@@ -570,7 +583,7 @@ class Replica:
 
     def _on_fetched(self, sender: Member, message: FetchReply | Chunk, now_ms: int) -> None:
         if message.epoch != self.local.promise:
-            return  # a late answer, of an older epoch
+            return  # a late reply from an older epoch
         if self.backup and self.backup.primary == sender:
             if isinstance(message, FetchReply):
                 self.backup.on_append(message, now_ms)
@@ -580,15 +593,15 @@ class Replica:
                 self.backup.on_chunk(message, now_ms)
         elif self.candidate:
             if isinstance(message, FetchReply):
-                self.candidate.on_range(sender, message, now_ms)
+                self.candidate.on_fetch_reply(sender, message, now_ms)
             else:
                 self.candidate.on_chunk(sender, message, now_ms)
 
     def _on_fetch(self, sender: Member, message: Fetch | FetchChunk, now_ms: int) -> None:
-        """Sends a piece of the log or of a snapshot, as a candidate's donor or as this epoch's primary.
+        """Serve a request for entries or a snapshot chunk, as this epoch's primary or as a candidate's donor.
 
-        A primary that restarted sends nothing in its former epoch. What it published may never have reached its disk,
-        and its shorter log would cut what a backup has matched.
+        A restarted primary serves nothing in its former epoch. Entries that it published may never have reached its
+        disk, and its shorter log would truncate what a backup has matched.
         """
         if message.epoch != self.local.promise:
             return self._refuse(sender)
@@ -601,7 +614,7 @@ class Replica:
     # --- Time ---
 
     def tick(self, now_ms: int) -> None:
-        """Time passes. After a pause of this process, step with the waiting messages first."""
+        """Run all timers; after a process pause, call `step` with the queued messages first."""
         self.local.record_node_name()
         self.peers.tick(now_ms)
         self.pair.tick()
@@ -618,10 +631,10 @@ class Replica:
         if self.primary:
             self._tick_primary(self.primary, now_ms)
         self.commit_stall.tick(self.primary, now_ms)
-        self._note_who_serves(now_ms)
-        self._update_score(now_ms, role_changed=self._note_role(now_ms))
+        self._record_serving_primary(now_ms)
+        self._update_score(now_ms, role_changed=self._record_role(now_ms))
 
-    def _note_who_serves(self, now_ms: int) -> None:
+    def _record_serving_primary(self, now_ms: int) -> None:
         if self.primary and self.primary.serving:
             self.former_primary.record(self.local.member, self.primary.quorum_contact_ms(now_ms))
         elif self.backup:
@@ -629,7 +642,7 @@ class Replica:
 
     def _tick_primary(self, primary: Primary, now_ms: int) -> None:
         if not primary.serving and now_ms >= self._promote_deadline_ms:
-            self._step_down("no majority confirmed the barrier in the time given")
+            self._step_down("promotion timed out: no majority acknowledged the epoch's first entry")
         elif self._drain_until_ms is not None and (not primary.pending or now_ms >= self._drain_until_ms):
             self._step_down(None)
         elif not primary.draining and not self.divergence.reason:
@@ -638,7 +651,7 @@ class Replica:
                 self._raise_log_version(primary)
                 primary.revoke_expired_leases(now_ms)
 
-    # --- Two members: this one goes on alone, and takes the other one back in ---
+    # --- Two members: continue alone, and let the peer rejoin ---
 
     def _tick_pair(self, primary: Primary, now_ms: int) -> None:
         local = self.local
@@ -665,7 +678,7 @@ class Replica:
         self.local.outbox.log("warning", text)
 
     def _returning(self, primary: Primary, now_ms: int) -> Member | None:
-        """A member of a node that was away, once it has acknowledged the list that leaves it out, and has caught up."""
+        """Return an `away` node's member that may rejoin: it has acknowledged its removal and has caught up."""
         local, members = self.local, self.local.log.members
         if not members or not members.away or local.members_pending or not primary.serving:
             return None
@@ -675,9 +688,9 @@ class Replica:
         return next((m for m in away if primary.has_caught_up(m, index) and self.pair.may_rejoin(m, now_ms)), None)
 
     def _list_before_return(self, primary: Primary, now_ms: int) -> MemberList | None:
-        """The list before the last one, if the member that returned with the last one does not acknowledge it.
+        """Return a membership that undoes a rejoin which the returning member has not acknowledged in time (T7).
 
-        That list is not committed, so the member never counted: this one needs nobody's word to go on without it.
+        The rejoin is uncommitted, so that member never counted, and continuing without it needs no proof.
         """
         log, (index, since_ms) = self.local.log, primary.rejoin_index
         if index != log.members_index or not self.local.members_pending:
@@ -690,8 +703,8 @@ class Replica:
 
     # --- Promotion score ---
 
-    def _note_role(self, now_ms: int) -> bool:
-        """Logs a change of role. Returns whether there was one."""
+    def _record_role(self, now_ms: int) -> bool:
+        """Log a role change, and return whether there was one."""
         role = self.role
         if role == self._role:
             return False
@@ -700,7 +713,7 @@ class Replica:
         return True
 
     def _update_score(self, now_ms: int, role_changed: bool) -> None:
-        now = self._situation(now_ms)
+        now = self._score_inputs(now_ms)
         score = promotion_score(now)
         if score is None:
             return
@@ -710,11 +723,12 @@ class Replica:
             at_once, self._scored_adopted = at_once or adopted != self._scored_adopted, adopted
         self._score.update(score, now_ms, at_once)
 
-    def _situation(self, now_ms: int) -> ScoreInputs:
+    def _score_inputs(self, now_ms: int) -> ScoreInputs:
         local, primary = self.local, self.primary
         environment = local.environment
         leads = primary is not None and not primary.draining
-        # An uncommitted list may rule here only, and others may lead with the former one: see `extra_quorum_stores`.
+        # An uncommitted membership may be known only here, and others may lead with the former one: see
+        # `extra_quorum_stores`.
         needs_all = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
         isolated = primary is not None and leads and self._isolated(primary, now_ms)
         peers = {} if leads and not isolated else self.peers.recent(now_ms, environment.isolation_ms)
@@ -749,7 +763,7 @@ class Replica:
         )
 
     def _foreign(self, now_ms: int) -> Condition | None:
-        """Why this store must not lead here, if it belongs to another node or cluster, or has forked."""
+        """Return why this store must not lead: it belongs to another node or cluster, or there is a split brain."""
         node, another_cluster = (
             self.local.copied_from,
             self.peers.foreign_store_condition(now_ms, self.environment.isolation_ms),
@@ -759,10 +773,10 @@ class Replica:
         return another_cluster or self.pair.split_brain()
 
     def _in_sync(self, peers: Mapping[str, Peer], now_ms: int) -> bool:
-        """Whether this backup has what the primary has; without one, what the best log among those that answer has.
+        """Return whether this backup is caught up with the primary or, without one, with all responsive peers.
 
-        When a primary falls silent its backups stay in sync. If their scores fell then, and rose again during the
-        failover, Pacemaker would plan the failover again.
+        Backups stay in sync when their primary falls silent. If their scores dropped and rose again during the
+        failover, Pacemaker would recompute it.
         """
         if self.backup and now_ms - self.backup.received_ms <= self.environment.isolation_ms:
             caught_up_ms = now_ms if not self.backup.lag_entries else self._caught_up_ms
@@ -772,12 +786,15 @@ class Replica:
     # --- Effects ---
 
     def ready(self, now_ms: int) -> Ready:
-        """What is to be done now, after the steps of a turn. Call `saved` once a Save is durable, then this again."""
+        """Return the pending effects after this loop iteration's steps.
+
+        If they include a Save, make it durable, call `saved`, and then call this method again.
+        """
         assert not self.local.unloaded, "a snapshot was installed, and its state was not loaded"
-        if self.local.commit_target > self.local.commit:  # the last turn had to stop
+        if self.local.commit_target > self.local.commit:  # the last iteration ran out of budget while applying
             advance = self.primary.commit_and_reply if self.primary else self.local.advance
             advance(self.local.commit_target)
-        if self._note_role(now_ms):  # a Save has changed it since the tick
+        if self._record_role(now_ms):  # a Save has changed it since the tick
             self._update_score(now_ms, role_changed=True)
         self.watches.send_due_replies(now_ms, self._followed_ms)
         if self.primary:
@@ -787,13 +804,13 @@ class Replica:
             self.backup.acknowledge()
         self._refused.clear()
         self.local.enforce_view_budget()
-        if self._last_piece:
-            last_piece, self._last_piece = self._last_piece, None
-            self._on_fetched(*last_piece, now_ms)
+        if self._last_chunk:
+            last_chunk, self._last_chunk = self._last_chunk, None
+            self._on_fetched(*last_chunk, now_ms)
         return self.local.take_ready(now_ms)
 
     def saved(self, now_ms: int) -> None:
-        """The last Ready's Save is durable."""
+        """Notify the current role that the Save from the last Ready is durable."""
         if self.candidate:
             self.candidate.on_saved(now_ms)
             self._check_candidate(self.candidate, now_ms)

@@ -1,10 +1,10 @@
 """The local member's promise, log, commit index and state machine. Every durable change goes through here.
 
-A change is made in memory at once and noted in the turn's Save. So memory is never behind the disk, and nothing leaves
-the node before the disk has caught up: messages, answers and log lines wait in the outbox for that save.
+A change is made in memory immediately and recorded in the loop iteration's Save, so memory is never behind the disk.
+Messages, replies and log lines wait in the outbox until that save is durable.
 
-Invariants: the promise only rises; no entry at or below the commit index is ever cut. `commit` is what is committed and
-applied to the state in memory. On the disk, the state's tables trail it.
+Invariants: the promise only rises, and no entry at or below the commit index is ever truncated. `commit` is the last
+index that is both committed and applied in memory. The state tables on disk lag behind it.
 """
 
 from __future__ import annotations
@@ -41,27 +41,30 @@ FLUSH_ENTRIES = 2_000  # the state tables trail the log by at most about this mu
 FLUSH_BYTES = 8 * 1024 * 1024  # of entries. All rows that they changed are written in one transaction
 FLUSH_KEYS = 500  # more changed keys than entries. Clients wait for a flush, and a restore changes 50,000 a second
 FLUSH_MS = 1_000
-HISTORY_SAVE_BYTES = 16 * 1024 * 1024  # in one turn, and as much as new entries have. A deletion may hold far more
-KEEP_ENTRIES = 20_000  # entries that the state has already, kept for backups that fell behind
+HISTORY_SAVE_BYTES = 16 * 1024 * 1024  # per iteration, plus the size of new entries; one deletion may hold far more
+KEEP_ENTRIES = 20_000  # applied entries that are retained for lagging backups
 KEEP_BYTES = 64 * 1024 * 1024  # of memory that they may take
 KEEP_FOR_READER_BYTES = 512 * 1024 * 1024  # and while one is receiving a snapshot
 COMPACT_ENTRIES_MAX = 2_000  # removed at a time, besides as many as were flushed
 HASH_EVERY_ENTRIES = 1_000  # the state's hash is kept at each multiple of this index, to be compared with other nodes'
 HASHES_KEPT_MAX = 64
-BEAT_EVERY_ENTRIES = 4  # one large transaction takes up to 0.12 s, and many may be committed together
+# Between watchdog heartbeats: a large transaction takes up to 0.12 s, and many may commit at once.
+BEAT_EVERY_ENTRIES = 4
 FREED_ROWS_MAX = 100_000  # between two heartbeats
-LOST_REVISIONS = 10**9  # more than were ever given out by a store that an operator gave up: no client sees one twice
+LOST_REVISIONS = 10**9  # skipped after `survive`; more than an abandoned store can have issued, so none repeats
 
 
 class LogTooNew(Exception):
-    """The other nodes' log holds operations that this food does not know. The store is whole, and stays as it is."""
+    """The cluster's log version is newer than this release supports. The local store is intact and unchanged."""
 
     def __init__(self, version: int):
-        super().__init__(f"the cluster's log has version {version}, which this food does not know: update food here")
+        super().__init__(
+            f"the cluster's log has version {version}, which this release does not support: upgrade food here"
+        )
 
 
 class Recovered(NamedTuple):
-    """What the store gave back at the start of this process."""
+    """The durable state loaded from disk when this process started."""
 
     member: Member
     starts: int  # this start included
@@ -82,7 +85,8 @@ class ReplicaState:
         self.incarnation = incarnation(recovered.starts, nonce)
         self.environment = environment
         self.budget = budget  # the shell replaces it at a reload
-        self.feed_watchdog: Callable[[], None] = lambda: None  # for long work: it is no hang
+        # Called during long work, so that it is not taken for a hang.
+        self.feed_watchdog: Callable[[], None] = lambda: None
         self.bootstrap = Bootstrap(lambda: self.environment)
         self.outbox = Outbox()
         self.iteration = IterationBudget()
@@ -96,21 +100,22 @@ class ReplicaState:
         self.promotions = recovered.promotions
         self.keep_after: int | None = None  # somebody is about to fetch the entries after this index
         self.quorum_exemption: tuple[int, str] | None = (
-            None  # a store that has ended, and the list of two that it was in
+            None  # the number of a two-member list, and its terminated store
         )
         self._voters_of: MemberList | None = None
         self._voters: tuple[str, ...] = ()
         self._save = Save()
-        self._staged: tuple[Position, int] | None = None  # of which snapshot, and up to which piece
+        self._staged: tuple[Position, int] | None = None  # the staged snapshot's position and last chunk number
         self.staged_only = False  # its rows are not kept in memory: see `install`
         self.unloaded = False  # it was installed, and `state` is still the former one: see `load`
-        self.commit_target = 0  # Raft's commitIndex; ahead of `commit` only while `advance` has had to stop
+        self.commit_target = 0  # Raft's commitIndex; ahead of `commit` only while `advance` is out of budget
         self._flushed_ms = self._flushed_bytes = 0
         self._flushed_index = self.state.applied
-        self._postponed = 0  # for how many turns the flush has waited for the history
+        self._postponed = 0  # for how many iterations the flush has waited for the history
         self.state.recent.resize(budget.history)
-        # Durable before any other node hears of this incarnation. If a peer remembers one that is not noted here, the
-        # disk was copied or rolled back. Counting starts is not enough: an older copy could catch up by restarting.
+        # This must be durable before any peer hears of this incarnation. If a peer remembers one that is not recorded
+        # here, the disk was copied or rolled back. Counting starts is not enough: an older copy could catch up by
+        # restarting.
         self.record(f"{self.store} {self.starts}", self.starts, self.incarnation)
         self.require_version(recovered.state.log_version)
         for entry in recovered.log.between(recovered.log.base.index, recovered.log.last.index):
@@ -123,9 +128,9 @@ class ReplicaState:
         while self.commit < recovered.commit:
             self.advance(recovered.commit)
             self.iteration.end(budget.read_bytes_per_iteration)
-        _, self._noted_node = self.known_starts.get(f"{self.store} node", (0, ""))
-        if not self._noted_node and self.log.members:  # an older food has noted nothing
-            self._noted_node = self.log.members.node_of(self.store)
+        _, self._recorded_node = self.known_starts.get(f"{self.store} node", (0, ""))
+        if not self._recorded_node and self.log.members:  # older versions did not record the node name
+            self._recorded_node = self.log.members.node_of(self.store)
         self.record_node_name()
 
     @property
@@ -135,7 +140,7 @@ class ReplicaState:
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """Stores of the ruling list; none before the founding. Cached, because every message needs it."""
+        """The store IDs of the current membership, cached because every message needs them; empty before bootstrap."""
         if self.log.members is not self._voters_of:
             self._voters_of = self.log.members
             self._voters = self._voters_of.stores if self._voters_of else ()
@@ -143,39 +148,46 @@ class ReplicaState:
 
     @property
     def is_voter(self) -> bool:
-        """Whether this store votes under the ruling list."""
+        """Whether this store votes in the current membership."""
         return self.store in self.voters
 
     @property
     def copied_from(self) -> str:
-        """The node whose store this is, if Corosync has it beside this one: then this is a copy."""
-        return self._noted_node if self._noted_node in self.nodes and self._noted_node != self.member.node else ""
+        """The node that this store was copied from, or "" if it is no copy.
+
+        A store is a copy if it records the name of another node that is still in Corosync's list.
+        """
+        return (
+            self._recorded_node if self._recorded_node in self.nodes and self._recorded_node != self.member.node else ""
+        )
 
     def record_node_name(self) -> None:
-        """Notes in the store which node it belongs to, so that a copy of it can be told. Call it again and again: the
-        node may have been renamed, and its former name left Corosync's list only now."""
-        if self._noted_node != self.member.node and not self.copied_from:
-            self._noted_node = self.member.node
+        """Persist this node's name in the store, so that a copy on another node can be detected.
+
+        Call this periodically: after a rename, the former name may leave Corosync's list at any time.
+        """
+        if self._recorded_node != self.member.node and not self.copied_from:
+            self._recorded_node = self.member.node
             self.record(f"{self.store} node", self.starts, self.member.node)
 
     @property
     def members_pending(self) -> bool:
-        """Whether the ruling list is not committed yet."""
+        """Whether the current membership is still uncommitted."""
         return self.log.members_index > self.commit
 
     @property
     def committed_members(self) -> MemberList | None:
-        """The newest list that is committed."""
+        """The latest committed membership."""
         return self.log.members_at(self.commit)
 
     @property
     def extra_quorum_stores(self) -> tuple[str, ...]:
-        """Stores that an uncommitted list needs besides its own majority: those of the list of two that it follows.
+        """The stores needed in addition to a majority while a change from a two-member list is uncommitted (T6).
 
-        Either of the two may go on alone once the other one's process has ended. So until the new list is committed,
-        nobody may lead or commit without both. There are two exceptions. A store whose process has provably ended is
-        not needed. And if the new list names the missing node as `away`, its majority is enough: that node's process
-        had ended, or the list that took the node in was never committed.
+        Either of the two may continue alone once the other has terminated, so nobody may lead or commit without both
+        until the change is committed. There are two exceptions. A store whose process has provably terminated is not
+        needed. And if the new membership lists the missing node as `away`, its majority is enough: that node's
+        process had terminated, or its rejoin was never committed.
         """
         log = self.log
         if log.members is None or log.members_index <= self.commit:
@@ -189,11 +201,11 @@ class ReplicaState:
         return tuple(store for store in former.stores if (former.number, store) != self.quorum_exemption)
 
     def is_quorum(self, stores: Collection[str]) -> bool:
-        """Whether `stores` can elect a primary, or commit."""
+        """Return whether `stores` are enough to elect a primary or commit an entry."""
         return quorum.has_majority(self.voters, stores) and all(store in stores for store in self.extra_quorum_stores)
 
     def quorum_value(self, values: Mapping[str, int]) -> int:
-        """The greatest value that enough members have reached."""
+        """Return the greatest value, such as a matched index, that a quorum of stores has reached."""
         found = quorum.majority_value(self.voters, values)
         for store in self.extra_quorum_stores:
             found = min(found, values.get(store, 0))
@@ -201,18 +213,18 @@ class ReplicaState:
 
     @property
     def log_limits_bytes(self) -> tuple[int, int]:
-        """Return the memory that applied entries may take: normally, and while a peer is receiving a snapshot."""
+        """The memory that applied entries may take: normally, and while a peer is receiving a snapshot."""
         return min(KEEP_BYTES, self.budget.kept_log), min(KEEP_FOR_READER_BYTES, self.budget.reader_log)
 
     def peers(self) -> list[str]:
-        """Every other node worth talking to: those that Corosync names and those that vote."""
+        """Return the sorted names of all other nodes in Corosync's list or the current membership."""
         listed = {member.node for member in self.log.members.members} if self.log.members else set()
         return sorted((set(self.nodes) | listed) - {self.member.node})
 
     # --- Promise and log ---
 
     def promise_epoch(self, epoch: Epoch) -> None:
-        """Refuse everything older than `epoch` from now on. A number is promised once, to whoever asked first."""
+        """Promise to refuse all epochs older than `epoch`; each epoch number is promised only once."""
         assert epoch.number > self.promise.number, f"promise {epoch} after {self.promise}"
         self.promise = self._save.promise = epoch
 
@@ -225,16 +237,16 @@ class ReplicaState:
         self._save.entries += added
 
     def require_version(self, version: int) -> None:
-        """Raises LogTooNew if this food cannot apply a log of this version."""
+        """Raise LogTooNew if this release cannot apply the given log version."""
         if version > self.environment.log_version:
             raise LogTooNew(version)
 
     def merge(self, prev: Position, entries: Sequence[Entry], matched: int) -> int | None:
-        """Makes the log equal the sender's up to the last of `entries`, which follow `prev` in the sender's log.
+        """Merge `entries`, which follow `prev` in the sender's log, as in Raft's AppendEntries (Raft 5.3).
 
-        Returns that index, or None if `prev` is not here (a gap). Cuts only at a conflicting entry, in the same
-        transaction that appends its replacement (Raft 5.3), and never at or below the commit index. Nor does it cut
-        what is `matched` already: the conflicting entry comes from a late answer to an older Fetch.
+        Return the last index that now matches, or None if `prev` is missing. The log is truncated only at a
+        conflicting entry, in the transaction that appends its replacement, and never at or below the commit index. A
+        conflict at or below `matched` comes from a late reply to an older Fetch, and also returns None.
         """
         if prev.index > self.log.last.index or (prev.index > self.commit and not self.log.has(prev)):
             return None
@@ -261,17 +273,20 @@ class ReplicaState:
 
     @property
     def readers_must_wait(self) -> bool:
-        """Whether readers have had enough of this turn."""
+        """Whether reads have used up their budget for this loop iteration."""
         return self.iteration.readers_must_wait(self.state.work, self.budget.read_bytes_per_iteration)
 
     def enforce_view_budget(self) -> None:
-        """Gives up views while their old rows take too much: exports first, because a backup needs its snapshot."""
+        """Abort point-in-time views while the old rows that they retain exceed the memory budget.
+
+        Exports go first, because a backup node needs its snapshot.
+        """
         views = self.state.views
         while views and sum(view.kept_bytes for view in views) > self.budget.views:
             view = max((view for view in views if view.kept_bytes), key=lambda view: (view.is_export, view.kept_bytes))
             what = "an export" if view.is_export else "a snapshot for another node"
-            why = f"keys of {view.kept_bytes >> 20} MiB changed before it had read them"
-            self.outbox.log("warning", f"gave up {what}: {why}")
+            why = f"keys of {view.kept_bytes >> 20} MiB changed before they were read"
+            self.outbox.log("warning", f"aborted {what}: {why}")
             view.abort()
 
     def tick(self, now_ms: int) -> None:
@@ -280,7 +295,7 @@ class ReplicaState:
         self.state.recent.tick()
 
     def check_read_access(self, caller: bytes, op: object, args: list[Any]) -> Result | None:
-        """None if the caller may have this read answered now."""
+        """Return a refusal if the caller lacks permission for this read or an import blocks it, else None."""
         state = self.state
         if state.importing and op not in imports.KEYLESS_READS:
             return imports.IMPORT_IN_PROGRESS
@@ -291,7 +306,7 @@ class ReplicaState:
         )
 
     def query(self, op: object, args: list[Any]) -> Result:
-        """Answers a read of what is here, old or not."""
+        """Run a read against the local state, which may be stale."""
         if op == "export":
             return self.exports.query(self.state, args)
         if op == "history" and not args:
@@ -302,9 +317,9 @@ class ReplicaState:
         return result
 
     def advance(self, commit: int) -> list[tuple[int, Result]]:
-        """Raises the commit index and applies up to it. Returns the results of commands and member lists by index.
+        """Raise the commit index and apply entries up to it; return (index, result) for commands and memberships.
 
-        Stops early if that takes too long: `commit_target` then says how far to go on in the next turn.
+        Stop early if the iteration's budget runs out. The next iteration then continues to `commit_target`.
         """
         assert commit <= self.log.last.index, f"commit {commit} beyond the log's end {self.log.last.index}"
         self.commit_target = max(self.commit_target, commit)
@@ -336,7 +351,7 @@ class ReplicaState:
 
     def _on_committed_members(self, index: int, data: bytes) -> MemberList:
         members, former = unpack_members(data), self.log.members_at(index - 1)
-        # After a restart the list would need the stores of the former one again, which may be gone for good.
+        # Save the commit index now, or a restart would again need the former members, which may be lost.
         self._save.members_committed = True
         self.state.set_session_base(members.cluster)
         if former and members.cluster != former.cluster:
@@ -352,24 +367,24 @@ class ReplicaState:
 
     @property
     def installing(self) -> bool:
-        """Whether this turn's save installs the staged snapshot. Until it is done nothing else can be staged."""
+        """Whether the pending save installs the staged snapshot; nothing else can be staged until it is done."""
         return self._save.snapshot is not None
 
-    def stage(self, piece: StagedChunk) -> None:
-        """Stages a piece of a snapshot. Piece 0 discards the pieces of any other, so that two never mix."""
-        assert not self.installing, "the piece would be discarded with those that are being installed"
-        if piece.number == 0:
+    def stage(self, chunk: StagedChunk) -> None:
+        """Add a snapshot chunk to the pending save; chunk 0 discards earlier ones, so that snapshots never mix."""
+        assert not self.installing, "the chunk would be discarded with those that are being installed"
+        if chunk.number == 0:
             self._save.staged.clear()
             self.staged_only = False
         else:
-            assert self._staged == (piece.at, piece.number - 1), f"piece {piece.number} staged after {self._staged}"
-        self._save.staged.append(piece)
-        self._staged = piece.at, piece.number
+            assert self._staged == (chunk.at, chunk.number - 1), f"chunk {chunk.number} staged after {self._staged}"
+        self._save.staged.append(chunk)
+        self._staged = chunk.at, chunk.number
 
     def install(self, snapshot: SnapshotHeader, state: State) -> None:
-        """Replaces the state by the staged one, which is above the commit index, in one transaction.
+        """Replace the state with the staged snapshot, which must be above the commit index, in one transaction.
 
-        With `staged_only`, `state` lacks rows and is not used. Then this must be the last step before `take_ready`.
+        With `staged_only`, `state` lacks rows and is not used. This must then be the last step before `take_ready`.
         """
         at = snapshot.at
         assert at.index > self.commit, f"snapshot at {at.index} is not above commit {self.commit}"
@@ -383,7 +398,7 @@ class ReplicaState:
             self.load(lambda: state)
 
     def load(self, read: Callable[[], State]) -> None:
-        """Frees the former state, and only then takes the snapshot's. Nothing else may happen in between."""
+        """Free the old state, then replace it with the result of `read`; nothing else may run in between."""
         for view in [*self.state.views]:
             view.abort()  # they would keep it in memory
         rows = self.state.rows
@@ -402,14 +417,13 @@ class ReplicaState:
     # --- Records ---
 
     def record(self, key: str, number: int, text: str) -> None:
-        """Persist an entry of `known_starts`. peers.py records the starts of stores there, and quota.py other
-        quotas."""
+        """Persist a record in `known_starts`, which holds start counts, this node's name and the peers' quotas."""
         self.known_starts[key] = self._save.known_starts[key] = (number, text)
 
     # --- Effects ---
 
     def take_ready(self, now_ms: int) -> Ready:
-        """Everything wanted since the last call."""
+        """Return and clear the effects accumulated since the last call, including the Save if one is needed."""
         self.iteration.on_ready(self.state.work)
         self.exports.on_iteration(self.state.work)
         if not self.unloaded:
@@ -429,7 +443,7 @@ class ReplicaState:
         self._flushed_ms -= FLUSH_MS
 
     def _flush(self, now_ms: int) -> None:
-        """Now and then the state tables catch up with the log; then old entries can be removed."""
+        """Add the applied changes to the pending save when a flush is due, then compact the log."""
         behind, appended = self.state.applied - self._flushed_index, self.log.appended_bytes
         few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < min(FLUSH_BYTES, self.budget.replies)
         few = few and self.state.changed_keys < behind + FLUSH_KEYS
@@ -445,7 +459,10 @@ class ReplicaState:
         self._compact(COMPACT_ENTRIES_MAX + behind)
 
     def _save_history(self, bytes_max: int) -> bool:
-        """Returns whether the tables may advance: a start can use only a history that reaches them."""
+        """Add unsaved history to the pending save, and return whether the state tables may be flushed.
+
+        After a restart, the history is usable only if it reaches the tables' revision.
+        """
         recent = self.state.recent
         if self._postponed > 2 * recent.bytes_max // HISTORY_SAVE_BYTES:  # it grows faster than it is saved
             recent.skip_unsaved()
@@ -454,7 +471,7 @@ class ReplicaState:
         return not self._postponed
 
     def _compact(self, entries_max: int) -> None:
-        """Removes entries that nobody is likely to fetch, but few at a time, so that no turn takes long."""
+        """Discard old entries that no peer is likely to fetch, at most `entries_max` to keep the iteration short."""
         log, (kept, for_reader) = self.log, self.log_limits_bytes
         upto = max(self._flushed_index - KEEP_ENTRIES, log.compaction_index(kept, entries_max))
         if self.keep_after is not None:
@@ -463,5 +480,5 @@ class ReplicaState:
         if upto > log.base.index:
             log.compact(upto)
             members = log.members_at(upto)
-            assert members is not None, "what was committed was founded"
+            assert members is not None, "a committed log has a membership"
             self._save.compact = (log.base, members)

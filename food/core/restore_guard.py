@@ -1,10 +1,10 @@
 """Protect the leases that mark an unfinished restore (food/foodctl/backups/restore_steps.py).
 
-The primary decides before it appends a command, so what a committed entry does is the same as for any other lease.
+The primary decides before it appends a command, so a committed entry treats these leases like any other.
 
 Invariants:
-- While users are on, only the role root creates these leases or attaches keys to them. Only root and the shared key
-  revoke them: a restore with the shared key gives up the role root first.
+- While authentication is enabled, only the role root creates these leases or attaches keys to them. Only root and
+  the shared key revoke them: a restore with the shared key gives up the role root first.
 - While the shared key holds the role root on behalf of a restore, RESTORE_GRANT_LEASE exists.
 """
 

@@ -1,8 +1,8 @@
-"""Snapshots in pieces: read out at a donor, put together at a receiver.
+"""Split a snapshot into chunks on the sender, and reassemble it on the receiver.
 
-Piece 0 is the header: member list, revision, state hash, the number of sessions and leases together, and that of keys;
-from log version 2 on also the other numbers of the state. Later pieces have the items in the order of `View.items`. The
-donor and the position identify a snapshot; pieces of two never mix.
+Chunk 0 is the header: the membership, revision, state hash, number of sessions and leases, and number of keys. From
+log version 2 on, it also has the rest of `StateMetadata`. Later chunks hold the items in the order of `View.items`.
+The donor and the log position identify a snapshot, and chunks of different snapshots never mix.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from food.shared.unpack import NUMBER_MAX, is_int64, is_uint63, unpack_all, unpa
 CHUNK_BYTES_MAX = 1024 * 1024
 ITEM_PARTS_MAX = 8
 ROW_TYPES = (bytes, bytes, int, int, int, int), (bytes, bytes, int)
-ITEM_BYTES = 100  # handling an item takes as long as this many more bytes
-PASSED_BYTES = 10  # and passing over a key that does not belong to the snapshot, as long as these
+ITEM_BYTES = 100  # the processing cost of an item, expressed in bytes
+PASSED_BYTES = 10  # the cost of skipping a key that is not part of the snapshot
 
 
 class SnapshotHeader(NamedTuple):
-    """The header. The items themselves were staged before, piece by piece."""
+    """A snapshot's metadata; its items are staged separately, chunk by chunk."""
 
     at: Position
     members: MemberList
@@ -36,7 +36,7 @@ class SnapshotHeader(NamedTuple):
 
 
 class StagedChunk(NamedTuple):
-    """Items of the snapshot at `at`, staged until all are there. Number 0 has none, and discards all others."""
+    """The decoded items of one snapshot chunk, staged until all have arrived; chunk 0 clears the staging area."""
 
     at: Position
     number: int
@@ -45,7 +45,7 @@ class StagedChunk(NamedTuple):
 
 
 class SnapshotProgress(NamedTuple):
-    """Of a snapshot on its way."""
+    """The progress of a snapshot transfer, in keys."""
 
     keys: int
     total: int
@@ -53,7 +53,7 @@ class SnapshotProgress(NamedTuple):
 
 
 class SnapshotSender:
-    """A snapshot that is read out for one receiver. Keeps the last piece, in case its message was lost."""
+    """A snapshot being sent to one receiver; it keeps the last chunk for retransmission."""
 
     def __init__(self, at: Position, members: MemberList, view: View):
         self.at = at
@@ -62,14 +62,17 @@ class SnapshotSender:
         self._view = view
         revision, state_hash, *newer = view.numbers
         header = [pack_members(members), revision, state_hash, *view.size]
-        if view.numbers.log_version > 1:  # an older food refuses a header that it does not know
+        if view.numbers.log_version > 1:  # older versions reject a longer header
             header += newer
         self._number, self._data, self._final = 0, msgpack.packb(header), False
-        self.cost = 0  # of the last piece, in bytes
+        self.cost = 0  # of the last chunk, in bytes
         self.sent_keys, self.keys = 0, view.size[1]
 
     def chunk(self, epoch: Epoch, number: int, bytes_max: int = CHUNK_BYTES_MAX) -> Chunk | None:
-        """Piece `number`; None if it is neither the last one nor the next. One item may go beyond `bytes_max`."""
+        """Return chunk `number`, or None if it is neither the previous nor the next one or the view was aborted.
+
+        A chunk may exceed `bytes_max` by one item.
+        """
         if self._view.aborted:
             return None
         if number == self._number + 1 and not self._final:
@@ -79,7 +82,7 @@ class SnapshotSender:
         return Chunk(epoch, self.at, number, self._final, self._data)
 
     def _next(self, bytes_max: int) -> tuple[bytes, bool]:
-        """The next items, and whether they are the last. A piece may be empty."""
+        """Encode the next items, possibly none; return the data and whether the snapshot is complete."""
         size, keys, final, pack = 0, 0, True, self._packer.pack
         for item in self._items:
             if item:
@@ -102,23 +105,23 @@ class SnapshotSender:
 
     @property
     def kept_bytes(self) -> int:
-        """Of rows that have changed before they were read out."""
+        """The memory held by old versions of rows that changed before they were sent."""
         return self._view.kept_bytes
 
     @property
     def finished(self) -> bool:
-        """Whether the final piece was read out."""
+        """Whether the final chunk has been produced."""
         return self._final
 
     def close(self) -> None:
-        """Nothing more is read out, so rows that change need not be kept."""
+        """Close the snapshot's view, so that old versions of changed rows are no longer retained."""
         self._view.close()
 
 
 class SnapshotReceiver:
-    """A snapshot that is being received: staged piece by piece, and a state at the end.
+    """A snapshot being received, which validates each chunk and builds the state.
 
-    Raises ValueError if a piece is malformed or does not fit.
+    Its methods raise ValueError for a malformed or inconsistent chunk.
     """
 
     def __init__(self, at: Position, header: bytes):
@@ -132,61 +135,61 @@ class SnapshotReceiver:
                 self.snapshot = SnapshotHeader(at, unpack_members(members), numbers, records, keys)
             case _:
                 raise ValueError("not a header of a snapshot")
-        self._draft = StateBuilder()
+        self._builder = StateBuilder()
         self._last = b""
-        self._forgotten = 0  # keys
+        self._forgotten = 0  # keys dropped by `discard_rows`
 
     @property
     def received_keys(self) -> int:
-        return self._forgotten + self._draft.added
+        return self._forgotten + self._builder.added
 
     @property
     def size(self) -> int:
-        """Of the rows that are in memory, as the quota counts them."""
-        return self._draft.bytes + KEY_BYTES * self._draft.added
+        """The size of the rows held in memory, as the quota counts it."""
+        return self._builder.bytes + KEY_BYTES * self._builder.added
 
     def discard_rows(self) -> None:
-        """Keeps only what `finish` needs to check the snapshot. The state that it returns lacks these rows."""
-        draft = self._draft
-        self._forgotten += draft.added
-        draft.rows, draft.added, draft.bytes = {}, 0, 0
-        for keys in draft.leased.values():
+        """Drop the received rows from memory, keeping only what `finish` needs to validate the snapshot."""
+        builder = self._builder
+        self._forgotten += builder.added
+        builder.rows, builder.added, builder.bytes = {}, 0, 0
+        for keys in builder.leased.values():
             keys.clear()
 
     def begin(self) -> StagedChunk:
-        """The piece that discards everything staged before."""
+        """Return the empty chunk 0, which discards everything staged before."""
         return StagedChunk(self.at, 0, [], [])
 
     def add(self, chunk: Chunk) -> StagedChunk:
-        """Takes the next piece; returns what is to be staged."""
-        assert chunk.number == self.next and chunk.at == self.at, "pieces of different snapshots never mix"
+        """Decode and validate the next chunk, and return its items for staging."""
+        assert chunk.number == self.next and chunk.at == self.at, "chunks of different snapshots never mix"
         self.next += 1
-        piece = StagedChunk(self.at, chunk.number, [], [])
+        staged = StagedChunk(self.at, chunk.number, [], [])
         for item in unpack_all(chunk.data, ITEM_PARTS_MAX):
             if type(item) is list and tuple(map(type, item)) in ROW_TYPES:  # `match` takes three times as long
                 unsigned = item[2:5]  # all numbers but the lease
                 if item[0] <= self._last or min(unsigned) < 0 or max(item[2:]) > NUMBER_MAX:
                     raise ValueError("not the next item of a snapshot")
                 self._last = item[0]
-                self._draft.add(*item)
-                piece.rows.append(tuple(item))
+                self._builder.add(*item)
+                staged.rows.append(tuple(item))
                 continue
             match item:
-                case [int(number), bytes(packed)] if is_int64(number) and number not in self._draft.records:
-                    self._draft.records[number] = packed
-                    piece.records.append((number, packed))
+                case [int(number), bytes(packed)] if is_int64(number) and number not in self._builder.records:
+                    self._builder.records[number] = packed
+                    staged.records.append((number, packed))
                 case _:
                     raise ValueError("not the next item of a snapshot")
-        return piece
+        return staged
 
     def finish(self) -> State:
-        """The state, after the final piece."""
-        draft, snapshot = self._draft, self.snapshot
-        if (len(draft.records), self.received_keys) != (snapshot.records, snapshot.keys):
+        """Check the item counts against the header after the final chunk, and return the restored state."""
+        builder, snapshot = self._builder, self.snapshot
+        if (len(builder.records), self.received_keys) != (snapshot.records, snapshot.keys):
             raise ValueError(
-                f"{len(draft.records)} sessions and leases and {self.received_keys} keys,"
+                f"{len(builder.records)} sessions and leases and {self.received_keys} keys,"
                 f" announced: {snapshot.records} and {snapshot.keys}"
             )
         state = State()
-        state.restore(self.at.index, snapshot.numbers, draft)
+        state.restore(self.at.index, snapshot.numbers, builder)
         return state

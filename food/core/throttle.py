@@ -1,9 +1,9 @@
-"""How fast a primary feeds those who catch up, and in how large pieces. Its time belongs to its clients first.
+"""Throttle the catch-up traffic of a primary, so that its clients come first.
 
-- The rate follows from how long writes wait. It rises while they wait about as long as usual, and falls when they wait
-  longer, but never below a floor: until a node has caught up, the cluster has one disk less.
-- Clients wait while a piece is put together. So it takes about as long as their own requests did since the last one.
-- Heartbeats and acknowledgements wait behind a piece on the network. So it has what the link carries in ROUND_MS.
+- The rate adapts to write latency. It rises while latency is near its baseline and falls otherwise, but never below
+  a minimum: until a node has caught up, the cluster has one copy less.
+- Clients wait while a chunk is built, so a chunk takes about as long as their own requests did since the last one.
+- Heartbeats and Acks queue behind a chunk on the network, so a chunk holds what the link carries in ROUND_MS.
 """
 
 from __future__ import annotations
@@ -11,44 +11,44 @@ from __future__ import annotations
 from food.core.replica_state import ReplicaState
 
 KIB = 1024
-BYTES_PER_MS = 8 * KIB  # the floor, to all readers together; every item counts ITEM_BYTES besides its own bytes
+BYTES_PER_MS = 8 * KIB  # the minimum rate, for all readers together; each item also counts ITEM_BYTES
 BURST_BYTES = 2048 * KIB  # more than clients write between two ticks, or a reader would never catch up
-SPEEDUP_FIRST, SPEEDUP_MAX = 4, 64  # times the floor
-JUDGE_MS = 100  # how often the writes' wait is looked at
+SPEEDUP_FIRST, SPEEDUP_MAX = 4, 64  # multiples of the minimum rate
+JUDGE_MS = 100  # how often write latency is evaluated
 SLOWDOWN_FACTOR, SLOWDOWN_MS = (
     1.3,
     0.5,
-)  # a mean wait is felt if it exceeds the usual one by this factor, and then by this time
+)  # mean latency is degraded if it exceeds the baseline times this factor, plus this time
 
-ROUND_MS = 100  # from a piece to the request for the next
+ROUND_MS = 100  # the target time from sending a chunk to the request for the next
 WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 256 * KIB, 4096 * KIB
-ON_ITS_WAY_MS = 128  # for each quarter of the window: at the least window, that is a link of 4 Mbit/s
-SMALL_CHUNK_BYTES = 64 * KIB  # of a piece, however little the clients do: about a third of a millisecond
-BYTES_PER_WRITE, BYTES_PER_WAITED_MS = 8 * KIB, 4 * KIB  # more for each write and millisecond since the last piece
+ON_ITS_WAY_MS = 128  # per quarter of the window: at the smallest window, that is a link of 4 Mbit/s
+SMALL_CHUNK_BYTES = 64 * KIB  # the minimum chunk size: about a third of a millisecond of work
+BYTES_PER_WRITE, BYTES_PER_WAITED_MS = 8 * KIB, 4 * KIB  # added per write and millisecond since the last chunk
 CLIENTS_MS = 2_000  # after their last request, clients count as present
 
 
 class CatchUpThrottle:
-    """A budget in bytes for all readers."""
+    """A token bucket, in bytes, shared by all nodes that are catching up."""
 
     def __init__(self, local: ReplicaState):
         self._local = local
-        self._budget_bytes = BURST_BYTES  # below 0 after a piece that was larger than what was left
+        self._budget_bytes = BURST_BYTES  # negative after a chunk larger than the remainder
         self._refilled_ms: int | None = None
         self._appended_bytes = local.log.appended_bytes  # at the last refill
         self.speedup: float = SPEEDUP_MAX
-        self._turn = (0, 0)  # when the last one was, and how many entries it left uncommitted
+        self._last_iteration = (0, 0)  # the last iteration's time, and how many entries it left uncommitted
         self._judged = (0, local.commit)  # when, and the commit index then
         self._waited_ms = 0  # since then, by all entries together
         self._spent = False  # since then
-        self._usual_ms = 0.0  # the mean wait while nobody is fed
+        self._baseline_ms = 0.0  # the mean write latency without catch-up traffic
         self._work = (-CLIENTS_MS, local.state.work)  # when `State.work` last changed, and to what
 
     def record_iteration(self, now_ms: int) -> None:
-        """Little's law gives the writes' mean wait without a time for each."""
-        turn_ms, uncommitted = self._turn
-        self._waited_ms += uncommitted * min(now_ms - turn_ms, JUDGE_MS)
-        self._turn = now_ms, self._local.log.last.index - self._local.commit
+        """Accumulate the time that uncommitted entries have waited, which gives mean latency by Little's law."""
+        iteration_ms, uncommitted = self._last_iteration
+        self._waited_ms += uncommitted * min(now_ms - iteration_ms, JUDGE_MS)
+        self._last_iteration = now_ms, self._local.log.last.index - self._local.commit
 
     def tick(self, now_ms: int) -> None:
         local, (judged_ms, commit) = self._local, self._judged
@@ -59,9 +59,9 @@ class CatchUpThrottle:
         writes = local.commit - commit
         mean_ms = self._waited_ms / max(1, writes)
         if not self._spent:
-            self._usual_ms += (mean_ms - self._usual_ms) / 8 if writes else 0
+            self._baseline_ms += (mean_ms - self._baseline_ms) / 8 if writes else 0
             self.speedup = min(SPEEDUP_FIRST, SPEEDUP_MAX) if writes else SPEEDUP_MAX
-        elif mean_ms > SLOWDOWN_FACTOR * self._usual_ms + SLOWDOWN_MS:
+        elif mean_ms > SLOWDOWN_FACTOR * self._baseline_ms + SLOWDOWN_MS:
             self.speedup = max(1, self.speedup / 2)
         else:
             self.speedup = min(SPEEDUP_MAX, self.speedup * 1.5)
@@ -71,7 +71,10 @@ class CatchUpThrottle:
         return now_ms - self._work[0] < CLIENTS_MS
 
     def allows(self, now_ms: int) -> bool:
-        """What was appended meanwhile is added to the budget, or a reader would never catch up with a fast writer."""
+        """Refill the byte budget, and return whether any of it is left.
+
+        Newly appended bytes are added too, or a reader would never catch up with a fast writer.
+        """
         passed_ms = now_ms - (now_ms if self._refilled_ms is None else self._refilled_ms)
         appended_bytes = self._local.log.appended_bytes
         more = int(passed_ms * BYTES_PER_MS * self.speedup) + appended_bytes - self._appended_bytes
@@ -80,24 +83,27 @@ class CatchUpThrottle:
         return self._budget_bytes > 0
 
     def spend(self, size: int) -> None:
-        """The debt is bounded: what was sent without regard to the budget need not be waited for afterwards."""
+        """Deduct `size` bytes from the budget, capping the debt so that urgent sends do not cause a long wait."""
         self._budget_bytes = max(self._budget_bytes - size, -BURST_BYTES)
         self._spent = True
 
 
 class ReaderLink:
-    """The way to one reader, which asks for one piece at a time, and asks again if that takes long."""
+    """Flow control for one catching-up node, which requests one chunk at a time and retries after a timeout."""
 
     def __init__(self, local: ReplicaState, now_ms: int):
         self._local = local
         self.requested_ms = self.sent_ms = now_ms
         self._window_bytes = WINDOW_BYTES_MIN
-        self._asked: object = None  # for the piece that may be on its way
+        self._asked: object = None  # the request whose reply may be in flight
         self._sent_bytes = 0
         self._log = local.log.last.index, local.log.appended_bytes  # at that time
 
     def is_in_flight(self, asked: object, now_ms: int) -> bool:
-        """Takes a request. On a slow link, a second copy of its piece would only delay the next one."""
+        """Record a fetch request, and return whether it is a retry whose reply is probably still in flight.
+
+        On a slow link, a second copy would only delay the next chunk. A new request adjusts the window size.
+        """
         self.requested_ms, passed_ms = now_ms, now_ms - self.sent_ms
         if asked == self._asked:
             return passed_ms < 4 * self._sent_bytes // self._window_bytes * ON_ITS_WAY_MS
@@ -108,7 +114,10 @@ class ReaderLink:
         return False
 
     def chunk_bytes(self, now_ms: int, gentle: bool) -> int:
-        """At least twice what was written since the last piece, so that the reader gains on the writers."""
+        """Return the next chunk's size limit, which is smaller if `gentle` is set to protect client latency.
+
+        It is at least twice what was written since the last chunk, so that the reader gains on the writers.
+        """
         log, (index, appended_bytes) = self._local.log, self._log
         size = self._window_bytes
         if gentle:

@@ -1,12 +1,11 @@
-"""Watches: clients that wait for changes of some keys.
+"""Serve watches as long polls for changes to a key range.
 
-A watch asks what has changed after a revision. Any node answers it: at once if something has, otherwise as soon as
-something does, or after a while with the revision alone. The client then asks again from that revision on. So no node
-keeps a queue for anybody. A client that is slow, or that goes on at another node, asks later and still misses nothing,
-as long as what it missed is among the recent changes.
+A watch requests the changes after a revision, from any node. The node replies as soon as there are any, or after a
+timeout with only the revision. The client then sends a new watch from that revision, so nodes keep no per-client
+queue. A client that is slow or switches nodes misses nothing, as long as the history still has the changes.
 
-A turn must not take long, however many clients watch, and however far behind they are. So the search through what a new
-watch has missed may take several turns, and what is new in a turn is searched once for all watches.
+A loop iteration must stay short however many clients watch and however far behind they are. So the history scan for
+a new watch may span several iterations, and each iteration's new changes are scanned once for all watches.
 """
 
 from __future__ import annotations
@@ -28,14 +27,12 @@ from food.core.state.transaction import Span, span_contains
 from food.shared.queries import WatchResult
 from food.shared.unpack import is_uint63
 
-WAIT_MS = 1_000  # then a watch is answered even if nothing has changed
+WAIT_MS = 1_000  # then a watch gets a reply even if nothing has changed
 WATCHES_MAX = 20_000
-EVENTS_BYTES_MAX = (
-    128 * 1024
-)  # an answer ends with the revision that takes it beyond this: 1,000 small ones, as in etcd
+EVENTS_BYTES_MAX = 128 * 1024  # a reply ends with the revision that exceeds this: 1,000 small events, as in etcd
 REPLY_BYTES_MAX = 11 * 1024 * 1024  # a single revision may be that large; clients take 12 MiB (food/client/retry.py)
 EVENT_BYTES = 50
-SCAN_BACK_MAX = 10_000  # changes that are looked at in one turn for watches that are new: about 20 ms
+SCAN_BACK_MAX = 10_000  # changes scanned per iteration for new watches: about 20 ms
 
 NOT_FOLLOWING = Result(
     "no_quorum", {"text": "this node does not follow a primary, so it would miss changes: ask another node"}
@@ -47,7 +44,7 @@ AFTER, REVISION = attrgetter("after"), attrgetter("revision")
 class Watch:
     request: object
     keys: Span
-    after: int  # what has changed after this revision is asked for; rises while a search finds nothing
+    after: int  # changes after this revision are wanted; rises while a scan finds nothing
     before: bool  # whether each event also has the row before the change
     since_ms: int
     caller: bytes
@@ -55,7 +52,7 @@ class Watch:
 
 
 class ChangesByKey:
-    """What has changed during some revisions, to be found by key."""
+    """The changes of a range of revisions, indexed by key."""
 
     def __init__(self, changes: Iterable[Change], revision: int = 0):
         self._all = [*changes]
@@ -68,7 +65,7 @@ class ChangesByKey:
         self._found: dict[Span, list[Change]] = {}  # many clients watch the same keys
 
     def of(self, keys: Span) -> list[Change]:
-        """What concerns these keys, oldest first."""
+        """Return the changes to keys in the range `keys`, oldest first."""
         if keys not in self._found:
             first, end = keys
             start, stop = bisect_left(self.keys, first), len(self.keys) if end is None else bisect_left(self.keys, end)
@@ -80,22 +77,25 @@ class ChangesByKey:
 class Watches:
     def __init__(self, local: ReplicaState):
         self._local = local
-        self._new: list[Watch] = []  # not everything that these have missed has been searched yet
+        self._new: list[Watch] = []  # watches whose history scan is incomplete
         self._waiting: dict[Span, dict[Watch, None]] = {}  # these have missed nothing up to the revision `_seen`
         self._seen = 0
         self._ranges: dict[Span, None] = {}  # the keys of `_waiting` that are more than one key
         self._in_order: deque[Watch] = deque()  # both kinds, oldest first, and some that were answered already
-        self._left_bytes = 0  # that this turn's answers may still take. Then watches wait for the next one
+        self._left_bytes = 0  # the reply budget left in this iteration
         self._open = 0  # how many were not answered yet
 
     def add(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
-        """`args` are [cluster, from, to, after], and True if events shall have the rows before them; or [from, to],
-        which is answered at once with the revision to begin with."""
+        """Register a watch request, or reply immediately if it cannot wait.
+
+        `args` is [cluster, from, to, after], optionally followed by True to include each event's previous row. The
+        short form [from, to] gets an immediate reply with the revision to start from.
+        """
         match args:
-            case [bytes(), _] if self._local.state.importing:  # one that has begun waits, and is told "compacted"
+            case [bytes(), _] if self._local.state.importing:  # a running watch waits, and later gets "compacted"
                 result = IMPORT_IN_PROGRESS
             case [bytes(), end] if end is None or type(end) is bytes:
-                result = self._for(caller, (args[0], end), self._watched(self._local.state.revision, []))
+                result = self._authorize(caller, (args[0], end), self._watched(self._local.state.revision, []))
             case [str(cluster), bytes(first), end, after, *more] if (
                 (end is None or type(end) is bytes) and is_uint63(after) and [*map(type, more)] in ([], [bool])
             ):
@@ -121,13 +121,13 @@ class Watches:
 
     @property
     def budget_exhausted(self) -> bool:
-        """Whether the last turn had no room for all answers."""
+        """Whether the last loop iteration ran out of bytes for watch replies."""
         return self._left_bytes <= 0 and bool(self._new) and bool(self._in_order)
 
     def send_due_replies(self, now_ms: int, followed_ms: int) -> None:
-        """Answers the watches whose keys have changed, and those that have waited long enough.
+        """Reply to the watches whose keys have changed or whose wait has timed out.
 
-        `followed_ms`: when this node last had all that a primary had.
+        `followed_ms` is when this node was last caught up with a primary.
         """
         state = self._local.state
         if not self._in_order:
@@ -150,10 +150,13 @@ class Watches:
         while self._in_order and (self._in_order[0].answered or now_ms - self._in_order[0].since_ms >= WAIT_MS):
             self._expire(self._in_order.popleft())
 
-    # --- What is new in this turn, for the watches that wait ---
+    # --- New changes, for the waiting watches ---
 
     def _scan_changes(self) -> None:
-        """Costs as much as there is to tell, and little for each range that is watched."""
+        """Notify the waiting watches of changes since the last scan.
+
+        The cost is proportional to the events sent, plus a little for each watched range.
+        """
         changes = ChangesByKey(self._local.state.recent.after(self._seen))
         for key in changes.keys:
             if (one := (key, key + b"\0")) in self._waiting:
@@ -177,10 +180,10 @@ class Watches:
                 self._reply(watch, self._result(later, self._local.state.revision, watch.before))
 
     def _result(self, found: Sequence[Change], revision: int, with_before: bool) -> Result:
-        """All that concerns a watch up to `revision`, or as much as fits: whole revisions only.
+        """Build a watch reply from the changes up to `revision`, or from as many whole revisions as fit.
 
-        With the row before, an event is [event, row]. The row is nil if there was none, if it was compacted, or if one
-        revision changed so much that the answer would be too large.
+        If `with_before` is set, an event is [event, previous row]. The row is nil if there was none, if it was
+        compacted, or if one revision changed so much that the reply would be too large.
         """
         events, size, told = list[Any](), 0, 0
         for change in found:
@@ -207,7 +210,10 @@ class Watches:
     # --- What has changed since the revision that a new watch names ---
 
     def _scan_history(self) -> None:
-        """After a failover many clients come at once. So they share one search, which begins at the oldest revision."""
+        """Scan the history for changes that new watches have missed, within this iteration's budget.
+
+        Many clients reconnect at once after a failover, so they share one scan that starts at the oldest revision.
+        """
         look, tell = SCAN_BACK_MAX, SCAN_BACK_MAX  # how many changes may still be looked at and told in this turn
         for watch in self._new:
             if not watch.answered and (refusal := self._compacted(watch.after)):
@@ -221,19 +227,19 @@ class Watches:
             while at < len(new) and new[at].after <= revision and tell > 0 and self._left_bytes > 0:
                 found = _after(changes.of(new[at].keys), new[at].after)
                 tell -= 1 + len(found)
-                self._go_on(new[at], found, revision)
+                self._advance_watch(new[at], found, revision)
                 at += 1
         self._new += new[at:]
 
     def _compacted(self, after: int) -> Result | None:
-        """The answer, if this node cannot tell all that has changed for somebody who knows this revision."""
+        """Return a "compacted" result if this node cannot list all changes after revision `after`, else None."""
         recent = self._local.state.recent
         if after < self._local.state.imported.since:  # a key may have gone back to an older revision
             text = f"the keys were imported after revision {after}: read them again"
             return Result("compacted", {"text": text, "revision": recent.since, "everywhere": 1})
         if jump := recent.jump_containing(after):
             text = f"this cluster never had revision {after}: read the keys again"
-            # An older food does not notice it, so the client must not ask on.
+            # Older versions do not detect this, so the client must not try other nodes.
             return Result("compacted", {"text": text, "revision": max(recent.since, jump.end - 1), "everywhere": 1})
         if after < recent.since:
             text = f"changes up to revision {recent.since} are gone here: ask another node, or read the keys again"
@@ -241,7 +247,7 @@ class Watches:
         return None
 
     def _changes_for(self, watch: Watch, most: int) -> ChangesByKey:
-        """The next revisions, until they fill this watch's answer or have at least `most` changes."""
+        """Return the next whole revisions for a watch, until they fill its reply or hold at least `most` changes."""
         changes, size = list[Change](), 0
         for change in self._local.state.recent.after(watch.after):
             is_enough = len(changes) >= most or size > EVENTS_BYTES_MAX
@@ -252,8 +258,8 @@ class Watches:
                 size += _size(change)
         return ChangesByKey(changes, self._local.state.revision)
 
-    def _go_on(self, watch: Watch, found: list[Change], revision: int) -> None:
-        """`found` is what concerns the watch up to `revision`."""
+    def _advance_watch(self, watch: Watch, found: list[Change], revision: int) -> None:
+        """Reply with the changes `found` up to `revision`; if there are none, requeue the watch or let it wait."""
         if found:
             self._reply(watch, self._result(found, revision, watch.before))
         elif revision < self._local.state.revision:
@@ -264,12 +270,12 @@ class Watches:
             if not _is_one_key(watch.keys):
                 self._ranges[watch.keys] = None
 
-    # --- Answers ---
+    # --- Replies ---
 
     def _reply(self, watch: Watch, result: Result) -> None:
         watch.answered = True
         self._open -= 1
-        self._local.outbox.reply(watch.request, self._for(watch.caller, watch.keys, result))
+        self._local.outbox.reply(watch.request, self._authorize(watch.caller, watch.keys, result))
         self._stop_waiting(watch)
 
     def _stop_waiting(self, watch: Watch) -> None:
@@ -279,10 +285,11 @@ class Watches:
                 del self._waiting[watch.keys]
                 self._ranges.pop(watch.keys, None)
 
-    def _for(self, caller: bytes, keys: Span, result: Result) -> Result:
-        """Each answer is judged by the users as they are now, so no change after a withdrawal is told.
+    def _authorize(self, caller: bytes, keys: Span, result: Result) -> Result:
+        """Return `result` if the caller may still read `keys`, else a refusal, so that revocations apply at once.
 
-        A gateway follows all keys for all its clients, and must judge them anew when the users' hash changes.
+        A gateway watches all keys for its clients. It also gets the user table's hash, and rechecks their
+        permissions when that changes.
         """
         access = self._local.state.access
         if not access.in_use:
@@ -296,7 +303,7 @@ class Watches:
             return
         if watch.after > self._local.state.revision:
             self._reply(watch, Result("no_quorum", {"text": "this node has not caught up: ask another one"}))
-        else:  # if it is still new, what it has missed was looked at up to `after`
+        else:  # a new watch's history was scanned only up to `after`
             revision = self._seen if watch in self._waiting.get(watch.keys, {}) else watch.after
             self._reply(watch, self._watched(revision, []))
 
