@@ -200,7 +200,7 @@ class Candidate:
         nodes = local.bootstrap.nodes
         different = next((m.node for m, answer in sorted(sealed.items()) if answer.nodes != nodes), None)
         if different:
-            self.failed = f"{different} has a different node list than {', '.join(nodes)}: not bootstrapping"
+            self.failed = f"{different} has another node list than {', '.join(nodes)}: not bootstrapping"
             return
         if sorted(member.node for member in sealed) != list(nodes):
             return

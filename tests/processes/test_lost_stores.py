@@ -70,7 +70,7 @@ def test_a_founding_needs_the_command_and_its_yes(node: RealNode, capsys: pytest
     assert node("stop") == OK
     shutil.rmtree(node.data_dir)
     _, *words = commands(restart_and_wait(node))[3].split()
-    assert node("promote") != OK and "n1 had a store: not founding" in node.reason
+    assert node("promote") != OK and "n1 had a store: not bootstrapping" in node.reason
     assert node("stop") == OK and node("start") == OK
     here = ["--endpoints", str(node.run_dir / "client.sock")]
     assert foodctl([*here, *words]) == 6
@@ -114,7 +114,7 @@ def test_a_released_food_founds_nothing_with_a_node_whose_store_was_set_aside(tm
         eventually("n1 waits", lambda: WAITS in report(n1)["self"]["why"])
         eventually("n2 waits", lambda: "it had a store, see its food-state" in report(n2)["self"]["why"])
         assert (n1.score, n2.score) == (None, None)
-        assert "not founding" in n2.request("promote")["reason"]
+        assert "not bootstrapping" in n2.request("promote")["reason"]
         assert n2.request("demote")["rc"] == OK
         words = ["--endpoints", ",".join(cluster.endpoints), "--timeout", "1", "member", "found", "n1", "n2", "--yes"]
         eventually("it is ready", lambda: foodctl(words) and n2.score is not None)

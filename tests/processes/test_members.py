@@ -135,7 +135,7 @@ def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture
         foodctl(cluster, "found", "n1", code=6)
         assert "already bootstrapped: member list 1 is n1, n2" in capsys.readouterr().err
         refused = ask(n1, [0, "m", ["found", ["n1"]]])
-        assert refused == [0, "refused", {"text": "n1 has a log: its cluster is founded already"}]
+        assert refused == [0, "refused", {"text": "n1 has a log: its cluster is already bootstrapped"}]
         n3.start()
         eventually("it is a learner", lambda: "foodctl member add n3" in why(n3))
         n2.kill(signal.SIGSTOP)  # as if it were just starting

@@ -43,7 +43,7 @@ def test_a_new_operation_comes_into_use_with_the_last_member_that_is_updated() -
             n1.program = None
             n1.start()
             eventually("an older food refuses a log that it does not know", lambda: n1.exiting)
-            assert f"log has version {NEXT}, which this food does not know: update food here" in str(n1.exiting)
+            assert f"log has version {NEXT}, which this release does not support: upgrade food here" in str(n1.exiting)
             n1.kill()
             n1.program = n2.program
             n1.start()

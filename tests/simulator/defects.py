@@ -143,7 +143,7 @@ def rolled_back_store_votes(original: Any, self: Replica, sender: Member, messag
         original(self, sender, message, now_ms)
 
 
-@defect(Replica, "_on_ask")
+@defect(Replica, "_on_poll")
 def introduced_before_it_was_checked(original: Any, self: Replica, sender: Member, ask: Any, now_ms: int) -> None:
     """A copied store then overwrites what the others remember of the true one, and is not recognised."""
     heard = self.peers.known
@@ -279,7 +279,7 @@ def founded_with_a_node_missing() -> list[Any]:
             self._sealed = {store: sealed._replace(nodes=nodes) for store, sealed in self._sealed.items()}
         original(self, *args)
 
-    return [replaced(Candidate, "_may_proceed", enough), replaced(Candidate, "_found_cluster", found)]
+    return [replaced(Candidate, "_may_proceed", enough), replaced(Candidate, "_try_bootstrap", found)]
 
 
 @defect_of_several
@@ -292,7 +292,7 @@ def founded_although_a_log_is_there() -> list[Any]:
     return [replaced(Candidate, "on_poll_reply", blank), replaced(Candidate, "on_sealed", blank)]
 
 
-@defect(Candidate, "_found_cluster")
+@defect(Candidate, "_try_bootstrap")
 def a_promise_ends_blankness(original: Any, self: Candidate, *args: Any) -> None:
     if self._local.promise.number == 1:
         original(self, *args)
@@ -602,7 +602,7 @@ def list_answered_at_its_append(
     return refused
 
 
-@defect(Candidate, "_found_cluster")
+@defect(Candidate, "_try_bootstrap")
 def founders_not_compared(original: Any, self: Candidate) -> None:
     nodes = self._local.bootstrap.nodes
     self._sealed = {store: sealed._replace(nodes=nodes) for store, sealed in self._sealed.items()}
@@ -903,7 +903,7 @@ def the_history_shrinks_in_silence(original: Any, self: RecentChanges) -> None:
 # --- Users ---
 
 
-@defect(Watches, "_for")
+@defect(Watches, "_authorize")
 def a_watch_is_judged_only_at_its_beginning(original: Any, self: Watches, caller: Any, keys: Any, result: Any) -> Any:
     return result
 
@@ -999,12 +999,12 @@ class TakesListsForCommitted:
         return getattr(self._local, name)
 
 
-@defect(Peers, "_note_start")
+@defect(Peers, "_record_start")
 def a_later_process_is_not_noticed(original: Any, self: Peers, sender: Member, incarnation: str) -> None:
     """The proven end of a former process serves for its successor."""
 
 
-@defect(Peers, "_note_start")
+@defect(Peers, "_record_start")
 def a_late_question_counts_as_the_latest(original: Any, self: Peers, sender: Member, incarnation: str) -> None:
     """An old question of a former process arrives behind the first one of its successor."""
     self.latest_starts.pop(sender.store, None)
@@ -1116,7 +1116,7 @@ def a_false_proof_is_kept(original, self, node, process, answered_round):
     return ""
 
 
-@defect(TerminationProofs, "_note")
+@defect(TerminationProofs, "_record_observation")
 def a_refuted_report_proves_again(original, self, record, seen, round_):
     """An answer voids the proof, but not what it was made of."""
 
@@ -1153,10 +1153,10 @@ def a_pause_is_not_noticed(original, self, paused_s):
     """Of the whole machine."""
 
 
-@defect(Pair, "_doubt")
+@defect(Pair, "_unpair")
 def an_answer_from_before_the_pause_pairs_again(original, self, why):
     original(self, why)
-    self._doubted_round = 0
+    self._unpaired_round = 0
 
 
 @defect(Baseline, "has_later_operation")

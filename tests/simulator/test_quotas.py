@@ -12,7 +12,7 @@ SEEDS_MAX = 2_000
 
 
 def writes_under_way_not_counted(self):
-    self._most = size(self._local.state)
+    self._size_bound = size(self._local.state)
 
 
 @pytest.mark.parametrize(

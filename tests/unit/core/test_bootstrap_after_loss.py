@@ -34,7 +34,7 @@ def test_nothing_is_founded_even_if_pacemaker_promotes(size: int, had: list[str]
             assert why(stage, name) == f"empty, and {had[0]} had a store: not founding; see its food-state"
     stage.promote("n1", ms=1_000)
     stage.run(500)
-    assert str(stage.node("n1").running.failure).startswith(f"{had[0]} had a store: not founding an empty cluster")
+    assert str(stage.node("n1").running.failure).startswith(f"{had[0]} had a store: not bootstrapping an empty cluster")
     assert not any(node.running.local.log.members for node in stage.nodes)
 
 

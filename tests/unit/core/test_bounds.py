@@ -155,7 +155,7 @@ def test_a_snapshot_that_is_only_staged_is_checked_all_the_same() -> None:
     wired.message = wired.message._replace(data=wired.message.data.replace(b"new", b"bad", 1))
     stage.deliver_late(wired)
     stage.run(1_000)
-    assert logged(stage, "refused, asking again: state hash") == 1 and is_level(stage)
+    assert logged(stage, "rejected, retrying: state hash") == 1 and is_level(stage)
 
 
 def test_a_candidate_leads_with_a_snapshot_from_its_disk() -> None:
@@ -180,7 +180,7 @@ def test_exports_that_keep_too_much_are_given_up_the_largest_first() -> None:
     refused = own.query("export", [whole, 1])
     assert refused.status == "refused" and "lacks memory: begin again" in refused.value["text"]
     assert [value for _, value, _ in own.query("export", [part, 1]).value] == [bytes(1_000)] * 3
-    assert not own.state.views and logged(stage, "gave up an export") == 1
+    assert not own.state.views and logged(stage, "aborted an export") == 1
 
 
 def test_a_snapshot_that_keeps_too_much_begins_again() -> None:
@@ -190,7 +190,7 @@ def test_a_snapshot_that_keeps_too_much_begins_again() -> None:
     stage.tick()
     stage.flow_until("n3", "n1", FetchChunk)
     write(stage, b"newer", "n1", "n2")
-    assert logged(stage, "gave up a snapshot") == 1
+    assert logged(stage, "aborted a snapshot") == 1
     stage.run(1_000)
     assert is_level(stage) and logged(stage, "receiving a snapshot") == 2
 

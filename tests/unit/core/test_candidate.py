@@ -116,7 +116,7 @@ def test_two_disks_of_one_node_do_not_found() -> None:
     stage.deliver_late(sealed)
     stage.run(1_500, "n1", "n3")
     assert stage.node("n1").running.local.log.members is None
-    assert failure(stage, "n1") == "no promotion in the time given: waiting for a majority (sealing)"
+    assert failure(stage, "n1") == "promotion timed out: waiting for a majority (sealing)"
 
 
 def test_a_store_that_has_a_log_by_now_does_not_found() -> None:
@@ -127,7 +127,7 @@ def test_a_store_that_has_a_log_by_now_does_not_found() -> None:
     assert stage.node("n1").running.local.log.members is None
     assert stage.deliver_next("n1", "n2", Fetch) == Fetch(Epoch(1, "n1.1"), 0)
     stage.run(1_500, "n1")
-    assert failure(stage, "n1") == "no promotion in the time given: the log of n2 is better and did not arrive"
+    assert failure(stage, "n1") == "promotion timed out: the newer log of n2 did not arrive"
 
 
 def test_a_lone_member_that_has_restarted_waits_for_a_slow_look() -> None:
@@ -169,7 +169,7 @@ def test_an_isolated_candidate_does_not_outbid_a_healthy_primary() -> None:
     order(stage, "n3", 1_000)
     stage.run(1_500, "n3")
     assert stage.role("n3") == "backup"
-    assert failure(stage, "n3") == "no promotion in the time given: no answer from n1, n2 (asking)"
+    assert failure(stage, "n3") == "promotion timed out: no answer from n1, n2 (asking)"
     assert promise(stage, "n3") == 1
     stage.run(500)
     assert stage.role("n1") == "primary"
@@ -278,7 +278,7 @@ def test_a_failed_promotion_names_the_members_that_did_not_seal() -> None:
     order(stage, "n3", 500)
     stage.flow_until("n3", "n1", Seal)
     stage.run(600, "n3")
-    assert failure(stage, "n3") == "no promotion in the time given: no answer from n1, n2 (sealing)"
+    assert failure(stage, "n3") == "promotion timed out: no answer from n1, n2 (sealing)"
     assert stage.node("n3").running.desired_score.score is None
 
 
@@ -470,7 +470,7 @@ def test_the_barrier_is_the_first_entry_and_nothing_is_served_before_it_commits(
 def test_a_barrier_that_nobody_confirms_in_time_fails_the_promote() -> None:
     stage = sealed_by_n1(ms=1_000)
     stage.run(1_500, "n3")
-    assert failure(stage, "n3") == "no majority confirmed the barrier in the time given"
+    assert failure(stage, "n3") == "promotion timed out: no majority acknowledged the epoch's first entry"
     assert stage.node("n3").running.desired_score.score is None
 
 
@@ -553,7 +553,7 @@ class Driven:
         self.candidate.on_sealed(member, Sealed(OWN, last, 1, ()), now_ms)
 
     def piece(self, donor: Member, prev: Position, *entries: Entry, now_ms: int = START_MS) -> None:
-        self.candidate.on_range(donor, FetchReply(OWN, prev, entries, 1), now_ms)
+        self.candidate.on_fetch_reply(donor, FetchReply(OWN, prev, entries, 1), now_ms)
 
     def sent(self) -> list[tuple[str, Message]]:
         return self.local.take_ready(0).send
@@ -616,7 +616,7 @@ def test_seals_are_repeated_until_the_deadline() -> None:
         assert any(isinstance(message, Seal) for _, message in own.sent()) == seals
         assert own.candidate.failed is None
     own.candidate.tick(DEADLINE_MS)
-    assert own.candidate.failed == "no promotion in the time given: the log of n3 is better and did not arrive"
+    assert own.candidate.failed == "promotion timed out: the newer log of n3 did not arrive"
 
 
 def test_a_candidate_that_loses_its_majority_while_sealing_fails_soon() -> None:

@@ -188,7 +188,7 @@ def test_a_turn_that_does_not_come_to_rest_is_a_bug(monkeypatch: pytest.MonkeyPa
         return Ready(save=Save(promise=Epoch(1, "b")))
 
     monkeypatch.setattr(replica, "ready", restless)
-    with pytest.raises(AssertionError, match="does not come to rest"):
+    with pytest.raises(AssertionError, match="needs too many saves"):
         finish_iteration(replica, shell, 0)
     assert len(shell.saves) == driver.SAVES_MAX + 1
 

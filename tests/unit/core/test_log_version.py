@@ -113,7 +113,9 @@ def test_what_a_node_knows_may_arrive_before_its_first_question() -> None:
 def test_a_node_that_is_too_old_for_the_log_says_so_and_its_store_stays_as_it_is() -> None:
     local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
     local.take_ready(0)
-    with pytest.raises(LogTooNew, match=f"log has version {NEXT}, which this food does not know: update food here"):
+    with pytest.raises(
+        LogTooNew, match=f"log has version {NEXT}, which this release does not support: upgrade food here"
+    ):
         local.append([FOUNDING, NEWER])
     assert not local.log.last.index and local.take_ready(0).save is None
 

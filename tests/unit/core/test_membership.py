@@ -352,7 +352,7 @@ def test_a_founder_that_was_not_given_the_names_prevents_the_founding() -> None:
     assert replica(stage, "n1").desired_score.why == "first start: n2 has another node list (n1, n2, n3)"
     stage.promote("n1", "n1", "n2", ms=1_000)
     stage.run(500, "n1", "n2")
-    assert replica(stage, "n1").failure == "n2 has another node list than n1, n2: not founding"
+    assert replica(stage, "n1").failure == "n2 has another node list than n1, n2: not bootstrapping"
 
 
 def test_another_empty_node_prevents_the_founding_until_it_is_named_too() -> None:
@@ -372,7 +372,7 @@ def test_another_empty_node_prevents_the_founding_until_it_is_named_too() -> Non
 
 def test_a_node_refuses_if_it_was_not_named_has_a_log_or_does_not_know_a_name() -> None:
     stage = awaiting()
-    assert "n1 is not among those" in refusal(stage, stage.set_bootstrap_nodes("n1", "n2"))
+    assert "n1 is not one of the named bootstrap nodes" in refusal(stage, stage.set_bootstrap_nodes("n1", "n2"))
     assert "lacks n8, n9" in refusal(stage, stage.set_bootstrap_nodes("n1", "n1", "n9", "n8"))
     stage = settled()
     assert "n1 has a log" in refusal(stage, stage.set_bootstrap_nodes("n1", "n1"))

@@ -731,7 +731,7 @@ def test_who_needs_no_other_member_gives_none_up() -> None:
     replica(stage, "n1").survive("command", stage.node("n1").now)
     stage.run(50, "n1")
     answer = stage.result("command")
-    assert answer and answer.value["text"] == "n1 needs no other member to go on"
+    assert answer and answer.value["text"] == "n1 needs no other member to continue"
 
 
 def test_a_primary_gives_the_other_disk_up_while_its_writes_wait() -> None:
