@@ -11,7 +11,7 @@ import time
 
 import pytest
 from cluster import recipes
-from cluster.operations import FOOD_LOG, RESOURCE, Cluster, assert_clean
+from cluster.operations import FOOD_LOG, PACEMAKER_LOG, RESOURCE, Cluster, assert_clean
 from cluster.pairs import WAITS_S, assert_writes_wait, times_logged, victim_and_survivor, wait_served
 from lab import Lab
 from support.marks import only_long, only_release
@@ -141,9 +141,15 @@ def resume(cluster, victim):
     cluster.lab.signal(victim, EVERYTHING, "CONT")
 
 
+def has_delayed_fencing(cluster, node):
+    """Return whether this node's fencer will still call its agent. It does so even if the history says "failed"."""
+    log = cluster.lab.path(node, PACEMAKER_LOG).read_text()
+    return log.count("Delaying 'reboot' action") > len(re.findall(r"Operation 'reboot' \[\d+\]", log))
+
+
 @contextlib.contextmanager
 def unable_to_fence(cluster, node):
-    """Let this node's fence agent fail until no fencing is pending after the body.
+    """Let this node's fence agent fail until no fencing is pending or delayed after the body.
 
     With a short consensus, a resumed node gives up its peer before its links are back, and fences it. That would end
     the process whose knowledge the test examines. Another test covers a resumed node whose peer is dead.
@@ -152,6 +158,7 @@ def unable_to_fence(cluster, node):
     yield
     history = ["stonith_admin", "--history", "*", "--output-as=xml"]
     cluster.wait(lambda: 'status="pending"' not in cluster.lab.run(node, history).stdout, "the end of all fencing")
+    cluster.wait(lambda: not has_delayed_fencing(cluster, node), "the end of the fencing delay")
     sh(cluster, node, "rm -f /run/fence-answer")
 
 
