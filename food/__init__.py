@@ -1,7 +1,7 @@
 """food: a replicated, durable key-value store that Pacemaker runs as a promotable clone.
 
-Applications write `from food import Client`. The guardian and the daemon import this file as well, but need no client.
-So the client's modules are loaded only when somebody asks for one of their names.
+Applications write `from food import Client`. The guardian and the daemon also import this package but need no client,
+so the client's modules are imported lazily, on first access to one of their names.
 """
 
 import sys

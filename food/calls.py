@@ -1,4 +1,4 @@
-"""Applications once imported the exceptions from here, and `from food.calls import CompareFailed` must go on working.
+"""The former import path of the client's exceptions, kept so that existing applications continue to work.
 
 New code writes `from food import CompareFailed`.
 """

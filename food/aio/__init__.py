@@ -1,4 +1,4 @@
-"""The client for asyncio: `from food import aio`, then `aio.Client`. Its methods are those of `food.Client`."""
+"""The asyncio client: `from food import aio`, then `aio.Client`. It has the same methods as `food.Client`."""
 
 from food.aio.client import Client
 from food.aio.leases import Lease, Term

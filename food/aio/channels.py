@@ -1,4 +1,7 @@
-"""Carries requests to the cluster and awaits the answers. All requests share the same connections."""
+"""The asyncio client's transport, which multiplexes all requests over one set of connections.
+
+food/client/retry.py decides what is sent where, and when. food/client/channels.py is the blocking equivalent.
+"""
 
 from __future__ import annotations
 
@@ -23,9 +26,9 @@ from food.client.retry import REQUESTER_SHIFT, Outcome, Request, Requester, is_r
 from food.client.status import Status
 from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, pack_batch
 
-SIGNALS_MAX = 16  # at a time. The event loop reports the others next
+SIGNALS_MAX = 16  # epoll events per call; the event loop reports the rest in its next iteration
 POLL_S = POLL_MS / 1000
-BATCH_ID = 1 << 61  # which no attempt has
+BATCH_ID = 1 << 61  # the ID of a batch; no attempt has this ID
 
 Done = Callable[[Outcome], None]
 
@@ -39,26 +42,32 @@ class Batch:
 
 
 class WatchedSockets(Sockets):
-    """ZeroMQ gives each socket a descriptor that becomes readable when something has happened to the socket. `epoll`
-    has all of them, and is itself the one descriptor that the event loop watches."""
+    """Connections to the cluster's nodes that an asyncio event loop can monitor through one descriptor.
 
-    queue_max = 1_000  # every task may have a request under way; what does not fit waits for the next `_tick`
+    ZeroMQ gives each socket a descriptor that becomes readable when the socket's state changes. `epoll` holds all of
+    them, and is the only descriptor that the event loop watches.
+    """
+
+    queue_max = 1_000  # every task may have a request in flight; the excess waits for the next `_tick`
 
     def __init__(self, settings: Settings):
         super().__init__(settings)
         self.epoll = select.epoll()
         self._by_descriptor: dict[int, zmq.Socket[bytes]] = {}
-        self._used: set[zmq.Socket[bytes]] = set()  # any call on a socket may swallow its descriptor's signal
+        self._used: set[zmq.Socket[bytes]] = set()  # any call on a socket may consume its edge-triggered signal
 
     def readable(self) -> list[tuple[Any, int]]:
-        """The sockets that may have messages. `poller.poll` takes system calls for each, also the other nodes'."""
+        """Return the sockets that may have messages, in the format of `poller.poll`.
+
+        This is cheaper than `poller.poll`, which makes system calls for every socket, including idle ones.
+        """
         if self._used:  # the event loop reports the others
             used, self._used = self._used, set()
             return [(socket, POLLIN) for socket in used if int(socket.get(EVENTS)) & POLLIN]
         return [(self._by_descriptor[descriptor], POLLIN) for descriptor, _ in self.epoll.poll(0, SIGNALS_MAX)]
 
     def send_all_due(self, requesters: Iterable[Requester], now: float) -> None:
-        """Small requests of one user to one node share a message, if that node has said that it takes batches."""
+        """Send all due attempts, batching small ones by node and credential if the node supports batches."""
         batches: dict[tuple[str, bytes | None], Batch] = {}
         for requester in requesters:
             if not (target := requester.due(now)):
@@ -120,10 +129,10 @@ class WatchedSockets(Sockets):
 
 
 class _Release:
-    """Gives back the threads and descriptors of a client's sockets. It does not keep the client alive."""
+    """A finalizer that frees the threads and descriptors of a client's sockets, without keeping the client alive."""
 
     def __init__(self, sockets: WatchedSockets):
-        self.loop: asyncio.AbstractEventLoop | None = None  # once it watches the sockets
+        self.loop: asyncio.AbstractEventLoop | None = None  # set once the loop watches the sockets
         self._sockets = sockets
         self._pid = os.getpid()
 
@@ -135,11 +144,14 @@ class _Release:
         self._sockets.close()
 
     def soon(self) -> None:
-        """For the garbage collector, which runs in any thread, and in the middle of the loop's own code."""
+        """Close the sockets from the garbage collector, deferring to the event loop if that is running.
+
+        The collector can run in any thread, and in the middle of the loop's own code.
+        """
         if self._sockets.closed or self._pid != os.getpid():  # a child shares its parent's epoll
             return
         if self.loop and self.loop.is_running():
-            with suppress(RuntimeError):  # it was closed at this moment
+            with suppress(RuntimeError):  # the loop has just been closed
                 self.loop.call_soon_threadsafe(self.now)
                 return
         self.now()
@@ -156,31 +168,31 @@ def _call_if_alive(reference: weakref.WeakMethod[Callable[[], None]]) -> None:
 
 
 class Channels:
-    """For any number of tasks of one event loop. Each request under way has its own requester, and so a session."""
+    """The transport for the tasks of one event loop. Each concurrent request has its own requester and session."""
 
     def __init__(self, settings: Settings):
         self._sockets = WatchedSockets(settings)
-        self._abandoned: list[int] = []  # sessions to close before the next write, whichever requester that takes
+        self._abandoned: list[int] = []  # sessions to close before the next write of any requester
         self._requesters = [Requester(self._sockets.finder, self._abandoned)]
         self._idle = self._requesters[:]
-        self._under_way: dict[Requester, Done] = {}
+        self._in_flight: dict[Requester, Done] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._due: dict[Requester, None] = {}  # those that have something to send in the next `_exchange`
-        self._ticking: asyncio.TimerHandle | None = None  # calls `_tick`, at this time:
+        self._due: dict[Requester, None] = {}  # requesters with something to send in the next `_exchange`
+        self._tick_timer: asyncio.TimerHandle | None = None  # calls `_tick` at `_tick_at`
         self._tick_at = math.inf
         self._closed = False
         self._release = _Release(self._sockets)
-        # Not in __del__: if a client is collected as part of a cycle, ZeroMQ's context has forgotten its sockets by
-        # then, and waits for them for ever. At the interpreter's exit a thread may still be using them.
+        # Not in __del__: if a client is collected as part of a cycle, ZeroMQ's context has already lost track of its
+        # sockets and waits for them forever. Not at exit either, when a thread may still be using them.
         weakref.finalize(self, self._release.soon).atexit = False
 
-    def __del__(self, warn: Callable[..., None] = warnings.warn) -> None:  # at the exit, `warnings` may be gone
+    def __del__(self, warn: Callable[..., None] = warnings.warn) -> None:  # `warnings` may be gone at exit
         if not getattr(self, "_closed", True):
             warn("unclosed food.aio.Client: use `async with`, or `await client.close()`", ResourceWarning, source=self)
 
     async def run(self, request: Request, timeout_s: float) -> Any:
-        """Returns the answer. Raises FoodError."""
-        answer: asyncio.Future[Outcome] = self._begin().create_future()
+        """Run a request and return the reply's value. Raise FoodError if it fails."""
+        answer: asyncio.Future[Outcome] = self._bind_loop().create_future()
         done = partial(_resolve, answer)
         requester = self.start(request, timeout_s, done)
         try:
@@ -192,13 +204,16 @@ class Channels:
             try:
                 raise error
             finally:
-                del error, answer, done  # they hold the error, whose traceback holds this frame
+                del error, answer, done  # break the reference cycle through the error's traceback
         return value
 
     def start(self, request: Request, timeout_s: float, done: Done) -> Requester:
-        """As `run`, without a task: `done` is called later, and must not raise. Raises FoodError."""
-        if self._closed or not self._loop:  # to look for the running loop takes a system call
-            self._begin()
+        """Start a request without a task, and call `done` with its outcome later. `done` must not raise.
+
+        Raise FoodError if the request is invalid or the client is closed.
+        """
+        if self._closed or not self._loop:  # getting the running loop costs a system call
+            self._bind_loop()
         requester = self._idle.pop() if self._idle else self._new_requester()
         if refused := requester.submit(request, time.monotonic(), timeout_s):
             self._idle.append(requester)
@@ -207,57 +222,64 @@ class Channels:
                 raise refused.error
             finally:
                 del refused  # as in `run`
-        self._under_way[requester] = done
+        self._in_flight[requester] = done
         self._send_soon(requester)
         return requester
 
     def cancel(self, requester: Requester, done: Done) -> None:
-        """Gives up what `start` has begun, unless it has ended: the requester may have another request by now."""
-        if self._under_way.get(requester) is done:
+        """Abort a request from `start`, unless it has already ended.
+
+        `done` identifies the request, because the requester may be running another one by now.
+        """
+        if self._in_flight.get(requester) is done:
             requester.interrupt()
-            del self._under_way[requester]
+            del self._in_flight[requester]
             self._idle.append(requester)
 
     async def status(self, timeout_s: float, everybody: bool = False) -> Status:
-        self._begin()
-        look = StatusQuery(self._sockets, timeout_s, everybody)
-        while look.should_continue():
+        self._bind_loop()
+        query = StatusQuery(self._sockets, timeout_s, everybody)
+        while query.should_continue():
             await asyncio.sleep(POLL_S)
-            self._begin()  # raises FoodError if the client was closed meanwhile
+            self._bind_loop()  # raises FoodError if the client was closed meanwhile
             self._receive()
-        return look.status()
+        return query.status()
 
     async def close(self) -> None:
-        """Closes the sessions if the primary answers soon, and all sockets. Requests under way end with an error."""
+        """Close the sessions if the primary replies soon, then all sockets. Pending requests get OutcomeUnknown."""
         if self._closed:
             return
         self._closed = True
         for requester in self._requesters:
             requester.interrupt()
             requester.session.abandon()
-        for requester in [*self._under_way]:
-            self._end(requester, Outcome(None, OutcomeUnknown("the Client was closed meanwhile")))
+        for requester in [*self._in_flight]:
+            self._end(requester, Outcome(None, OutcomeUnknown("the Client was closed while the request was in flight")))
         closer = self._new_requester()
         try:
             if self._loop is asyncio.get_running_loop() and closer.finish(time.monotonic(), CLOSE_WAIT_S):
                 closed: asyncio.Future[Outcome] = self._loop.create_future()
-                self._under_way[closer] = partial(_resolve, closed)
+                self._in_flight[closer] = partial(_resolve, closed)
                 self._send_soon(closer)
                 await closed
         finally:
-            self._under_way.clear()
-            if self._ticking:  # it refers to this object, and may outlive the event loop
-                self._ticking.cancel()
+            self._in_flight.clear()
+            if self._tick_timer:  # it refers to this object, and may outlive the event loop
+                self._tick_timer.cancel()
             self._release.now()
 
-    # --- Inside ---
+    # --- Internals ---
 
-    def _begin(self) -> asyncio.AbstractEventLoop:
+    def _bind_loop(self) -> asyncio.AbstractEventLoop:
+        """Attach to the running event loop on first use, and return that loop.
+
+        Raise FoodError if the client is closed or belongs to another loop.
+        """
         if self._closed:
             raise FoodError("the Client is closed")
         if self._loop is None:
             self._loop = self._release.loop = asyncio.get_running_loop()
-            # Weakly, or the loop would keep a client alive that the application has dropped.
+            # Use a weak reference, or the loop would keep a client alive that the application has dropped.
             self._loop.add_reader(self._sockets.epoll, _call_if_alive, weakref.WeakMethod(self._receive))
         if self._loop is not asyncio.get_running_loop():
             raise FoodError("a Client serves one event loop only: make a new one for each asyncio.run")
@@ -269,40 +291,47 @@ class Channels:
 
     def _end(self, requester: Requester, outcome: Outcome) -> None:
         self._idle.append(requester)
-        self._under_way.pop(requester)(outcome)
+        self._in_flight.pop(requester)(outcome)
 
     def _tick(self) -> None:
-        """Asks the retry rules each round, as long as there are requests. Watches that merely wait need no rounds."""
-        self._ticking, self._tick_at = None, math.inf
-        if not self._under_way or self._sockets.closed:
+        """Run the retry logic: expire requests, send probes and retries, and schedule the next tick.
+
+        Ticks stop when no request is in flight, and pause while there are only waiting watches.
+        """
+        self._tick_timer, self._tick_at = None, math.inf
+        if not self._in_flight or self._sockets.closed:
             return
         now = time.monotonic()
-        restless = [requester for requester in self._under_way if not requester.is_awaiting_reply(now)]
-        for requester in restless:
+        active = [requester for requester in self._in_flight if not requester.is_awaiting_reply(now)]
+        for requester in active:
             if outcome := requester.expire(now):
                 self._end(requester, outcome)
         self._sockets.send_probes(now)
-        self._sockets.send_all_due(restless, now)
-        self._take_all(self._sockets.poller.poll(0), now)
-        if self._under_way:
-            self._tick_by(max(now + POLL_S, min(requester.idle_until for requester in self._under_way)), now)
+        self._sockets.send_all_due(active, now)
+        self._receive_from(self._sockets.poller.poll(0), now)
+        if self._in_flight:
+            self._tick_by(max(now + POLL_S, min(requester.idle_until for requester in self._in_flight)), now)
 
     def _tick_by(self, at: float, now: float) -> None:
+        """Make sure that `_tick` runs no later than the time `at`."""
         assert self._loop
         if at < self._tick_at:
-            if self._ticking:
-                self._ticking.cancel()
-            self._ticking, self._tick_at = self._loop.call_later(at - now, self._tick), at
+            if self._tick_timer:
+                self._tick_timer.cancel()
+            self._tick_timer, self._tick_at = self._loop.call_later(at - now, self._tick), at
 
     def _send_soon(self, requester: Requester) -> None:
-        """Together with the others of this turn of the event loop: then ZeroMQ's thread is woken less often."""
+        """Schedule a requester's next attempt for the next event loop iteration.
+
+        Sending an iteration's requests together wakes ZeroMQ's I/O thread less often.
+        """
         assert self._loop
         if not self._due:
             self._loop.call_soon(self._exchange)
         self._due[requester] = None
 
     def _exchange(self) -> None:
-        """Sends, then receives: sending may use up the signal that something has arrived."""
+        """Send the scheduled attempts, then receive, because sending may consume the signal for an arrived reply."""
         if self._sockets.closed:
             return
         due, self._due, now = self._due, {}, time.monotonic()
@@ -316,11 +345,11 @@ class Channels:
             return
         now = time.monotonic()
         if ready := self._sockets.readable():
-            self._take_all(ready, now)
-        if self._under_way:
+            self._receive_from(ready, now)
+        if self._in_flight:
             self._tick_by(now + POLL_S, now)
 
-    def _take_all(self, ready: list[tuple[Any, int]], now: float) -> None:
+    def _receive_from(self, ready: list[tuple[Any, int]], now: float) -> None:
         for endpoint, frame in self._sockets.receive(ready):
             reply = parse_reply(frame)
             if reply and reply.attempt != BATCH_ID:
@@ -328,12 +357,13 @@ class Channels:
             elif reply and reply.code == 0 and type(reply.result) is list:
                 for part in filter(is_reply, reply.result):
                     self._take(endpoint, part, now)
-            elif reply:  # an older food has taken that node's place. The parts count as lost, and are sent alone
+            elif reply:  # the node now runs a version without batches; the parts count as lost and are resent singly
                 self._sockets.finder.infos.get(endpoint, {}).pop("batches", None)
 
     def _take(self, endpoint: str, reply: Sequence[Any], now: float) -> None:
+        """Pass a reply to the requester that its attempt ID belongs to, and end or continue that request."""
         number = reply[0] >> REQUESTER_SHIFT
-        # An answer that belongs to no requester is a node's status, which any of them understands.
+        # A reply that belongs to no requester is a node's status, which any requester can handle.
         requester = self._requesters[number if number < len(self._requesters) else 0]
         outcome = requester.on_reply(endpoint, reply, now)
         if outcome:

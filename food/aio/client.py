@@ -1,4 +1,4 @@
-"""The client: everything that an application asks of food, and what foodctl asks besides."""
+"""The `Client` class, which adds coordination and cluster administration to the key-value API in keys.py."""
 
 from __future__ import annotations
 
@@ -16,61 +16,181 @@ from food.client.users import NO_USERS, ROOT, SHARED, Users, parse_users
 from food.conditions.refusals import Reason
 from food.shared.restore_leases import RESTORE_GRANT_LEASE
 
-HISTORY_S = 1.0  # for each member's answer to `history`
+HISTORY_S = 1.0  # timeout for each member's reply to `history`
 
 
 class Members(NamedTuple):
-    """A member list that is committed."""
+    """A committed cluster membership.
+
+    Attributes:
+        number: The membership's version, which increases with each change.
+        members: The node name and store ID of each member.
+    """
 
     number: int
-    members: list[tuple[str, str]]  # node and store
+    members: list[tuple[str, str]]
 
 
 class Client(Keys):
-    """A connection to the cluster, for any number of threads or tasks. A child process needs one of its own."""
+    """A client for a food cluster.
+
+    The client finds the primary, follows it through failovers, and retries each request until `timeout_s` has passed. A
+    retried write is never executed twice. Keys and values are bytes; a `str` is encoded as UTF-8.
+
+    Threads can share a blocking client, and the tasks of one event loop can share an asyncio client. A child process
+    needs its own. Call `close` when you are done, or use the client as a context manager.
+
+    Besides the errors that it lists, any method that sends a request can raise these subclasses of `FoodError`:
+
+    - `Unavailable`: the request timed out and was not executed.
+    - `OutcomeUnknown`: a write timed out and may have been executed.
+    - `PermissionDenied`: the user lacks the permission.
+    - `BadRequest` or `TooLarge`: an argument is invalid or exceeds a limit.
+    - `ProtocolError`: the reply was not understood, or the node is too old for the request.
+
+    Example:
+        Connect to the local instance, or to the nodes in `FOOD_ENDPOINTS`. The methods' examples use this `food`::
+
+            from food import aio
+
+            async with aio.Client(timeout_s=30) as food:
+                await food.put("lamp", "on")
+                row = await food.get("lamp")
+                assert row.text == "on"
+    """
 
     def lease(self, ttl_s: float = 10.0) -> Lease:
-        """`async with food.lease(ttl_s=40) as lease:`. Its keys expire within `ttl_s` after this process dies.
+        """Return a lease that is granted when its block is entered, and renewed until the block ends.
 
-        The default is too short to outlast the loss of a node: see `Lease`.
+        Args:
+            ttl_s: The time to live in seconds, at least 1. If this process dies, its keys expire after about this
+                time. The default is too short to outlast the loss of a node: see `Lease`.
+
+        Returns:
+            A `Lease`, to be used as a context manager.
+
+        Example:
+            Announce that this process is alive::
+
+                async with food.lease(ttl_s=40) as lease:
+                    await food.put("alive/host1", "up", lease=lease)
+                assert await food.get("alive/host1") is None
         """
         return Lease(self, ttl_s)
 
     def lock(self, key: Text, lease: Lease, name: Text = "", wait_s: float | None = None) -> Locking:
-        """`async with food.lock("backup", lease) as term:`. Only one holder at a time, whose `name` is the key's value.
+        """Return a context manager that waits for a distributed lock, and releases it after the block.
 
-        Raises Taken after `wait_s`. Without `wait_s`, it waits indefinitely.
+        The lock is not reentrant, and waiters do not acquire it in any particular order.
+
+        Args:
+            key: The key that represents the lock. It exists while the lock is held.
+            lease: A started lease. The lock is lost when the lease ends.
+            name: The holder's name, which is stored as the key's value.
+            wait_s: How long to wait, in seconds, checked about once a second. 0 tries once. The default is to wait
+                indefinitely.
+
+        Returns:
+            A context manager that provides the `Term` during which the lock is held.
+
+        Raises:
+            Taken: Raised on entering if the lock is still held by someone else after `wait_s`.
+            LeaseLost: Raised on entering if the lease has ended or was never started.
+
+        Example:
+            Write only while the lock is still held::
+
+                async with food.lease(ttl_s=40) as lease:
+                    async with food.lock("backup", lease, wait_s=60) as term:
+                        await food.put("backup/last", "today", only_if=term)
         """
         return Locking(key, name, lease, wait_s)
 
     def elect(self, key: Text, name: Text, lease: Lease) -> AsyncIterator[Term]:
-        """`async for term in food.elect("cron/leader", "host1", lease):` does something on one machine at a time.
+        """Campaign for leadership, and yield a `Term` each time this process becomes the leader.
 
-        Each iteration starts when this process becomes the leader. It stays the leader until the lease is lost or you
-        call `term.end()`, and then waits for its next term. The key's value is the leader's name.
+        The process leads until the lease is lost or `term.end()` is called, and then campaigns again. A lost lease is
+        replaced automatically. Iteration stops when the lease is ended. Leaving the loop does not resign.
+
+        Args:
+            key: The key that represents the election.
+            name: This candidate's name, which is the key's value while it leads.
+            lease: The lease that the leadership depends on.
+
+        Returns:
+            An iterator of `Term`.
+
+        Example:
+            Do one piece of work as the leader, then resign::
+
+                async with food.lease(ttl_s=40) as lease:
+                    async for term in food.elect("cron/leader", "host1", lease):
+                        await food.put("cron/last", "done", only_if=term)
+                        await term.end()
+                        break
         """
         return terms(key, name, lease)
 
     def queue(self, name: Text) -> Queue:
-        """A work queue, whose jobs are keys with the prefix `name/`."""
+        """Return a work queue. It needs no setup, and any number of clients can use it.
+
+        Args:
+            name: The queue's name. Its jobs are stored under the prefix `name/`.
+
+        Returns:
+            A `Queue`.
+
+        Example:
+            Add a job and process it::
+
+                queue = food.queue("mail")
+                await queue.add("hello")
+                async with food.lease(ttl_s=40) as lease:
+                    async for job in queue.jobs(lease):
+                        print("sending", job.text)
+                        await job.done()
+                        break  # a real worker would wait for the next job
+        """
         return Queue(self, name)
 
     # --- The cluster ---
 
     async def status(self, *, everybody: bool = False) -> Status:
-        """Asks the nodes that the client knows, and the primary that they name. With `everybody`, all members."""
+        """Query the status of the known nodes, and of the primary that they report.
+
+        This waits at most a second. A node that does not respond is recorded in the result and causes no exception.
+
+        Args:
+            everybody: Also query all other members.
+
+        Returns:
+            A `Status` with each node's reply.
+
+        Example:
+            Find the primary::
+
+                status = await food.status()
+                print(status.primary.node if status.primary else "no primary")
+        """
         return await self._channels.status(self.timeout_s, everybody)
 
     async def history(self, stale: bool = False) -> list[Promotion]:
-        """The last promotions, the newest one last. With `stale` no primary is needed, and the newest may be missing.
+        """Return the cluster's recent promotions.
 
-        All members are asked, since one whose disk was replaced knows only the promotions after that.
+        All members are queried, because a member whose disk was replaced knows only the promotions since then.
+
+        Args:
+            stale: Do not require a primary. The newest promotions may then be missing.
+
+        Returns:
+            The promotions, oldest first.
         """
         answers = [await self._list("history", (), stale)]
-        known = (await self.status()).best_informed  # it says who answers, so nobody waits for a node that is off
+        # Shows which members respond, to avoid waiting for one that is down.
+        known = (await self.status()).best_informed
         for member in known.members if known else ():
             if member.answers and member.endpoint:
-                with suppress(FoodError):  # it has died meanwhile, or runs an older food
+                with suppress(FoodError):  # the member has failed since, or runs an older version
                     answers.append(await self._run(Request("s", "history", (), member.endpoint), HISTORY_S))
         try:
             found = {promotion.epoch: promotion for answer in answers for promotion in parse_history(answer)}
@@ -79,11 +199,29 @@ class Client(Keys):
         return sorted(found.values())
 
     async def raise_revision(self, revision: int) -> int:
-        """Raises the store's revision to at least this one. Returns the store's revision."""
+        """Raise the store's revision without changing any key.
+
+        Args:
+            revision: The minimum revision. A store that has already reached it is left unchanged.
+
+        Returns:
+            The store's revision afterwards.
+        """
         return await self._revision(Request("w", "raise", (revision,)))
 
     async def import_step(self, step: str, *args: Any) -> int:
-        """For `foodctl restore`: begin, rows, end or give_up, as food/client/WIRE.md describes them. Raises Refused."""
+        """Run one step of a bulk import, for `foodctl restore`.
+
+        Args:
+            step: `"begin"`, `"rows"`, `"end"` or `"give_up"`.
+            *args: The step's arguments, as described in food/client/WIRE.md.
+
+        Returns:
+            The store's revision for `"end"`, and a number of keys for the other steps.
+
+        Raises:
+            Refused: The step is not possible now, or a member is older than food 0.2.0.
+        """
         try:
             return await self._revision(Request("w", f"import_{step}", args))
         except BadRequest as error:
@@ -92,47 +230,89 @@ class Client(Keys):
             raise
 
     async def change_members(self, number: int, op: str, node: str, store: str, force: bool = False) -> Members:
-        """Adds or removes a store if the current member list has this number, so repeating it is harmless.
+        """Add a member to the cluster or remove one.
 
-        Raises Refused.
+        Args:
+            number: The number of the current membership. The change applies only to that one, so repeating it is
+                harmless.
+            op: `"add"` or `"remove"`.
+            node: The member's node name.
+            store: The member's store ID.
+            force: Proceed even if remaining members have yet to catch up, which delays writes.
+
+        Returns:
+            The committed membership.
+
+        Raises:
+            Refused: The membership has changed, or the change is not safe now.
         """
         match await self._run(Request("m", op, (number, node, store, force))):
             case [int(found), str(_), [*members]]:
                 return Members(found, [_member(member) for member in members])
-        raise ProtocolError("a change of members was answered without a list")
+        raise ProtocolError("invalid reply to a membership change: expected a member list")
 
     async def found_cluster(self, endpoint: str, nodes: Sequence[str]) -> None:
-        """Tells the node at `endpoint` which nodes are to found the cluster together. Raises Refused."""
+        """Bootstrap a new cluster.
+
+        Args:
+            endpoint: The node to send the request to.
+            nodes: The names of the nodes that bootstrap the cluster together.
+
+        Raises:
+            Refused: The node cannot bootstrap a cluster. The message says why.
+        """
         await self._run(Request("m", "found", (list(nodes),), endpoint))
 
     async def survive(self, endpoint: str) -> list[str]:
-        """Tells the node at `endpoint` to give up all other members, and returns their nodes. Raises Refused."""
+        """Make one node drop all other members and continue alone, for disaster recovery.
+
+        Acknowledged writes that only the dropped members had are lost.
+
+        Args:
+            endpoint: The surviving node.
+
+        Returns:
+            The node names of the dropped members.
+
+        Raises:
+            Refused: The node cannot continue alone. The message says why.
+        """
         match await self._run(Request("m", "survive", (), endpoint)):
             case [*nodes] if all(type(node) is str for node in nodes):
                 return nodes
-        raise ProtocolError("the node did not say whom it gives up")
+        raise ProtocolError("invalid reply to survive: expected the names of the dropped members")
 
     # --- Users and roles ---
 
     async def users_on(self) -> bool:
-        """Whether users have been turned on."""
+        """Return whether authentication is enabled."""
         try:
             return bool((await self._run(Request("r", "auth", ("status",))))[0])
-        except BadRequest:  # an older food has none
+        except BadRequest:  # older versions do not support users
             return False
 
     async def users_ever_changed(self) -> bool:
         """Return whether users or roles were ever changed, even if all of them have been deleted since."""
         try:
             return bool((await self._run(Request("r", "auth", ("status",))))[1] > 1)
-        except BadRequest:  # an older food has none
+        except BadRequest:  # older versions do not support users
             return False
 
     async def export_with_users(self, stale: bool = False, whole: bool = False) -> tuple[ChunkedExport, Users]:
-        """Begin an export as `export_pieces` does, and return it with the users and roles of the same moment.
+        """Start an export, and read the users and roles as of the same moment.
 
-        Raises Refused if they have just changed. An unfinished restore's temporary grant is left out, unless the export
-        is `whole`: then it includes the lease that records the grant.
+        An unfinished restore's temporary grant of the role root is omitted, unless the export is `whole`: then the
+        export includes the lease that records the grant.
+
+        Args:
+            stale: Read from a node that need not be the primary, as in `export`.
+            whole: Include leases and all fields, as in `export_pieces`.
+
+        Returns:
+            The export, and the users and roles.
+
+        Raises:
+            Refused: Users or roles changed while the export was starting. Try again.
         """
         users, export = await self.users(stale), await self.export_pieces(stale, whole)
         may_have_grant = not whole and not users.empty and ROOT in users.users[SHARED].roles
@@ -142,14 +322,30 @@ class Client(Keys):
         return export, users.with_shared_as_root(False) if has_grant else users
 
     async def users(self, stale: bool = False) -> Users:
-        """All users and roles. Raises PermissionDenied without the role root."""
+        """Return all users and roles.
+
+        Args:
+            stale: Let any node respond. The result may be out of date.
+
+        Raises:
+            PermissionDenied: The caller lacks the role root.
+        """
         try:
             return parse_users(await self._run(Request("s" if stale else "r", "auth", ())))
         except BadRequest:
             return NO_USERS
 
     async def change_users(self, change: str, *args: Any) -> None:
-        """Makes one of the changes that deploy/handbook/users.md lists. Raises PermissionDenied, Refused."""
+        """Change users, roles or permissions.
+
+        Args:
+            change: The name of the change, such as `"grant_role"`. food/client/WIRE.md lists them.
+            *args: The change's arguments.
+
+        Raises:
+            PermissionDenied: The caller may not make this change.
+            Refused: The change is not possible, or a member is older than food 0.2.0.
+        """
         try:
             await self._run(Request("w", "auth", (change, [*args])))
         except BadRequest as error:
@@ -157,7 +353,7 @@ class Client(Keys):
                 raise Refused("users and roles need food 0.2.0 or newer on every member: update them") from None
             raise
         except Refused as error:
-            if error.reason != Reason.NO_USERS:  # then there is nothing to change
+            if error.reason != Reason.NO_USERS:  # without users there is nothing to change
                 raise
 
 
@@ -165,4 +361,4 @@ def _member(member: Any) -> tuple[str, str]:
     match member:
         case [str(node), str(store)]:
             return node, store
-    raise ProtocolError("a member list holds something other than [node, store]")
+    raise ProtocolError("invalid member in reply: expected [node, store]")

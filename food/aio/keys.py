@@ -1,4 +1,4 @@
-"""Reads, writes, transactions and watches."""
+"""The client's key-value API: reads, writes, transactions, watches, exports and basic lease operations."""
 
 from __future__ import annotations
 
@@ -52,13 +52,19 @@ from food.client.transaction import Delete, Get, Operation, Put, Txn, parse_txn_
 from food.shared.plurals import pluralize
 
 TIMEOUT_S = 10.0
-STOOD_STILL_S = 1.0  # if a request takes so much longer than its limit, this process stood still
-SNAPSHOT_TRIES = 4  # and one more
-DELETED_KEYS_MAX = 5_000  # by one command: every node applies it in one go
+PAUSE_THRESHOLD_S = 1.0  # a request that overruns its timeout by this much means that this process was paused
+SNAPSHOT_TRIES = 4  # rounds of paging and exporting; one last attempt with pages follows
+DELETED_KEYS_MAX = 5_000  # per command, because every node applies a command without interruption
 
 
 class Export(NamedTuple):
-    """Keys at one revision, fetched while you iterate."""
+    """The result of `Client.export`: keys at one revision, fetched during iteration.
+
+    Attributes:
+        revision: The revision that the keys are from.
+        keys: The number of keys.
+        items: An iterator over the keys.
+    """
 
     revision: int
     keys: int
@@ -66,18 +72,26 @@ class Export(NamedTuple):
 
 
 class ChunkedExport(NamedTuple):
-    """An export as the servers send it. A row is [key, value, revision]; in a whole one, created, version and lease
-    follow."""
+    """The result of `Client.export_pieces`: raw rows at one revision, fetched in chunks.
+
+    Attributes:
+        revision: The revision that the rows are from.
+        keys: The number of rows.
+        pieces: An iterator over lists of rows. A row is `[key, value, revision]`. In a whole export, `created`,
+            `version` and `lease` follow.
+        leases: `[number, ttl_ms]` for each lease. Empty unless the export is whole.
+        name: The export's ID, for `Client.keep_export`.
+    """
 
     revision: int
     keys: int
     pieces: AsyncIterator[list[list[Any]]]
-    leases: Sequence[Sequence[int]] = ()  # of a whole one: [number, ttl_ms]
+    leases: Sequence[Sequence[int]] = ()
     name: str = ""
 
 
 class Keys:
-    """The store's keys. Every method may raise a FoodError (food/client/errors.py)."""
+    """The base class of `Client`, with the operations on keys, watches and leases."""
 
     def __init__(
         self,
@@ -86,14 +100,27 @@ class Keys:
         node_id: str | None = None,
         key_file: str | None = None,
     ):
-        """Without `endpoints` the client uses FOOD_ENDPOINTS, or else the food on this machine.
+        """Create a client. Connections are opened by the first request.
 
-        `key_file` comes from `foodctl client-key`. Without it the client uses FOOD_KEY_FILE, or else asks the food on
-        this machine for the keys. Raises Unavailable, ValueError.
+        Args:
+            endpoints: The nodes to contact, each as `host:port` or as the path of a `client.sock`. The default is the
+                environment variable `FOOD_ENDPOINTS`, or else the instance on this machine.
+            timeout_s: How long each request is retried, in seconds. The default of 10 s can be too short to outlast a
+                failover.
+            node_id: The Pacemaker resource ID of the local instance, if this machine runs several. It takes precedence
+                over `FOOD_ENDPOINTS`.
+            key_file: The path of a key file from `foodctl client-key`. The default is the environment variable
+                `FOOD_KEY_FILE`. Without either, the client gets its encryption keys from the local instance.
+
+        Raises:
+            Unavailable: No endpoints are given and no single local instance is found, or the process is out of file
+                descriptors.
+            ValueError: An endpoint is malformed, or the key file cannot be used.
+            FoodError: The operating system is not Linux.
         """
         self.timeout_s = timeout_s
         self._channels = Channels(Settings(endpoints or default_endpoints(node_id), node_id, key_file))
-        self._cluster = ""  # its name, once there was a watch
+        self._cluster = ""  # the cluster's name, cached by the first watch or snapshot
 
     async def __aenter__(self) -> Self:
         return self
@@ -102,7 +129,10 @@ class Keys:
         await self.close()
 
     async def close(self) -> None:
-        """Closes the connections, and the client's sessions if the servers answer quickly. It cannot be used again."""
+        """Close the client's connections. Later requests raise `FoodError`.
+
+        The client also spends up to half a second closing its sessions on the servers. Closing twice is harmless.
+        """
         await self._channels.close()
 
     # --- One key ---
@@ -110,37 +140,110 @@ class Keys:
     async def put(
         self, key: Text, value: Text, *, lease: SupportsIndex = 0, only_if: Checkable | int | None = None
     ) -> int:
-        """Sets a key and returns its new revision.
+        """Set a key to a value.
 
-        The key is deleted when its lease ends. Without a lease it never expires.
+        Args:
+            key: The key, 1 to 1,024 bytes long.
+            value: The value, at most 1.5 MiB.
+            lease: A `Lease` or a lease number. The key is deleted when that lease ends. By default it never expires.
+            only_if: Makes the write conditional. Pass the key's expected revision (0 if the key must be absent), a
+                `Term` that must still be held, an `Item` that must be unchanged, or a `Condition`.
 
-        `only_if` makes the write conditional: a Term that must still be held, an Item that must not have changed, a
-        Condition, or this key's expected revision (0: the key is absent). Raises CompareFailed if it does not hold.
+        Returns:
+            The key's new revision.
+
+        Raises:
+            CompareFailed: `only_if` does not hold.
+            LeaseLost: The lease has ended or was never started.
+            NoSpace: The store has reached its quota, or the primary's disk is nearly full.
+            TooLarge: The key is empty, or the key or value exceeds its limit.
+
+        Example:
+            Update a key only if nobody else has changed it::
+
+                revision = await food.put("lamp", "on")
+                await food.put("lamp", "off", only_if=revision)
         """
         if only_if is None and not lease:
             return await self._revision(Request("w", "put", (to_bytes(key), to_bytes(value))))
         return (await self._write(Put(key, value, lease), only_if)).revision
 
     async def delete(self, key: Text, *, only_if: Checkable | int | None = None) -> int:
-        """Deletes a key. Returns the revision of the deletion, or 0 if the key was absent. `only_if`: see `put`."""
+        """Delete a key.
+
+        Args:
+            key: The key to delete.
+            only_if: Makes the deletion conditional, as in `put`.
+
+        Returns:
+            The revision of the deletion, or 0 if the key was absent.
+
+        Raises:
+            CompareFailed: `only_if` does not hold.
+        """
         if only_if is None:
             return await self._revision(Request("w", "del", (to_bytes(key),)))
         done = await self._write(Delete(key), only_if)
         return done.revision if done.answers != [0] else 0
 
     async def cas(self, key: Text, expected_revision: int, value: Text) -> int:
-        """Writes only if the key is at the expected revision (0: absent). Otherwise raises CompareFailed."""
+        """Set a key only if it is at the expected revision (compare-and-set).
+
+        Args:
+            key: The key to set.
+            expected_revision: The revision of the key's last change, or 0 if the key must be absent.
+            value: The new value.
+
+        Returns:
+            The key's new revision.
+
+        Raises:
+            CompareFailed: The key is at another revision, which the exception's `revision` holds.
+            NoSpace: The store has reached its quota, or the primary's disk is nearly full.
+
+        Example:
+            Increment a counter, retrying if another client was faster::
+
+                from food import CompareFailed
+
+                while True:
+                    row = await food.get("counter")
+                    count, revision = (int(row.text), row.revision) if row else (0, 0)
+                    try:
+                        await food.cas("counter", revision, str(count + 1))
+                        break
+                    except CompareFailed:
+                        continue
+        """
         return await self._revision(Request("w", "cas", (to_bytes(key), expected_revision, to_bytes(value))))
 
     async def get(self, key: Text, stale: bool = False, *, at: int | None = None) -> Row | None:
-        """Returns the latest acknowledged value, or None. With `stale`, any node answers, and the value may be old.
+        """Read a key. By default the read is linearizable: it sees every write acknowledged before it.
 
-        `at` reads the key as of an older revision, so `at=event.revision - 1` shows the value that a change replaced.
-        Raises Compacted if the servers no longer have that revision.
+        Args:
+            key: The key to read.
+            stale: Let any node respond, even without a primary. The value may be out of date.
+            at: Read the key as of this revision. `at=event.revision - 1` shows the value that an event replaced.
+
+        Returns:
+            The key's value and revision, or None if the key is absent.
+
+        Raises:
+            Compacted: Revision `at` is no longer in the history.
+            Refused: Revision `at` is in the future.
+
+        Example:
+            Read the current and the previous value::
+
+                await food.put("color", "red")
+                revision = await food.put("color", "green")
+                current = await food.get("color")
+                previous = await food.get("color", at=revision - 1)
+                assert (previous.text, current.text) == ("red", "green")
         """
         if at is not None:
             if at <= 0:
-                return None  # nothing was written yet
+                return None  # no key exists before the first revision
             first, _ = span(key)
             found = parse_page(await self._list("rows", (first, first + b"\0", 1, False, at), stale), first).items
             return Row(*found[0][1:]) if found else None
@@ -154,34 +257,67 @@ class Keys:
         then: Sequence[Operation] = (),
         otherwise: Sequence[Operation] = (),
     ) -> Txn:
-        """Runs `then` if all conditions hold, else `otherwise`: atomically, under one revision.
+        """Run a transaction: check conditions, then run one of two branches atomically, under one revision.
 
-        The result is true if the conditions held. `when` takes what `only_if` of `put` takes, except a revision.
+        Args:
+            when: The conditions. Each is a `Condition`, an `Item` that must be unchanged, or a `Term` that must still
+                be held.
+            then: The `Put`, `Delete` and `Get` operations to run if all conditions hold.
+            otherwise: The operations to run if a condition does not hold.
+
+        Returns:
+            A `Txn`, which is true if all conditions held. A failed condition raises no exception.
+
+        Raises:
+            BadRequest: An argument has the wrong type, or a branch writes a key twice.
+            LeaseLost: The lease of a `Put` has ended.
+            NoSpace: The store has reached its quota, or the primary's disk is nearly full.
+            TooLarge: A list has more than 128 elements, or the transaction exceeds a size limit.
+
+        Example:
+            Create a key, or read it if it already exists::
+
+                from food import Get, Put, absent
+
+                result = await food.txn(when=[absent("owner")], then=[Put("owner", "host1")], otherwise=[Get("owner")])
+                if not result:
+                    print("already owned by", result.answers[0].text)
         """
         answer = await self._run(Request("w", "txn", txn_args(when, then, otherwise)))
         return parse_txn_reply(answer, then, otherwise)
 
     async def snapshot(self, prefix: Text = "") -> Snapshot:
-        """All keys with this prefix as they were at one revision: `items, revision = food.snapshot("settings/")`.
+        """Read all keys with a prefix at one revision, as the starting point for a watch.
 
-        It is always complete. A watch after this revision misses nothing.
+        A watch after the snapshot's revision misses no change. See `watch` for an example.
+
+        Args:
+            prefix: The prefix of the keys. The default selects all keys.
+
+        Returns:
+            A `Snapshot`, which unpacks as `items, revision`.
+
+        Raises:
+            Compacted: Heavy writing pushed the revision out of the history during every attempt.
         """
-        cluster = self._cluster  # its name from before the keys are read: it must not be a newer cluster's
+        cluster = self._cluster  # get the name before the keys, so that it cannot be a newer cluster's
         if not cluster:
-            with suppress(BadRequest):  # from an older node, which knows no watches
-                cluster = (await self._begin()).cluster
-        found = Snapshot(*await self._listed(*span(prefix)))
+            with suppress(BadRequest):  # a legacy node does not support watches
+                cluster = (await self._start_watch()).cluster
+        found = Snapshot(*await self._read_consistently(*span(prefix)))
         found.cluster = cluster
         return found
 
-    async def _listed(self, start: bytes, end: bytes, limit: int = sys.maxsize) -> Listed:
-        """Pages take the fewest requests. But if much is written meanwhile, the servers may forget their revision. That
-        of an export is kept until this client has read it.
+    async def _read_consistently(self, start: bytes, end: bytes, limit: int = sys.maxsize) -> Listed:
+        """Read up to `limit` keys of a range, all at one revision.
+
+        Paging takes the fewest requests, but under heavy writing the servers may compact the pages' revision. An export
+        is the fallback, because the servers keep its revision until the client has read it.
         """
         for _ in range(SNAPSHOT_TRIES):
             with suppress(Compacted):
                 return await self._pages(start, end, limit)
-            with suppress(OlderNode, Refused):  # the node cannot do this, or another one has become primary
+            with suppress(OlderNode, Refused):  # the node does not support this export, or the primary changed
                 export = await self.export(keys=(start, end))
                 items = []
                 async for item in export.items:
@@ -192,7 +328,7 @@ class Keys:
         return await self._pages(start, end, limit)
 
     async def _pages(self, start: bytes, end: bytes, limit: int) -> Listed:
-        """Raises Compacted."""
+        """Read a range page by page at one revision. Raise Compacted if that revision is dropped meanwhile."""
         items, page = list[Item](), Page([], start, 0)
         while page.next is not None and len(items) < limit:
             page = await self._page(page.next, end, min(limit - len(items), PAGE_KEYS), page.revision)
@@ -200,40 +336,71 @@ class Keys:
         return Listed(items, page.revision)
 
     async def export(self, stale: bool = False, keys: tuple[bytes, bytes] | tuple[()] = ()) -> Export:
-        """All keys without a lease at one revision, fetched as you iterate, so they need not fit into memory.
+        """Start an export: a consistent read of keys that need not fit into memory.
 
-        `keys=(start, end)` selects the keys from `start` up to but excluding `end`, including those with a lease.
+        Args:
+            stale: Export from a node that need not be the primary. Its keys may be out of date. Use this with a client
+                that has a single endpoint, because an export exists only on the node that started it.
+            keys: `(start, end)` selects the keys from `start` up to but excluding `end`, including keys with a lease.
+                The default selects all keys without a lease.
 
-        The iteration raises Refused if the primary changes, or if you pause for 10 s: start again. With `stale`, the
-        one node that the client knows answers, and its keys may be old.
+        Returns:
+            An `Export`, whose `items` fetches the keys during iteration.
+
+        Raises:
+            Refused: Raised during iteration if the primary changes, the node runs out of memory for the export, or
+                nothing is fetched for 10 s. Start a new export.
+
+        Example:
+            Print all keys without a lease::
+
+                export = await food.export()
+                async for item in export.items:
+                    print(item.key, item.value)
         """
         match await self._list("export", keys, stale):
             case [str(name), int(revision), int(count)]:
                 return Export(revision, count, self._exported_items(name, stale))
-        raise ProtocolError("export was answered without a name, a revision and a number of keys")
+        raise ProtocolError("invalid reply to export: expected a name, a revision and a key count")
 
     async def _exported_items(self, name: str, stale: bool) -> AsyncIterator[Item]:
-        async for rows in self._pieces(name, stale, ROW):
+        async for rows in self._export_chunks(name, stale, ROW):
             for key, value, revision in rows:
                 yield Item(key, value, revision)
 
     async def export_pieces(self, stale: bool = False, whole: bool = False) -> ChunkedExport:
-        """As `export`, for backups: many rows at a time. `whole` adds the leases, their keys, and all fields."""
+        """Start an export that yields raw rows in chunks, for backups.
+
+        Args:
+            stale: Export from a node that need not be the primary, as in `export`.
+            whole: Include the leases, the keys that have a lease, and all fields of each key.
+
+        Returns:
+            A `ChunkedExport`, whose `pieces` fetches the chunks during iteration.
+
+        Raises:
+            Refused: Raised during iteration if the export was aborted, as in `export`.
+        """
         match await self._list("export", ("whole",) if whole else (), stale):
             case [str(name), int(revision), int(count)] if not whole:
-                return ChunkedExport(revision, count, self._pieces(name, stale, ROW), (), name)
+                return ChunkedExport(revision, count, self._export_chunks(name, stale, ROW), (), name)
             case [str(name), int(revision), int(count), leases] if whole:
                 return ChunkedExport(
-                    revision, count, self._pieces(name, stale, WHOLE_ROW), parse_rows(leases, (int, int)), name
+                    revision, count, self._export_chunks(name, stale, WHOLE_ROW), parse_rows(leases, (int, int)), name
                 )
-        raise ProtocolError("export was answered without a name, a revision and a number of keys")
+        raise ProtocolError("invalid reply to export: expected a name, a revision and a key count")
 
     async def keep_export(self, name: str, stale: bool = False) -> None:
-        """Gives you 10 s more until the next piece of `export_pieces`."""
-        with suppress(Refused):  # there is no piece 0
+        """Keep an export from `export_pieces` alive for another 10 s without fetching a chunk.
+
+        Args:
+            name: The `name` of the `ChunkedExport`.
+            stale: The value that the export was started with.
+        """
+        with suppress(Refused):  # chunk 0 does not exist, but requesting it resets the export's timer
             await self._list("export", (name, 0), stale)
 
-    async def _pieces(self, name: str, stale: bool, types: Sequence[type]) -> AsyncIterator[list[list[Any]]]:
+    async def _export_chunks(self, name: str, stale: bool, types: Sequence[type]) -> AsyncIterator[list[list[Any]]]:
         number = 1
         while rows := parse_rows(await self._list("export", (name, number), stale), types):
             yield rows
@@ -250,13 +417,33 @@ class Keys:
         stale: bool = False,
         at: int | None = None,
     ) -> AsyncIterator[Item]:
-        """Iterates in order over at most `limit` keys with this prefix, from `start` up to but excluding `end`.
+        """Iterate over keys in byte order, fetching them page by page.
 
-        With `keys_only` the values are not fetched, and are b"".
+        All pages are from one revision, unless iteration takes so long that the servers compact it: then the rest comes
+        from the current revision. Use `range` or `snapshot` if revisions must never be mixed.
 
-        The keys are fetched page by page, all at one revision. If you take so long that the servers drop that revision,
-        the rest comes from the current one; `range` and `snapshot` never mix revisions. With `stale`, any node answers,
-        and each page may be from another revision. `at`: see `get`.
+        Args:
+            prefix: The prefix of the keys. The default selects all keys.
+            start: Skip the keys before this one.
+            end: Stop before this key.
+            limit: The maximum number of keys. By default there is no limit.
+            keys_only: Do not fetch the values. Each item's `value` is then empty.
+            stale: Let any node respond. Pages may be out of date and, without `at`, from different revisions.
+            at: Read all keys as of this revision.
+
+        Returns:
+            An iterator of `Item`.
+
+        Raises:
+            BadRequest: `limit` is negative or not an integer.
+            Compacted: Raised during iteration if revision `at` is no longer in the history.
+            Refused: Raised during iteration if revision `at` is in the future.
+
+        Example:
+            Print a range of keys::
+
+                async for item in food.items("job/", start="job/5", end="job/7"):
+                    print(item.id, item.text)
         """
         first, stop = span(prefix, start, end, limit)
         most = sys.maxsize if limit is None else limit
@@ -267,42 +454,62 @@ class Keys:
     async def _items_at(
         self, revision: int, start: bytes, end: bytes, limit: int, keys_only: bool, stale: bool
     ) -> AsyncIterator[Item]:
-        following = start if revision > 0 else None
-        while following is not None and limit > 0:
-            body = following, end, min(limit, PAGE_KEYS), keys_only, revision
-            page = parse_page(await self._list("rows", body, stale), following)
+        next_key = start if revision > 0 else None
+        while next_key is not None and limit > 0:
+            body = next_key, end, min(limit, PAGE_KEYS), keys_only, revision
+            page = parse_page(await self._list("rows", body, stale), next_key)
             for item in page.items:
                 yield item
-            following, limit = page.next, limit - len(page.items)
+            next_key, limit = page.next, limit - len(page.items)
 
     async def _items(self, start: bytes, end: bytes, limit: int, keys_only: bool, stale: bool) -> AsyncIterator[Item]:
-        following: bytes | None = start
+        next_key: bytes | None = start
         revision = 0
-        while following is not None and limit > 0:
+        while next_key is not None and limit > 0:
             size = min(limit, PAGE_KEYS)
             try:
-                page = await self._page(following, end, size, revision, keys_only, stale)
+                page = await self._page(next_key, end, size, revision, keys_only, stale)
             except Compacted:
-                page = await self._page(following, end, size, 0, keys_only, stale)
+                page = await self._page(next_key, end, size, 0, keys_only, stale)
             for item in page.items:
                 yield item
-            following, revision, limit = page.next, page.revision, limit - len(page.items)
+            next_key, revision, limit = page.next, page.revision, limit - len(page.items)
 
     async def _page(
         self, start: bytes, end: bytes, limit: int, revision: int = 0, keys_only: bool = False, stale: bool = False
     ) -> Page:
-        """`revision` 0: the newest."""
+        """Fetch one page of keys at `revision`, or at the current revision if that is 0 or the read is stale."""
         body = (start, end, limit, keys_only, 0 if stale else revision)
         return parse_page(await self._list("rows", body, stale), start)
 
     async def range(self, prefix: Text, limit: int | None = None, stale: bool = False) -> list[Item]:
-        """All keys with this prefix, or the first `limit`, as they were at one revision. `stale`: see `items`."""
+        """Read the keys with a prefix into a list, all at one revision.
+
+        Args:
+            prefix: The prefix of the keys.
+            limit: The maximum number of keys. To find out whether there are more, request one more than you need.
+            stale: Let any node respond. The keys may be out of date, and a long list may mix revisions.
+
+        Returns:
+            The items, in the byte order of their keys.
+
+        Raises:
+            BadRequest: `limit` is negative or not an integer.
+            Compacted: Heavy writing pushed the revision out of the history during every attempt.
+
+        Example:
+            Read a group of keys into a dictionary::
+
+                await food.put("size/disk", "40")
+                sizes = {item.id: item.text for item in await food.range("size/")}
+                assert sizes == {"disk": "40"}
+        """
         first, stop = span(prefix, limit=limit)
         try:
             if stale:
                 return [item async for item in self.items(prefix, limit=limit, stale=True)]
-            return (await self._listed(first, stop, sys.maxsize if limit is None else limit)).items
-        except OlderNode:  # while a cluster is upgraded, applications go on if the older way gives them all keys
+            return (await self._read_consistently(first, stop, sys.maxsize if limit is None else limit)).items
+        except OlderNode:  # during a rolling upgrade, use the legacy request if its result is complete
             most = LEGACY_LIST_KEYS if limit is None else min(limit, LEGACY_LIST_KEYS)
             rows = await self._run(Request("s" if stale else "r", "range", (to_bytes(prefix), most)))
             items = parse_legacy_list(rows, limit)
@@ -313,18 +520,40 @@ class Keys:
     async def count(
         self, prefix: Text = b"", *, start: Text = b"", end: Text | None = None, stale: bool = False
     ) -> int:
-        """Returns how many keys `items` would find, in one read."""
+        """Count keys in a single read, without fetching them.
+
+        Args:
+            prefix: The prefix of the keys. The default selects all keys.
+            start: Skip the keys before this one.
+            end: Stop before this key.
+            stale: Let any node respond. The count may be out of date.
+
+        Returns:
+            The number of selected keys.
+        """
         count = await self._list("count", span(prefix, start, end), stale)
         if type(count) is not int:
-            raise ProtocolError("count was answered without a number")
+            raise ProtocolError("invalid reply to count: expected a number")
         return count
 
     async def revision(self) -> int:
-        """Returns the store's current revision."""
+        """Return the store's current revision."""
         return (await self._page(b"", b"", 1)).revision
 
     async def delete_all(self, prefix: Text) -> int:
-        """Deletes all keys with this prefix, and returns how many. Many keys take several revisions."""
+        """Delete all keys with a prefix.
+
+        This is not atomic: keys are deleted in batches of up to 5,000, each under its own revision.
+
+        Args:
+            prefix: The prefix of the keys. An empty prefix deletes every key.
+
+        Returns:
+            The number of deleted keys.
+
+        Raises:
+            OutcomeUnknown: A request timed out, and some of the keys may have been deleted.
+        """
         start, end = span(prefix)
         page, deleted = Page([], start, 0), 0
         try:
@@ -334,14 +563,22 @@ class Keys:
                     keys = [page.items[0].key, page.items[-1].key + b"\0"]
                     answer = await self._run(Request("w", "txn", ([], [["del", *keys]], [])))
                     deleted += sum(parse_txn_reply(answer, [Delete(prefix)], []).answers or [])
-        except Unavailable as error:  # which would mean that nothing was changed
+        except Unavailable as error:  # Unavailable promises that nothing was changed
             if not deleted:
                 raise
-            raise OutcomeUnknown(f"{error}; {pluralize(deleted, 'key')} deleted before") from None
+            raise OutcomeUnknown(f"{error}; {pluralize(deleted, 'key')} already deleted") from None
         return deleted
 
     async def compact(self, revision: int) -> None:
-        """Forgets the history before this revision: it can no longer be read or watched."""
+        """Discard the history before a revision, so that it can no longer be read or watched.
+
+        Args:
+            revision: The oldest revision to keep.
+
+        Raises:
+            Compacted: The history was already compacted up to that revision or beyond.
+            Refused: The revision is in the future.
+        """
         await self._revision(Request("w", "compact", (revision,)))
 
     # --- Watches ---
@@ -356,14 +593,38 @@ class Keys:
         cluster: str = "",
         exact: bool = False,
     ) -> AsyncIterator[Event]:
-        """Yields every change of the keys that `items` would find, in order. With `exact`, `prefix` is a single key.
+        """Yield every change to the selected keys, once and in order, indefinitely.
 
-        `after` is a revision that a snapshot or an earlier event gave you (`event.after`): no later change is missed.
-        Without it, the watch begins when the iteration does. Any node answers, so a watch survives a failover.
-        If you save the revision, save its `cluster` too, and pass both: the number means nothing in a cluster that has
-        been founded again.
+        Any node can serve a watch, so it survives a failover. To resume after your program restarts, save `event.after`
+        and `event.cluster`, and pass both.
 
-        Raises Compacted if the changes after that revision are gone: take a new snapshot, and watch from there.
+        Args:
+            prefix: The prefix of the keys. The default selects all keys.
+            start: Ignore the keys before this one.
+            end: Ignore this key and those after it.
+            after: Report all changes after this revision: a snapshot's `revision`, or an event's `after`. By default
+                the watch starts when iteration does.
+            cluster: The `cluster` of the snapshot or event that `after` came from. A revision is meaningless in a
+                cluster that was bootstrapped again, and this lets the servers detect that.
+            exact: Treat `prefix` as a single key.
+
+        Yields:
+            An `Event` for each key that is written or deleted.
+
+        Raises:
+            Compacted: The changes after that revision are no longer available, or the cluster was bootstrapped again or
+                restored. Take a new snapshot, and watch from its revision.
+            Unavailable: No node served the watch within the client's timeout.
+
+        Example:
+            Read the current state, then follow its changes::
+
+                items, revision = await food.snapshot("settings/")
+                await food.put("settings/mode", "fast")
+                async for event in food.watch("settings/", after=revision):
+                    print(event.id, "deleted" if event.deleted else event.text)
+                    if event.id == "mode":
+                        break
         """
         while True:
             changes = await self.changes(prefix, start=start, end=end, after=after, exact=exact, cluster=cluster)
@@ -381,71 +642,137 @@ class Keys:
         exact: bool = False,
         cluster: str = "",
     ) -> Changes:
-        """One step of a watch: what has changed after a revision, as soon as something has, or nothing after a second.
+        """Wait up to about a second for changes after a revision. This is a single step of `watch`.
 
-        Without `after`, it returns at once, with the revision to start at. To continue, pass the revision and `cluster`
-        of the last answer: after a disaster, another cluster may have the same number.
+        Args:
+            prefix: The prefix of the keys. The default selects all keys.
+            start: Ignore the keys before this one.
+            end: Ignore this key and those after it.
+            after: The `revision` of the previous result. Without it, the call returns at once, with no events and the
+                revision to start from.
+            exact: Treat `prefix` as a single key.
+            cluster: The `cluster` of the previous result. It guards against a cluster that was bootstrapped again and
+                has reached the same revision.
+
+        Returns:
+            A `Changes`, whose `events` is empty if nothing changed.
+
+        Raises:
+            Compacted: The changes after that revision are no longer available, as in `watch`.
         """
         first, stop = span(prefix, start, end)
         if after is None:
-            return await self._begin()
-        cluster = cluster or self._cluster or (await self._begin()).cluster
+            return await self._start_watch()
+        cluster = cluster or self._cluster or (await self._start_watch()).cluster
         try:
-            return parse_changes(await self._told(cluster, first, first + b"\0" if exact else stop, after), cluster)
+            return parse_changes(
+                await self._watch_request(cluster, first, first + b"\0" if exact else stop, after), cluster
+            )
         except Compacted:
-            self._cluster = ""  # the servers say this also if the cluster was founded anew: ask for its name again
+            self._cluster = ""  # the cause may be a newly bootstrapped cluster, so fetch the name again
             raise
 
-    async def _begin(self) -> Changes:
-        """No changes, but the cluster's name: a revision means something only together with it."""
-        changes = parse_changes(await self._told(b"", b""))
+    async def _start_watch(self) -> Changes:
+        """Fetch the current revision and the cluster's name, which identifies whose revision it is."""
+        changes = parse_changes(await self._watch_request(b"", b""))
         self._cluster = changes.cluster
         return changes
 
-    async def _told(self, *args: Any) -> Any:
-        timeout_s = WATCH_S + self.timeout_s  # the servers take the first part when nothing changes
+    async def _watch_request(self, *args: Any) -> Any:
+        """Send one watch request and return the raw reply. Retry if it timed out because this process was paused."""
+        timeout_s = WATCH_S + self.timeout_s  # the servers hold the request for WATCH_S if nothing changes
         while True:
             began = time.monotonic()
             try:
                 return await self._run(Request("e", "", args), timeout_s)
             except Unavailable:
-                if time.monotonic() - began < timeout_s + STOOD_STILL_S:
-                    raise  # otherwise this process stood still meanwhile, so nobody was asked for so long
+                if time.monotonic() - began < timeout_s + PAUSE_THRESHOLD_S:
+                    raise  # otherwise this process was paused, and the nodes had no chance to reply
 
-    # --- Leases. food/aio/leases.py keeps them alive. ---
+    # --- Basic lease operations; leases.py adds automatic renewal ---
 
     async def grant(self, ttl_s: float, *, number: int = 0) -> int:
-        """Creates a lease and returns its number, by default a random one. It expires after `ttl_s` unless renewed."""
+        """Create a lease that the caller must renew. `Client.lease` creates one that is renewed automatically.
+
+        Args:
+            ttl_s: The time to live in seconds, at least 1. The lease expires unless it is renewed within this time.
+            number: The lease's number. The default is a random one.
+
+        Returns:
+            The lease's number.
+
+        Raises:
+            Refused: A lease with this number already exists.
+            TooLarge: The store already has the maximum number of leases.
+
+        Example:
+            Manage a lease by hand::
+
+                number = await food.grant(ttl_s=40)
+                await food.put("session/7", "open", lease=number)
+                await food.renew(number)
+                await food.revoke(number)
+                assert await food.get("session/7") is None
+        """
         number = number or random.getrandbits(62) + 1
         await self._run(Request("w", "grant", (number, round(ttl_s * 1000))))
         return number
 
     async def renew(self, lease: SupportsIndex, timeout_s: float | None = None) -> float:
-        """Resets the lease to its full time to live, and returns that time in seconds. Raises LeaseLost."""
+        """Reset a lease to its full time to live.
+
+        Args:
+            lease: A `Lease` or a lease number.
+            timeout_s: Overrides the client's timeout for this request.
+
+        Returns:
+            The time to live in seconds.
+
+        Raises:
+            LeaseLost: The lease has expired or was revoked.
+        """
         ttl_ms = await self._run(Request("r", "renew", (index(lease),)), timeout_s)
         if not ttl_ms:
             raise LeaseLost(f"lease {index(lease)} has ended")
         return float(ttl_ms / 1000)
 
     async def revoke(self, lease: SupportsIndex, timeout_s: float | None = None) -> int:
-        """Revokes the lease and deletes its keys. Returns the store's revision. Raises LeaseLost."""
+        """Revoke a lease and delete its keys.
+
+        Args:
+            lease: A `Lease` or a lease number.
+            timeout_s: Overrides the client's timeout for this request.
+
+        Returns:
+            The store's revision afterwards.
+
+        Raises:
+            LeaseLost: The lease has already expired or been revoked.
+        """
         return await self._revision(Request("w", "revoke", (index(lease),)), timeout_s)
 
     async def leases(self) -> list[int]:
-        """The numbers of all leases."""
+        """Return the numbers of all leases in the store."""
         match await self._list("leases", (), False):
             case [*numbers] if all(type(number) is int for number in numbers):
                 return numbers
-        raise ProtocolError("leases was answered without numbers")
+        raise ProtocolError("invalid reply to leases: expected a list of numbers")
 
     async def lease_info(self, lease: SupportsIndex) -> LeaseInfo | None:
-        """Returns the lease's times and keys, or None if it has expired or was revoked."""
+        """Look up a lease's remaining time, time to live and keys.
+
+        Args:
+            lease: A `Lease` or a lease number.
+
+        Returns:
+            A `LeaseInfo`, or None if the lease has expired or was revoked.
+        """
         return parse_lease_info(await self._list("lease", (index(lease),), False))
 
-    # --- Inside ---
+    # --- Internals ---
 
     async def _write(self, op: Put | Delete, only_if: Checkable | int | None) -> Txn:
-        """Raises CompareFailed."""
+        """Run one Put or Delete as a transaction. Raise CompareFailed if `only_if` does not hold."""
         if only_if is None:
             return await self.txn(then=[op])
         try:
@@ -465,15 +792,17 @@ class Keys:
         return done
 
     async def _revision(self, request: Request, timeout_s: float | None = None) -> int:
+        """Run a request whose reply is a revision, and return that revision."""
         revision = await self._run(request, timeout_s)
         if type(revision) is not int:
-            raise ProtocolError(f"{request} was answered without a revision")
+            raise ProtocolError(f"invalid reply to {request}: expected a revision")
         return revision
 
     async def _list(self, op: str, args: tuple[Any, ...], stale: bool) -> Any:
+        """Run a query that legacy nodes may not support. Raise OlderNode if the node rejects it."""
         try:
             return await self._run(Request("s" if stale else "r", op, args))
-        except BadRequest as error:  # the arguments are right: `span` has checked them
+        except BadRequest as error:  # `span` has validated the arguments, so the operation must be unknown
             raise OlderNode(
                 "the node that answered runs an older food, which cannot do this: restart food there with the new "
                 f"version (it says: {error})"

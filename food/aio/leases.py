@@ -1,6 +1,6 @@
-"""Leases, and what stands on them: locks, leadership, queues.
+"""Automatically renewed leases, and the locks, elections and work queues that are built on them.
 
-A lease ends when nobody renews it any more, and its keys are deleted with it. So a dead process leaves no lock behind.
+A lease expires when it is no longer renewed, and its keys are deleted with it. So a dead process leaves no lock behind.
 """
 
 from __future__ import annotations
@@ -23,39 +23,48 @@ from food.client.listing import Item
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put, Txn
 
-RENEWALS = 3  # how often a lease is renewed within its time
-RENEW_AGAIN_S = 0.1  # after an error of this machine's, such as too few file descriptors
-FREE_PAUSE_S = 0.1  # before each attempt to free a key
+RENEWALS = 3  # renewals per TTL
+RENEW_RETRY_S = 0.1  # delay after a local error, such as running out of file descriptors
+FREE_BACKOFF_S = 0.1  # delay before each attempt to delete an orphaned lock key
 
 
 def now_s() -> float:
-    """A clock that also counts while the machine sleeps: the servers do not wait for it."""
+    """Return monotonic time in seconds, including time in suspend, during which leases still expire."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class Lease:
-    """`async with food.lease(ttl_s=40) as lease:` keeps a lease alive in the background, and ends it after the block.
+    """A lease that is renewed in the background. Create one with `Client.lease`.
 
-    It is lost `ttl_s` after its last successful renewal was sent. Renewals are a third of `ttl_s` apart, so it is sure
-    to outlast a failover, or a pause of this process, only if that takes less than two thirds of `ttl_s`. The keys of a
-    lost lease are deleted, and `begin` creates a new lease.
+    As a context manager, it calls `begin` on entry and `end` on exit.
+
+    The lease is lost `ttl_s` after its last successful renewal was sent. It is renewed every third of `ttl_s`, so it is
+    only certain to outlast a failover, or a pause of this process, that takes less than two thirds of `ttl_s`. The keys
+    of a lost lease are deleted, and `begin` creates a new lease.
+
+    Attributes:
+        ttl_s: The time to live in seconds.
+        number: The lease's number in the store. It is 0 before `begin`, and changes when a lost lease is replaced.
     """
 
     def __init__(self, food: Keys, ttl_s: float):
         self.food = food
         self.ttl_s = ttl_s
         self.number = 0
-        self.terms: dict[int, Term | None] = {}  # what is held under this lease, by token; None: nobody may hold it
+        self.terms: dict[int, Term | None] = {}  # held terms by token; None marks a key that `free` is deleting
         # Terms of elections whose loop was left, by key and name. `terms` keeps them alive while they are held; a
         # strong reference here would leave a cycle once they are over.
         self.left: WeakValueDictionary[tuple[bytes, bytes], Term] = WeakValueDictionary()
-        self.stopped = True  # by `end`, until `begin`
-        self._until = 0.0  # counted from when the last renewal was sent, so the servers never end the lease earlier
+        self.stopped = True  # set by `end`, cleared by `begin`
+        self._expires_at = 0.0  # measured from sending the last renewal, so the servers never expire the lease earlier
         self._ended = Flag()
-        self._beginning = Lock()
+        self._grant_lock = Lock()
 
     def __index__(self) -> int:
-        """For `put(…, lease=lease)`. Without the check a key that is written too early would stay for ever."""
+        """Return the lease's number, so that the lease can be passed as `put(..., lease=lease)`.
+
+        Raise LeaseLost before `begin`: the number 0 means "no lease", so the key would never expire.
+        """
         if not self.number:
             raise LeaseLost("the lease has not begun: use it in a `with` block, or call `begin`")
         return self.number
@@ -69,79 +78,84 @@ class Lease:
 
     @property
     def held(self) -> bool:
+        """Whether the lease has been granted, and has neither ended nor been lost."""
         return self.remaining_s > 0
 
     @property
     def remaining_s(self) -> float:
-        """How long it is held if no renewal succeeds any more."""
-        return 0.0 if self._ended.is_set() else self._until - now_s()
+        """The seconds until the lease is lost if no further renewal succeeds; 0 or less if it is not held."""
+        return 0.0 if self._ended.is_set() else self._expires_at - now_s()
 
     async def begin(self) -> None:
-        """Creates a new lease, unless this one is still held."""
+        """Obtain a new lease from the store and start renewing it. Do nothing if the lease is still held."""
         self.stopped = False
         await self.renew_lost()
 
     async def renew_lost(self) -> None:
-        """Makes a new lease if this one was lost, but not if it was ended."""
-        async with self._beginning:
+        """Replace the lease with a new one if it was lost. Do nothing if it is held, or after `end`."""
+        async with self._grant_lock:
             if self.held or self.stopped:
                 return
-            self._lose()
+            self._mark_lost()
             sent = now_s()
             self.number = await self.food.grant(self.ttl_s)
-            self._until, self._ended = sent + self.ttl_s, Flag()
-            if not self.held:  # the answer took longer than that, so the servers may be about to end it
+            self._expires_at, self._ended = sent + self.ttl_s, Flag()
+            if not self.held:  # the grant took longer than the TTL, so the lease may be about to expire
                 await self._renew(self.food.timeout_s)
-            start(self._keep)
+            start(self._keep_alive)
             if self.stopped:  # `end` was called meanwhile, and may have found no lease
                 await self._revoke()
 
     async def end(self) -> None:
-        """Revokes the lease and deletes its keys. If no primary answers, they are deleted when the lease expires."""
+        """Stop renewing the lease and revoke it, which deletes its keys.
+
+        This raises no `FoodError`. If the revocation fails, the keys are deleted when the lease expires.
+        """
         self.stopped = True
         await self._revoke()
 
     async def _revoke(self) -> None:
         number = self.number  # another thread may begin the next lease as soon as this one is lost
         if self.held:
-            self._lose()
+            self._mark_lost()
             with suppress(FoodError):
                 await self.food.revoke(number, min(self.ttl_s, self.food.timeout_s))
 
-    async def _keep(self) -> None:
-        """Renews the lease until it ends."""
-        ended, next_s = self._ended, self._until - self.ttl_s + self.ttl_s / RENEWALS
+    async def _keep_alive(self) -> None:
+        """Renew the lease periodically until it ends or is lost."""
+        ended, next_s = self._ended, self._expires_at - self.ttl_s + self.ttl_s / RENEWALS
         try:
             while not await ended.wait(max(0.0, next_s - now_s())):
-                next_s, until = now_s() + self.ttl_s / RENEWALS, self._until
+                next_s, until = now_s() + self.ttl_s / RENEWALS, self._expires_at
                 try:
                     await self._renew(until - now_s(), until)
                 except Unavailable:
-                    if now_s() + RENEW_AGAIN_S >= until:
+                    if now_s() + RENEW_RETRY_S >= until:
                         raise
-                    next_s = now_s() + RENEW_AGAIN_S
+                    next_s = now_s() + RENEW_RETRY_S
                     continue
                 with suppress(Unavailable):  # the lease may have more time left than a request
                     await self._check_terms()
         except FoodError:
-            pass  # it has ended, or nobody answered before its time was over
+            pass  # the lease has ended, or no renewal succeeded before it expired
         finally:
             if ended is self._ended:
-                self._lose()
+                self._mark_lost()
 
     async def _renew(self, timeout_s: float, until: float = math.inf) -> None:
-        """Raises LeaseLost if the answer comes after `until`: then `held` was false, and somebody may have acted on it.
+        """Renew the lease once. Raise LeaseLost if the reply arrives after the time `until`.
 
-        Held again, a lock that its holder took for lost would never be given back.
+        By then `held` was false, and the application may have acted on that. If the lease became held again, a lock
+        that its holder considers lost would never be released.
         """
         sent = now_s()
         await self.food.renew(self, timeout_s)
         if now_s() >= until:
             raise LeaseLost("the lease was renewed too late")
-        self._until = sent + self.ttl_s
+        self._expires_at = sent + self.ttl_s
 
     async def _check_terms(self) -> None:
-        """Somebody may have deleted a key that is held, to have it given to another one."""
+        """Mark each term as over whose key was deleted, for example by an operator to force a handover."""
         terms = [term for term in list(self.terms.values()) if term]
         if terms:
             info = await self.food.lease_info(self)
@@ -149,7 +163,8 @@ class Lease:
                 if info is None or term.key not in info.keys:
                     term.over()
 
-    def _lose(self) -> None:
+    def _mark_lost(self) -> None:
+        """Mark the lease as ended and all its terms as over, without contacting the store."""
         self._ended.set()
         for term in list(self.terms.values()):
             if term:
@@ -158,13 +173,26 @@ class Lease:
     async def take(
         self, key: bytes, name: Text, when: Sequence[Checkable] = (), otherwise: Sequence[Operation] = ()
     ) -> tuple[Term | None, Txn]:
-        """Takes a key if nobody has it, and if the conditions hold. Raises LeaseLost."""
+        """Try once to acquire a lock key under this lease. Most applications use `Client.lock` instead.
+
+        Args:
+            key: The key to create. It must be absent.
+            name: The key's value.
+            when: Further conditions that must hold.
+            otherwise: Operations to run if the key exists or a condition fails.
+
+        Returns:
+            The new `Term`, or None if the key was not acquired, and the transaction's result.
+
+        Raises:
+            LeaseLost: The lease has ended or was never started.
+        """
         number = index(self)
         try:
             done = await self.food.txn([absent(key), *when], [Put(key, name, number)], otherwise)
         except LeaseLost:
             if number == self.number:
-                self._lose()
+                self._mark_lost()
             raise
         except BaseException as error:  # also if the task is cancelled, or after Ctrl-C
             if getattr(error, "executed", True):
@@ -173,78 +201,102 @@ class Lease:
         return (Term(self, number, key, done.revision) if done else None), done
 
     def free(self, key: bytes, token: int = 0) -> None:
-        """Deletes a key in the background that this lease may have while nobody here holds it. `token` 0: unknown.
+        """Delete, in the background, a lock key that this lease may own although no `Term` holds it.
 
-        Otherwise nobody could have it for as long as the lease is renewed.
+        Such a key remains after an interrupted acquire or release, and would block others as long as the lease lives.
+
+        Args:
+            key: The lock's key.
+            token: The revision that created the key, or 0 if it is unknown.
         """
         start(partial(self._free, key, token, self.number, self._ended))
 
     async def _free(self, key: bytes, token: int, number: int, ended: Flag) -> None:
-        while not await ended.wait(FREE_PAUSE_S):
+        """Retry deleting an orphaned lock key until that succeeds or the lease ends."""
+        while not await ended.wait(FREE_BACKOFF_S):
             with suppress(FoodError):
                 if not token:
                     ours = [Condition(key, "lease", "=", number), Condition(key, "version", "=", 1)]
                     found = await self.food.txn(ours, [Get(key)])
                     token = found.answers[0].revision if found and found.answers else 0
                     if not token or self.terms.setdefault(token, None):
-                        return  # the key was not taken, or another thread has it
+                        return  # the key was not acquired, or another thread holds its term
                 await self.food.txn([Condition(key, "created", "=", token)], [Delete(key)])
                 return
 
 
 class Term:
-    """The time during which this process holds a lock, or is the elected leader.
+    """The period during which this process holds a lock or is the elected leader.
 
-    `held` may be out of date by the time you act on it. To be sure, let the store decide: pass the term to `put` as
-    `only_if`. Other systems can compare `token`, which rises with each holder, and refuse a smaller one than the last.
+    `Client.lock` and `Client.elect` provide terms. `held` may be out of date by the time you act on it, because the
+    process can be paused at any moment. To be safe, let the store check: pass the term to `put` as `only_if`.
+
+    Attributes:
+        key: The key of the lock or election.
+        token: A fencing token, which increases with each holder. Other systems can reject a request whose token is
+            smaller than one that they have seen.
+        lease_number: The number of the lease that the key was written with.
     """
 
     def __init__(self, lease: Lease, number: int, key: Text, token: int):
-        """`number`: the lease's when the key was written."""
+        """Register the term with `lease`, whose number was `number` when the key was written."""
         self.key: bytes = to_bytes(key)
         self.token = token
         self.lease_number = number
         self._lease = lease
         self._over = Flag()
         mine = lease.terms.setdefault(token, self) is self
-        if not mine or lease.number != number or not lease.held:  # it was lost while the answer was under way
+        if not mine or lease.number != number or not lease.held:  # lost while the reply was in flight
             self.over()
-        for other in list(lease.terms.values()):  # the key was absent, so who had it before has lost it
+        for other in list(lease.terms.values()):  # the key was absent, so any earlier holder has lost it
             if other and other.key == self.key and other.token != token:
                 (other if other.token < token else self).over()
 
     @property
     def held(self) -> bool:
+        """Whether this process still holds the lock or leadership, as far as it knows."""
         return not self._over.is_set() and self._lease.held
 
     async def wait(self, seconds: float | None = None) -> bool:
-        """Waits for `seconds`, or until the term is over. Returns whether it is still held."""
+        """Wait until the term is over, or until a timeout.
+
+        Args:
+            seconds: The timeout. The default is to wait indefinitely.
+
+        Returns:
+            Whether the term is still held.
+        """
         await self._over.wait(seconds)
         return self.held
 
     async def end(self) -> None:
-        """Releases the lock or the leadership. The lease stays alive."""
+        """Release the lock, or resign the leadership. The lease stays alive.
+
+        If the request fails, its error is raised and the release is retried in the background.
+        """
         self.over()
         try:
             await self._lease.food.txn(when=[self], then=[Delete(self.key)])
-        except BaseException:  # also if the task is cancelled: nobody else could have the key while the lease lives
+        except BaseException:  # including cancellation: the key would block others as long as the lease lives
             self._lease.free(self.key, self.token)
             raise
 
     def unchanged(self) -> Condition:
-        """For `only_if` and transactions: the key is still this holder's."""
+        """Return the condition that this term still holds its key, for `only_if` and transactions."""
         return Condition(self.key, "created", "=", self.token)
 
     def over(self) -> None:
+        """Mark the term as over and wake its waiters, without deleting the key. Applications call `end` instead."""
         self._over.set()
         if self._lease.terms.get(self.token) is self:
             self._lease.terms.pop(self.token, None)  # another thread may do the same at this moment
 
 
 async def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = None, *, elect: bool = False) -> Term:
-    """Waits until nobody has the key, and takes it. Raises LeaseLost, and Taken after `wait_s`.
+    """Wait until a lock key is absent, create it under `lease`, and return the new term.
 
-    `elect`: a term whose loop was left goes on.
+    With `elect`, resume a still-held term whose election loop was left. Raise Taken after `wait_s`, and LeaseLost if
+    the lease ends.
     """
     food, began, which = lease.food, now_s(), (to_bytes(key), to_bytes(name))
     while True:
@@ -255,18 +307,18 @@ async def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = No
         if term and term.held:
             return term
         if term and not lease.held:
-            raise LeaseLost(f"{display_text(to_bytes(key))}: the answer came after the lease had ended")
+            raise LeaseLost(f"{display_text(to_bytes(key))}: the lease ended before the lock was acquired")
         if term:
             continue  # another thread has freed the key in the meantime, or begun a new lease
         after, cluster, deleted = found.revision, "", False
         while not deleted and not (elect and which in lease.left):
             if lease.stopped:
-                raise LeaseLost(f"{display_text(to_bytes(key))}: the lease was ended while this waited")
+                raise LeaseLost(f"{display_text(to_bytes(key))}: the lease was ended while waiting for the lock")
             if wait_s is not None and now_s() - began >= wait_s:
                 holder = found.answers[0] if found.answers else None
                 raise Taken(
                     f"{display_text(to_bytes(key))} is taken by "
-                    f"{display_text(holder.value) if holder else 'another one'}"
+                    f"{display_text(holder.value) if holder else 'another client'}"
                 )
             try:
                 changes = await food.changes(key, after=after, exact=True, cluster=cluster)
@@ -277,7 +329,7 @@ async def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = No
 
 
 class Locking:
-    """`async with food.lock("backup", lease) as term:` waits for the lock, and releases it after the block."""
+    """The context manager that `Client.lock` returns. It acquires the lock on entry and releases it on exit."""
 
     def __init__(self, key: Text, name: Text, lease: Lease, wait_s: float | None):
         self._key, self._name, self._lease, self._wait_s = key, name, lease, wait_s
@@ -294,11 +346,10 @@ class Locking:
 
 
 async def terms(key: Text, name: Text, lease: Lease) -> AsyncIterator[Term]:
-    """One term after the other, until the lease is ended. The next one begins when the one before is over, and nobody
-    else leads.
+    """Yield a term each time this process wins the election, until the lease is ended.
 
-    Whoever leaves the loop still leads. So the next election with the same lease goes on with that term: nobody could
-    be elected before it is over.
+    A caller that leaves the loop remains the leader. So the next election with the same lease, key and name resumes
+    that term: nobody could be elected before it is over.
     """
     lease.stopped = False
     while not lease.stopped:
@@ -316,42 +367,55 @@ async def terms(key: Text, name: Text, lease: Lease) -> AsyncIterator[Term]:
 
 
 class Job:
-    """A job that is reserved for this worker until it is done or the lease ends."""
+    """A job from `Queue.jobs`, reserved for this worker until it is done or given back, or the lease ends.
+
+    Attributes:
+        id: The job's ID within its queue.
+        value: The value that was passed to `Queue.add`, as bytes.
+        term: The reservation. Pass it as `only_if` to write only while this worker still has the job.
+    """
 
     def __init__(self, item: Item, term: Term, lease: Lease):
         self.id, self.value = item.id, item.value
         self.term = term
         self._item, self._lease = item, lease
-        self._perhaps_done = False
+        self._maybe_done = False
 
     @property
     def text(self) -> str:
+        """The job's value, decoded as UTF-8."""
         return self._item.text
 
     async def done(self) -> None:
-        """Removes the job. Raises LeaseLost if it was given to another worker."""
+        """Mark the job as done, which removes it from the queue.
+
+        After `OutcomeUnknown` it is safe to call this again.
+
+        Raises:
+            LeaseLost: The reservation was lost, so another worker may have the job.
+        """
         removal = [Delete(self._item.key), Delete(self.term.key)]
         try:
             removed = await self._lease.food.txn(when=[self.term], then=removal, otherwise=[Get(self._item.key)])
         except BaseException as error:  # also if the task is cancelled, or after Ctrl-C
-            self._perhaps_done = self._perhaps_done or getattr(error, "executed", True)
+            self._maybe_done = self._maybe_done or getattr(error, "executed", True)
             raise
         kept = self._lease.held and self._lease.number == self.term.lease_number
-        if not removed and not (self._perhaps_done and kept and removed.answers == [None]):
+        if not removed and not (self._maybe_done and kept and removed.answers == [None]):
             raise LeaseLost(f"job {self.id} took longer than the lease was held: another worker has it")
-        self._perhaps_done = False
+        self._maybe_done = False
         self.term.over()
 
     async def give_back(self) -> None:
-        """Returns the job to the queue, for any worker."""
+        """Return the job to the queue, so that any worker can reserve it."""
         await self.term.end()
 
 
 class Queue:
-    """Jobs for many workers, in the order in which they were added.
+    """A first-in, first-out work queue for any number of workers. Create one with `Client.queue`.
 
-    A job whose worker dies is given to another one. So a job may be started twice, but only one worker can mark it as
-    done.
+    If a worker dies, its job goes to another worker. So a job may be started more than once, but only one worker can
+    mark it as done.
     """
 
     def __init__(self, food: Keys, name: Text):
@@ -359,19 +423,36 @@ class Queue:
         self._name: bytes = to_bytes(name) + b"/"
 
     async def add(self, value: Text) -> None:
-        """Adds a job, and returns once it is durable. Only jobs that are added concurrently may be reordered."""
+        """Add a job, and return once it is durable. Only jobs that are added concurrently may be reordered.
+
+        Args:
+            value: The job's payload.
+
+        Raises:
+            NoSpace: The store has reached its quota, or the primary's disk is nearly full.
+        """
         number = f"{await self._food.revision():019}-{random.getrandbits(32):08x}"
         await self._food.put(self._name + b"waiting/" + number.encode(), value, only_if=0)
 
     async def jobs(self, lease: Lease) -> AsyncIterator[Job]:
-        """Reserves and yields one job after another, and waits whenever there is none. Raises LeaseLost."""
+        """Reserve and yield the oldest unreserved job, repeatedly. Wait whenever there is none.
+
+        Args:
+            lease: A started lease. When it ends, the unfinished jobs return to the queue.
+
+        Yields:
+            A `Job`. Call its `done` or `give_back`.
+
+        Raises:
+            LeaseLost: A job could not be reserved because the lease has ended or was never started.
+        """
         while True:
             taken, revision = await self._food.snapshot(self._name + b"taken/")
             ids = {item.id for item in taken}
             oldest = await self._food.range(self._name + b"waiting/", limit=len(ids) + 1)
             free = next((item for item in oldest if item.id not in ids), None)
             if free is None:
-                with suppress(Compacted):  # then look anew
+                with suppress(Compacted):  # the next iteration reads the queue again
                     await self._food.changes(self._name, after=revision)
                 continue
             term, _ = await lease.take(self._name + b"taken/" + free.id.encode(), "", [free])

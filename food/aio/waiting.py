@@ -1,4 +1,4 @@
-"""How the client waits and works in the background with tasks. food/client/waiting.py does the same with threads."""
+"""Concurrency primitives for the asyncio client. food/client/waiting.py has the equivalents for threads."""
 
 from __future__ import annotations
 
@@ -8,12 +8,14 @@ from typing import Any
 
 Lock = asyncio.Lock
 
-_tasks: set[asyncio.Task[None]] = set()  # asyncio itself would forget those that nobody waits for
+_tasks: set[asyncio.Task[None]] = set()  # strong references: the event loop keeps only weak ones
 
 
 class Flag(asyncio.Event):
-    async def wait(self, seconds: float | None = None) -> bool:  # type: ignore[override]  # as threading.Event does it
-        """Returns whether the flag was set in this time."""
+    """An asyncio event whose `wait` takes a timeout, like that of `threading.Event`."""
+
+    async def wait(self, seconds: float | None = None) -> bool:  # type: ignore[override]  # matches threading.Event
+        """Wait up to `seconds` for the flag to be set, and return whether it is set."""
         try:
             async with asyncio.timeout(seconds):
                 await super().wait()
@@ -23,7 +25,7 @@ class Flag(asyncio.Event):
 
 
 def start(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Runs it in the background."""
+    """Run the coroutine function `work` in a background task."""
     task = asyncio.create_task(work())
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)

@@ -1,7 +1,7 @@
-"""The library that applications import: `from food import Client`. It shares the wire protocol with the daemon, no code
-but food.shared.
+"""The blocking client library, which applications import with `from food import Client`.
 
-food/aio has the same client for asyncio. From there, deploy/sync-client makes keys.py, leases.py and client.py.
+It implements the daemon's wire protocol, but imports none of the daemon's code. food/aio has the same client for
+asyncio, and deploy/sync-client generates keys.py, leases.py and client.py from that.
 """
 
 from food.client.client import Client, Members

@@ -1,7 +1,7 @@
-"""The sockets of a client, and the loop that waits for them. retry.py decides what is sent where, and when.
+"""The blocking client's sockets and poll loop. retry.py decides what is sent where, and when.
 
-A channel carries one request at a time. `Channels` gives one to each thread that asks at the same time, so that threads
-never wait for each other. food/aio/channels.py does the same for tasks.
+A channel carries one request at a time. `Channels` gives each concurrent thread its own channel, so threads never wait
+for each other. food/aio/channels.py is the equivalent for asyncio.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from food.client.retry import Outcome, Request, Requester
 from food.client.selinux import selinux_denial
 from food.client.status import Status, parse
 
-POLL_MS = 20  # the longest sleep before the retry rules are asked again
-STATUS_WAIT_S = 1.0  # for nodes that do not answer `status`
-BATCH_MAX = 10_000  # messages received from one node before the retry rules are asked again
-REFUSED_PAUSE_S = 1.0  # before a new connection to a node that refused the handshake
-# File descriptors that a ZeroMQ context and its first sockets take, and each further thread
+POLL_MS = 20  # the longest wait before the retry logic runs again
+STATUS_WAIT_S = 1.0  # how long `status` waits for unresponsive nodes
+BATCH_MAX = 10_000  # messages to receive from one node before the retry logic runs again
+REFUSED_PAUSE_S = 1.0  # delay before reconnecting to a node that refused the handshake
+# File descriptors needed by a ZeroMQ context with its first sockets, and by each further I/O thread.
 CONTEXT_FILES, THREAD_FILES = 16, 3
-IDLE_S = 60.0  # then a channel is closed if another thread still uses the client
-CLOSE_WAIT_S = 0.5  # for closing the sessions; if that fails, the servers drop them themselves in time
+IDLE_S = 60.0  # a channel that is idle this long is closed when another request finishes
+CLOSE_WAIT_S = 0.5  # time allowed for closing sessions; otherwise the servers drop them eventually
 
-# Plain integers: with pyzmq's enumerations every `&` takes as long as the rest of the line.
+# Plain integers, because `&` on pyzmq's enums is slow.
 POLLIN, POLLOUT, NOBLOCK, EVENTS = int(zmq.POLLIN), int(zmq.POLLOUT), int(zmq.NOBLOCK), int(zmq.EVENTS)
 
 
@@ -43,7 +43,7 @@ class Settings(NamedTuple):
 
 
 def require_files(count: int) -> None:
-    """Raises Unavailable if this process has too few file descriptors left: libzmq would abort it."""
+    """Raise Unavailable unless `count` file descriptors are free. libzmq aborts the process if it runs out."""
     opened: list[int] = []
     try:
         while len(opened) < count:
@@ -56,19 +56,20 @@ def require_files(count: int) -> None:
 
 
 class Sockets:
-    """Connections to all nodes."""
+    """A ZeroMQ context with connections to the cluster's nodes, which are opened on demand."""
 
     queue_max = 64  # frames that wait to be sent to a node
 
     def __init__(self, settings: Settings, others: Sockets | None = None):
-        """`others`: of the same client. Their keys and the members that they know are used here, too.
+        """Create the context. `others`, from the same client, shares its encryption keys and known members.
 
-        Raises ValueError, KeyUnusable, Unavailable.
+        Raise ValueError for an invalid endpoint, KeyUnusable for an unusable key file, and Unavailable if there are too
+        few file descriptors.
         """
         require_linux()
         self.finder = PrimaryFinder(settings.endpoints)
         self.poller = zmq.Poller()
-        # While a name server does not answer, all connections of the same ZeroMQ thread stand still.
+        # A slow DNS lookup blocks all connections of its ZeroMQ I/O thread, so each host name gets its own thread.
         self._named = [endpoint for endpoint in self.finder.configured if hostname_to_resolve(endpoint)]
         require_files(CONTEXT_FILES + THREAD_FILES * len(self._named))
         own_socket = socket_for_keys(self.finder.configured, settings.node_id)
@@ -104,7 +105,10 @@ class Sockets:
                 self._unsent_probes.discard(endpoint)
 
     def _send(self, endpoint: str, frame: bytes, credential: bytes | None = None) -> bool:
-        """Returns False if there is no connection yet. The next poll then wakes as soon as there is one."""
+        """Send a frame without blocking. Return False if the endpoint is not connected or its queue is full.
+
+        The poller then wakes up as soon as the socket is writable.
+        """
         connection = self._connections.get(endpoint) or self._open(endpoint)
         if connection is None:
             return False
@@ -116,7 +120,10 @@ class Sockets:
         return True
 
     def receive(self, ready: list[tuple[Any, int]]) -> Iterator[tuple[str, bytes]]:
-        """`ready` is what the poller returned. Yields the endpoint and the frame of each message that has arrived."""
+        """Yield (endpoint, frame) for each message on the sockets in the poll result `ready`.
+
+        Events on monitor sockets are handled here too.
+        """
         for socket, event in ready:
             connection = self._by_socket.get(socket)
             if connection is None:
@@ -128,7 +135,7 @@ class Sockets:
                 self.poller.register(socket, POLLIN)
             for number in range(BATCH_MAX if event & POLLIN else 0):
                 if number == 1 and not int(socket.get(EVENTS)) & POLLIN:
-                    break  # mostly there is one message, and to ask costs less than the exception
+                    break  # usually there is only one message, and checking is cheaper than zmq.Again
                 try:
                     frame = socket.recv(NOBLOCK)
                 except zmq.Again:
@@ -137,7 +144,10 @@ class Sockets:
         self._fetch_keys_early()
 
     def _fetch_keys_early(self) -> None:
-        """The other members are reached with keys. This machine's daemon gives them, and may be down later."""
+        """Fetch the encryption keys from the local daemon as soon as other members are known.
+
+        The keys are needed to reach those members, and by then the local daemon may be down.
+        """
         if not self.keyring.loaded and (self.finder.others or self.finder.learned):
             with suppress(zmq.ZMQError):  # this process has no file descriptor left
                 self.keyring.keys(self._context)
@@ -166,7 +176,7 @@ class Sockets:
         return connection
 
     def _check(self, connection: Connection, now: float) -> None:
-        """Looks why a connection fails, and opens a new one later if ZeroMQ does not try again by itself."""
+        """Record a connection's latest failure, and close the connection if only a new one can succeed."""
         failure = connection.failure()
         if failure is None:
             return
@@ -187,7 +197,7 @@ class Sockets:
 
 
 class Channel:
-    """One request at a time."""
+    """A set of sockets and a session, on which one thread runs one blocking request at a time."""
 
     def __init__(self, settings: Settings, abandoned: list[int], others: Sockets | None = None):
         self.sockets = Sockets(settings, others)
@@ -195,34 +205,34 @@ class Channel:
         self._requester = Requester(self.sockets.finder, abandoned)
 
     def run(self, request: Request, timeout_s: float) -> Any:
-        outcome = self._until_done(self._requester.submit(request, time.monotonic(), timeout_s))
+        outcome = self._run_until_done(self._requester.submit(request, time.monotonic(), timeout_s))
         if outcome.error:
             try:
                 raise outcome.error
             finally:
-                del outcome  # it holds the error, whose traceback holds this frame
+                del outcome  # break the reference cycle through the error's traceback
         return outcome.value
 
     def status(self, timeout_s: float, everybody: bool) -> Status:
-        look = StatusQuery(self.sockets, timeout_s, everybody)
-        while look.should_continue():
+        query = StatusQuery(self.sockets, timeout_s, everybody)
+        while query.should_continue():
             self._receive()
-        return look.status()
+        return query.status()
 
     def abandon(self) -> None:
-        """Closes all sockets. Another channel closes the session."""
+        """Close all sockets, and leave the session for another channel to close."""
         self._requester.session.abandon()
         self.sockets.close()
 
     def close(self, timeout_s: float) -> None:
-        """Closes the session if the primary answers in time, and all sockets."""
+        """Close the session if the primary replies within `timeout_s`, then close all sockets."""
         try:
             if self._requester.finish(time.monotonic(), timeout_s):
-                self._until_done(None)
+                self._run_until_done(None)
         finally:
             self.sockets.close()
 
-    def _until_done(self, outcome: Outcome | None) -> Outcome:
+    def _run_until_done(self, outcome: Outcome | None) -> Outcome:
         try:
             while outcome is None:
                 now = time.monotonic()
@@ -245,7 +255,7 @@ class Channel:
 
 
 class StatusQuery:
-    """Asks the nodes that the client knows how they are, and the primary that they name, or all members."""
+    """One round of status probes: to the known nodes and the primary that they name, or to all members."""
 
     def __init__(self, sockets: Sockets, timeout_s: float, everybody: bool):
         self._sockets = sockets
@@ -254,7 +264,7 @@ class StatusQuery:
         self._deadline = self._started + min(timeout_s, STATUS_WAIT_S)
 
     def should_continue(self) -> bool:
-        """Whether to receive more answers. Asks again if it is time to."""
+        """Send any probes that are due, and return whether to keep waiting for replies."""
         finder, now = self._sockets.finder, time.monotonic()
         if self._everybody:
             finder.learn_others(now)
@@ -265,10 +275,11 @@ class StatusQuery:
         return now < self._deadline
 
     def status(self) -> Status:
+        """Combine the replies received so far into a Status."""
         finder = self._sockets.finder
         answers = finder.replies_since(self._started)
         named = {answers[endpoint].get("node") for endpoint in finder.configured if endpoint in answers}
-        # The same node by another address counts neither twice nor as a node that is silent.
+        # A node that is known by two addresses must count neither twice nor as unresponsive.
         doubles = {one for one in finder.learned if one in answers and answers[one].get("node") in named}
         answers = {endpoint: answer for endpoint, answer in answers.items() if endpoint not in doubles}
         nodes = {endpoint: parse(answer) for endpoint, answer in answers.items()}
@@ -279,44 +290,44 @@ class StatusQuery:
 
 
 class Channels:
-    """For any number of threads: there are as many channels as there were requests at the same time."""
+    """A thread-safe pool of channels, which grows to the number of concurrent requests."""
 
     def __init__(self, settings: Settings):
         self._settings = settings
-        self._abandoned: list[int] = []  # sessions to close before the next write, whichever channel that takes
+        self._abandoned: list[int] = []  # sessions to close before the next write on any channel
         first = Channel(settings, self._abandoned)
-        self._first_sockets = first.sockets  # may be closed later; their keys and what they know of members stay
-        self._idle = [first]  # the last one used is the next one to use
+        self._first_sockets = first.sockets  # their keys and known members stay usable after they are closed
+        self._idle = [first]  # a stack: the most recently used channel is reused first
         self._closed = False
         self._pid = os.getpid()
 
     def run(self, request: Request, timeout_s: float) -> Any:
-        """Returns the answer. Raises FoodError."""
-        channel = self._take()
+        """Run a request on an idle channel and return the reply's value. Raise FoodError if it fails."""
+        channel = self._acquire()
         try:
             return channel.run(request, timeout_s)
         finally:
-            self._give_back(channel)
+            self._release(channel)
 
     def status(self, timeout_s: float, everybody: bool) -> Status:
-        channel = self._take()
+        channel = self._acquire()
         try:
             return channel.status(timeout_s, everybody)
         finally:
-            self._give_back(channel)
+            self._release(channel)
 
     def close(self) -> None:
-        """A request that another thread has under way still ends."""
+        """Close all idle channels. A request in progress on another thread finishes, and then closes its channel."""
         self._closed = True
         deadline = time.monotonic() + CLOSE_WAIT_S
         while self._pid == os.getpid():
             try:
                 channel = self._idle.pop()
-            except IndexError:  # also if another thread closes them, too, and was quicker
+            except IndexError:  # none is left, possibly because another thread is closing them too
                 return
             channel.close(deadline - time.monotonic())
 
-    def _take(self) -> Channel:
+    def _acquire(self) -> Channel:
         if self._pid != os.getpid():
             raise FoodError("a Client does not survive a fork: make a new one in the child")
         if self._closed:
@@ -326,7 +337,7 @@ class Channels:
         except IndexError:
             return Channel(self._settings, self._abandoned, self._first_sockets)
 
-    def _give_back(self, channel: Channel) -> None:
+    def _release(self, channel: Channel) -> None:
         channel.used_at = time.monotonic()
         self._idle.append(channel)
         self._close_unused(channel.used_at - IDLE_S)
@@ -334,10 +345,13 @@ class Channels:
             self.close()
 
     def _close_unused(self, since: float) -> None:
-        """After a time with many threads. ZeroMQ would keep 60 MB of reports a day for each channel and dead node."""
+        """Close the least recently used channel if it has been idle since before the time `since`.
+
+        Otherwise, after a burst of threads, ZeroMQ would queue 60 MB of monitor events a day per channel and dead node.
+        """
         try:
             oldest = self._idle.pop(0)
-        except IndexError:  # another thread was quicker
+        except IndexError:  # another thread has taken the last idle channel
             return
         if oldest.used_at < since:
             oldest.abandon()

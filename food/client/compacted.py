@@ -1,4 +1,4 @@
-"""When a watch is told "compacted": only if every member that answers says so.
+"""Decide when a watch fails with "compacted": only if every responding member reports that.
 
 Each member keeps its own history, and one that has installed a snapshot or lost its files has less than the others.
 """
@@ -8,20 +8,23 @@ from __future__ import annotations
 from food.client.discovery import PrimaryFinder
 from food.client.errors import Compacted
 
-# For so long the other members are asked, once one has said "compacted". One that has the history but nothing to tell
-# answers after 1 s. One that is down or cut off must not keep the client from reading the keys again.
+# How long to wait for the other members after the first "compacted" reply. A member that has the history but no changes
+# replies after 1 s. One that is down or isolated must not keep the client from reading the keys again.
 OTHER_MEMBERS_TIMEOUT_S, OTHER_MEMBERS_TIMEOUT_S_MIN = 2.0, 1.0
 
 
 class CompactedReplies:
-    """The members that have answered one question of a watch with "compacted"."""
+    """The "compacted" replies that members have sent to one watch request."""
 
     def __init__(self, now: float):
         self.by_endpoint: dict[str, Compacted] = {}
-        self.since = now  # the others have had their chance from here on
+        self.since = now  # when the wait for the other members began
 
     def verdict(self, now: float, finder: PrimaryFinder, *, last_chance: bool = False) -> Compacted | None:
-        """None as long as another member may have the changes. `last_chance`: the request's time is over."""
+        """Return the Compacted error to raise, or None while another member may still have the changes.
+
+        `last_chance` means that the request's deadline has passed, which shortens the wait.
+        """
         if len(finder.others) >= len(finder.endpoints):  # the client was not given all members
             finder.learn_others(now)
         knows_members = len(finder.configured) > 1 or bool(finder.infos)
@@ -31,5 +34,5 @@ class CompactedReplies:
             OTHER_MEMBERS_TIMEOUT_S_MIN if last_chance else OTHER_MEMBERS_TIMEOUT_S
         ):
             return None
-        # The longest history counts. Revision 0 comes from a member of another cluster, and says nothing about it.
+        # Report the longest history. Revision 0 comes from a member of another cluster and carries no information.
         return min(self.by_endpoint.values(), key=lambda error: (not error.revision, error.revision))

@@ -1,4 +1,4 @@
-"""Derives codes from the texts of released daemons, which send none.
+"""Derive codes from the message texts of released daemons, which send no codes.
 
 This is the only place where a client, the gateway or foodctl matches message texts. The texts here are those of food
 0.3.0 and older, so they must not follow a rewording of today's messages.
@@ -75,7 +75,10 @@ def predates_codes(status: NodeStatus) -> bool:
 
 
 def reports_changed_secret(food_state: str) -> bool:
-    """Return whether a food-state tells of a changed secret. Released daemons do not set the attribute food-secret."""
+    """Return whether the text of a node's food-state attribute reports that the cluster secret has changed.
+
+    Released daemons do not set the attribute food-secret, so this text is the only sign.
+    """
     return _SECRET_CHANGED in food_state
 
 

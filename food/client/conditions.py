@@ -1,23 +1,40 @@
-"""Conditions: what must be true of a key for a write to take effect."""
+"""Conditions on keys, for conditional writes and transactions."""
 
 from __future__ import annotations
 
 from operator import index
 from typing import Any, Literal, NamedTuple, Protocol, SupportsIndex, TypeAlias
 
-Text: TypeAlias = str | bytes  # a str is taken as UTF-8
+Text: TypeAlias = str | bytes  # a str is encoded as UTF-8
 
 
 def to_bytes(text: Any) -> Any:
-    """What is neither str nor bytes is returned as it is: food/client/retry.py refuses it, and says which argument."""
+    """Encode a str as UTF-8, and return any other value unchanged.
+
+    retry.py rejects values of the wrong type later, when it can name the argument.
+    """
     return text.encode() if isinstance(text, str) else text
 
 
 class Condition(NamedTuple):
-    """Compares one field of a key. For an absent key all numbers are 0, and every comparison of the value is false.
+    """A comparison of one field of a key, for `only_if` or a transaction's `when`.
 
-    `revision` is that of the key's last change, `created` that of its first one since it was absent, and `version` says
-    how often it has been written since then.
+    For an absent key, all numeric fields are 0 and every comparison of the value is false.
+
+    Attributes:
+        key: The key to check.
+        target: The field to compare: `"value"`, `"revision"` (of the last change), `"created"` (the revision that
+            created the key), `"version"` (the number of writes since it was created) or `"lease"`.
+        relation: `"="`, `"!="`, `"<"` or `">"`.
+        operand: What to compare the field with: str or bytes for the value, otherwise an integer or a `Lease`.
+
+    Example:
+        Write one key only if another has a certain value::
+
+            from food import Condition
+
+            food.put("door", "open")
+            food.put("light", "on", only_if=Condition("door", "value", "=", "open"))
     """
 
     key: Text
@@ -26,9 +43,11 @@ class Condition(NamedTuple):
     operand: Text | SupportsIndex
 
     def unchanged(self) -> Condition:
+        """Return this condition itself, which makes it a `Checkable`."""
         return self
 
     def packed(self) -> list[Any]:
+        """Return the condition in its wire format."""
         operand = self.operand
         return [
             self.target,
@@ -39,15 +58,25 @@ class Condition(NamedTuple):
 
 
 class Checkable(Protocol):
-    """What the store can be asked to check: a condition, a key from a list, a lock."""
+    """An object that can serve as a condition: a `Condition`, an `Item` or a `Term`."""
 
     def unchanged(self) -> Condition: ...
 
 
 def at_revision(key: Text, revision: int) -> Condition:
-    """The key has not changed since this revision. 0: it is absent."""
+    """Return the condition that a key was last changed at exactly this revision.
+
+    Args:
+        key: The key to check.
+        revision: The expected revision, or 0 if the key must be absent.
+    """
     return Condition(key, "revision", "=", revision)
 
 
 def absent(key: Text) -> Condition:
+    """Return the condition that a key does not exist.
+
+    Args:
+        key: The key to check.
+    """
     return at_revision(key, 0)

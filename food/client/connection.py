@@ -1,7 +1,7 @@
-"""One connection from a client to one node, and the reasons why it may fail.
+"""A client's connection to one node, and the diagnosis of its failures.
 
-ZeroMQ connects in the background, and tries again after a failure, without telling the application. So each connection
-watches its socket's events; from these, `Connection.failure` finds out what is wrong.
+ZeroMQ connects and reconnects in the background without telling the application. So each connection monitors its
+socket's events, from which `Connection.failure` determines what is wrong.
 """
 
 from __future__ import annotations
@@ -37,14 +37,15 @@ RETRIED = int(zmq.EVENT_CONNECT_RETRIED)
 # ZeroMQ reports one of these before the first RETRIED, unless it found no address for the host's name.
 ADDRESS_FOUND = int(zmq.EVENT_CONNECT_DELAYED) | int(zmq.EVENT_CONNECTED) | int(zmq.EVENT_CLOSED)
 
-# ZeroMQ looks a name up for one family. With IPv6 it would prefer that address, where food may not listen. So IPv6 is
-# only for the endpoints in this set, whose names had no IPv4 address. If IPv6 fails too, IPv4 is tried again.
+# ZeroMQ resolves a name for one address family. With IPv6 enabled it would prefer the IPv6 address, where food may not
+# listen. So IPv6 is used only for the endpoints in this set, whose names had no IPv4 address. If IPv6 fails too, IPv4
+# is tried again.
 _without_ipv4: set[str] = set()
 IPV4_AGAIN_S = 5.0
 
 
 class Failure(NamedTuple):
-    """Why there is no connection."""
+    """The reason why a connection attempt failed."""
 
     text: str
     reached: bool  # the node answered and the handshake failed, so another key may help
@@ -52,10 +53,10 @@ class Failure(NamedTuple):
 
 
 def hostname_to_resolve(endpoint: str) -> str:
-    """The host's name, if its address has to be looked up."""
-    place = zmq_address(endpoint)
-    host = place.removeprefix("tcp://").rpartition(":")[0]
-    return "" if place.startswith("ipc://") or is_numeric_address(host.strip("[]")) else host
+    """Return the endpoint's host name if it needs a DNS lookup, or "" for an IP address or a Unix socket."""
+    address = zmq_address(endpoint)
+    host = address.removeprefix("tcp://").rpartition(":")[0]
+    return "" if address.startswith("ipc://") or is_numeric_address(host.strip("[]")) else host
 
 
 class Connection:
@@ -69,17 +70,17 @@ class Connection:
         *,
         monitor: bool = True,
         queue_max: int = 64,
-        thread: int = 0,  # the ZeroMQ context's, which looks the host's name up
+        thread: int = 0,  # the context's I/O thread, which also resolves the host name
     ):
         self.endpoint = endpoint
-        place = zmq_address(endpoint)
-        self.keys = keyring.keys(context) if place.startswith("tcp://") else None
+        address = zmq_address(endpoint)
+        self.keys = keyring.keys(context) if address.startswith("tcp://") else None
         self._proof = self.keys.proof if self.keys else b""
-        self._claim = credentials.ROOT if self._proof else None  # makes this client the same user at every node
-        if keyring.from_file and not place.startswith("tcp://"):
-            self._claim = credentials.for_key(keyring.from_file.secret)
+        self._credential = credentials.ROOT if self._proof else None  # same user at every node
+        if keyring.from_file and not address.startswith("tcp://"):
+            self._credential = credentials.for_key(keyring.from_file.secret)
         self.socket = context.socket(zmq.DEALER)
-        self._unresolved = hostname_to_resolve(endpoint)  # as long as ZeroMQ may have found no address for it
+        self._unresolved = hostname_to_resolve(endpoint)  # cleared once ZeroMQ has resolved the name
         events = FAILED | RETRIED | ADDRESS_FOUND if self._unresolved else FAILED
         self.events = SocketMonitor(context, self.socket, events) if monitor else None
         _set_options(self.socket, self.keys)
@@ -88,14 +89,17 @@ class Connection:
         self._connect()
 
     def _connect(self) -> None:
-        place = zmq_address(self.endpoint)
+        address = zmq_address(self.endpoint)
         self._by_ipv6, self._connected_at = self.endpoint in _without_ipv4, time.monotonic()
-        self.socket.setsockopt(zmq.IPV6, int(self._by_ipv6 or place.startswith("tcp://[")))
-        self.socket.connect(place)
+        self.socket.setsockopt(zmq.IPV6, int(self._by_ipv6 or address.startswith("tcp://[")))
+        self.socket.connect(address)
 
     def send(self, frame: bytes, credential: bytes | None = None) -> None:
-        """Raises zmq.Again. Only a message's first part can find no room."""
-        if credential := credential or self._claim:
+        """Send a frame without blocking, preceded by a credential frame if there is a credential.
+
+        Raise zmq.Again if the message cannot be queued. Only its first part can fail, so it is never half sent.
+        """
+        if credential := credential or self._credential:
             self.socket.send(credentials.frame(credential, self._proof), MORE)
         self.socket.send(frame, NOBLOCK)
 
@@ -107,11 +111,14 @@ class Connection:
 
     @property
     def sockets(self) -> list[zmq.Socket[bytes]]:
-        """Those to wait for."""
+        """The sockets to poll: the data socket, and its monitor socket if there is one."""
         return [self.socket, self.events.socket] if self.events else [self.socket]
 
     def failure(self) -> Failure | None:
-        """The latest failure since the last call."""
+        """Process the pending monitor events, and return the latest failure among them, or None.
+
+        This also switches between IPv4 and IPv6 if the host name does not resolve.
+        """
         found, other_family = None, False
         for event, value, _ in self.events.take() if self.events else ():
             if event & ADDRESS_FOUND:
@@ -130,7 +137,7 @@ class Connection:
         return found
 
     def outdated(self, keyring: Keyring) -> bool:
-        """Whether this client has received other keys since the connection was opened, or needs the other family."""
+        """Return whether the connection must be reopened because the client's keys or address family changed."""
         if self.events is None and self._by_ipv6 != (self.endpoint in _without_ipv4):
             return True
         return self.keys is not None and self.keys != keyring.keys(self.socket.context)
@@ -147,10 +154,10 @@ def _set_options(socket: zmq.Socket[bytes], keys: ClientKeys | None) -> None:
     # deliver them when it returns.
     socket.setsockopt(zmq.IMMEDIATE, 1)
     socket.setsockopt(zmq.MAXMSGSIZE, REPLY_BYTES_MAX)
-    # After a network failure the kernel repeats its SYN ever more rarely (after 1, 3, 7 s…), so begin again after 1 s.
+    # After a network failure the kernel backs off its SYNs (1, 3, 7 s…), so start a new attempt after 1 s.
     socket.setsockopt(zmq.CONNECT_TIMEOUT, 1000)
-    # The kernel of a stopped node still accepts connections, so handshakes need a limit as well. It must be long: after
-    # a failover all clients connect at once, and if each gave up before its turn, none would ever get in.
+    # The kernel of a paused node still accepts connections, so handshakes need a timeout too. It must be long: after a
+    # failover all clients connect at once, and if each gave up before being served, none would ever get in.
     socket.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
     socket.setsockopt(zmq.RECONNECT_IVL, 50)
     socket.setsockopt(zmq.RECONNECT_IVL_MAX, 1000)
@@ -160,7 +167,7 @@ def _set_options(socket: zmq.Socket[bytes], keys: ClientKeys | None) -> None:
 
 
 def describe_handshake_failure(event: int, value: int, has_key: bool) -> str:
-    """Why a handshake failed, as text for people. `has_key`: this client uses a key."""
+    """Return an error message for a failed handshake's monitor event. `has_key`: the client uses encryption."""
     if event == FAILED_PROTOCOL and value == MISMATCH:
         if has_key:
             return "it answers in plaintext, and this client only speaks with a key: is plaintext set there?"

@@ -1,7 +1,7 @@
-"""Finds the primary: remembers what each node said about itself, and decides where requests go.
+"""Find the primary: track what each node reports about itself, and decide where requests go.
 
-This module opens no socket and reads no clock: answers and times are passed in. It knows nothing about requests either,
-so many clients of one process can share a PrimaryFinder.
+This module does no I/O and reads no clock: replies and times are passed in. It knows nothing about requests either, so
+many requesters in one process can share a PrimaryFinder.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from food.client.status import NodeStatus, parse
 from food.shared.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address
 from food.shared.codec import pack
 
-PROBE_EVERY_S = 0.1  # how often all nodes are asked while a request waits for a primary
-ANNOUNCEMENT_TTL_S = 1.0  # a node's claim to be primary counts for this long after its answer
+PROBE_EVERY_S = 0.1  # probe interval while a request waits for a primary
+ANNOUNCEMENT_TTL_S = 1.0  # how long a node's announcement that it is primary stays valid
 STATUS_FRESH_S = 1.0  # an older status does not explain a timeout
-OTHERS_AFTER_S = 0.5  # without a primary; then the other members are asked as well
-LEARNED_MAX = 16  # endpoints that nodes named, beside the configured ones
+OTHERS_AFTER_S = 0.5  # after this long without a primary, the other members are probed too
+LEARNED_MAX = 16  # endpoints learned from nodes, in addition to the configured ones
 ENDPOINT_CHARS_MAX = 256
 
 PROBE_BIT = 1 << 62  # marks the ids of probes, so that a socket can carry them beside requests
 
 
 def zmq_address(endpoint: str) -> str:
-    """Turns `host:port` or `/path/of/client.sock` into the form that ZeroMQ wants. Raises ValueError."""
+    """Convert `host:port` or a socket path to a ZeroMQ address. Raise ValueError if it is malformed."""
     bare = endpoint.removeprefix("ipc://")
     if bare.startswith("/") and bare.isprintable() and len(bare.encode()) <= SOCKET_PATH_LIMIT_BYTES:
         return f"ipc://{bare}"
@@ -40,7 +40,10 @@ def zmq_address(endpoint: str) -> str:
 
 
 def _is_host(host: str) -> bool:
-    """Whether ZeroMQ accepts it as a name or number. For others `connect` would raise, in the middle of a request."""
+    """Return whether ZeroMQ accepts `host` as a host name or IP address.
+
+    Checking early keeps `connect` from raising in the middle of a request.
+    """
     bracketed = host.startswith("[") and host.endswith("]")
     if ":" in host:
         bare, _, scope = host[1:-1].partition("%")
@@ -49,24 +52,24 @@ def _is_host(host: str) -> bool:
 
 
 class PrimaryAnnouncement(NamedTuple):
-    """A node says that it is primary."""
+    """A node's own report that it is primary: its epoch, and when the report arrived."""
 
     epoch: int
     at: float
 
 
 class LastSeen(NamedTuple):
-    """An endpoint's last sign of life, or the last failure to connect to it, as text for errors."""
+    """An endpoint's latest reply or connection failure, described for error messages."""
 
     at: float
     text: str
 
 
 class PrimaryFinder:
-    """Chooses `target`, the endpoint that requests go to.
+    """A tracker of the current primary, whose endpoint is `target`.
 
-    Only a node's own claim proves that it is primary. If another node names a primary, that is a hint where to ask.
-    `version` rises whenever the target or its epoch changes; requests that wait for an answer are then sent again.
+    Only a node's own announcement proves that it is primary. If another node names a primary, that is only a hint.
+    `version` increases whenever the target or its epoch changes; requests that await a reply are then resent.
     """
 
     def __init__(self, endpoints: Sequence[str], probe_every_s: float = PROBE_EVERY_S):
@@ -78,23 +81,23 @@ class PrimaryFinder:
             zmq_address(endpoint)
         self.configured = list(dict.fromkeys(endpoints))
         self.learned: dict[str, None] = {}
-        self.others: list[str] = []  # the endpoints of the other members, as a configured one names them
+        self.others: list[str] = []  # the other members' endpoints, as reported by a configured node
         self.probe_every_s = probe_every_s
         self.target: str | None = None
-        self.epoch = -1  # in which the target claims to lead; -1: it has not said so itself
+        self.epoch = -1  # the epoch that the target announced; -1 if the target is only a hint
         self.version = 0
-        self.last_responder = 0  # which endpoint answered last what any node may answer
-        self.smoothed_latency_s = 1.0  # how long answers take, smoothed; long at first, when nothing is known
+        self.last_responder = 0  # index of the endpoint that last served a stale read or a watch
+        self.smoothed_latency_s = 1.0  # moving average of the reply latency; starts high while it is unknown
         self.needs_primary = True  # a request waits for a primary, so probe the nodes
-        self.infos: dict[str, dict[str, Any]] = {}  # each endpoint's last answer to a probe, as it came
+        self.infos: dict[str, dict[str, Any]] = {}  # each endpoint's latest raw probe reply
         self.failed: dict[str, str] = {}  # endpoints that cannot be connected to, and why
         self._statuses: dict[str, tuple[float, NodeStatus]] = {}  # `infos` parsed, each with its time of arrival
-        self._claims: dict[str, PrimaryAnnouncement] = {}
+        self._announcements: dict[str, PrimaryAnnouncement] = {}
         self._refused: dict[str, float] = {}  # when an endpoint last said that it is not primary
         self._last_seen: dict[str, LastSeen] = {}
         self._next_probe = 0.0
         self._probes = 0
-        self._seeking_since: float | None = None  # since when nodes are asked and none has said that it is primary
+        self._seeking_since: float | None = None  # when the current search for a primary began
         self._lower_since: float | None = None  # since when only epochs below the target's are claimed
 
     @property
@@ -102,30 +105,30 @@ class PrimaryFinder:
         return [*self.configured, *self.learned]
 
     def probes(self, now: float) -> list[str]:
-        """The endpoints to probe now. Usually there are none."""
+        """Return the endpoints to probe now: all of them if a primary is needed and a probe is due, else none."""
         if not self.needs_primary or now < self._next_probe:
             return []
         if self._seeking_since is None:
             self._seeking_since = now
         elif len(self.configured) == 1 and now - self._seeking_since > OTHERS_AFTER_S:
-            self.learn_others(now)  # the one node that was named may have ended
+            self.learn_others(now)  # the only configured node may be down
         self._next_probe = now + self.probe_every_s
         self.needs_primary = False
         return self.endpoints
 
     def learn_others(self, now: float) -> None:
-        """From now on, the other members are asked as well."""
+        """Add the other members' endpoints, as reported by a configured node, to those that are probed."""
         for endpoint in self.others:
             if endpoint not in self.endpoints and self._learn(endpoint):
                 self._next_probe = now
 
     def probe_frame(self) -> bytes:
         self._probes += 1
-        frame: bytes = pack([PROBE_BIT | self._probes, "i", 1])  # 1: say so again if you become primary
+        frame: bytes = pack([PROBE_BIT | self._probes, "i", 1])  # 1: reply again on becoming primary
         return frame
 
     def on_info(self, endpoint: str, info: Any, now: float) -> None:
-        """Takes an answer to a probe."""
+        """Record a node's reply to a status probe, and update the target."""
         if not isinstance(info, dict):
             return
         self.infos[endpoint] = info
@@ -141,19 +144,19 @@ class PrimaryFinder:
             self._hint(found.primary_endpoint, found.primary_node, now)
         elif found.epoch is not None:
             self._refused.pop(endpoint, None)
-            self._claims[endpoint] = PrimaryAnnouncement(found.epoch, now)
+            self._announcements[endpoint] = PrimaryAnnouncement(found.epoch, now)
             self._seeking_since = None
         if endpoint in self.configured:
             self.others[:] = [m.endpoint for m in found.members if m.endpoint and m.node != found.node]
         self._choose(now)
 
     def on_served(self, took_s: float) -> None:
-        """The primary has answered a request."""
+        """Record that the primary served a request in `took_s` seconds, and update the smoothed latency."""
         self.smoothed_latency_s += (took_s - self.smoothed_latency_s) / 8
         self._seeking_since = None
 
     def on_refused(self, endpoint: str, hint: Any, text: str, now: float) -> None:
-        """`endpoint` answered not_primary. `hint` is the primary's endpoint, if the node knows one."""
+        """Record a not_primary reply from `endpoint`. `hint` is the primary's endpoint, if that node knows it."""
         self._last_seen[endpoint] = LastSeen(now, text)
         self._not_primary(endpoint, now)
         self._hint(hint, None, now)
@@ -161,22 +164,22 @@ class PrimaryFinder:
         self.needs_primary = self.needs_primary or self.target is None
 
     def on_failed(self, endpoint: str, text: str, now: float) -> None:
-        """The client cannot connect to `endpoint`, for the reason in `text`. The node may be primary all the same."""
+        """Record that connecting to `endpoint` failed with the error `text`. The node may still be the primary."""
         self._last_seen[endpoint] = LastSeen(now, text)
         self.infos.pop(endpoint, None)
         self.failed[endpoint] = text
 
     def replies_since(self, since: float) -> dict[str, dict[str, Any]]:
-        """The answers to probes that came after `since`, by endpoint."""
+        """Return the probe replies that arrived at or after the time `since`, by endpoint."""
         return {e: info for e, info in self.infos.items() if self._last_seen[e].at >= since}
 
     def confirmed(self, since: float) -> bool:
-        """Whether the target has said after `since` that it is primary."""
-        credential = self._claims.get(self.target or "")
-        return credential is not None and credential.at > since
+        """Return whether the target has announced itself as primary after the time `since`."""
+        announcement = self._announcements.get(self.target or "")
+        return announcement is not None and announcement.at > since
 
     def describe(self, now: float) -> str:
-        """What is known about every endpoint, as text for errors."""
+        """Return a summary of each endpoint's last known state, for error messages."""
         parts = []
         for endpoint in self.endpoints:
             seen = self._last_seen.get(endpoint)
@@ -185,7 +188,7 @@ class PrimaryFinder:
             else:
                 age = f", {now - seen.at:.1f} s ago" if now - seen.at > 2 * self.probe_every_s else ""
                 parts.append(f"{endpoint}: {seen.text}{age}")
-        if self._claims:
+        if self._announcements:
             parts.append("foodctl status shows why the primary does not serve")
         return "; ".join(parts)
 
@@ -199,13 +202,13 @@ class PrimaryFinder:
         return NO_NODE_ANSWERS if probed and any(one not in self.failed for one in self.endpoints) else ""
 
     def _not_primary(self, endpoint: str, now: float) -> None:
-        self._claims.pop(endpoint, None)
+        self._announcements.pop(endpoint, None)
         self._refused[endpoint] = now
         if self.target == endpoint:
             self._set_target(None, -1)
 
     def _hint(self, endpoint: Any, node: str | None, now: float) -> None:
-        """A node says that `endpoint` is primary. That counts only while no node claims the role itself."""
+        """Handle a node's report that `endpoint` is the primary: learn it, and target it if there is no target."""
         if node is not None:  # prefer the configured endpoint of the same node: that one can be reached from here
             own = [known for known in self.configured if self.infos.get(known, {}).get("node") == node]
             endpoint = own[0] if own else endpoint
@@ -220,7 +223,7 @@ class PrimaryFinder:
             self._set_target(endpoint, -1)
 
     def _learn(self, endpoint: str) -> bool:
-        """Returns whether it is an endpoint."""
+        """Add an endpoint to the learned ones, evicting the oldest beyond LEARNED_MAX. Return False if invalid."""
         if len(endpoint) > ENDPOINT_CHARS_MAX:
             return False
         try:
@@ -234,11 +237,15 @@ class PrimaryFinder:
         return True
 
     def _choose(self, now: float) -> None:
-        """Picks the node that claims the highest epoch."""
-        fresh = {e: credential for e, credential in self._claims.items() if now - credential.at <= ANNOUNCEMENT_TTL_S}
+        """Target the node whose unexpired announcement as primary has the highest epoch."""
+        fresh = {
+            e: announcement
+            for e, announcement in self._announcements.items()
+            if now - announcement.at <= ANNOUNCEMENT_TTL_S
+        }
         if not fresh:
             return
-        epoch = max(credential.epoch for credential in fresh.values())
+        epoch = max(announcement.epoch for announcement in fresh.values())
         current = fresh.get(self.target or "")
         if current and current.epoch == epoch:
             self._lower_since = None
@@ -246,14 +253,14 @@ class PrimaryFinder:
                 self._set_target(self.target, epoch)
             return  # if another endpoint claims the same epoch, it belongs to the same node
         if epoch < self.epoch:
-            # Usually this is a deposed primary that answered before its successor. But a cluster that was founded anew
-            # starts again at epoch 1. The successor would answer while its last claim is fresh, so wait that long.
+            # Usually this is a deposed primary that replied before the new one. But a cluster that was bootstrapped
+            # again restarts at epoch 1. A newer primary would reply within ANNOUNCEMENT_TTL_S, so wait that long.
             if self._lower_since is None:
                 self._lower_since = now
             if now - self._lower_since < ANNOUNCEMENT_TTL_S:
                 return
         self._lower_since = None
-        self._set_target(next(e for e, credential in fresh.items() if credential.epoch == epoch), epoch)
+        self._set_target(next(e for e, announcement in fresh.items() if announcement.epoch == epoch), epoch)
 
     def _set_target(self, endpoint: str | None, epoch: int) -> None:
         # If the target was only a hint and now claims the role, requests need not be sent to it again.

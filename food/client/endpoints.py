@@ -1,5 +1,7 @@
-"""Whom a client asks: the nodes that it is given, else those in FOOD_ENDPOINTS, else this machine's food, else that of
-`food dev`."""
+"""Resolve a client's default endpoints.
+
+Explicit endpoints come first, then FOOD_ENDPOINTS, then the instance on this machine, then a running `food dev`.
+"""
 
 from __future__ import annotations
 
@@ -18,20 +20,23 @@ from food.client.selinux import selinux_denial
 RUN_DIR = "/run/food"
 DEFAULT_RESOURCE = "food"
 STORE_LOCATION_FILE = (
-    "/etc/food/{}.place"  # the guardian writes one for each clone. Unlike RUN_DIR, they outlast a boot
+    "/etc/food/{}.place"  # written by the guardian for each clone; unlike RUN_DIR, it survives a reboot
 )
 PACEMAKER_CIB = "/var/lib/pacemaker/cib/cib.xml"
 ELSEWHERE = "use a container, or a client of etcd with food's etcd_port"
 
 
 def require_linux() -> None:
-    """The client uses Linux's clock for leases, its epoll and its eventfd."""
+    """Raise FoodError unless this is Linux. The client needs CLOCK_BOOTTIME for leases, epoll and eventfd."""
     if sys.platform != "linux":
         raise FoodError(f"food's client needs Linux, and this is {sys.platform}: {ELSEWHERE}")
 
 
 def default_endpoints(node_id: str | None = None, run_dir: str = RUN_DIR) -> list[str]:
-    """The nodes in FOOD_ENDPOINTS, or else this machine's. With `node_id` always this machine's. Raises Unavailable."""
+    """Return the endpoints in FOOD_ENDPOINTS, or else the local instance's socket.
+
+    `node_id` always selects a local instance. Raise Unavailable if no single local instance is found.
+    """
     require_linux()
     if not node_id and os.environ.get("FOOD_ENDPOINTS"):
         return split_endpoints(os.environ["FOOD_ENDPOINTS"])
@@ -39,25 +44,29 @@ def default_endpoints(node_id: str | None = None, run_dir: str = RUN_DIR) -> lis
 
 
 def dev_run_dir() -> str:
-    """Where `food dev` puts its socket."""
-    usual = f"/run/user/{os.getuid()}"
-    if os.getuid() != 0 and not os.path.isdir(usual):  # in a container, or after su: only root could make it
-        usual = os.path.expanduser("~/.cache")
-    return f"{os.environ.get('XDG_RUNTIME_DIR') or usual}/food"
+    """Return the per-user runtime directory in which `food dev` creates its socket."""
+    base = f"/run/user/{os.getuid()}"
+    if os.getuid() != 0 and not os.path.isdir(base):  # in a container, or after su; only root could create it
+        base = os.path.expanduser("~/.cache")
+    return f"{os.environ.get('XDG_RUNTIME_DIR') or base}/food"
 
 
 def is_listening(path: str) -> bool:
-    """Whether a daemon is behind a client.sock. The file of one that died stays until the next start."""
+    """Return whether a daemon listens on a Unix socket. A dead daemon's socket file stays until the next start."""
     try:
-        with socket.socket(socket.AF_UNIX) as asking:
-            asking.setblocking(False)  # or it would wait for a daemon that stands still
-            return asking.connect_ex(path) not in (errno.ECONNREFUSED, errno.ENOENT)
-    except OSError:  # this process has no file descriptor left: ZeroMQ will say so
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)  # do not block on a paused daemon
+            return probe.connect_ex(path) not in (errno.ECONNREFUSED, errno.ENOENT)
+    except OSError:  # out of file descriptors; ZeroMQ will report that
         return True
 
 
 def local_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
-    """The client.sock of this machine's food; `node_id` chooses one of several. Raises Unavailable."""
+    """Return the path of the local instance's client.sock, falling back to that of `food dev`.
+
+    `node_id` selects one of several instances. Raise Unavailable if there is none, the choice is ambiguous, or SELinux
+    denies access.
+    """
     name = glob.escape(node_id) if node_id else "*"
     found = sorted(glob.glob(f"{glob.escape(run_dir)}/{name}/client.sock"))
     if len(found) == 1 and not node_id:
@@ -85,7 +94,11 @@ def local_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
 
 
 def require_only_clone(running: str, run_dir: str) -> None:
-    """A client that names no clone may mean a stopped one, and must not write into another. Raises Unavailable."""
+    """Raise Unavailable if this machine has a stopped food clone besides the `running` one.
+
+    A client that names no clone may mean the stopped one, and must not write to another. A running clone with the
+    default name is always accepted.
+    """
     if running == DEFAULT_RESOURCE:
         return
     traces = [*glob.glob(f"{glob.escape(run_dir)}/*/"), *glob.glob(STORE_LOCATION_FILE.format("*"))]
@@ -99,7 +112,10 @@ def require_only_clone(running: str, run_dir: str) -> None:
 
 
 def without_deleted(clones: set[str]) -> set[str]:
-    """A deleted clone leaves its traces, as it leaves its data. Only root may read whether Pacemaker still has it."""
+    """Return those of `clones` that are still in Pacemaker's CIB, or all of them if the CIB is unreadable.
+
+    A deleted clone leaves its files behind, as it does its data. Usually only root can read the CIB.
+    """
     try:
         with open(PACEMAKER_CIB, encoding="utf-8", errors="replace") as file:
             return clones.intersection(re.findall(r'<primitive\b[^>]*\sid="([^"]*)"', file.read()))
@@ -108,13 +124,16 @@ def without_deleted(clones: set[str]) -> set[str]:
 
 
 def socket_for_keys(endpoints: Sequence[str], node_id: str | None) -> Callable[[], str]:
-    """Returns a function that finds the client.sock to ask for keys: one of the endpoints, or else this machine's."""
+    """Return a function that finds the client.sock from which to request the encryption keys.
+
+    That is the first Unix socket among `endpoints`, or else the local instance's.
+    """
     own = next((endpoint for endpoint in endpoints if zmq_address(endpoint).startswith("ipc://")), None)
     return lambda: own or local_socket(node_id)
 
 
 def split_endpoints(text: str) -> list[str]:
-    """Turns "host:port,…" into a list. Raises ValueError."""
+    """Split a comma-separated list of endpoints. Raise ValueError if one is malformed."""
     endpoints = [part.strip() for part in text.split(",") if part.strip()]
     for endpoint in endpoints:
         zmq_address(endpoint)

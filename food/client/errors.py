@@ -1,6 +1,6 @@
-"""Every exception that the client raises, and which one stands for which code of a server's reply.
+"""The client's exceptions, and their mapping from the error codes in server replies.
 
-An application usually wants to know one thing: may the write have been executed? `maybe_executed` answers that.
+An application usually needs to know whether a failed write may have been executed. `maybe_executed` tells it.
 """
 
 from __future__ import annotations
@@ -12,29 +12,51 @@ from food.shared.codec import short_repr
 
 
 class FoodError(Exception):
-    """The base of all exceptions here. `maybe_executed` says whether the request may have taken effect.
+    """The base class of the client's exceptions.
 
-    `executed` is another name for it: True means "perhaps", never "certainly".
+    Attributes:
+        maybe_executed: Whether the request may have taken effect. True means "possibly", never "certainly".
+        executed: An alias of `maybe_executed`.
+        code: The server's error code if it refused the request, otherwise empty.
+        reason: The specific cause, such as `"key_size"`, or empty. food/client/WIRE.md lists the reasons.
+        detail: A refinement of `reason`, or empty.
+
+    Example:
+        Find out whether a failed write may have taken effect::
+
+            from food import FoodError
+
+            try:
+                food.put("lamp", "on")
+            except FoodError as error:
+                print("outcome unknown" if error.maybe_executed else "not written", error)
     """
 
     maybe_executed = executed = False
-    code = ""  # the server's, if it refused the request
-    reason = ""  # which of several causes with that code, such as "key_size"; WIRE.md lists them
-    detail = ""  # narrows down the reason
+    code = ""
+    reason = ""
+    detail = ""
 
 
 class Unavailable(FoodError):
-    """No primary answered in time. The request was not executed, and will not be."""
+    """No suitable node could be reached in time. The request was not executed, and will not be."""
 
 
 class OutcomeUnknown(FoodError):
-    """The write was sent, but no answer says what became of it: it took effect once, still may, or never will."""
+    """A write was sent, but its outcome is unknown: it took effect once, still may, or never will.
+
+    It cannot take effect after this client's next write has succeeded.
+    """
 
     maybe_executed = executed = True
 
 
 class CompareFailed(FoodError):
-    """What the write depended on has changed: `revision` is that key's revision now, 0 if it is absent."""
+    """The condition of a conditional write did not hold, so nothing was written.
+
+    Attributes:
+        revision: The current revision of the key in the condition, or 0 if that key is absent.
+    """
 
     def __init__(self, text: str, revision: int):
         super().__init__(text)
@@ -42,18 +64,21 @@ class CompareFailed(FoodError):
 
 
 class LeaseLost(FoodError):
-    """The lease has ended, and its keys are gone. Nothing was written."""
+    """The lease has expired, was revoked, or was never started. The request wrote nothing."""
 
 
 class Taken(FoodError):
-    """Somebody else had the lock for as long as you wanted to wait."""
+    """The lock was still held by someone else when `wait_s` ran out."""
 
 
 class Compacted(FoodError):
-    """The changes after the revision that a watch names are no longer known: read the keys anew, and watch from there.
+    """The requested revision is no longer in the history. Take a new snapshot, and watch from its revision.
 
-    `revision` is the oldest one after which all changes are known. `everywhere` is true if no member could know
-    more, as for a revision that this cluster has skipped.
+    A watch also raises this if the cluster was bootstrapped again or restored since that revision.
+
+    Attributes:
+        revision: The oldest revision after which all changes are still known, or 0 if there is none.
+        everywhere: True if no other member can have more history, as for a revision that the cluster skipped.
     """
 
     def __init__(self, text: str, revision: int, everywhere: bool = False):
@@ -62,7 +87,7 @@ class Compacted(FoodError):
 
 
 class TooLarge(FoodError):
-    """A key, value, request or answer exceeds the limit that the text names."""
+    """A key, value, request or reply is outside its size limit. The message names the limit."""
 
     def __init__(self, text: str = "", reason: str = ""):
         super().__init__(text)
@@ -70,37 +95,44 @@ class TooLarge(FoodError):
 
 
 class NoSpace(FoodError):
-    """The store is at its quota, or the primary's disk is nearly full. Deletes work. The write was not executed."""
+    """The store has reached its quota, or the primary's disk is nearly full.
+
+    The write was not executed. Deletes still work.
+    """
 
 
 class PermissionDenied(FoodError):
-    """Users are on, and this one may not do that. Nothing was executed."""
+    """Authentication is enabled, and the user lacks the required permission. Nothing was executed."""
 
 
 class BadRequest(FoodError):
-    """The server, or this library before it sent anything, found the request malformed."""
+    """The request is malformed. Either the server rejected it, or the client did before sending it."""
 
 
 class ProtocolError(FoodError):
-    """The client does not understand the server's answer."""
+    """The client does not understand the server's reply. Check that their versions match."""
 
-    maybe_executed = executed = True  # perhaps: the answer does not tell
+    maybe_executed = executed = True  # the reply does not reveal the outcome
 
 
 class OlderNode(ProtocolError):
-    """The node that answered runs an older food, which does not know this request."""
+    """The node that replied runs an older version of food, which does not support this request."""
 
 
 class Refused(FoodError):
-    """What is asked for is not possible now: the text says why, and names the remedy."""
+    """The request is not possible in the current state. The message gives the reason and the remedy."""
 
 
 class ListChanged(Refused):
-    """The member list has changed since the caller read it: read it again."""
+    """The membership has changed since the caller read it. Read it again."""
 
 
 class Behind(Refused):
-    """The store must catch up first. `entries` says how many log entries it lacks."""
+    """A member's store must catch up before the membership can change.
+
+    Attributes:
+        entries: The number of log entries that the store lacks.
+    """
 
     def __init__(self, text: str, entries: int):
         super().__init__(text)
@@ -108,7 +140,11 @@ class Behind(Refused):
 
 
 class Silent(Refused):
-    """This member must answer first. It may be starting at this moment."""
+    """The request needs a member that is not responding. That member may still be starting.
+
+    Attributes:
+        node: The member's node name.
+    """
 
     def __init__(self, text: str, node: str):
         super().__init__(text)
@@ -116,11 +152,13 @@ class Silent(Refused):
 
 
 class SessionLost(FoodError):
-    """The servers have dropped the session. Applications never see this: retry.py opens another session, or raises
-    OutcomeUnknown."""
+    """The servers have dropped the client's session.
+
+    Applications never see this: retry.py opens a new session, or raises OutcomeUnknown.
+    """
 
 
-# The codes that end a request (food/client/WIRE.md lists all codes). Some answers carry more than a text.
+# Exceptions by error code (food/client/WIRE.md lists all codes). `_error_of` handles replies with extra fields.
 _BY_CODE: dict[str, type[FoodError]] = {
     "bad_request": BadRequest,
     "denied": PermissionDenied,
@@ -138,7 +176,7 @@ _BY_CODE: dict[str, type[FoodError]] = {
 
 
 def error_from_reply(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> FoodError:
-    """The exception for a reply that ends a request. `fields` come from the server, so they may hold anything."""
+    """Build the exception for an error reply. `fields` comes from the server and may contain anything."""
     error = _error_of(code, text or f"{endpoint} answered {short_repr(code)}, without a reason", fields, endpoint)
     error.code = code if isinstance(code, str) else ""
     reason, detail = fields.get("reason"), fields.get("detail")

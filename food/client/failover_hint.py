@@ -27,7 +27,10 @@ _BLOCKED = (
 
 
 def failover_hint(statuses: Sequence[NodeStatus]) -> str:
-    """Return what these current statuses say about a failover, with the remedy, or "" if they show none."""
+    """Return a hint for a timeout error if the nodes' statuses show a failover, otherwise an empty string.
+
+    The hint names the state of the failover and the remedy.
+    """
     if any(status.role == Role.PRIMARY and status.why_code is Code.PRIMARY for status in statuses):
         return ""
     answering = {status.node for status in statuses}

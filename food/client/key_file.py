@@ -18,7 +18,7 @@ ONLY_ON_NODES = f"{KEY_FILE_HINT} (the cluster's own secret stays there)"
 
 
 def format_key_file(keys: ClientKeys, comment: str, user: str = "") -> str:
-    """The content of a key file. `comment` says where it comes from."""
+    """Return the text of a client key file. `comment` describes the keys' origin in the first line."""
     values = {"server-public": keys.server, "client-public": public_key_of(keys.secret), "client-secret": keys.secret}
     right = f"is the user {user!a}" if user else "can read and write everything"
     return "\n".join(
@@ -33,7 +33,7 @@ def format_key_file(keys: ClientKeys, comment: str, user: str = "") -> str:
 
 
 def read_key_file(path: str) -> ClientKeys:
-    """Reads the keys from a key file. Raises KeyUnusable."""
+    """Read a client key file. Raise KeyUnusable if it is unreadable, malformed or accessible to all users."""
     try:
         data, status = read_bytes(path, FILE_BYTES_MAX, pipe=True)
     except UnreadableFile as error:

@@ -1,7 +1,7 @@
-"""Gets the keys with which a client connects over TCP.
+"""Obtain the encryption keys that a client needs to connect over TCP.
 
-They come from a key file, if one is named (`key_file` or FOOD_KEY_FILE). Otherwise the client asks the food on this
-machine through its client.sock. Only root and the group food can open that socket.
+They come from a key file, if one is named (`key_file` or FOOD_KEY_FILE). Otherwise the client requests them from the
+local daemon through its client.sock, which only root and the group food can open.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from food.shared.codec import InvalidFrame, pack, unpack
 from food.shared.credentials import PROOF_BYTES
 from food.shared.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable
 
-LOCAL_WAIT_MS, LOCAL_WAIT_MS_MAX = 500, 4_000  # for the answer of this machine's daemon; doubles until one comes
+LOCAL_WAIT_MS, LOCAL_WAIT_MS_MAX = 500, 4_000  # timeout for the local daemon's reply; doubles after each failure
 RENEW_EVERY_S = 1.0
 REPLY_BYTES_MAX = 4096
 
 
 class Keyring:
-    """Keeps the keys, and looks for new ones after a failed handshake: the cluster's secret may have been changed.
+    """A cache of the client's encryption keys, reloaded after a failed handshake in case the secret was rotated.
 
-    All threads of a client share it: later, the process may no longer be allowed to read the key file. Each thread
-    passes its own ZeroMQ context: if there are too few file descriptors for a new one, libzmq aborts the process.
+    All threads of a client share it, because the process may later lose the permission to read the key file. Each
+    thread passes its own ZeroMQ context: libzmq aborts the process if there are too few file descriptors for a new one.
     """
 
     def __init__(self, key_file: str | None, local_socket: Callable[[], str]):
-        """`local_socket` finds the client.sock to ask if there is no key file; it may raise Unavailable.
+        """Read the key file if one is named. Raise KeyUnusable if it cannot be used.
 
-        Raises KeyUnusable if a key file is named that cannot be used.
+        Without a key file, `local_socket` is called later to find the client.sock to query. It may raise Unavailable.
         """
         self._path = key_file or os.environ.get("FOOD_KEY_FILE") or None
         self._local_socket = local_socket
@@ -49,14 +49,14 @@ class Keyring:
         return self._keys if self._path else None
 
     def keys(self, context: zmq.Context[zmq.Socket[bytes]]) -> ClientKeys | None:
-        """None if there are none: then the client connects in plaintext."""
+        """Return the encryption keys, loading them on first use. None means that the client connects in plaintext."""
         if not self.loaded:
             self._keys = self._load(context)
             self.loaded = True
         return self._keys
 
     def renew(self, now: float, context: zmq.Context[zmq.Socket[bytes]]) -> bool:
-        """Call it after a failed handshake. Returns whether the keys have changed."""
+        """Reload the keys after a failed handshake, at most once per RENEW_EVERY_S. Return whether they changed."""
         if now - self._renewed_at < RENEW_EVERY_S:
             return False
         self._renewed_at = now
@@ -70,7 +70,7 @@ class Keyring:
             keys = (
                 read_key_file(self._path) if self._path else request_keys(context, self._local_socket(), self._wait_ms)
             )
-        except (KeyUnusable, Unavailable):  # somebody may be replacing the file just now, or the daemon is restarting
+        except (KeyUnusable, Unavailable):  # the file may be being replaced, or the daemon may be restarting
             self._wait_ms = min(2 * self._wait_ms, LOCAL_WAIT_MS_MAX)
             return self._keys
         self._wait_ms = LOCAL_WAIT_MS
@@ -78,25 +78,30 @@ class Keyring:
 
 
 def request_keys(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms: int = 0) -> ClientKeys | None:
-    """Asks the daemon behind a client.sock for the clients' keys. None: it runs in plaintext. Raises Unavailable."""
-    place = zmq_address(endpoint)
-    if not is_listening(place.removeprefix("ipc://")):
+    """Request the client encryption keys from the daemon at a client.sock.
+
+    Return None if the daemon runs in plaintext. Raise Unavailable if it sends no valid reply in time.
+    """
+    address = zmq_address(endpoint)
+    if not is_listening(address.removeprefix("ipc://")):
         raise Unavailable(f"nobody listens on {endpoint}")
     with context.socket(zmq.DEALER) as socket:
         socket.setsockopt(zmq.LINGER, 0)
         socket.setsockopt(zmq.MAXMSGSIZE, REPLY_BYTES_MAX)
-        socket.connect(place)
+        socket.connect(address)
         socket.send(pack([1, "k", None]))
         if not socket.poll(wait_ms or LOCAL_WAIT_MS):
             raise Unavailable(f"food at {endpoint} does not answer")
         try:
             return parse_keys_reply(socket.recv())
         except InvalidFrame:
-            raise Unavailable(f"food at {endpoint} gives no key: is it of another version?") from None
+            raise Unavailable(
+                f"food at {endpoint} sent an invalid reply to the key request: check that the versions match"
+            ) from None
 
 
 def parse_keys_reply(frame: bytes) -> ClientKeys | None:
-    """Reads the daemon's answer to `request_keys`. Raises InvalidFrame."""
+    """Parse the daemon's reply to `request_keys`; None means plaintext. Raise InvalidFrame if it is malformed."""
     match unpack(frame, REPLY_BYTES_MAX):
         case [1, 0, None]:
             return None
@@ -105,4 +110,4 @@ def parse_keys_reply(frame: bytes) -> ClientKeys | None:
         ):
             proof = more.get("proof")
             return ClientKeys(server, secret, proof if type(proof) is bytes and len(proof) == PROOF_BYTES else b"")
-    raise InvalidFrame("an answer without a key")
+    raise InvalidFrame("the reply contains no key")

@@ -1,7 +1,7 @@
-"""Keys as the servers show them: single rows, lists, and events.
+"""The result types of reads and watches, and the parsers that build them from server replies.
 
-A list comes in pages. Each names the first key of the next one, so that no key is left out and nobody has to guess
-whether there is more.
+A range of keys is read in pages. Each page names the first key of the next, so no key is skipped and the client knows
+whether there are more.
 """
 
 from __future__ import annotations
@@ -15,24 +15,36 @@ from food.client.errors import BadRequest, ProtocolError
 from food.client.retry import KEY_BYTES_MAX, check_key
 from food.shared.codec import short_repr
 
-PAGE_KEYS = 1_000  # the servers would give 10,000, but a primary serves nobody else while it collects a page
-LEGACY_LIST_KEYS, LEGACY_LIST_BYTES = 10_000, 1024 * 1024  # where older nodes cut a list without saying so
-ROW, WHOLE_ROW = (bytes, bytes, int), (bytes, bytes, int, int, int, int)  # of an export
+PAGE_KEYS = 1_000  # the servers allow 10,000, but the primary serves nobody else while it builds a page
+LEGACY_LIST_KEYS, LEGACY_LIST_BYTES = 10_000, 1024 * 1024  # legacy nodes silently truncate a list at these limits
+ROW, WHOLE_ROW = (bytes, bytes, int), (bytes, bytes, int, int, int, int)  # column types of an export's rows
 
 
 class Row(NamedTuple):
-    """A key's value and revision."""
+    """A key's value and revision, as `Client.get` returns them.
+
+    Attributes:
+        value: The value.
+        revision: The revision of the key's last change.
+    """
 
     value: bytes
-    revision: int  # of the key's last change
+    revision: int
 
     @property
     def text(self) -> str:
+        """The value, decoded as UTF-8."""
         return self.value.decode()
 
 
 class Item(NamedTuple):
-    """A key with its value and revision, as lists return it."""
+    """A key with its value and revision, as range reads and transactions return it.
+
+    Attributes:
+        key: The key.
+        value: The value.
+        revision: The revision of the key's last change.
+    """
 
     key: bytes
     value: bytes
@@ -40,6 +52,7 @@ class Item(NamedTuple):
 
     @property
     def text(self) -> str:
+        """The value, decoded as UTF-8."""
         return self.value.decode()
 
     @property
@@ -48,27 +61,40 @@ class Item(NamedTuple):
         return last_part(self.key)
 
     def unchanged(self) -> Condition:
-        """For `only_if` and transactions: nobody has changed or deleted the key since."""
+        """Return the condition that the key has not been written or deleted since this item was read."""
         return Condition(self.key, "revision", "=", self.revision)
 
 
 class Event(NamedTuple):
-    """A key was written or deleted."""
+    """A change to one key, as `Client.watch` reports it.
+
+    Attributes:
+        key: The key.
+        value: The new value, or None if the key was deleted.
+        revision: The revision of the change.
+        created: The revision that created the key, or 0 if the key was deleted.
+        lease: The number of the key's lease, or 0 if it has none or was deleted.
+        after: The revision to resume a watch from without missing a change. If this event is not the last of its
+            transaction, the resumed watch repeats the whole transaction.
+        cluster: The name of the cluster that these revisions belong to.
+    """
 
     key: bytes
-    value: bytes | None  # None: deleted
+    value: bytes | None
     revision: int
-    created: int  # the revision that made the key; 0 if it was deleted
+    created: int
     lease: int
-    after: int  # a later watch `after` this misses nothing, even if this event was the last one that you took
-    cluster: str  # whose revisions these are
+    after: int
+    cluster: str
 
     @property
     def deleted(self) -> bool:
+        """Whether the key was deleted."""
         return self.value is None
 
     @property
     def text(self) -> str:
+        """The new value, decoded as UTF-8. It is empty if the key was deleted."""
         return (self.value or b"").decode()
 
     @property
@@ -82,26 +108,37 @@ def last_part(key: bytes) -> str:
 
 
 class Listed(NamedTuple):
-    """Keys as they were at one revision."""
+    """A list of keys, and the revision at which they were read."""
 
     items: list[Item]
     revision: int
 
 
 class Snapshot(Listed):
-    """The result of `snapshot`. It unpacks as `items, revision = food.snapshot("settings/")`."""
+    """The result of `Client.snapshot`. It unpacks as `items, revision`.
 
-    cluster = ""  # whose revision it is
+    Attributes:
+        items: A list of `Item`, in key order.
+        revision: The revision at which all items were read.
+        cluster: The name of the cluster that the revision belongs to. Pass both to `Client.watch`.
+    """
+
+    cluster = ""
 
 
 class Page(NamedTuple):
+    """One page of a range read."""
+
     items: list[Item]
-    next: bytes | None  # None: there are no more keys
+    next: bytes | None  # the first key of the next page; None on the last page
     revision: int
 
 
 def span(prefix: Text, start: Text = b"", end: Text | None = None, limit: int | None = None) -> tuple[bytes, bytes]:
-    """Returns where the keys that are asked for begin, and the first key after them. Raises BadRequest, TooLarge."""
+    """Return the half-open key range that a prefix and optional bounds select.
+
+    Raise BadRequest or TooLarge if an argument, including `limit`, is invalid.
+    """
     first, at, to = to_bytes(prefix), to_bytes(start), to_bytes(end)
     for what, key in (("prefix", first), ("start", at), ("end", b"" if to is None else to)):
         error = check_key("items", what, key, 0)
@@ -109,15 +146,15 @@ def span(prefix: Text, start: Text = b"", end: Text | None = None, limit: int | 
             try:
                 raise error
             finally:
-                del error  # its traceback holds this frame
+                del error  # break the reference cycle through the traceback
     if limit is not None and (type(limit) is not int or limit < 0):
         raise BadRequest(f"items: the limit must be a whole number from 0 on, or None, not {short_repr(limit)}")
     return max(bytes(first), bytes(at)), prefix_end(first) if to is None else min(prefix_end(first), bytes(to))
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """A bound after all keys with this prefix."""
-    return bytes(prefix).ljust(KEY_BYTES_MAX + 1, b"\xff")  # no key is so long
+    """Return an exclusive upper bound for all keys with this prefix."""
+    return bytes(prefix).ljust(KEY_BYTES_MAX + 1, b"\xff")  # longer than any key
 
 
 def parse_row(answer: Any) -> Row | None:
@@ -126,19 +163,22 @@ def parse_row(answer: Any) -> Row | None:
             return None
         case [bytes(value), int(revision)]:
             return Row(value, revision)
-    raise ProtocolError("get was answered with neither a row nor nil")
+    raise ProtocolError("invalid reply to get: expected a row or nil")
 
 
 def parse_page(answer: Any, start: bytes) -> Page:
-    """Raises ProtocolError, also if the next page would begin no further than this one: the list would never end."""
+    """Parse a page of keys that begins at `start`.
+
+    Raise ProtocolError if it is malformed, or if the next page would not advance, which would make paging endless.
+    """
     match answer:
         case [[*rows], None | bytes() as following, int(revision)] if following is None or following > start:
             return Page(parse_items(rows), following, revision)
-    raise ProtocolError("rows was answered with something other than rows, the key after them and a revision")
+    raise ProtocolError("invalid reply to rows: expected rows, the next key and a revision")
 
 
 def parse_legacy_list(answer: Any, limit: int | None) -> list[Item] | None:
-    """The answer of an older node, which does not say whether it was cut. None if it may have been."""
+    """Parse a legacy node's list of keys. Return None if the node may have silently truncated it."""
     items = parse_items(answer)
     size = sum(len(item.key) + len(item.value) for item in items)
     whole = len(items) == limit or (len(items) < LEGACY_LIST_KEYS and size <= LEGACY_LIST_BYTES)
@@ -147,7 +187,7 @@ def parse_legacy_list(answer: Any, limit: int | None) -> list[Item] | None:
 
 def parse_items(rows: Any) -> list[Item]:
     if type(rows) is not list:
-        raise ProtocolError("a question for keys was answered with something other than rows")
+        raise ProtocolError("invalid reply to a range read: expected a list of rows")
     return [parse_item(row) for row in rows]
 
 
@@ -155,22 +195,31 @@ def parse_item(row: Any) -> Item:
     match row:
         case [bytes(key), bytes(value), int(revision), *_]:
             return Item(key, value, revision)
-    raise ProtocolError("a list of keys holds something other than [key, value, revision]")
+    raise ProtocolError("invalid row in reply: expected [key, value, revision]")
 
 
 def parse_rows(rows: Any, types: Sequence[type]) -> list[list[Any]]:
-    """Checks a column at a time, which is many times as fast as row by row. Cuts off fields that a newer food adds."""
+    """Validate an export's rows against the column `types`, and drop extra fields that a newer version adds.
+
+    Checking column by column is many times faster than checking row by row.
+    """
     if type(rows) is list and {*map(type, rows)} <= {list}:
         found: list[list[Any]] = rows
         if max(map(len, found), default=0) > len(types):
             found = [row[: len(types)] for row in found]
         if not found or [{*map(type, column)} for column in zip(*found, strict=False)] == [{kind} for kind in types]:
             return found
-    raise ProtocolError("an export was answered with something other than rows")
+    raise ProtocolError("invalid reply to export: expected a list of rows")
 
 
 class LeaseInfo(NamedTuple):
-    """A lease, as the primary sees it."""
+    """The state of a lease on the primary, as `Client.lease_info` returns it.
+
+    Attributes:
+        remaining_s: The seconds until the lease expires, unless it is renewed.
+        ttl_s: The full time to live in seconds.
+        keys: The keys that are attached to the lease.
+    """
 
     remaining_s: float
     ttl_s: float
@@ -183,11 +232,17 @@ def parse_lease_info(answer: Any) -> LeaseInfo | None:
             return None
         case [int(remaining_ms), int(ttl_ms), [*keys]] if all(type(key) is bytes for key in keys):
             return LeaseInfo(remaining_ms / 1000, ttl_ms / 1000, keys)
-    raise ProtocolError("lease was answered with something other than its times and keys")
+    raise ProtocolError("invalid reply to lease: expected the remaining time, the TTL and the keys")
 
 
 class Changes(NamedTuple):
-    """One reply to a watch: all changes up to `revision`."""
+    """One batch of watch events, as `Client.changes` returns it.
+
+    Attributes:
+        cluster: The name of the cluster that the revisions belong to.
+        revision: The revision up to which all changes have been reported. Pass it as `after` to continue.
+        events: The changes, in order.
+    """
 
     cluster: str
     revision: int
@@ -195,17 +250,21 @@ class Changes(NamedTuple):
 
 
 def parse_changes(answer: Any, asked: str = "") -> Changes:
-    """`asked` is the cluster that the request named: while it waited, the servers may have got another name."""
+    """Parse the reply to a watch request, and compute the revision to resume from after each event.
+
+    `asked` is the cluster name in the request. It overrides the reply's, which may have changed while the request
+    waited.
+    """
     match answer:
         case [str(name), int(revision), [*rows]]:
             cluster = asked or name
             events = [_event(row) for row in rows]
-            # Going on from the middle of a transaction would miss its other changes, so go back to before it.
+            # Resuming in the middle of a transaction would miss its other changes, so resume from before it.
             ends = [*(one.revision < following.revision for one, following in pairwise(events)), True]
             after = [event.revision if end else event.revision - 1 for event, end in zip(events, ends, strict=False)]
             events = [event._replace(after=at, cluster=cluster) for event, at in zip(events, after, strict=True)]
             return Changes(cluster, revision, events)
-    raise ProtocolError("a watch was answered with something other than [cluster, revision, events]")
+    raise ProtocolError("invalid reply to watch: expected [cluster, revision, events]")
 
 
 def _event(row: Any) -> Event:
@@ -214,4 +273,4 @@ def _event(row: Any) -> Event:
             return Event(key, value, revision, created, lease, 0, "")
         case [bytes(key), None, int(revision)]:
             return Event(key, None, revision, 0, 0, 0, "")
-    raise ProtocolError("a watch was answered with something other than rows")
+    raise ProtocolError("invalid event in a reply to watch: expected a written or deleted row")

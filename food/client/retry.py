@@ -1,18 +1,18 @@
-"""The retry rules live here, once: which node gets a request, when it is sent again, and what an answer means.
+"""The client's retry logic: which node gets a request, when it is resent, and what a reply means.
 
-This module opens no socket and reads no clock. food/client/channels.py drives one Requester; food/aio/channels.py and
-food/foodctl/client_pool.py drive many in one thread; all in the same way:
+This module does no I/O and reads no clock. food/client/channels.py drives one Requester per thread;
+food/aio/channels.py and food/foodctl/client_pool.py drive many in one thread. All follow the same steps:
 
-    requester.submit(request, now, timeout_s)
-    in each round: target = requester.due(now); send requester.frame() there; then requester.sent(target, now), or
-        requester.unsendable(now) if there is no connection
-    for each frame received: requester.receive(endpoint, frame, now) returns the Outcome, or None if there is none yet
-    from time to time: requester.expire(now), and a finder.probe_frame() to each of finder.probes(now)
+- Start with `requester.submit(request, now, timeout_s)`.
+- In each iteration, if `requester.due(now)` returns an endpoint, send `requester.frame()` to it. Then call `on_sent`,
+or `on_unsendable` if there is no connection.
+- Pass each received frame to `requester.receive`, which returns the Outcome once there is one.
+- Periodically call `requester.expire(now)`, and send `finder.probe_frame()` to each of `finder.probes(now)`.
 
-How a write is executed exactly once: every attempt carries the same session and sequence number (seq), whichever node
-is primary by then, and the servers execute that pair once. The next write gets the next seq only when the outcome of
-this one is known. Otherwise the client abandons the session, and closes it before it opens another. The log orders
-that close before all later writes, so a write of unknown outcome cannot take effect after a later one.
+Writes are executed exactly once: every attempt carries the same session and sequence number (seq), whichever node is
+primary by then, and the servers execute that pair once. The next write gets the next seq only when the outcome of this
+one is known. Otherwise the client abandons the session, and closes it before it opens another. The log orders that
+close before all later writes, so a write of unknown outcome cannot take effect after a later one.
 """
 
 from __future__ import annotations
@@ -45,48 +45,52 @@ BYTES = (bytes, bytearray, memoryview)  # what msgpack packs as bytes
 KEY_BYTES_MAX = 1024
 VALUE_BYTES_MAX = 1536 * 1024
 
-REQUEST_BYTES_MAX = FRAME_BYTES_MAX - 100  # the rest is for what stands around the arguments
+REQUEST_BYTES_MAX = FRAME_BYTES_MAX - 100  # the rest is reserved for the envelope around the arguments
 TXN_PARTS_MAX = 128  # conditions or operations in one list
 
 REPLY_BYTES_MAX = 6 * FRAME_BYTES_MAX  # a watch gets all changes of a revision together: perhaps 10,000 deletions
 
-# An answer is late after 8 times the usual delay, but not before 0.05 s and not after 0.2 s. The client then asks all
-# nodes who is primary.
-LATE_AFTER_S, LATE_AFTER_S_MIN, LATE_AFTER_USUAL_TIMES = 0.2, 0.05, 8
-# The primary still says that it is primary, but has not answered: the request may be lost, so send it again. The delay
-# doubles each time, because the primary may only be slow.
+# A reply is late after 8 times the smoothed latency, clamped to between 0.05 s and 0.2 s. The client then probes all
+# nodes for the primary.
+LATE_AFTER_S, LATE_AFTER_S_MIN, LATE_LATENCY_FACTOR = 0.2, 0.05, 8
+# If the primary confirms its role but has not replied, the request may be lost and is resent. The delay doubles each
+# time, because the primary may only be slow.
 RESEND_AFTER_S, RESEND_AFTER_S_MAX = 0.5, 8.0
-# A node is asked for room before each attempt of a larger write, since it cannot refuse what it has not received.
+# Before each attempt of a large write, the client requests memory for it, because a node cannot refuse a message that
+# it has not yet received.
 LARGE_BYTES, LARGE_RESEND_AFTER_S = 64 * 1024, 2.0
 REFUSED_PAUSE_S = 0.02  # before the next attempt at an endpoint that refused one
 BUSY_BACKOFF_S, BUSY_BACKOFF_S_MAX = 0.01, 0.2
-WATCH_S = 1.0  # a watch is answered by then, even if nothing has changed
+WATCH_S = 1.0  # a node replies to a watch within this time, even if nothing has changed
 REQUESTER_SHIFT = 40  # an attempt's id has the requester's number above this bit, and its count of attempts below
 ABANDONED_MAX = 10_000  # sessions that are still to be closed; the servers keep no more
 
-ANYWHERE = "se"  # the kinds of requests that any node can answer
-# These codes do not end a request: the client sends it again.
-SENT_AGAIN = frozenset({"not_primary", "busy", "no_space", "no_quorum", "unknown"})
+ANYWHERE = "se"  # request kinds that any node can serve: stale reads and watches
+# After a reply with one of these codes, the client retries the request.
+RETRYABLE_CODES = frozenset({"not_primary", "busy", "no_space", "no_quorum", "unknown"})
 
 
 class Outcome(NamedTuple):
-    """How a request ended. `value` means nothing if there is an error."""
+    """The final result of a request: a value, or an error. `value` is meaningless if `error` is set."""
 
     value: Any
     error: FoodError | None = None
 
 
 class Request(NamedTuple):
-    """kind: w (write), r (linearizable read), s (stale read, at any node), e (watch, at any node), m (members). `args`
-    belong to `op`; a watch has no `op`."""
+    """An operation and its arguments, to be sent to the cluster.
+
+    `kind` is w (write), r (linearizable read), s (stale read, at any node), e (watch, at any node) or m (membership
+    request). `args` are the arguments of `op`; a watch has no `op`.
+    """
 
     kind: str
     op: str
     args: tuple[Any, ...]
-    endpoint: str | None = None  # set: only this node is asked, whichever is primary
-    credential: bytes | None = None  # for whom a gateway asks: food/shared/credentials.py
-    until_known: bool = False  # of a write: once it may have been executed, no timeout ends it
-    small: bool = False  # the gateway has checked it, and both it and its answer fit into PACKET_BYTES_MAX
+    endpoint: str | None = None  # if set, send only to this node, whether or not it is primary
+    credential: bytes | None = None  # the user on whose behalf a gateway sends it: food/shared/credentials.py
+    until_known: bool = False  # for a write: ignore the timeout once it may have been executed
+    small: bool = False  # validated by the gateway; request and reply both fit into PACKET_BYTES_MAX
 
     def __str__(self) -> str:
         if self.kind == "m":
@@ -102,7 +106,7 @@ class Reply(NamedTuple):
 
 
 def parse_reply(frame: bytes) -> Reply | None:
-    """None if it is malformed: that is like a lost reply, and the request is sent again."""
+    """Parse a reply frame. Return None if it is malformed, so that it counts as lost and the request is resent."""
     try:
         reply = unpack(frame, REPLY_BYTES_MAX)
     except InvalidFrame:
@@ -118,7 +122,10 @@ def is_reply(value: Any) -> bool:
 
 
 def check(request: Request) -> FoodError | None:
-    """Finds what no server would take. food/client/listing.py checks the bounds of lists."""
+    """Return the error for a request that any server would reject, or None if it is valid.
+
+    food/client/listing.py validates the bounds of range reads.
+    """
     error = _check_parts(request)
     if error or request.op in ("put", "get", "del"):  # a key and a value within their limits always fit
         return error
@@ -126,17 +133,17 @@ def check(request: Request) -> FoodError | None:
         size = len(pack(request.args))
     except InvalidFrame as unusable:
         return BadRequest(f"{request}: {unusable}")
-    if size > REQUEST_BYTES_MAX:  # a server would close the connection without a word
+    if size > REQUEST_BYTES_MAX:  # a server would close the connection without a reply
         return TooLarge(f"{request} has {size} bytes, the limit is {REQUEST_BYTES_MAX}: do it in parts")
     return None
 
 
 def _check_parts(request: Request) -> FoodError | None:
-    """Finds a key or a value that is not bytes or too large, and lists that are too long."""
+    """Return the error for a key or value of the wrong type or size, or an overlong transaction, or None."""
     match request.op, request.args:
         case "get" | "del" as op, [key]:
             return check_key(op, "key", key, 1)
-        case "put" as op, [key, None, _]:  # in a transaction, which may keep the value
+        case "put" as op, [key, None, _]:  # in a transaction, None keeps the current value
             return check_key(op, "key", key, 1)
         case "put" as op, [key, value, *_]:
             return check_key(op, "key", key, 1) or _check_value(op, key, value)
@@ -145,13 +152,15 @@ def _check_parts(request: Request) -> FoodError | None:
         case "txn", [_, *branches]:
             if (longest := max(map(len, request.args))) > TXN_PARTS_MAX:
                 return TooLarge(f"txn: a list has {longest} parts, the limit is {TXN_PARTS_MAX}: do it in several")
-            parts = (Request("w", op[0], tuple(op[1:])) for branch in branches for op in branch if not _is_plain(op))
+            parts = (
+                Request("w", op[0], tuple(op[1:])) for branch in branches for op in branch if not _is_valid_put(op)
+            )
             return next(filter(None, map(_check_parts, parts)), None)
     return None
 
 
-def _is_plain(op: Any) -> bool:
-    """Whether it is a put with nothing wrong: a transaction may have a hundred."""
+def _is_valid_put(op: Any) -> bool:
+    """Return whether a transaction operation is a valid put. This is a fast path for large transactions."""
     if op[0] != "put" or len(op) < 3 or type(op[1]) is not bytes or type(op[2]) is not bytes:
         return False
     return 0 < len(op[1]) <= KEY_BYTES_MAX and len(op[2]) <= VALUE_BYTES_MAX
@@ -170,6 +179,10 @@ def _check_value(op: str, key: bytes, value: object) -> FoodError | None:
 
 
 def check_key(op: str, what: str, key: object, least: int) -> FoodError | None:
+    """Return the error if `key` is not bytes or not `least` to KEY_BYTES_MAX bytes long, otherwise None.
+
+    `op` and `what` name the operation and the argument in the message.
+    """
     if not isinstance(key, BYTES):
         return _not_bytes(op, what, key)
     if not least <= len(key) <= KEY_BYTES_MAX:
@@ -186,10 +199,10 @@ def _not_bytes(op: str, name: str, given: object) -> BadRequest:
 
 
 class Call:
-    """One request to the servers, with all its attempts.
+    """The retry state of one message to the servers, across all its attempts.
 
-    `open_attempts` holds every attempt that may still be answered, or executed without an answer, and its endpoint. A
-    refused attempt was not executed, so it is removed. `sent_to` is None when the next attempt may be sent.
+    `open_attempts` maps each attempt that may still get a reply, or be executed without one, to its endpoint. A refused
+    attempt was not executed, so it is removed. `sent_to` is None when the next attempt may be sent.
     """
 
     __slots__ = (
@@ -222,9 +235,9 @@ class Call:
         self.body = body
         self.open_attempts: dict[int, str] = {}
         self.attempts = 0
-        self.compacted: CompactedReplies | None = None  # of a watch
-        self.denied = False  # by some node, so the primary is asked
-        self.first = 0  # which endpoint was asked first, if any node can answer
+        self.compacted: CompactedReplies | None = None  # for a watch: the nodes that replied "compacted"
+        self.denied = False  # a node denied permission, so only the primary is tried from now on
+        self.first = 0  # index of the first endpoint tried, if any node can serve the call
         self.last_attempt = 0
         self.maybe_executed = False  # a node answered "unknown"
         self.sent_to: str | None = None
@@ -233,20 +246,20 @@ class Call:
         self.target_version = -1
         self.pause_until = 0.0
         self.is_large = kind == "w" and len(body) > LARGE_BYTES
-        self.asks = False  # the attempt that is due only asks for room
-        self.asked: dict[int, str] | None = None  # those that have, and where, until they are answered
-        self.granted_at: str | None = None  # for the next attempt
+        self.asks = False  # the next attempt only requests memory for a large write
+        self.asked: dict[int, str] | None = None  # unanswered memory requests: endpoint by attempt
+        self.granted_at: str | None = None  # the endpoint that has granted memory for the next attempt
         self.resend_after_s = LARGE_RESEND_AFTER_S if self.is_large else RESEND_AFTER_S
         self.why = ""  # the text of the last refusal
 
     @property
     def uncertain(self) -> bool:
-        """Whether it may have been executed, or may still be."""
+        """Whether any attempt may have been executed, or may still be."""
         return self.maybe_executed or bool(self.open_attempts)
 
     def due(self, now: float, finder: PrimaryFinder) -> str | None:
-        """The endpoint to send it to now, if it is time to."""
-        if self.endpoint:  # these requests do no harm when they are executed twice
+        """Return the endpoint to send the next attempt to now, or None if no attempt is due."""
+        if self.endpoint:  # requests to a fixed endpoint are idempotent
             again_at = self.pause_until if self.sent_to is None else self.sent_at + RESEND_AFTER_S
             return self.endpoint if now >= again_at else None
         if self.kind in ANYWHERE and (self.compacted or not self.denied):
@@ -257,7 +270,7 @@ class Call:
             return None
         if self.sent_to is None:
             return target if now >= self.pause_until else None
-        if finder.version != self.target_version:  # another primary
+        if finder.version != self.target_version:  # the primary has changed
             self.resend_after_s = RESEND_AFTER_S
             return target
         if now >= self.late_at:
@@ -268,16 +281,16 @@ class Call:
         return None
 
     def _due_anywhere(self, now: float, finder: PrimaryFinder) -> str | None:
-        """Any node can answer, so the client asks one after the other until one does."""
+        """Return the next endpoint, round robin, for a call that any node can serve, or None if no attempt is due."""
         if (self.sent_to is not None and now < self.late_at and not self.compacted) or now < self.pause_until:
             return None
-        if not self.attempts:  # other requests move `last_responder`, and this one must not pass over a node for that
+        if not self.attempts:  # fix the starting point: other requests change `last_responder`, which could skip a node
             self.first = finder.last_responder
         endpoints = finder.endpoints
         turn = (self.first + self.attempts) % len(endpoints)
         if not self.compacted:
             return endpoints[turn]
-        # All others are asked at the same time: each may take a second, and some may be silent.
+        # After a "compacted" reply, query all other nodes concurrently: each may take a second, and some may be down.
         asked = {*self.compacted.by_endpoint, *self.open_attempts.values()}
         return next((one for one in endpoints[turn:] + endpoints[:turn] if one not in asked), None)
 
@@ -289,21 +302,22 @@ class Call:
         self.attempts += 1
         self.last_attempt = attempt
         self.sent_to, self.sent_at, self.target_version = endpoint, now, finder.version
-        self.late_at = now + min(
-            LATE_AFTER_S, max(LATE_AFTER_S_MIN, LATE_AFTER_USUAL_TIMES * finder.smoothed_latency_s)
-        )
+        self.late_at = now + min(LATE_AFTER_S, max(LATE_AFTER_S_MIN, LATE_LATENCY_FACTOR * finder.smoothed_latency_s))
         if self.kind == "e":
             self.late_at = now + WATCH_S + LATE_AFTER_S
 
     def on_unsendable(self, now: float, finder: PrimaryFinder) -> None:
-        """There is no connection to the target, or not yet. Meanwhile, look for another primary."""
+        """Record that the target has no connection yet, and start probing for another primary."""
         finder.needs_primary = True
         if self.kind in ANYWHERE:
             self.attempts += 1
             self.pause_until = now + REFUSED_PAUSE_S
 
     def on_reply(self, attempt: int, code: Any, result: Any, now: float, finder: PrimaryFinder) -> Outcome | None:
-        """Takes a reply. Returns None if the request goes on, or if the reply belongs to an earlier call."""
+        """Handle the reply to an attempt, and return the outcome if the reply ends this call.
+
+        Return None if the call continues, or if the reply belongs to an earlier call.
+        """
         endpoint = self.open_attempts.get(attempt)
         if endpoint is None:
             if self.asked and attempt in self.asked:
@@ -317,33 +331,36 @@ class Call:
             return new(Outcome, (result, None))
         fields = result if isinstance(result, dict) else {}
         text = printable(fields.get("text", "no text"))
-        if not isinstance(code, str) or code not in SENT_AGAIN:
+        if not isinstance(code, str) or code not in RETRYABLE_CODES:
             error: FoodError | None = error_from_reply(code, text, fields, endpoint)
             if self.kind == "e" and isinstance(error, Compacted) and not error.everywhere:
                 error = self._on_compacted(error, endpoint, now, finder)
             elif code == "denied" and self.kind in ANYWHERE and not (self.endpoint or self.denied):
-                self.denied, error = True, None  # that node may not know of a grant yet
+                self.denied, error = True, None  # that node may not have applied a recent permission grant yet
             if error:
                 return Outcome(None, error)
         del self.open_attempts[attempt]
-        if code == "busy" and self.compacted:  # it answers, and may have the changes
+        if code == "busy" and self.compacted:  # the node is alive and may have the changes, so keep waiting
             self.compacted.since = now
         if code == "no_space" and not self.uncertain:
             return Outcome(None, error_from_reply(code, text, fields, endpoint))
         if code == "unknown":
-            # The next primary can say whether the write was executed, by its session and seq. Only a request without a
-            # session stays unknown, because no primary would recognise it.
+            # The next primary can tell from the session and seq whether the write was executed. Only a request without
+            # a session stays unknown, because no primary would recognize it.
             self.maybe_executed = True
         pause_s = self._pause_s(code, endpoint, fields.get("primary"), text, now, finder)
         self.why = text if code == "not_primary" else f"{endpoint}: {text}"
-        if attempt == self.last_attempt:  # the refusal of an older attempt says nothing about the one under way
+        if attempt == self.last_attempt:  # the refusal of an older attempt says nothing about the one in flight
             self.sent_to, self.pause_until = None, now + pause_s
         return None
 
     def _on_memory_granted(
         self, endpoint: str, attempt: int, code: Any, result: Any, now: float, finder: PrimaryFinder
     ) -> None:
-        """A late yes counts: a busy node may answer each question only after the next one was sent."""
+        """Handle the reply to a memory request for a large write: allow the write, or back off.
+
+        A late grant counts too, because a busy node may reply to each request only after the next one was sent.
+        """
         if code not in ("busy", "not_primary"):
             self.granted_at, self.sent_to, self.pause_until = endpoint, None, now
             return
@@ -356,16 +373,19 @@ class Call:
         self.pause_until += self._pause_s(code, endpoint, fields.get("primary"), text, now, finder)
 
     def _on_compacted(self, error: Compacted, endpoint: str, now: float, finder: PrimaryFinder) -> Compacted | None:
-        """Some nodes remember changes for longer, so all are asked before a watch is told that it comes too late."""
+        """Record a node's "compacted" reply to a watch. Return the error once it is final, otherwise None.
+
+        Some nodes keep a longer history, so the other nodes are tried before the watch fails.
+        """
         if self.compacted is None:
             self.compacted = CompactedReplies(now)
-            if self.attempts > 1 and endpoint in finder.endpoints:  # the next try shall lose no time at silent ones
+            if self.attempts > 1 and endpoint in finder.endpoints:  # let the next request skip the unresponsive nodes
                 finder.last_responder = finder.endpoints.index(endpoint)
         self.compacted.by_endpoint[endpoint] = error
         return self.compacted.verdict(now, finder)
 
     def _pause_s(self, code: str, endpoint: str, primary: Any, text: str, now: float, finder: PrimaryFinder) -> float:
-        """How long to wait after a refusal before the next attempt. Tells the finder what the refusal means to it."""
+        """Return the backoff in seconds after a refusal, and tell the finder if the primary may have changed."""
         match code:
             case "not_primary":
                 finder.on_refused(endpoint, primary, text, now)
@@ -385,21 +405,22 @@ class Call:
 
 
 class Session:
-    """Numbers a client's writes. No two writes share a seq, and every write up to `seq` has its answer.
+    """A client's session on the servers, which numbers its writes so that retries are deduplicated.
 
-    Several sessions may share the list `abandoned`, also of different threads. Closing one twice is harmless.
+    No two writes share a sequence number, and every write up to `seq` has received its reply. Sessions may share the
+    list `abandoned`, even across threads. Closing a session twice is harmless.
     """
 
     def __init__(self, abandoned: list[int]) -> None:
         self.id = 0  # 0: no session is open
         self.seq = 0
-        self.abandoned = abandoned  # each of them must be closed before the next write
+        self.abandoned = abandoned  # sessions that must be closed before the next write
 
     def opened(self, number: int) -> None:
         self.id, self.seq = number, 0
 
     def command(self, request: Request) -> bytes:
-        """The write under the next seq. Only `used` makes the session go on to the one after that."""
+        """Encode a write with the next sequence number. The number advances only when `used` is called."""
         command: bytes = pack([self.id, self.seq + 1, self.seq, request.op, *request.args])
         return command
 
@@ -407,33 +428,37 @@ class Session:
         self.seq += 1
 
     def abandon(self) -> None:
+        """Stop using the open session, if any, and queue it to be closed before the next write."""
         if self.id:
             self.abandoned.append(self.id)
             del self.abandoned[:-ABANDONED_MAX]
         self.id = 0
 
     def next_abandoned(self) -> int:
-        """One to be closed, or 0. It goes to the end of the list, so that others are taken meanwhile."""
+        """Return the ID of an abandoned session to close, or 0 if there is none.
+
+        The ID moves to the end of the list, so that concurrent requesters pick different sessions.
+        """
         for number in self.abandoned[:1]:
-            self.abandoned.append(number)  # before it is removed: no thread may find the list empty
+            self.abandoned.append(number)  # append before removing, so that no thread finds the list empty
             self.closed(number)
             return number
         return 0
 
     def closed(self, number: int) -> None:
-        with suppress(ValueError):  # another thread was quicker
+        with suppress(ValueError):  # another thread has already removed it
             self.abandoned.remove(number)
 
 
 class Requester:
-    """One client: its session, and at most one request at a time.
+    """The state machine that runs one request at a time within one session, including retries.
 
-    A write may need several calls: close an abandoned session, open a new one, write. `_phase` names the current call:
-    close, open, write, read or members.
+    A write may need several calls: close an abandoned session, open a new one, then write. `_phase` names the current
+    call: close, open, write, read or members.
     """
 
     def __init__(self, finder: PrimaryFinder, abandoned: list[int] | None = None, number: int = 0):
-        """Requesters with different numbers can share their connections: see REQUESTER_SHIFT."""
+        """Create an idle requester. Those with different `number`s can share connections (see REQUESTER_SHIFT)."""
         self.finder = finder
         self.session = Session([] if abandoned is None else abandoned)
         self._closing = 0  # the session that is being closed
@@ -450,27 +475,33 @@ class Requester:
 
     @property
     def can_batch(self) -> bool:
-        """Whether the attempt that is due may be part of a batch. Later ones go alone: a batch is lost as a whole."""
+        """Whether the next attempt may be sent in a batch. Retries are sent alone, as a batch is lost as a whole."""
         call = self.call
         return call is not None and call.kind in "wrs" and not call.attempts and not call.is_large
 
     @property
     def idle_until(self) -> float:
-        """Before this time `due` and `expire` have nothing new to say, unless a frame arrives. 0 but for a watch."""
+        """The time until which a waiting watch needs no call of `due` or `expire`; 0 for other requests.
+
+        A received frame can end the wait earlier.
+        """
         call = self.call
         if not call or call.kind != "e" or call.sent_to is None or self.finder.needs_primary:
             return 0.0
         return 0.0 if call.endpoint or call.compacted or call.denied else min(call.late_at, self.deadline)
 
     def is_awaiting_reply(self, now: float) -> bool:
-        """Whether `due` and `expire` have nothing to say now: it was sent to the primary, and is not late."""
+        """Return whether the request was sent to the current primary and its reply is not late yet.
+
+        While that is true, `due` and `expire` have nothing to do.
+        """
         call = self.call
         if not call or call.sent_to is None or call.kind in ANYWHERE or call.endpoint or not self.finder.target:
             return False
         return now < call.late_at and now < self.deadline and call.target_version == self.finder.version
 
     def submit(self, request: Request, now: float, timeout_s: float) -> Outcome | None:
-        """Starts a request. Returns an Outcome at once if the request's arguments are wrong."""
+        """Start a request. Return an error Outcome at once if its arguments are invalid, otherwise None."""
         assert self.call is None, "one request at a time"
         if not request.small and (error := check(request)):
             return Outcome(None, error)
@@ -479,7 +510,7 @@ class Requester:
         return None
 
     def finish(self, now: float, timeout_s: float) -> bool:
-        """Starts closing the session, so that the servers can forget it. Returns False if there is none to close."""
+        """Start closing this session and all abandoned ones on the servers. Return False if there are none."""
         assert self.call is None, "one request at a time"
         self.session.abandon()
         if not self.session.abandoned:
@@ -489,6 +520,7 @@ class Requester:
         return self.busy  # another thread may have closed the last one just now
 
     def due(self, now: float) -> str | None:
+        """Return the endpoint to send `frame()` to now, or None if no attempt is due."""
         call = self.call
         target = call.due(now, self.finder) if call else None
         if call and call.is_large:
@@ -496,7 +528,7 @@ class Requester:
         return target
 
     def frame(self) -> bytes:
-        """The next attempt. Its id is never used again, so that a reply always shows which attempt it answers."""
+        """Encode the next attempt. Each gets a unique ID, so that a reply identifies the attempt it belongs to."""
         assert self.call
         self._attempts += 1
         kind, body = ("i", len(self.call.body)) if self.call.asks else (self.call.kind, self.call.body)
@@ -512,7 +544,7 @@ class Requester:
         self.call.on_unsendable(now, self.finder)
 
     def receive(self, endpoint: str, frame: bytes, now: float) -> Outcome | None:
-        """Takes a frame from `endpoint`. Returns the request's outcome if the frame ends it."""
+        """Handle a frame from `endpoint`. Return the request's outcome if the frame ends it, otherwise None."""
         reply = parse_reply(frame)
         return self.on_reply(endpoint, reply, now) if reply else None
 
@@ -530,7 +562,7 @@ class Requester:
         return self._write_ended(outcome) if self._phase == "write" else self._call_ended(outcome)
 
     def expire(self, now: float) -> Outcome | None:
-        """Ends the request if its time is over, and returns the outcome."""
+        """End the request if it has timed out or a watch's "compacted" is final. Return the outcome, or None."""
         if self.call is None:
             return None
         refusals = self.call.compacted
@@ -552,11 +584,12 @@ class Requester:
         return self._end(Outcome(None, Unavailable(text)))
 
     def interrupt(self) -> None:
-        """Gives the request up, for example after Ctrl-C. Nobody knows then whether it was executed."""
+        """Abort the current request, for example after Ctrl-C. Its outcome is then unknown."""
         if self.call:
             self._end(Outcome(None, OutcomeUnknown("interrupted")))
 
     def _next_call(self) -> None:
+        """Set up the request's next call: close an abandoned session, open a session, or send the request itself."""
         session, request = self.session, self.request
         must_close = session.abandoned and (request is None or request.kind == "w")
         self._closing = session.next_abandoned() if must_close else 0
@@ -577,7 +610,7 @@ class Requester:
             self.call = Call("w", session.command(request))
 
     def _call_ended(self, outcome: Outcome) -> Outcome | None:
-        """Returns None if the request needs another call."""
+        """Handle the end of any call except a write. Return the outcome, or None if another call follows."""
         session, error = self.session, outcome.error
         if self._phase in ("read", "members") or (error and not isinstance(error, SessionLost)):
             return self._end(outcome)
@@ -591,6 +624,7 @@ class Requester:
         return None if self.call else Outcome(None)
 
     def _write_ended(self, outcome: Outcome) -> Outcome | None:
+        """Handle the end of a write call. Return the outcome, or None if the write is retried in a new session."""
         call, error = self.call, outcome.error
         assert call
         if isinstance(error, SessionLost):
@@ -601,7 +635,7 @@ class Requester:
             self.session.id = 0
             self._next_call()
             return None
-        if error is None or isinstance(error, CompareFailed | PermissionDenied):  # these have used their seq
+        if error is None or isinstance(error, CompareFailed | PermissionDenied):  # these outcomes consume the seq
             self.session.used()
             self.call = self.request = None
             return outcome

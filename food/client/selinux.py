@@ -1,4 +1,4 @@
-"""Tells an SELinux denial at a client.sock from a missing group membership. Both fail with EACCES."""
+"""Distinguish an SELinux denial at a client.sock from a missing group membership. Both fail with EACCES."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Parses the nodes' status documents and promotion history, and combines the statuses of several nodes.
+"""Parse the nodes' status documents and promotion history, and combine the statuses of several nodes.
 
-food/shared/status.py defines the document.
+food/shared/status.py defines the status document.
 """
 
 from __future__ import annotations
@@ -34,53 +34,69 @@ def parse(answer: Any) -> NodeStatus:
 
 
 class Promotion(NamedTuple):
-    """A node became primary."""
+    """A record of a node becoming primary, as `Client.history` returns it.
+
+    Attributes:
+        epoch: The new primary's epoch (Raft's term).
+        node: The new primary's node name.
+        former: The previous primary's node name, or empty if it is unknown.
+        why: What happened to the previous primary.
+        at_ms: The Unix time of the promotion in milliseconds, by the new primary's clock.
+        unserved_ms: How long no primary had been serving, in milliseconds, or -1 if that is unknown.
+    """
 
     epoch: int
     node: str
-    former: str  # the primary before; "" if unknown
-    why: str  # what had happened to that one
-    at_ms: int  # since 1970, by the new primary's clock
-    unserved_ms: int  # how long nobody had served; -1 if unknown
+    former: str
+    why: str
+    at_ms: int
+    unserved_ms: int
 
 
 def parse_history(answer: Any) -> list[Promotion]:
-    """Raises ValueError."""
+    """Parse a node's list of promotions. Raise ValueError if it is malformed."""
     match answer:
         case [*rows]:
             return [_promotion(row) for row in rows]
-    raise ValueError("a history is a list")
+    raise ValueError("invalid promotion history: expected a list")
 
 
 def _promotion(row: Any) -> Promotion:
     match row:
         case [int(epoch), str(node), str(former), str(why), int(at_ms), int(unserved_ms)] if 0 <= at_ms < AT_MS_MAX:
             return Promotion(epoch, node, former, why, at_ms, unserved_ms)
-    raise ValueError("a promotion is [epoch, node, former, why, at_ms, unserved_ms]")
+    raise ValueError("invalid promotion: expected [epoch, node, former, why, at_ms, unserved_ms]")
 
 
 @dataclass(frozen=True)
 class Status:
-    """What the client learned by asking every node that it knows."""
+    """The combined status of the queried nodes, as `Client.status` returns it.
 
-    leader: str | None  # the primary's endpoint
-    answers: Mapping[str, dict[str, Any] | None]  # by endpoint, as they came; None: no answer
-    failed: Mapping[str, str] = field(default_factory=dict)  # by endpoint: why the client could not connect
+    Attributes:
+        leader: The primary's endpoint, or None if no primary replied.
+        answers: Each endpoint's raw status document, or None if it did not reply.
+        failed: The connection error of each endpoint that has one.
+    """
+
+    leader: str | None
+    answers: Mapping[str, dict[str, Any] | None]
+    failed: Mapping[str, str] = field(default_factory=dict)
 
     @cached_property
     def nodes(self) -> dict[str, NodeStatus]:
-        """The answers by endpoint, without those that did not come."""
+        """The parsed status of each node that replied, by endpoint."""
         return {endpoint: parse(answer) for endpoint, answer in self.answers.items() if answer}
 
     @property
     def primary(self) -> NodeStatus | None:
+        """The primary's status, or None if no primary replied."""
         return self.nodes.get(self.leader or "")
 
     @property
     def conditions(self) -> dict[str, tuple[Condition, ...]]:
-        """Return the health conditions of all nodes that were asked or that answer one of those, by node.
+        """The health conditions by node name, for the queried nodes and the peers that they hear from.
 
-        A node's own report takes precedence over what other nodes relay.
+        A node's own report takes precedence over what other nodes relay. Nodes without conditions are omitted.
         """
         nodes = self.nodes.values()
         found = {name: conditions for node in nodes for name, conditions in node.conditions.items()}
@@ -89,12 +105,15 @@ class Status:
 
     @property
     def troubles(self) -> dict[str, tuple[Trouble, ...]]:
-        """Return `conditions` without their codes."""
+        """The health conditions by node name, as kind and text only. `conditions` also has their codes."""
         return {node: tuple(Trouble(one.kind, one.text) for one in found) for node, found in self.conditions.items()}
 
     @property
     def best_informed(self) -> NodeStatus | None:
-        """The primary, which knows how far every member is; without one, the node with the latest epoch and entry."""
+        """The most authoritative node's status, or None if no node replied.
+
+        That is the primary, which knows every member's progress, or else the node with the latest epoch and log entry.
+        """
         return self.primary or max(self.nodes.values(), key=_progress, default=None)
 
 

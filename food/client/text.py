@@ -1,4 +1,4 @@
-"""Makes keys and servers' answers safe to print: short, and without control characters that a terminal would obey."""
+"""Make keys and server replies safe to print, by truncating them and escaping terminal control characters."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ TEXT_CHARS_MAX = 500
 
 
 def display_text(key: bytes, chars_max: int = 60) -> str:
-    """A key or a value as text."""
+    """Return a key or value as printable text of at most `chars_max` characters."""
     return printable(key.decode("utf-8", "backslashreplace"), chars_max)
 
 
 def printable(received: Any, chars_max: int = TEXT_CHARS_MAX) -> str:
-    """Whatever a server sent, as text."""
+    """Return any value from a server as one printable line of at most `chars_max` characters."""
     text = received if type(received) is str else short_repr(received, chars_max)
     text = escape_line(text[: chars_max + 1])
     return text if len(text) <= chars_max else text[: chars_max - 3] + "…"
 
 
 def escape_line(text: str) -> str:
-    """The whole text, on one line."""
+    """Escape newlines and other unprintable characters, without truncating the text."""
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

@@ -1,8 +1,6 @@
-"""What a transaction is made of: conditions, and operations that run under one revision if all conditions hold.
+"""The operations and the result of a transaction (`Client.txn`), and their wire format.
 
-    food.txn(when=[job.unchanged()], then=[Delete(job.key), Put("jobs/taken/" + job.id, "host1", lease)])
-
-Wherever a key or a value is expected, a str is taken as UTF-8. The servers answer with bytes.
+Wherever a key or a value is expected, a str is encoded as UTF-8. Results contain bytes.
 """
 
 from __future__ import annotations
@@ -15,43 +13,66 @@ from food.client.conditions import Checkable, Text, to_bytes
 from food.client.errors import BadRequest, ProtocolError
 from food.client.listing import Item, parse_item, parse_items, prefix_end
 
-GET_KEYS_MAX = 1_000  # of one Get
+GET_KEYS_MAX = 1_000  # keys returned by one Get with a prefix
 
 
 class Found(list[Item]):
-    """What a Get with `prefix` has read. `next` is the first key that it left out, if any."""
+    """The list of items that a `Get` with `prefix` has read.
+
+    Attributes:
+        next: The first key that was omitted because of a limit, or None if the list is complete.
+    """
 
     next: bytes | None = None
 
 
 class Put(NamedTuple):
-    """Sets a key. It is deleted when its lease ends; without a lease it never expires."""
+    """A transaction operation that sets a key.
+
+    Attributes:
+        key: The key to set.
+        value: The new value.
+        lease: A `Lease` or a lease number. The key is deleted when that lease ends. By default it never expires.
+    """
 
     key: Text
     value: Text
     lease: SupportsIndex = 0
 
     def packed(self) -> list[Any]:
+        """Return the operation in its wire format."""
         return ["put", to_bytes(self.key), to_bytes(self.value), index(self.lease)]
 
 
 class Delete(NamedTuple):
-    """Deletes a key, or with `prefix` all keys that start with it."""
+    """A transaction operation that deletes a key, or all keys with a prefix.
+
+    Attributes:
+        key: The key or prefix.
+        prefix: Delete all keys that start with `key`.
+    """
 
     key: Text
     prefix: bool = False
 
     def packed(self) -> list[Any]:
+        """Return the operation in its wire format."""
         return ["del", *_keys(self.key, self.prefix)]
 
 
 class Get(NamedTuple):
-    """Reads a key, or with `prefix` the first keys that start with it: at most GET_KEYS_MAX, and 4 MiB."""
+    """A transaction operation that reads a key, or the keys with a prefix.
+
+    Attributes:
+        key: The key or prefix.
+        prefix: Read the keys that start with `key`, up to 1,000 keys and 4 MiB.
+    """
 
     key: Text
     prefix: bool = False
 
     def packed(self) -> list[Any]:
+        """Return the operation in its wire format."""
         return ["get", *_keys(self.key, self.prefix), *([GET_KEYS_MAX, False] if self.prefix else [])]
 
 
@@ -64,11 +85,14 @@ def _keys(key: Text, prefix: bool) -> list[bytes]:
 
 
 class Txn(NamedTuple):
-    """What a transaction did. As a bool: whether all conditions held, so that `then` ran and not `otherwise`.
+    """The result of a transaction. It is true if all conditions held.
 
-    `answers` has one answer for each operation that ran: the revision of a Put, the number of keys of a Delete, an Item
-    or None for a Get, or Found for a Get with a prefix. It is None if the first reply was lost and what was read
-    was too large to keep for the retry: read the keys again.
+    Attributes:
+        succeeded: True if `then` ran, False if `otherwise` ran.
+        revision: The store's revision after the transaction.
+        answers: One result for each operation that ran: the revision for a `Put`, the number of deleted keys for a
+            `Delete`, an `Item` or None for a `Get`, and a `Found` for a `Get` with a prefix. The list itself is None if
+            the first reply was lost and the results were too large to keep for the retry: read the keys again.
     """
 
     succeeded: bool
@@ -82,7 +106,7 @@ class Txn(NamedTuple):
 def txn_args(
     when: Sequence[Checkable], then: Sequence[Operation], otherwise: Sequence[Operation]
 ) -> tuple[list[Any], list[Any], list[Any]]:
-    """Raises BadRequest."""
+    """Convert a transaction's conditions and branches to their wire format. Raise BadRequest for a wrong type."""
     try:
         conditions = [one.unchanged().packed() for one in when]
         return conditions, [op.packed() for op in then], [op.packed() for op in otherwise]
@@ -97,7 +121,7 @@ def parse_txn_reply(answer: Any, then: Sequence[Operation], otherwise: Sequence[
         case [int(revision), bool(succeeded), [*answers]] if len(answers) == len(then if succeeded else otherwise):
             ran = then if succeeded else otherwise
             return Txn(succeeded, revision, [_answer(op, one) for op, one in zip(ran, answers, strict=True)])
-    raise ProtocolError("a transaction was answered with something other than its revision, its branch and the answers")
+    raise ProtocolError("invalid reply to txn: expected a revision, a success flag and one result per operation")
 
 
 def _answer(op: Operation, answer: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Users and roles, as the servers show them to the role root."""
+"""The users, roles and permissions that `Client.users` returns, and their parser."""
 
 from __future__ import annotations
 
@@ -6,33 +6,56 @@ from typing import Any, NamedTuple
 
 from food.client.errors import ProtocolError
 
-ROOT = "root"  # the role that may do everything, and the user who must have it while users are on
-SHARED = "shared"  # the built-in user: whoever has the clients' shared key, or is in the group food
-KINDS = ("read", "write", "readwrite")  # by `Permission.kind`
+ROOT = "root"  # the role with all permissions, and the user that must have it while authentication is on
+SHARED = "shared"  # the built-in user for clients that use the shared key or are in the group food
+KINDS = ("read", "write", "readwrite")  # indexed by `Permission.kind`
 TO_END = b"\0"
 
 
 class Permission(NamedTuple):
-    """As etcd has it."""
+    """A role's access to a key or a key range, as in etcd.
+
+    Attributes:
+        key: The key, or the start of the range.
+        range_end: The exclusive end of the range. Empty selects `key` alone, and `TO_END` all keys from `key` on.
+        kind: 0 for read, 1 for write, 2 for both.
+    """
 
     key: bytes
-    range_end: bytes  # b"": that key alone. TO_END: all keys from there on
+    range_end: bytes
     kind: int
 
 
 class User(NamedTuple):
-    password: bytes  # a hash; b"" if there is none
+    """A user's credentials and roles.
+
+    Attributes:
+        password: The password's hash, or empty if the user has no password.
+        roles: The names of the user's roles.
+        keys: The public keys that authenticate as this user.
+    """
+
+    password: bytes
     roles: list[str]
-    keys: list[bytes]  # public ones
+    keys: list[bytes]
 
 
 class Users(NamedTuple):
+    """All users and roles of a cluster.
+
+    Attributes:
+        enabled: Whether authentication is enabled.
+        users: The users by name.
+        roles: Each role's permissions, by role name.
+    """
+
     enabled: bool
     users: dict[str, User]
     roles: dict[str, list[Permission]]
 
     @property
     def empty(self) -> bool:
+        """Whether this is the initial state: authentication disabled, no roles, and only the built-in user."""
         return self == NO_USERS
 
     def with_shared_as_root(self, is_root: bool) -> Users:
@@ -42,7 +65,7 @@ class Users(NamedTuple):
         return self._replace(users=self.users | {SHARED: shared._replace(roles=sorted(roles))})
 
     def for_loading(self) -> list[Any]:
-        """What the change `load` takes, once it is packed."""
+        """Return the users and roles as the table that the `load` change takes, before packing."""
         users = [[name, user.password, 0, user.roles, user.keys] for name, user in self.users.items()]
         return [self.enabled, 1, users, [[name, permissions] for name, permissions in self.roles.items()]]
 
@@ -51,32 +74,32 @@ NO_USERS = Users(False, {SHARED: User(b"", [ROOT], [])}, {})
 
 
 def parse_users(answer: Any) -> Users:
-    """Raises ProtocolError."""
+    """Parse the server's table of users and roles. Raise ProtocolError if it is malformed."""
     match answer:
         case [bool(enabled), int(), [*users], [*roles]]:
             return Users(enabled, {SHARED: NO_USERS.users[SHARED], **dict(map(_user, users))}, dict(map(_role, roles)))
-    raise ProtocolError("this is no table of users and roles")
+    raise ProtocolError("invalid reply: expected a table of users and roles")
 
 
 def _user(user: Any) -> tuple[str, User]:
     match user:
         case [str(name), bytes(password), int(), [*roles], [*keys]] if _all(str, roles) and _all(bytes, keys):
             return name, User(password, roles, keys)
-    raise ProtocolError("the table of users has something else than a user")
+    raise ProtocolError("invalid reply: malformed user in the table of users and roles")
 
 
 def _role(role: Any) -> tuple[str, list[Permission]]:
     match role:
         case [str(name), [*permissions]]:
             return name, [*map(_permission, permissions)]
-    raise ProtocolError("the table of users has something else than a role")
+    raise ProtocolError("invalid reply: malformed role in the table of users and roles")
 
 
 def _permission(permission: Any) -> Permission:
     match permission:
         case [bytes(key), bytes(range_end), 0 | 1 | 2 as kind]:
             return Permission(key, range_end, int(kind))
-    raise ProtocolError("a role has something else than a permission")
+    raise ProtocolError("invalid reply: malformed permission in a role")
 
 
 def _all(kind: type, values: list[Any]) -> bool:
@@ -84,6 +107,6 @@ def _all(kind: type, values: list[Any]) -> bool:
 
 
 def prefix_range_end(prefix: bytes) -> bytes:
-    """The `range_end` for all keys with this prefix."""
+    """Return the etcd-style `range_end` that selects all keys with this prefix."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1]) if kept else TO_END

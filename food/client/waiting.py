@@ -1,4 +1,4 @@
-"""How the client waits and works in the background with threads. food/aio/waiting.py does the same with tasks."""
+"""Concurrency primitives for the blocking client. food/aio/waiting.py has the equivalents for asyncio."""
 
 from __future__ import annotations
 
@@ -10,5 +10,5 @@ Lock = threading.Lock
 
 
 def start(work: Callable[[], None]) -> None:
-    """Runs it in the background."""
+    """Run `work` in a background daemon thread."""
     threading.Thread(target=work, daemon=True).start()

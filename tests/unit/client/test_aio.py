@@ -213,7 +213,7 @@ def test_a_watch_that_waits_needs_no_rounds_and_delays_nobody(cluster, monkeypat
             await food.put("k", "v")
             await food.status()
             watch = asyncio.create_task(food._channels.run(Request("e", "", (b"", None)), 7200))
-            await until(lambda: food._channels._ticking and food._channels._tick_at > time.monotonic() + 1800)
+            await until(lambda: food._channels._tick_timer and food._channels._tick_at > time.monotonic() + 1800)
             async with asyncio.timeout(HANG_TIMEOUT_S):
                 while rounds:  # each late answer to a probe causes one more
                     rounds.clear()

@@ -191,10 +191,10 @@ def test_a_write_of_unknown_outcome_cannot_come_after_another_threads_next_one(
     cluster.faults.append("ignore")
     with timing_out(lambda _: not cluster.faults), pytest.raises(OutcomeUnknown):
         client.put(b"k", b"w")
-    busy = client._channels._take()  # as if a slow request had it: the next write takes another channel
+    busy = client._channels._acquire()  # as if a slow request had it: the next write takes another channel
     client.put(b"k", b"x")
     assert unknown.isdisjoint(cluster.state.sessions), "closed by the other channel, before its write"
-    client._channels._give_back(busy)
+    client._channels._release(busy)
 
 
 def test_the_session_is_opened_by_the_first_write_and_closed_at_the_end(
@@ -710,7 +710,7 @@ def test_a_snapshot_is_taken_even_if_an_older_node_knows_no_watches(
 
     client.put(b"k", b"v")
     with monkeypatch.context() as patch:
-        patch.setattr(client, "_begin", refuse)
+        patch.setattr(client, "_start_watch", refuse)
         assert client.snapshot().cluster == ""
     found = client.snapshot()
     assert (found, found.cluster) == (([Item(b"k", b"v", 1)], 1), "c")

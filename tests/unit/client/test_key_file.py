@@ -88,6 +88,6 @@ def test_a_client_reads_the_file_once_for_all_its_threads(tmp_path: Path) -> Non
     path.chmod(0o600)
     with standing_in(1, [str(tmp_path / "a.sock")]) as cluster, Client(cluster.endpoints, key_file=str(path)) as client:
         path.unlink()
-        busy = client._channels._take()  # as if another thread had a request under way
+        busy = client._channels._acquire()  # as if another thread had a request under way
         assert client.put("k", "v") == 1
-        client._channels._give_back(busy)
+        client._channels._release(busy)

@@ -60,7 +60,7 @@ def test_while_the_loop_runs(cluster, warned, how):
         assert held() > before
         if how == "in a cycle":
             clients[0].itself = clients[0]
-        await until(lambda: not clients[0]._channels._ticking)
+        await until(lambda: not clients[0]._channels._tick_timer)
         if how == "by another thread":
             thread = threading.Thread(target=clients.clear)
             thread.start()

@@ -471,7 +471,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     made = Clock()
     monkeypatch.setattr(leases, "now_s", made.monotonic)
     monkeypatch.setattr(coordination, "time", made)
-    monkeypatch.setattr(leases.Lease, "_keep", lambda lease: None)
+    monkeypatch.setattr(leases.Lease, "_keep_alive", lambda lease: None)
     return made
 
 
