@@ -1,4 +1,4 @@
-"""For all tests: their stage and depth, shared fixtures, a limit on processor time, and how busy the machine was.
+"""Shared pytest setup: stage and depth selection, fixtures, a CPU time limit, and machine load in failure reports.
 
 Fixtures import food when they are used, not before: tests/unit/mutants.py has to replace a module before its first
 import.
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from support.daemons import Cluster
 
 GIVEN = pytest.StashKey[ProcessorTime]()
-LONG_S = 1.0  # a test that failed earlier did not fail because the machine was busy
+LONG_S = 1.0  # a test that fails faster than this did not fail because the machine was busy
 STAGES = {"core", "simulator", "modules", "processes", "cluster", "machines"}
 STAGE_OF_FOLDER = {
     "unit/core": "core",
@@ -30,7 +30,7 @@ STAGE_OF_FOLDER = {
     "processes": "processes",
     "faults": "processes",
     "machines": "machines",
-}  # in all others: modules
+}  # tests in any other folder belong to the stage "modules"
 QUICK_FOLDERS = ("unit/core", "unit/guardian")
 
 hypothesis.settings.register_profile(
@@ -41,7 +41,7 @@ hypothesis.settings.load_profile("food")
 
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Three daemons at the test module's PORT, n1 promoted."""
+    """Yield three daemons on the test module's PORT, with n1 promoted."""
     from support.daemons import Cluster
 
     with Cluster(3, request.module.PORT) as raised:
@@ -58,7 +58,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     if path := config.getoption("--passed"):
-        config.pluginmanager.register(Resume(path, writes=not hasattr(config, "workerinput")))  # not pytest-xdist's
+        config.pluginmanager.register(
+            Resume(path, writes=not hasattr(config, "workerinput"))
+        )  # xdist workers only read
 
 
 def pytest_report_header() -> str:

@@ -1,7 +1,7 @@
-"""The stages of tests/run: what each one runs, which run side by side, and the verdict.
+"""The stages of tests/run: what each one runs, which run in parallel, and the final result.
 
-A run has a few lanes. Each works through its stages in order, and all have the same priority, so none starves. Tests
-of clusters and processes mostly wait; one lane takes all that only computes.
+A run has a few parallel lanes. Each runs its stages in order, and all have the same priority, so none starves. Cluster
+and process tests mostly wait, so the CPU-bound stages can share a lane.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ RECORDS = ROOT / ".pytest_cache" / "runs"
 APART = ROOT / "tests" / "support" / "python-apart"
 PYTHON = sys.executable
 LOOK_S, PROGRESS_S, END_S = 1.0, 300.0, 20.0
-# A single test hangs by then.
+# Per-test timeout by depth: a test that takes longer is considered hung.
 HANGS_S = {"quick": 600, "plain": 900, "long": 1800, "release": 14_400, "kubernetes": 1800, "machines": 2400}
 FOOD_LONG = {"long": "yes", "release": "release"}
 NO_TESTS = 5  # pytest's exit code
@@ -33,7 +33,10 @@ NO_TESTS = 5  # pytest's exit code
 
 @dataclass(frozen=True)
 class Stage:
-    """`markers` choose its tests; `folders` only spare pytest the search. Without markers, it has just `commands`."""
+    """A group of tests selected by `markers`, followed by `commands`.
+
+    `folders` only speeds up collection. A stage without markers runs only its commands.
+    """
 
     name: str
     markers: str = ""
@@ -73,7 +76,7 @@ LANES["release"] = LANES["long"]
 
 
 def commands(stage: Stage, depth: str, passed: Path) -> list[list[str]]:
-    """`passed` lists the stage's tests that need not run again."""
+    """Return a stage's command lines. The file `passed` lists the tests that need not run again."""
     found = [[PYTHON, "-m", *command.split()] for command in stage.commands]
     if not stage.markers:
         return found
@@ -86,7 +89,7 @@ def commands(stage: Stage, depth: str, passed: Path) -> list[list[str]]:
 
 
 class Running:
-    """A stage under way, or one that has ended."""
+    """A stage that is running or has finished."""
 
     def __init__(self, stage: Stage, depth: str, records: Path) -> None:
         self.name = stage.name
@@ -111,7 +114,10 @@ class Running:
             )
 
     def look(self) -> None:
-        """Counts processor time before it reaps: nobody reaps the processes of a node that loses its power."""
+        """Update the CPU time, and start the next command or record the result if the current one has exited.
+
+        CPU time is sampled before reaping, because the processes of a powered-off node are never reaped.
+        """
         ended = os.waitid(os.P_PID, self.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
         seen_s = sum(descendants(self.process.pid).values())
         self.used_s += max(0.0, seen_s - self._seen_s)
@@ -134,7 +140,7 @@ class Running:
         return f"{self.name}: {len(self.passed.read_text().splitlines())} passed" if self.passed.exists() else self.name
 
     def end(self) -> None:
-        """pytest takes its clusters down at SIGINT."""
+        """Stop the stage: first with SIGINT, which lets pytest tear down its clusters, then with SIGKILL."""
         for number in (signal.SIGINT, signal.SIGKILL):
             with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
                 os.killpg(self.process.pid, number)
@@ -146,7 +152,7 @@ class Running:
 
 
 def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[Running]:
-    """Prints each stage's output when it has ended."""
+    """Run the lanes in parallel, print each stage's output when it finishes, and return the finished stages."""
     running: dict[int, Running] = {}
     ended: list[Running] = []
     told_s = time.monotonic()
@@ -183,7 +189,7 @@ def options() -> argparse.Namespace:
 
 
 def begin(depth: str, resume: bool) -> Path:
-    """Sets the tests' environment. Returns the directory of the run's records."""
+    """Set the tests' environment, and return the directory for the run's records."""
     records = RECORDS / depth
     os.environ |= {"FOOD_LONG": FOOD_LONG.get(depth, "no"), "FOOD_KUBERNETES": "yes" if depth == "kubernetes" else "no"}
     if not resume:

@@ -1,7 +1,7 @@
-"""Pacemaker's own part of a failover: how long it takes with an agent that does nothing (ocf:pacemaker:Stateful).
+"""Measure Pacemaker's share of a failover, using an agent that does nothing (ocf:pacemaker:Stateful).
 
-Times are wall-clock milliseconds of the one machine. The end is the end of a promote action that succeeded, taken from
-the agent's own record (guest/Stateful), not from polling Pacemaker.
+Times are wall-clock milliseconds. A failover ends when a promote action succeeds, according to the agent's action log
+(guest/Stateful) rather than to polling Pacemaker. "Floor" in names means baseline.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SETTLE_TIMEOUT_S = 60.0
 
 @dataclass(frozen=True)
 class Event:
-    """One line of a node's record: an action began or ended."""
+    """One line of a node's action log: the start or end of an action."""
 
     node: str
     resource: str
@@ -35,7 +35,10 @@ class Event:
 
 @dataclass(frozen=True)
 class Baseline:
-    """One failover. `ms` from the trigger, `actions_ms` from the first action it caused, to the end of the promote."""
+    """The duration of one failover until the promote action ends.
+
+    `ms` counts from the trigger, and `actions_ms` from the first action that the trigger caused.
+    """
 
     ms: int
     actions_ms: int
@@ -43,13 +46,13 @@ class Baseline:
 
 
 def create(lab: Lab, resource: str = "floor") -> None:
-    """A promotable clone of the recording agent; returns when it is promoted somewhere."""
+    """Create a promotable clone of the recording agent, and wait until it is promoted."""
     lab.run(lab.nodes[0], ["pcs", "resource", "create", resource, AGENT, "promotable"])
     settle(lab, resource)
 
 
 def events(lab: Lab, resource: str, since_ms: int = 0) -> list[Event]:
-    """What the agent recorded for `resource` on all nodes at or after `since_ms`, oldest first."""
+    """Return the actions logged for `resource` on all nodes at or after `since_ms`, oldest first."""
     found = []
     for node in lab.nodes:
         path = lab.path(node, ACTIONS_LOG)
@@ -64,7 +67,7 @@ def events(lab: Lab, resource: str, since_ms: int = 0) -> list[Event]:
 
 
 def promoted_node(lab: Lab, resource: str, asked: str | None = None) -> str | None:
-    """Where crm_mon says that the clone is promoted; None for nowhere."""
+    """Return the node on which crm_mon shows the clone as promoted, or None."""
     tree = lab.crm_mon(asked)
     return None if tree is None else promoted_in(tree, resource)
 
@@ -78,7 +81,7 @@ def promoted_in(tree: ElementTree.Element, resource: str) -> str | None:
 
 
 def settle(lab: Lab, resource: str) -> str:
-    """Wait until all nodes are online, nothing is under way and the clone runs everywhere; its promoted node."""
+    """Wait until all nodes are online, Pacemaker is idle and the clone is promoted; return the promoted node."""
     lab.wait_online()
     lab.run(lab.nodes[0], ["crm_resource", "--wait", f"--timeout={SETTLE_TIMEOUT_S:.0f}"], timeout_s=SETTLE_TIMEOUT_S)
     lab.wait(lambda: promoted_node(lab, resource), PROMOTED_TIMEOUT_S, f"a promoted {resource}")
@@ -89,7 +92,10 @@ def settle(lab: Lab, resource: str) -> str:
 
 
 def floor_move(lab: Lab, resource: str = "floor") -> Baseline:
-    """An operator's `pcs resource move --promoted`; its half second of start is in `ms`, not in `actions_ms`."""
+    """Time `pcs resource move --promoted`.
+
+    pcs takes half a second to start, which counts in `ms` but not in `actions_ms`.
+    """
     old = settle(lab, resource)
     return time_promotion(
         lab,
@@ -100,9 +106,9 @@ def floor_move(lab: Lab, resource: str = "floor") -> Baseline:
 
 
 def floor_score_deleted(lab: Lab, resource: str = "floor") -> Baseline:
-    """The promoted node's score deleted: what food's guardian does for a dead daemon.
+    """Time the failover after deleting the promoted node's score, as food's guardian does when the daemon dies.
 
-    Stateful's demote sets a score again, so the new place may be the old one: the actions and their time are the same.
+    Stateful's demote sets a score again, so the same node may be promoted. The actions and their duration are the same.
     """
     old = settle(lab, resource)
     argv = ["attrd_updater", "--name", f"master-{resource}", "--delete", "--node", old]
@@ -110,7 +116,7 @@ def floor_score_deleted(lab: Lab, resource: str = "floor") -> Baseline:
 
 
 def floor_power_off(lab: Lab, resource: str = "floor") -> Baseline:
-    """The promoted node loses power and is fenced. It is on again, and settled, when this returns."""
+    """Time the failover after the promoted node loses power, then boot it and wait for the cluster to settle."""
     old = settle(lab, resource)
     floor = time_promotion(lab, resource, [node for node in lab.nodes if node != old], lambda: lab.kill(old))
     lab.wait_fenced(old)
@@ -120,7 +126,7 @@ def floor_power_off(lab: Lab, resource: str = "floor") -> Baseline:
 
 
 def floor_all_off(lab: Lab, resource: str = "floor") -> Baseline:
-    """All nodes lose power at once and are booted again."""
+    """Time the first promotion after all nodes lose power at once and boot again."""
     settle(lab, resource)
 
     def cycle() -> None:
@@ -143,14 +149,14 @@ BASELINES: dict[str, Callable[[Lab, str], Baseline]] = {
 def measure_all(
     lab: Lab, resource: str = "floor", rounds: int = 5, names: Collection[str] = tuple(BASELINES)
 ) -> dict[str, list[Baseline]]:
-    """`rounds` of each, on a clone made for it if there is none."""
+    """Measure each named baseline `rounds` times, creating the clone if necessary."""
     if lab.run(lab.nodes[0], ["crm_resource", "--resource", resource, "--query-xml"], check=False).returncode:
         create(lab, resource)
     return {name: [floor(lab, resource) for _ in range(rounds)] for name, floor in BASELINES.items() if name in names}
 
 
 def table(measured: dict[str, list[Baseline]]) -> str:
-    """A Markdown table of medians and ranges, in milliseconds."""
+    """Format the medians and ranges as a Markdown table, in milliseconds."""
     lines = ["| what | from the trigger, ms | from its first action, ms |", "|---|---|---|"]
     for name, floors in measured.items():
         cells = (_summary([floor.ms for floor in floors]), _summary([floor.actions_ms for floor in floors]))

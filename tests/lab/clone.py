@@ -26,13 +26,16 @@ class Failure(NamedTuple):
 
     node: str
     operation: str
-    status: str  # Pacemaker's own word
+    status: str  # Pacemaker's exit status text
     reason: str  # the agent's exit reason
 
 
 class Operator:
-    """`tell` prints the commands and their results. `resource` and `client_port` say which clone, if there are several;
-    `hosts` are the nodes that have an instance."""
+    """Runs an operator's commands against one clone, and reports its state.
+
+    `tell` prints the commands and their results. `resource` and `client_port` select the clone if there are several.
+    `hosts` are the nodes that run an instance.
+    """
 
     def __init__(
         self,
@@ -54,7 +57,7 @@ class Operator:
         self._tell(f"{time.monotonic() - self._began:6.1f} s  {text}")
 
     def operator(self, *argv: str, node: str | None = None) -> str:
-        """Runs a command on a node, and shows it as an operator would type it."""
+        """Print a command as an operator would type it, run it on a node, and return its output."""
         node = node or self.on()[0]
         self._tell(f"          {node}# {' '.join(argv)}")
         return self.lab.run(node, argv, timeout_s=COMMAND_S).stdout
@@ -67,7 +70,10 @@ class Operator:
         return f"{self.resource}-clone"
 
     def create(self, *parameters: str, options: Sequence[str] = ()) -> None:
-        """As in the handbook. pcs 0.12 wants the clone's options elsewhere in the first command than 0.11 does."""
+        """Create the clone as the handbook does, and wait until it is healthy.
+
+        The clone's options go in a second command, because pcs 0.11 and 0.12 expect them in different positions.
+        """
         self.say("creating the clone")
         self.operator("pcs", "resource", "create", self.resource, "ocf:food:food", *parameters, "promotable")
         if options:
@@ -75,7 +81,7 @@ class Operator:
         self.settle()
 
     def client_env(self, directory: Path) -> dict[str, str]:
-        """The environment for a client on another host, with a file that contains the clients' key."""
+        """Write the client key to a file in `directory`, and return the environment for a remote client."""
         path = directory / f"client-key-{self.resource.encode().hex()}"
         path.touch(0o600)
         giver = next(node for node in self.hosts if self.lab.on(node))
@@ -89,7 +95,7 @@ class Operator:
         return node
 
     def settle(self) -> None:
-        """Waits until one node is promoted, all others are in sync, and Pacemaker is idle."""
+        """Wait until one node is promoted, all others are in sync, and Pacemaker is idle."""
         try:
             self.lab.wait(self.healthy, SETTLE_S, "one primary, all others in sync and nothing under way")
         except LabError:
@@ -104,7 +110,10 @@ class Operator:
         return self._idle(self.lab.crm_mon())
 
     def _idle(self, tree: ElementTree.Element | None) -> bool:
-        """Whether Pacemaker has nothing to do. `crm_resource --wait` would sleep for two seconds before it says so."""
+        """Return whether the DC is idle.
+
+        `crm_resource --wait` would sleep for two seconds before reporting that.
+        """
         found = tree.find("summary/current_dc") if tree is not None else None
         dc = found.get("name") if found is not None else None
         if dc is None or not self.lab.on(dc):
@@ -112,7 +121,7 @@ class Operator:
         return "S_IDLE" in self.lab.run(dc, ["crmadmin", "--status", dc], check=False).stdout
 
     def states(self, asked: str | None = None) -> dict[str, str]:
-        """Each node's state attribute, as the node `asked` shows it. Empty while Pacemaker does not answer."""
+        """Return each node's state attribute as seen from the node `asked`, or {} if Pacemaker does not respond."""
         return self._states(self.lab.crm_mon(asked or self.on()[0]))
 
     def _states(self, tree: ElementTree.Element | None) -> dict[str, str]:
@@ -125,7 +134,7 @@ class Operator:
     def _settled(self, tree: ElementTree.Element | None) -> bool:
         states = {node: state.removesuffix(", at its quota") for node, state in self._states(tree).items()}
         whole = f"{len(self.hosts)} of {len(self.hosts)} in sync"
-        # Pacemaker says who the primary is: a dead one's last words claim the role, and all in sync, until it restarts.
+        # Trust Pacemaker: a dead primary's attribute still says "primary" and all in sync until it restarts.
         promoted = None if tree is None else baselines.promoted_in(tree, self.resource)
         primary = states.get(promoted or "", "")
         others = [state for node, state in states.items() if node != promoted]
@@ -137,7 +146,7 @@ class Operator:
         )
 
     def show(self) -> None:
-        """Prints crm_mon's output without the summary."""
+        """Print crm_mon's output without the summary."""
         text = self.lab.run(self.on()[0], ["crm_mon", "-A1"]).stdout
         for line in text[text.find("Node List:") :].splitlines():
             if line.strip():
@@ -152,7 +161,7 @@ class Operator:
         ]
 
     def daemon(self, node: str) -> int:
-        """The daemon's process id inside the node, from its lock file."""
+        """Return the daemon's PID inside the node, from its lock file."""
         return self._holder(node, "daemon")
 
     def guardian(self, node: str) -> int:

@@ -1,4 +1,7 @@
-"""`Lab`, for tests, benchmarks and the demonstration. It asks the warden, and enters nodes with nsenter."""
+"""The `Lab` class, used by tests, benchmarks and the demo.
+
+It sends requests to the supervisor process ("warden" in some names), and enters nodes with nsenter.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ from lab.initial_files import FENCE_DEVICE
 from lab.layout import Settings
 
 ONLINE_TIMEOUT_S = 120.0
-REST, REST_S_MAX = 3, 0.4  # after a look in vain, so many times its length: most looks start programs
+REST, REST_S_MAX = 3, 0.4  # sleep this multiple of a failed poll's duration: most polls start subprocesses
 PROGRESS_EVERY_S = 5.0
 REQUEST_TIMEOUT_S = 120.0
 DOWN_TIMEOUT_S = 30.0
@@ -35,13 +38,13 @@ def _tell(text: str) -> None:
 
 
 class Lab:
-    """A cluster of `nodes` nodes, up inside `with` and gone after it, whatever happens.
+    """A Pacemaker cluster of `nodes` nodes; as a context manager, it is always torn down on exit.
 
-    `token_ms` is Corosync's; `properties` are Pacemaker's cluster properties; `install` runs deploy/install for the
+    `token_ms` is Corosync's token timeout; `properties` are cluster properties; `install` runs deploy/install for the
     nodes; `reboot` makes a fenced node come back by itself after `reboot_delay_s` (else it stays off until `start`).
     The last `spare` nodes are off at first, and Corosync does not know them: see `list_nodes`.
-    `disk_mib`: /var/lib/food is a disk of its own, in memory and so small, and can be filled.
-    `links`: how many Corosync has between the nodes, 1 or 2.
+    `disk_mib`: /var/lib/food is a separate tmpfs of this size, so that a test can fill it.
+    `links`: the number of Corosync links between the nodes, 1 or 2.
     `tell` takes progress lines. All methods raise LabError, with the remedy, for what the lab itself cannot do.
     """
 
@@ -71,11 +74,14 @@ class Lab:
         self._background = background
         self._wait = wait
         self._tell = tell
-        self._warden: subprocess.Popen[str] | None = None
+        self._supervisor: subprocess.Popen[str] | None = None
 
     @classmethod
     def attach(cls, name: str = "food", tell: Callable[[str], None] = _tell) -> Lab:
-        """The running lab of that name, which another process has started. It ends with its owner, or by `down`."""
+        """Connect to a running lab that another process started.
+
+        The lab stops when its owner exits or `down` is called.
+        """
         directory = layout.find(name)
         if directory is None or not ownership.is_live(directory):
             raise LabError(f"no lab {name} is up; start one with: deploy/lab --name {name} up")
@@ -102,7 +108,7 @@ class Lab:
         return layout.address_of(node)
 
     def path(self, node: str, inside: str) -> Path:
-        """The path on the machine of a file in the node's /var/log, /var/lib/food, /var/lib/pacemaker, /usr or /etc.
+        """Return the host path of a file in the node's /var/log, /var/lib/food, /var/lib/pacemaker, /usr or /etc.
 
         /usr and /etc contain only what this node has changed. Do not write there while it runs.
         """
@@ -124,22 +130,25 @@ class Lab:
                 ownership.remove_stale(base / self.settings.name)
         started = time.monotonic()
         try:
-            self._start_warden()
+            self._start_supervisor()
             self._tell(f"lab {self.settings.name}: {len(self.nodes)} nodes boot ({time.monotonic() - started:.1f} s)")
             if self._wait:
                 self.wait_online()
                 self._tell(f"lab {self.settings.name}: online ({time.monotonic() - started:.1f} s)")
             if self._background:
-                self._untie()
+                self._detach()
         except BaseException:
-            self._end_warden()
+            self._stop_supervisor()
             raise
 
     def down(self) -> None:
-        """Take everything away. May be called twice, and for a lab whose owner was killed."""
+        """Tear the lab down.
+
+        This is idempotent, and also works if the lab's owner was killed.
+        """
         with contextlib.suppress(LabError):
             self._request("down")
-        self._end_warden()
+        self._stop_supervisor()
         deadline = time.monotonic() + DOWN_TIMEOUT_S
         while ownership.is_live(self.directory) and time.monotonic() < deadline:
             time.sleep(0.02)
@@ -147,7 +156,7 @@ class Lab:
             ownership.remove_stale(self.directory)
 
     def argv(self, host: str, argv: Sequence[str]) -> list[str]:
-        """The command line that runs `argv` inside a host: for exec, and for programs that take command lines."""
+        """Return a command line that runs `argv` inside a host, for exec or for passing to another program."""
         pid = layout.read_pid(self.directory / "hosts" / host / "pid")
         if pid is None:
             self._known(host)
@@ -164,10 +173,10 @@ class Lab:
         input: str | None = None,
         env: Mapping[str, str] | None = None,
     ) -> subprocess.CompletedProcess[str]:
-        """Run a command inside a node to its end.
+        """Run a command inside a node, and wait for it to exit.
 
-        LabError with its output when `check` and it fails, or when it takes longer than `timeout_s`.
-        The environment is a clean one (PATH, LANG) plus `env`; the working directory is /.
+        Raises LabError if it exceeds `timeout_s`, or if it fails and `check` is set. The environment contains only
+        PATH, LANG and `env`. The working directory is /.
         """
         pipe = subprocess.PIPE
         with self.popen(node, argv, env=env, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
@@ -188,34 +197,37 @@ class Lab:
         return Inside(self.argv(node, argv), env={**ENVIRONMENT, **(env or {})}, **keywords)
 
     def run_client(self, argv: Sequence[str], **keywords: Any) -> subprocess.CompletedProcess[str]:
-        """`run` in the client host, which reaches all nodes' addresses and is never cut off."""
+        """Run a command in the client host, which reaches all nodes and is never partitioned."""
         return self.run(layout.CLIENT, argv, **keywords)
 
     def popen_client(self, argv: Sequence[str], **keywords: Any) -> Inside:
-        """`popen` in the client host."""
+        """Start a command in the client host."""
         return self.popen(layout.CLIENT, argv, **keywords)
 
     def pids_of(self, node: str, pattern: str) -> list[int]:
-        """The pids, as the node numbers them, of its processes whose command line matches a regular expression."""
+        """Return the node-local PIDs of the processes whose command line matches a regular expression."""
         found = self.run(node, ["pgrep", "-f", "--", pattern], check=False)
         return [int(pid) for pid in found.stdout.split()]
 
     def pid_of(self, node: str, pattern: str) -> int:
-        """The oldest process that matches. LabError when there is none."""
+        """Return the PID of the oldest matching process, or raise LabError if there is none."""
         pids = self.pids_of(node, pattern)
         if not pids:
             raise LabError(f"{node}: no process matches {pattern!r}")
         return pids[0]
 
     def signal(self, node: str, pattern: str, name: str) -> None:
-        """Send a signal, say STOP, to all processes of a node that match."""
+        """Send a signal, such as STOP, to all matching processes of a node."""
         pids = self.pids_of(node, pattern)
         if not pids:
             raise LabError(f"{node}: no process matches {pattern!r}")
         self.signal_pids(node, name, *pids)
 
     def signal_pids(self, node: str, name: str, *pids: int) -> None:
-        """LabError when none got it. Some may end before their turn: Pacemaker's daemons do if they lose another."""
+        """Send a signal to the given processes, and raise LabError if none received it.
+
+        Some may exit before they are signaled: Pacemaker's daemons do when they lose a sibling.
+        """
         done = self.run(node, ["kill", f"-{name}", *map(str, pids)], check=False)
         errors = done.stderr.splitlines()  # one for each process that did not get it
         only_some_ended = 0 < len(errors) < len(pids) and all("No such process" in error for error in errors)
@@ -226,18 +238,18 @@ class Lab:
         return bool(self.status()["nodes"][node]["on"])
 
     def kill(self, *nodes: str) -> None:
-        """Pull the plug, of several nodes at once: their wires fall silent, then all their processes are dead."""
+        """Simulate a power failure of these nodes: disconnect their network, then kill all their processes."""
         self._request("kill", nodes=list(nodes))
 
     def start(self, *nodes: str) -> None:
-        """Boot nodes that are off. Returns when they run, not when they have joined: see `wait_online`.
+        """Boot nodes that are off, without waiting for them to join (see `wait_online`).
 
-        After a `kill`, `wait_fenced` first: the others fence a node that they lost even if it is booting by then.
+        After `kill`, call `wait_fenced` first: the other nodes fence a lost node even if it is already booting.
         """
         self._request("start", nodes=list(nodes))
 
     def shut_down(self, *nodes: str, timeout_s: float = ONLINE_TIMEOUT_S) -> None:
-        """Stop Pacemaker, then Corosync, then the node, in order, and wait for the end."""
+        """Shut the nodes down cleanly (Pacemaker, then Corosync), and wait until they are off."""
         self._request("shutdown", nodes=list(nodes))
         self.wait(lambda: not any(self.on(node) for node in nodes), timeout_s, f"shutdown of {', '.join(nodes)}")
         self.kill(*nodes)
@@ -252,21 +264,21 @@ class Lab:
         peers: Sequence[str] = (),
         link: int | None = None,
     ) -> None:
-        """Let a node drop packets from (in) or to (out) the other nodes: food is TCP, corosync UDP.
+        """Make a node drop packets from (in) or to (out) other nodes; `links` "food" is TCP, "corosync" is UDP.
 
-        Adds to earlier cuts, and lasts until `heal`, through power-offs. `percent` loses only some packets; `peers`
-        names the nodes it is cut from; `link` is the number of the only one of Corosync's links that is cut.
+        Cuts accumulate and last until `heal`, even across reboots. `percent` drops only some packets. `peers` limits
+        the cut to these nodes, and `link` to one Corosync link.
         """
         cut = {"links": links, "direction": direction, "percent": percent, "peers": list(peers), "link": link}
         self._request("cut", node=node, **cut)
 
     def heal(self, *nodes: str) -> None:
-        """Take away all cuts of these nodes, or of all."""
+        """Remove all network cuts of these nodes, or of all nodes if none is given."""
         for node in nodes or self.nodes:
             self._request("heal", node=node)
 
     def list_nodes(self, *nodes: str) -> None:
-        """Give Corosync another node list, on every node: what `pcs cluster node add` and `remove` write and reload."""
+        """Replace and reload Corosync's node list on every node, as `pcs cluster node add` and `remove` do."""
         conf = initial_files.corosync_conf(self.settings, nodes)
         powered = self._powered()
         for node in self.nodes:
@@ -290,16 +302,16 @@ class Lab:
             )
 
     def status(self) -> dict[str, Any]:
-        """What is on: {"nodes": {"n1": {"on", "pid", "boots", "cuts"}}, "client": pid, "warden": pid}."""
+        """Return the power state: {"nodes": {"n1": {"on", "pid", "boots", "cuts"}}, "client": pid, "warden": pid}."""
         return self._request("status")
 
     def wait(
         self, predicate: Callable[[], object], timeout_s: float = HANG_TIMEOUT_S, what: str = "the condition"
     ) -> None:
-        """`eventually`, with progress lines and a LabError."""
+        """Poll `predicate` until it is true, printing progress; raise LabError on timeout."""
         started = told = time.monotonic()
 
-        def look() -> bool:
+        def poll() -> bool:
             nonlocal told
             began = time.monotonic()
             if predicate():
@@ -311,7 +323,7 @@ class Lab:
             return False
 
         try:
-            eventually(f"lab {self.settings.name}: waiting for {what}", look, timeout_s)
+            eventually(f"lab {self.settings.name}: waiting for {what}", poll, timeout_s)
         except GaveUp as error:
             raise LabError(str(error)) from None
 
@@ -324,7 +336,7 @@ class Lab:
             raise LabError(f"{error}\n{self._crm_mon_text()}") from error
 
     def wait_fenced(self, node: str, timeout_s: float = ONLINE_TIMEOUT_S) -> None:
-        """Wait until the others hold a node that is off for cleanly down."""
+        """Wait until Pacemaker considers a powered-off node cleanly offline."""
         self.wait(lambda: self._is_clean_off(node), timeout_s, f"the fencing of {node}")
 
     def _is_clean_off(self, node: str) -> bool:
@@ -333,7 +345,7 @@ class Lab:
         return state is not None and state.get("online") == "false" and state.get("unclean") == "false"
 
     def crm_mon(self, node: str | None = None) -> ElementTree.Element | None:
-        """What `crm_mon --output-as=xml` says on `node`, or on the first that is on; None while it cannot say."""
+        """Return crm_mon's XML output from `node` (default: the first powered node), or None if it is unavailable."""
         asked = node or next(iter(self._powered()), None)
         if asked is None:
             return None
@@ -375,11 +387,14 @@ class Lab:
         if host not in (*self.nodes, layout.CLIENT):
             raise LabError(f"no node {host!r} in lab {self.settings.name}; it has {', '.join(self.nodes)}")
 
-    def _start_warden(self) -> None:
-        """Start the lab's process and follow its progress to `ready`. Its standard input is the tie to this process."""
+    def _start_supervisor(self) -> None:
+        """Start the supervisor, and relay its progress until it prints `ready`.
+
+        The supervisor tears the lab down when its standard input, a pipe from this process, is closed.
+        """
         # In a mount namespace of its own, because it mounts the nodes' small disks.
         private = ["unshare", "--mount"] if self.settings.disk_mib else []
-        self._warden = subprocess.Popen(
+        self._supervisor = subprocess.Popen(
             [*private, sys.executable, "-m", "lab.supervisor", str(self.directory)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -389,11 +404,11 @@ class Lab:
             cwd="/",
             env={**ENVIRONMENT, "PYTHONPATH": str(layout.PACKAGE.parent), "PYTHONUNBUFFERED": "1"},
         )
-        assert self._warden.stdin and self._warden.stdout
-        self._warden.stdin.write(self.settings.to_json() + "\n")
-        self._warden.stdin.flush()
+        assert self._supervisor.stdin and self._supervisor.stdout
+        self._supervisor.stdin.write(self.settings.to_json() + "\n")
+        self._supervisor.stdin.flush()
         said: list[str] = []
-        for line in self._warden.stdout:
+        for line in self._supervisor.stdout:
             if line == "ready\n":
                 break
             said.append(line.strip())
@@ -402,27 +417,27 @@ class Lab:
         else:
             last = said[-1].removeprefix("error ") if said else "no reason given"
             raise LabError(f"lab {self.settings.name} did not start: {last}")
-        self._warden.stdout.close()
+        self._supervisor.stdout.close()
 
-    def _untie(self) -> None:
+    def _detach(self) -> None:
         """Let the lab outlive this process."""
-        assert self._warden is not None and self._warden.stdin is not None
-        self._warden.stdin.write("background\n")
-        self._warden.stdin.close()
+        assert self._supervisor is not None and self._supervisor.stdin is not None
+        self._supervisor.stdin.write("background\n")
+        self._supervisor.stdin.close()
 
-    def _end_warden(self) -> None:
-        """Cut the tie to the warden that this object started, if any, and wait until it has taken everything away."""
-        if self._warden is None:
+    def _stop_supervisor(self) -> None:
+        """Close the pipe to the supervisor that this object started, if any, and wait for it to tear the lab down."""
+        if self._supervisor is None:
             return
-        assert self._warden.stdin is not None
+        assert self._supervisor.stdin is not None
         with contextlib.suppress(OSError):
-            self._warden.stdin.close()
+            self._supervisor.stdin.close()
         try:
-            self._warden.wait(DOWN_TIMEOUT_S)
+            self._supervisor.wait(DOWN_TIMEOUT_S)
         except subprocess.TimeoutExpired:
-            self._warden.kill()  # the nodes end with it
-            self._warden.wait()
-        self._warden = None
+            self._supervisor.kill()  # the nodes end with it
+            self._supervisor.wait()
+        self._supervisor = None
 
     def _request(self, action: str, **arguments: Any) -> dict[str, Any]:
         with socket.socket(socket.AF_UNIX) as connection:

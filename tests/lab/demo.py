@@ -1,4 +1,4 @@
-"""The demonstration: one fault after the other on a cluster with a promotable clone, under a load that never stops.
+"""The demo: inject one fault after another into a promotable clone under continuous load.
 
 Events run one after another while tests/support/load.py writes and reads from the client host. Times of events are
 CLOCK_MONOTONIC of this machine, which the load uses too.
@@ -27,7 +27,7 @@ from lab.cluster import Lab
 from lab.errors import LabError
 
 BEFORE_S = 3.0
-WATCH_S = 30.0  # the write gap is looked for at least so long after the event
+WATCH_S = 30.0  # minimum time after an event in which to search for the write gap
 WRITERS, READERS, RATE = 4, 2, 100
 EXPLAINED = {
     "move": "pcs resource move",
@@ -41,10 +41,10 @@ EXPLAINED = {
     "all_off": "every node loses power",
 }
 EVENTS = ("move", "kill", "stop", "links_cut", "power_off", "all_off")
-# Two nodes: the other one goes on alone. With only food's links cut nobody can, so that event shows nothing.
+# With two nodes, the survivor continues alone. If only food's links are cut neither can, so that event is omitted.
 EVENTS_OF_TWO = ("move", "kill", "power_off", "backup_off", "fence_fails", "fence_race", "all_off")
 ONLY_TWO = {"fence_fails", "fence_race"}
-# Which of Pacemaker's own floors an event is compared with (tests/lab/baselines.py).
+# The Pacemaker baseline that each event is compared with (tests/lab/baselines.py).
 FLOOR_OF = {
     "move": "move",
     "kill": "kill",
@@ -59,7 +59,7 @@ FENCE_DEVICE = "/run/food-lab.sock"  # through which the lab's fence agent switc
 
 @contextlib.contextmanager
 def broken_fencing(lab: Lab, node: str) -> Iterator[None]:
-    """The fence agent on `node` does not reach its device."""
+    """Make the fence device unreachable for the fence agent on `node`."""
     lab.run(node, ["mount", "--bind", "/dev/null", FENCE_DEVICE])
     try:
         yield
@@ -74,7 +74,7 @@ class Event:
     wall: float  # the same moment in seconds since 1970, as in the nodes' logs
     from_node: str
     to_node: str = ""
-    watched_s: float = 0.0  # the write gap is looked for so long after the event
+    watched_s: float = 0.0  # how long after the event to search for the write gap
     write_gap_ms: int = 0
     promoted_ms: int | None = None  # from the event until a primary serves, by its own log
     pacemaker_ms: int | None = None
@@ -82,7 +82,7 @@ class Event:
 
 
 class Demo(Operator):
-    """One run."""
+    """One run of the demo: the load, the injected events and the report."""
 
     def __init__(self, lab: Lab, directory: Path, watch_s: float = WATCH_S):
         super().__init__(lab)
@@ -96,7 +96,7 @@ class Demo(Operator):
 
     @contextlib.contextmanager
     def load(self) -> Iterator[None]:
-        """A stream of exactly-once writes and of linearizable reads while the body runs."""
+        """Run exactly-once writes and linearizable reads for the duration of the `with` block."""
         endpoints = ",".join(f"{self.lab.address(node)}:{CLIENT_PORT}" for node in self.lab.nodes)
         argv = [
             packages.PYTHON,
@@ -129,7 +129,7 @@ class Demo(Operator):
     # --- The events ---
 
     def run(self, name: str) -> None:
-        """One event: waits until the cluster is healthy, causes the event, watches what follows, and waits again."""
+        """Inject one event into a healthy cluster, observe the outcome, and wait until it is healthy again."""
         self.settle()
         old = self.primary()
         self.say(f"{name}: {old} is primary")
@@ -162,7 +162,7 @@ class Demo(Operator):
         self.operator("pcs", "resource", "move", CLONE, "--promoted", node=node)
 
     def _kill(self, node: str) -> Callable[[], None]:
-        """etcd's own client is there, too: it watches a key on another node, and writes it while nobody serves."""
+        """Kill the primary daemon while etcdctl on another node watches a key and writes it during the outage."""
         other, pid = next(other for other in self.lab.nodes if other != node), self.daemon(node)
         seen = self.history.with_name("watch")
         with seen.open("w") as file:
@@ -230,7 +230,10 @@ class Demo(Operator):
         )
 
     def _fence_fails(self, node: str) -> Callable[[], None]:
-        """Of two nodes, the other one must not go on before a person says that this one is off."""
+        """Power off one of two nodes while fencing is broken.
+
+        The peer must not continue alone until an operator confirms that the node is off.
+        """
         other = next(other for other in self.lab.nodes if other != node)
         with broken_fencing(self.lab, other):
             back = self._power_off(node, "fence_fails")
@@ -242,7 +245,10 @@ class Demo(Operator):
         return back
 
     def _fence_race(self, node: str) -> Callable[[], None]:
-        """Each of two nodes fences the other. With these settings, which stay, the primary is faster."""
+        """Partition two nodes so that each tries to fence the other.
+
+        The priority settings make the primary win, and stay in place afterwards.
+        """
         self.operator("pcs", "property", "set", "priority-fencing-delay=5s")
         self.operator("pcs", "resource", "meta", RESOURCE, "priority=1")
         self.settle()
@@ -270,7 +276,10 @@ class Demo(Operator):
     # --- The verdict ---
 
     def verdict(self, measured: dict[str, int]) -> dict[str, Any]:
-        """The report of the whole run; `measured` are Pacemaker's floors, in milliseconds, if they were taken."""
+        """Check the load's history, and return the report of the run.
+
+        `measured` holds Pacemaker's baselines in milliseconds, if they were measured.
+        """
         history, final = load.read_history(self.history)
         if final is None:
             raise LabError("the load did not read the final state")
@@ -312,7 +321,7 @@ class Demo(Operator):
         return round(min(later) * 1000) if later else None
 
     def picture(self) -> str:
-        """Acknowledged writes over time as SVG, with the events and their write gaps. After `verdict`."""
+        """Return an SVG of acknowledged writes over time, with the events and their gaps. Call `verdict` first."""
         history, _ = load.read_history(self.history)
         marks = [
             plot.Mark(
@@ -336,7 +345,7 @@ class Demo(Operator):
 
 
 def table(report: dict[str, Any]) -> str:
-    """The verdict for people."""
+    """Format the report as a text table."""
     lines = ["", f"{'event':<12}{'role moved':<14}{'write gap':>12}{'promoted':>12}{'Pacemaker alone':>18}   notes"]
     for event in report["events"]:
         floor = "-" if event["pacemaker_ms"] is None else f"{event['pacemaker_ms']} ms"
@@ -355,7 +364,7 @@ def table(report: dict[str, Any]) -> str:
 
 
 def measure_floors(demo: Demo, events: Sequence[str], rounds: int) -> dict[str, int]:
-    """How long Pacemaker itself needs for the same events, in the same lab with an agent that does nothing."""
+    """Measure how long Pacemaker alone needs for the same events, using an agent that does nothing."""
     lab, names = demo.lab, {FLOOR_OF[event] for event in events if event in FLOOR_OF}
     demo.say("measuring Pacemaker's own share with ocf:pacemaker:Stateful")
     measured = baselines.measure_all(lab, rounds=rounds, names=names)
@@ -366,7 +375,10 @@ def measure_floors(demo: Demo, events: Sequence[str], rounds: int) -> dict[str, 
 
 
 def own_share(name: str, floor: baselines.Baseline) -> int:
-    """Milliseconds. For a move the program pcs has to start first, so Pacemaker's time begins with its first action."""
+    """Return Pacemaker's share of a failover, in milliseconds.
+
+    For a move, it counts from the first action, to exclude the startup time of pcs.
+    """
     return floor.actions_ms if name == "move" else floor.ms
 
 
@@ -380,9 +392,10 @@ def run(
     nodes: int = 3,
     watch_s: float = WATCH_S,
 ) -> dict[str, Any]:
-    """The whole demonstration; returns the report. With `keep`, the cluster stays up; a `picture` is an SVG file.
+    """Run the whole demo, and return the report.
 
-    `floor_rounds`: how often Pacemaker's own share of each event is measured.
+    `keep` leaves the cluster up. `picture` is an SVG file to write. `floor_rounds` is the number of times to measure
+    Pacemaker's baseline for each event.
     """
     lab = Lab(name, nodes, token_ms=500, install=True, background=keep)
     with contextlib.ExitStack() as stack:

@@ -1,5 +1,5 @@
-"""The package's one exception: what went wrong, with its name, and what to do about it."""
+"""The lab's exception type."""
 
 
 class LabError(Exception):
-    """The lab cannot do what was asked. The text names the thing and the remedy."""
+    """A lab operation failed. The message names the cause and the remedy."""

@@ -1,4 +1,4 @@
-"""Partitions as rules for nftables: which packets a node drops. This file only writes the text; the warden runs `nft`.
+"""Generate the nftables rules that simulate network partitions. The supervisor loads them with `nft`.
 
 Only the other nodes' addresses are matched, so the client host always gets through.
 """
@@ -20,9 +20,10 @@ DIRECTIONS = tuple(_HOOKS)
 
 @dataclass(frozen=True)
 class Cut:
-    """What one node drops: `links` food (TCP), corosync (UDP) or all; `direction` as that node sees it.
+    """The packets that one node drops.
 
-    `link`: only on this one of Corosync's links, with the number that it has there.
+    `links` is food (TCP), corosync (UDP) or all. `direction` is relative to the node. `link` limits the cut to the
+    Corosync link with this number.
     """
 
     links: str = "all"
@@ -41,7 +42,7 @@ class Cut:
 
 
 def ruleset(node: str, nodes: Sequence[str], cuts: Sequence[Cut], links: int = 1) -> str:
-    """The whole table of one node; without cuts, one that drops nothing. Loading it replaces the one before."""
+    """Return an nftables script that replaces the node's table with one that implements `cuts`."""
     rules: dict[str, list[str]] = {"input": [], "output": []}
     for cut in cuts:
         peers = cut.peers or tuple(other for other in nodes if other != node)

@@ -15,12 +15,12 @@ POLL_S = 0.002
 
 
 def argv_inside(pid: int, argv: list[str]) -> list[str]:
-    """The command line that runs `argv` in the namespaces of `pid`; the program dies with its nsenter."""
+    """Return a command line that runs `argv` in the namespaces of `pid`; the program dies with its nsenter."""
     return [*ENTER, str(pid), "--", "setpriv", "--pdeathsig", "KILL", *argv]
 
 
 def child_of(pid: int) -> int | None:
-    """The oldest child of a process, or None."""
+    """Return the oldest child of a process, or None."""
     try:
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
     except OSError:

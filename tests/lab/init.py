@@ -2,7 +2,7 @@
 
 Runs alone inside the namespaces (standard library only, nothing of the package): `init.py SPEC.json`, where SPEC
 is what nodes.py wrote. On standard output it says `ready`, or `error` and the reason; on standard input it waits for
-`go`, which the warden sends when the network is ready. SIGTERM is an orderly shutdown, SIGKILL a power failure.
+`go`, which the supervisor sends when the network is ready. SIGTERM is an orderly shutdown, SIGKILL a power failure.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ ENVIRONMENT = {
 
 
 class PowerOff(Exception):
-    """SIGTERM arrived: shut down in order."""
+    """Raised on SIGTERM to start a clean shutdown."""
 
 
 def mount(*arguments: str) -> None:
-    """mount(8) without its table of mounts (-n), which lies on the machine's /run."""
+    """Run mount(8) with -n, because the mount table is in the host machine's /run."""
     done = subprocess.run(["mount", "-n", *arguments], capture_output=True, text=True, check=False)
     if done.returncode != 0:
         raise OSError(f"mount {' '.join(arguments)}: {done.stderr.strip()}")
@@ -49,7 +49,10 @@ def make_directory(path: str, mode: int, owner: str | None = None, group: str | 
 
 
 def private_dev() -> None:
-    """Mounts a /dev without the machine's log socket and disks. Comes last: it may hide the lab's directory."""
+    """Mount a /dev without the machine's log socket and disks.
+
+    Call this last, because it may hide the lab's directory.
+    """
     numbers = {name: os.stat(f"/dev/{name}").st_rdev for name in DEVICES}
     mount("-t", "tmpfs", "-o", "mode=0755,nosuid", "dev", "/dev")
     for name, number in numbers.items():
@@ -65,7 +68,7 @@ def private_dev() -> None:
 
 
 def prepare(spec: dict[str, Any]) -> None:
-    """Mounts the node's private directories. /run is empty at every boot, as on a real machine."""
+    """Mount the node's private directories. /run is empty at every boot, as on a real machine."""
     for overlay in spec["overlays"]:
         options = f"lowerdir={':'.join(overlay['lower'])},upperdir={overlay['upper']},workdir={overlay['work']}"
         mount("-t", "overlay", "-o", options, "overlay", overlay["target"])
@@ -87,18 +90,21 @@ def prepare(spec: dict[str, Any]) -> None:
 
 
 def corosync_is_ready() -> bool:
-    """Asks as a client: Corosync refuses clients for a moment, and a Pacemaker that it refuses sleeps for a second."""
+    """Return whether Corosync accepts clients.
+
+    It refuses them briefly at startup, and a refused Pacemaker sleeps for a second.
+    """
     quiet = subprocess.DEVNULL
     return subprocess.call(["corosync-cfgtool", "-s"], env=ENVIRONMENT, stdout=quiet, stderr=quiet) == 0
 
 
-def say(text: str) -> None:
+def log_line(text: str) -> None:
     print(f"{time.strftime('%H:%M:%S')} {text}", flush=True)
 
 
 def start(argv: list[str]) -> subprocess.Popen[bytes]:
     process = subprocess.Popen(argv, env=ENVIRONMENT, stdin=subprocess.DEVNULL, start_new_session=True, cwd="/")
-    say(f"started {argv[0]}, pid {process.pid}")
+    log_line(f"started {argv[0]}, pid {process.pid}")
     return process
 
 
@@ -107,17 +113,17 @@ def run_cluster(services: dict[int, str]) -> None:
     deadline = time.monotonic() + COROSYNC_READY_S
     while not corosync_is_ready():
         if reap(os.WNOHANG, services) == "corosync":
-            say("corosync ended before it was ready; see /var/log/corosync/corosync.log")
+            log_line("corosync ended before it was ready; see /var/log/corosync/corosync.log")
             return
         if time.monotonic() > deadline:
-            say(f"corosync is not ready after {COROSYNC_READY_S:.0f} s")
+            log_line(f"corosync is not ready after {COROSYNC_READY_S:.0f} s")
             return
         time.sleep(POLL_S)
     services[start(["pacemakerd"]).pid] = "pacemakerd"
 
 
 def reap(flags: int, services: dict[int, str]) -> str | None:
-    """Waits for one child that has ended, if any, and returns the service's name. Services are not restarted."""
+    """Reap one exited child, if any, and return its service name. Services are not restarted."""
     try:
         pid, status = os.waitpid(-1, flags)
     except ChildProcessError:
@@ -126,17 +132,17 @@ def reap(flags: int, services: dict[int, str]) -> str | None:
         return None
     name = services.pop(pid, None)
     if name is not None:
-        say(f"{name} ended: {os.waitstatus_to_exitcode(status)}")
+        log_line(f"{name} ended: {os.waitstatus_to_exitcode(status)}")
     return name
 
 
 def shut_down(services: dict[int, str]) -> None:
-    """Pacemaker first, which stops the resources, then Corosync, then this process and with it the node."""
+    """Stop Pacemaker, which stops the resources, and then Corosync."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     deadline = time.monotonic() + SHUTDOWN_S
     for name in ("pacemakerd", "corosync"):
         for pid in [pid for pid, service in services.items() if service == name]:
-            say(f"stopping {name}")
+            log_line(f"stopping {name}")
             os.kill(pid, signal.SIGTERM)
         while name in services.values() and time.monotonic() < deadline:
             reap(os.WNOHANG, services)

@@ -23,9 +23,11 @@ GUESTS = {"fence_lab": "usr/sbin/fence_lab", "Stateful": "usr/lib/ocf/resource.d
 
 
 def corosync_conf(settings: Settings, nodes: Sequence[str], names: Mapping[str, str] | None = None) -> str:
-    """token_coefficient is 0: otherwise Corosync adds 650 ms to the token for each node above two.
+    """Return the contents of corosync.conf.
 
-    sched_rr is off: the nodes share the processors, and Corosyncs that spin in real time can take all of them.
+    token_coefficient is 0, because Corosync would otherwise add 650 ms to the token for each node above two. sched_rr
+    is off, because the nodes share the CPUs, and Corosync processes spinning at real-time priority can take all of
+    them.
     """
     lines = [
         "totem {",
@@ -69,7 +71,10 @@ def corosync_conf(settings: Settings, nodes: Sequence[str], names: Mapping[str, 
 
 
 def cib_xml(settings: Settings) -> str:
-    """The same for all nodes. With dc-deadtime=1s instead of 20s the first election is quick."""
+    """Return the initial CIB, which is the same for all nodes.
+
+    dc-deadtime is 1 s instead of 20 s to speed up the first election.
+    """
     properties = {
         "cluster-name": settings.name,
         "dc-deadtime": "1s",
@@ -106,7 +111,7 @@ def hosts(settings: Settings) -> str:
 
 
 def write_shared_layer(layer: Path, settings: Settings) -> None:
-    """Writes the files that all nodes see in addition to the machine's /usr and /etc."""
+    """Write the files that all nodes see in addition to the machine's /usr and /etc."""
     layout.write(layer / "etc/hosts", hosts(settings))
     layout.write(layer / "etc/corosync/corosync.conf", corosync_conf(settings, settings.first_names))
     key = layer / "etc/corosync/authkey"
@@ -117,7 +122,7 @@ def write_shared_layer(layer: Path, settings: Settings) -> None:
 
 
 def write_node_disk(disk: Path, node: str, settings: Settings, installed: Path) -> None:
-    """Creates a node's own persistent directories, with the owners that Pacemaker requires.
+    """Create a node's persistent directories, with the owners that Pacemaker requires.
 
     `installed` is what the installer left, if it ran: its data and log directories keep their owners and modes.
     """

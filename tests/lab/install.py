@@ -19,7 +19,7 @@ INSTALL_TIMEOUT_S = 300.0
 
 
 def script(lab: Path, installer: Path) -> str:
-    """The shell commands inside the scratch namespace."""
+    """Return the shell script that runs the installer inside the scratch namespace."""
     upper = lab / "install"
     lines = ["set -e"]
     for top in ("usr", "etc"):
@@ -36,7 +36,7 @@ def script(lab: Path, installer: Path) -> str:
 
 
 def run(lab: Path, tell: Callable[[str], object]) -> None:
-    """Fill `install/` of the lab's directory. LabError with the installer's own words if it fails."""
+    """Run the installer into the lab's `install/` directory; raise LabError with its output if it fails."""
     installer = layout.REPOSITORY / "deploy" / "install"
     if not installer.is_file():
         raise LabError(f"{installer} is missing: use Lab(install=False) for a cluster without food")

@@ -12,7 +12,7 @@ from lab.errors import LabError
 
 
 def choose_base() -> Path:
-    """The first of layout.BASES that works as an overlay's upper layer. LabError names what the kernel said."""
+    """Return the first of layout.BASES that can be an overlay's upper layer, or raise LabError with the reasons."""
     reasons = []
     for base in layout.BASES:
         reason = _try(base)
@@ -26,7 +26,7 @@ def choose_base() -> Path:
 
 
 def _try(base: Path) -> str:
-    """Mount an overlay over /etc in a mount namespace of its own. Empty if that works."""
+    """Try an overlay mount over /etc in a private mount namespace; return the error, or "" on success."""
     try:
         base.mkdir(exist_ok=True)
         trial = Path(tempfile.mkdtemp(prefix=".trial-", dir=base))

@@ -5,7 +5,7 @@ A lab's directory:
     warden.sock       requests from `Lab` and deploy/lab
     fence.sock        requests from the fence agents inside the nodes (bind-mounted there)
     lab.json          the `Settings` it was started with
-    warden.log        the warden's own output after the start
+    warden.log        the supervisor's output after startup
     layer/{usr,etc}   files that every node sees: fence agent, the lab's agents, corosync.conf
     install/...       what deploy/install wrote, a read-only layer of every node
     hosts/NAME/       one node: its disk (upper layers, log, food, pacemaker, corosync), `pid`, `init.json`
@@ -41,7 +41,7 @@ PERSISTENT = {
     "corosync": "/var/lib/corosync",
     "pcsd": "/var/lib/pcsd",
 }
-DISK = "food"  # of PERSISTENT: what `Settings.disk_mib` limits
+DISK = "food"  # the entry of PERSISTENT that `Settings.disk_mib` limits
 # The machine's directories that every node sees, and may change for itself. With the lists of packages, so that what is
 # installed in a node does not count as installed on the machine.
 OVERLAYS = ("usr", "etc", "var/cache", "var/lib/apt", "var/lib/dpkg")
@@ -51,7 +51,7 @@ _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,23}")
 
 @dataclass(frozen=True)
 class Settings:
-    """Everything that decides what a lab is. Fixed from `up` to `down`."""
+    """A lab's configuration, which is fixed from `up` to `down`."""
 
     name: str
     nodes: int = 3
@@ -81,7 +81,7 @@ class Settings:
 
     @property
     def first_names(self) -> list[str]:
-        """The nodes that the cluster begins with; the spare ones are off, and Corosync does not know them."""
+        """The initial cluster nodes. Spare nodes are off and not in Corosync's node list."""
         return self.node_names[: self.nodes - self.spare]
 
     def to_json(self) -> str:
@@ -93,7 +93,7 @@ class Settings:
 
 
 def number_of(node: str) -> int:
-    """The node's number, which is its Corosync id and the last part of its address."""
+    """Return the node's number, which is its Corosync ID and the last byte of its address."""
     return int(node.removeprefix("n"))
 
 
@@ -102,7 +102,7 @@ def address_of(node: str, link: int = 0) -> str:
 
 
 def find(name: str) -> Path | None:
-    """The directory of the lab with this name, running or left behind; None where there is none."""
+    """Return the directory of the named lab, whether running or stale, or None."""
     for base in BASES:
         if (base / name).is_dir():
             return base / name
@@ -110,14 +110,17 @@ def find(name: str) -> Path | None:
 
 
 def write(path: Path, text: str, mode: int = 0o644) -> None:
-    """Write a file and the directories above it."""
+    """Write a file, creating its parent directories."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text)
     path.chmod(mode)
 
 
 def start_time(pid: int) -> str:
-    """The kernel's start time of a process: with the pid it names one process for ever. Empty when it is gone."""
+    """Return a process's start time from /proc, or "" if it has exited.
+
+    Together with the PID, it identifies the process even if the PID is reused.
+    """
     try:
         with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as stat:
             return stat.read().rpartition(")")[2].split()[19]
@@ -132,7 +135,7 @@ def write_pid(path: Path, pid: int) -> None:
 
 
 def read_pid(path: Path) -> int | None:
-    """The pid in a file of `write_pid`; None when there is no such file or that very process is gone."""
+    """Return the PID that `write_pid` stored, or None if the file is missing or that process has exited."""
     try:
         pid, started = path.read_text().split()
     except (OSError, ValueError):

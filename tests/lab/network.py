@@ -46,8 +46,10 @@ def lay_bridge(client_pid: int) -> None:
 
 
 def port_of(node: str, boot: int) -> str:
-    """The name of the bridge's end of a node's veth pair. It contains the number of the boot, because the kernel may
-    remove an old pair late."""
+    """Return the name of the bridge's end of a node's veth pair.
+
+    It includes the boot count, because the kernel may be slow to remove the previous pair.
+    """
     return f"{node}-{boot}"
 
 
@@ -76,5 +78,8 @@ def plug(client_pid: int, node: str, node_pid: int, boot: int, links: int) -> No
 
 
 def silence(client_pid: int, ports: Sequence[str]) -> None:
-    """Disconnects nodes at the bridge. Done before a power failure, so that dying sockets cannot close connections."""
+    """Disconnect nodes at the bridge.
+
+    This precedes a power failure, so that peers do not see the killed processes close their connections.
+    """
     _ip(client_pid, [f"link set {port} down" for port in ports])

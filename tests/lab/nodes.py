@@ -1,6 +1,6 @@
 """One host of the lab (a node, or the client host): its directory, its namespaces, its first process.
 
-Used by the warden alone, which is every host's parent: when the warden dies, the kernel kills them all
+Only the supervisor uses this. It is every host's parent: when it dies, the kernel kills them all
 (setpriv --pdeathsig, then unshare --kill-child, then the end of the pid namespace).
 """
 
@@ -47,11 +47,11 @@ class Host:
 
     @property
     def port(self) -> str:
-        """The bridge's end of its connection."""
+        """The name of the bridge's end of this host's veth pair."""
         return network.port_of(self.name, self.boots)
 
     def boot(self) -> None:
-        """Start the first process and wait until its mounts are done. It then waits for `go`. LabError if it cannot."""
+        """Start the host's init process and wait until its mounts are done, or raise LabError. Call `go` next."""
         self.boots += 1
         self._process = subprocess.Popen(
             [*SPAWN, sys.executable, "-IS", str(layout.PACKAGE / "init.py"), str(self.disk / "init.json")],
@@ -70,14 +70,14 @@ class Host:
         layout.write_pid(self.pid_file, self.pid)
 
     def go(self) -> None:
-        """The network is ready: lets the services start."""
+        """Tell the init process that the network is ready, so that it starts the services."""
         assert self._process is not None and self._process.stdin and self._process.stdout
         self._process.stdin.write("go\n")
         self._process.stdin.close()
         self._process.stdout.close()
 
     def kill(self) -> None:
-        """SIGKILL to the first process: everything inside is gone when this returns."""
+        """Kill the init process, and wait until all of the host's processes have exited."""
         if self._process is None:
             return
         for pid in (self.pid, self._process.pid):
@@ -95,7 +95,7 @@ class Host:
         self.pid_file.unlink(missing_ok=True)
 
     def shut_down(self) -> None:
-        """Ask the first process to stop the cluster in order and end; does not wait."""
+        """Ask the init process to shut down cleanly, without waiting for it."""
         if self.on:
             os.kill(self.pid, signal.SIGTERM)
 
@@ -119,7 +119,7 @@ class Host:
         self.pid = self._first_process(process.pid)
 
     def _first_process(self, unshare_pid: int) -> int:
-        """The node's pid 1 as the machine numbers it: the only child of unshare."""
+        """Return the host machine's PID for the node's init process, the only child of unshare."""
         deadline = time.monotonic() + BOOT_TIMEOUT_S
         while time.monotonic() < deadline:
             child = child_of(unshare_pid)

@@ -1,4 +1,4 @@
-"""The lock on a lab's directory, which ends with its warden, and the removal of what a killed warden left."""
+"""Lock a lab's directory for the supervisor's lifetime, and clean up after a killed supervisor."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from lab.errors import LabError
 
 @contextlib.contextmanager
 def owned(directory: Path) -> Iterator[None]:
-    """Hold the lab's directory: made here, what an earlier lab of that name left is removed first, gone afterwards."""
+    """Create and lock the lab's directory, replacing a stale one, and remove it on exit."""
     if directory.exists():
         remove_stale(directory)
     directory.mkdir(parents=True)
@@ -30,7 +30,7 @@ def owned(directory: Path) -> Iterator[None]:
 
 
 def is_live(directory: Path) -> bool:
-    """True while a warden holds the directory."""
+    """Return whether a supervisor holds the directory's lock."""
     try:
         handle = os.open(directory, os.O_RDONLY)
     except FileNotFoundError:
@@ -45,12 +45,12 @@ def is_live(directory: Path) -> bool:
 
 
 def remove_stale(directory: Path) -> None:
-    """Clear up after a warden that was killed. LabError if it lives."""
+    """Clean up after a killed supervisor; raise LabError if it is still running."""
     if is_live(directory):
         raise LabError(f"lab {directory.name} is up; end it with: deploy/lab --name {directory.name} down")
     for pid_file in directory.glob("hosts/*/pid"):
         pid = layout.read_pid(pid_file)
-        if pid is not None:  # the kernel kills nodes with their warden, so this is rare
+        if pid is not None:  # rare: the kernel kills the nodes with their supervisor
             os.kill(pid, signal.SIGKILL)
     remove(directory)
 

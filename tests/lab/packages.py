@@ -1,4 +1,4 @@
-"""What the lab needs of the machine: root, tools, Debian packages. Installs on request, and starts no service."""
+"""Check the lab's prerequisites (root, tools, Debian packages), and install packages without starting services."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def require_root() -> None:
 
 
 def require_tools() -> None:
-    """LabError with the packages to install when a tool is missing."""
+    """Raise LabError, naming the packages to install, if a tool is missing."""
     lacking = {tool: package for tool, package in TOOLS.items() if shutil.which(tool, path=SEARCH_PATH) is None}
     if lacking:
         wanted = " ".join(sorted(set(lacking.values())))
@@ -95,7 +95,7 @@ def require_tools() -> None:
 
 
 def missing(packages: Sequence[str]) -> list[str]:
-    """Those of the Debian packages that are not installed. LabError where there is no dpkg."""
+    """Return the Debian packages that are not installed; raise LabError if there is no dpkg."""
     if shutil.which("dpkg-query") is None:
         raise LabError(f"this is not Debian (no dpkg-query): install what provides {', '.join(packages)} by hand")
     absent = []
@@ -112,9 +112,9 @@ def missing(packages: Sequence[str]) -> list[str]:
 
 
 def ensure(packages: Sequence[str] = (*LAB, *FOOD), tell: Callable[[str], object] = print) -> list[str]:
-    """Install what is missing, say so first, start no service; the packages that were installed.
+    """Install the missing packages without starting their services, and return their names.
 
-    LabError when not root, not Debian, or when apt-get fails (with its last words).
+    Raises LabError if not run as root, if this is not Debian, or if apt-get fails.
     """
     absent = missing(packages)
     if not absent:
@@ -143,7 +143,10 @@ def _apt_get(*arguments: str) -> None:
 
 @contextmanager
 def _no_services() -> Iterator[None]:
-    """invoke-rc.d obeys policy-rc.d, and 101 forbids. A policy that is there is the owner's, and stays as it is."""
+    """Keep package installation from starting services.
+
+    invoke-rc.d starts nothing if policy-rc.d exits with 101. An existing policy is the administrator's, and is kept.
+    """
     if POLICY.exists():
         yield
         return

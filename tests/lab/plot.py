@@ -1,4 +1,4 @@
-"""Pictures for people as SVG text: grouped bars, and writes over time with their gaps. Pure: figures in, text out.
+"""Render SVG charts, without I/O: grouped bars, and write rates over time with their gaps.
 
 Plain SVG 1.1 on a light background, without scripts, style sheets or fonts: it looks the same in a browser, on a code
 hosting site and in a converter.
@@ -18,8 +18,8 @@ INK, FAINT_INK, RULE, SHADE = "#1d2733", "#5c6875", "#e3e7ec", "#fbe3df"
 FONT = "'DejaVu Sans', Verdana, Helvetica, Arial, sans-serif"
 WIDTH = 980
 MARGIN = 28
-HEAD = 74  # title and subtitle
-LINE = 16  # of a footnote
+HEAD = 74  # height of the title and subtitle
+LINE = 16  # line height of a footnote
 
 Point = tuple[float, float]
 
@@ -43,7 +43,7 @@ class Canvas:
         self._parts.append(f'<line {place} stroke="{colour}" stroke-width="{width:g}"{dashed}/>')
 
     def area(self, points: Sequence[Point], base: float, colour: str) -> None:
-        """A curve, filled down to `base`."""
+        """Draw a curve, filled down to `base`."""
         curve = " ".join(f"{x:.1f},{y:.1f}" for x, y in points)
         ends = f"{points[-1][0]:.1f},{base:.1f} {points[0][0]:.1f},{base:.1f}"
         self._parts.append(f'<polygon points="{curve} {ends}" fill="{colour}" fill-opacity="0.22"/>')
@@ -67,7 +67,7 @@ class Canvas:
 
 @dataclass(frozen=True)
 class Frame:
-    """Where a chart's axes are."""
+    """The rectangle enclosed by a chart's axes."""
 
     left: float
     top: float
@@ -102,7 +102,7 @@ def _legend(canvas: Canvas, y: float, entries: Mapping[str, str]) -> None:
 
 
 def short(value: float) -> str:
-    """Three digits, and k for thousands."""
+    """Format a number with three significant digits, using k for thousands."""
     if value >= 999.5:
         thousands = value / 1000
         return f"{thousands:,.0f}k" if thousands >= 99.95 else f"{thousands:.3g}k"
@@ -141,7 +141,7 @@ BARS_HEIGHT = 270
 def ratios(
     title: str, subtitle: str, peer: str, series: Mapping[str, str], panels: Sequence[Panel], notes: Sequence[str] = ()
 ) -> str:
-    """Panels side by side, on one scale, with a line at 1 for `peer`. `series`: the bars' names and colours."""
+    """Return an SVG of bar panels on one scale, with a line at 1 for `peer`. `series` maps names to colours."""
     canvas = Canvas(HEAD + 60 + BARS_HEIGHT + 36 + len(notes) * LINE + 16)
     _heading(canvas, title, subtitle)
     _legend(canvas, HEAD + 12, series)
@@ -193,7 +193,7 @@ def _groups(canvas: Canvas, frame: Frame, groups: Sequence[Group], series: Mappi
 
 @dataclass(frozen=True)
 class Mark:
-    """Something that happened `at`; `gap` is from when to when nothing was acknowledged. Seconds, as the writes'."""
+    """An event at time `at`; `gap` is the interval without acknowledged writes. Times are in seconds."""
 
     name: str
     at: float
@@ -203,7 +203,7 @@ class Mark:
 
 @dataclass
 class Curve:
-    """Writes a second in steps of `step` seconds."""
+    """Writes per second, in buckets of `step` seconds."""
 
     begin: float
     step: float
@@ -217,7 +217,7 @@ BEFORE_S, AFTER_S_MIN, AFTER_GAPS = 1.0, 3.0, 1.5
 
 
 def curve(times: Sequence[float], begin: float, end: float, step: float) -> Curve:
-    """`times` are sorted."""
+    """Return the write rate in each bucket of `step` seconds. `times` must be sorted."""
     count = max(1, math.ceil((end - begin) / step - 1e-9))
     edges = [bisect_left(times, begin + number * step) for number in range(count + 1)]
     return Curve(begin, step, [(after - before) / step for before, after in itertools.pairwise(edges)])
@@ -226,7 +226,7 @@ def curve(times: Sequence[float], begin: float, end: float, step: float) -> Curv
 def timeline(
     title: str, subtitle: str, times: Sequence[float], marks: Sequence[Mark], notes: Sequence[str] = ()
 ) -> str:
-    """`times` of acknowledged writes: the whole run, and for each name a close view of its marks' median gap."""
+    """Return an SVG of the write rate: an overview, and for each event name a close-up of its median gap."""
     times = sorted(times)
     shown = _median_marks(marks)
     rows = math.ceil(len(shown) / COLUMNS)
@@ -255,7 +255,7 @@ STRIP_S, STRIP_STEP_S, STRIP_HEIGHT, STRIP_ROOM = 120.0, 0.5, 60, 104
 
 
 def strips(title: str, subtitle: str, times: Sequence[float], marks: Sequence[Mark], notes: Sequence[str] = ()) -> str:
-    """`times` of acknowledged writes of a long run, a strip for each two minutes; the marks are named above."""
+    """Return an SVG of a long run's write rate, with one strip per two minutes and the events labelled above."""
     times = sorted(times)
     begin = times[0]
     count = math.ceil((times[-1] - begin) / STRIP_S)
@@ -320,7 +320,7 @@ def _overview(canvas: Canvas, frame: Frame, times: Sequence[float], marks: Seque
 
 
 def _close(canvas: Canvas, frame: Frame, times: Sequence[float], mark: Mark) -> None:
-    """Around one mark; its seconds count from there."""
+    """Draw a close-up of one event, with times relative to it."""
     gap = mark.gap[1] - mark.gap[0]
     begin = mark.at - BEFORE_S
     end = mark.at + max(AFTER_S_MIN, (mark.gap[1] - mark.at) * AFTER_GAPS)
@@ -350,7 +350,7 @@ def _draw(canvas: Canvas, frame: Frame, found: Curve, end: float, most: float) -
 
 
 def _rates(canvas: Canvas, frame: Frame, most: float) -> None:
-    """The scale of writes a second, from nothing to a little above `most`."""
+    """Draw the writes-per-second axis, from zero to slightly above `most`."""
     step = tick(most, 3)
     for number in range(int(most * 1.08 / step) + 1):
         y = frame.bottom - number * step / (most * 1.08) * frame.height
@@ -370,6 +370,6 @@ def _seconds(canvas: Canvas, frame: Frame, first: float, last: float) -> None:
 
 
 def tick(span: float, most: int) -> float:
-    """1, 2 or 5 times a power of ten, so that no more than `most` steps lie in `span`."""
+    """Return a tick step (1, 2 or 5 times a power of ten) that divides `span` into at most `most` steps."""
     step: float = 10.0 ** math.floor(math.log10(span / most))
     return next(step * digit for digit in (1, 2, 5, 10) if step * digit * most >= span * 0.9999)

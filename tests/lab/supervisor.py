@@ -1,11 +1,11 @@
-"""The process that runs a lab: it is the parent of all hosts, answers requests, and switches nodes on and off.
+"""The lab's supervisor process: the parent of all hosts, which handles requests and powers nodes on and off.
 
-`python -m lab.supervisor DIRECTORY` with the Settings as one JSON line on standard input. On standard output it tells
-its progress and ends with `ready` or `error REASON`. While the standard input stays open the lab lives; at its end,
-at SIGTERM or at the request `down` everything is taken away. A second line, `background`, cuts that tie.
+Run it as `python -m lab.supervisor DIRECTORY`, with the Settings as one JSON line on standard input. It prints its
+progress, ending with `ready` or `error REASON`. It tears the lab down at the end of standard input, on SIGTERM, or on
+the request `down`. A second input line, `background`, lets the lab outlive standard input.
 
-Requests are one JSON line on a socket, answers too: {"do": "kill", "nodes": ["n1"]} -> {} or {"error": "..."}.
-One thread: the kernel ties the nodes' lives to the thread that started them.
+Requests and replies are single JSON lines on a socket: {"do": "kill", "nodes": ["n1"]} -> {} or {"error": "..."}. It is
+single-threaded, because the parent-death signal ties each node to the thread that started it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ Answer = dict[str, Any]
 REQUEST_TIMEOUT_S = 5.0
 MAX_REQUEST_BYTES = 65536
 QUIET = ("status", "list")
-# After one of these the sender gets the error, and the lab goes on.
+# These errors are returned to the sender, and the lab keeps running.
 EXPECTED = (LabError, OSError, subprocess.SubprocessError, ValueError, TypeError, KeyError, AttributeError)
 
 
@@ -45,7 +45,7 @@ class Supervisor:
         self._settings = settings
         self._directory = directory
         self._cuts: dict[str, list[Cut]] = {node: [] for node in settings.node_names}
-        self._power_on_at: dict[str, float] = {}  # monotonic seconds, by node: reboots under way
+        self._power_on_at: dict[str, float] = {}  # by node: the monotonic time at which a rebooting node powers on
         self.client = Host(directory, layout.CLIENT, settings)
         self.nodes = {node: Host(directory, node, settings) for node in settings.node_names}
         self.requests: dict[str, Callable[..., Answer]] = {
@@ -71,12 +71,12 @@ class Supervisor:
         self.start(self._settings.first_names)
 
     def start(self, nodes: list[str]) -> Answer:
-        """Boot nodes that are off; the others are left alone. A cut is the network's fault and outlives a boot."""
+        """Boot those of the nodes that are off. Network cuts persist across boots."""
         booting = [host for host in map(self._host, nodes) if not host.on]
         for node in nodes:
             self._power_on_at.pop(node, None)
         for host in booting:
-            host.kill()  # clears up after a node that ended by itself
+            host.kill()  # clean up after a node that exited by itself
             host.boot()
         for host in booting:
             network.plug(self.client.pid, host.name, host.pid, host.boots, self._settings.links)
@@ -87,7 +87,7 @@ class Supervisor:
         return {}
 
     def kill(self, nodes: list[str]) -> Answer:
-        """A power failure: first the network, so that no dying socket closes its connections, then all processes."""
+        """Simulate a power failure: disconnect the network, so that peers see no FIN, then kill all processes."""
         running = [host for host in map(self._host, nodes) if host.on]
         for node in nodes:
             self._power_on_at.pop(node, None)
@@ -134,7 +134,7 @@ class Supervisor:
         return {"nodes": nodes, "client": self.client.pid, "warden": os.getpid()}
 
     def next_timer(self) -> float | None:
-        """Seconds until the next reboot's second half, or None."""
+        """Return the seconds until the next rebooting node is due to power on, or None."""
         return max(0.0, min(self._power_on_at.values()) - time.monotonic()) if self._power_on_at else None
 
     def run_timers(self) -> None:
@@ -164,7 +164,7 @@ class Supervisor:
 
 
 def answer(connection: socket.socket, requests: dict[str, Callable[..., Answer]]) -> str:
-    """Read one request, carry it out, reply. The name of what was asked, for the caller's `down`."""
+    """Read one request, execute it and reply. Return its name, so that the caller can detect `down`."""
     name = ""
     request: Any = None
     connection.settimeout(REQUEST_TIMEOUT_S)
@@ -186,7 +186,7 @@ def answer(connection: socket.socket, requests: dict[str, Callable[..., Answer]]
 
 
 def note(text: str) -> None:
-    """A line in the lab's log: what was done to which node when."""
+    """Write a timestamped line to the lab's log."""
     now_ms = time.time_ns() // 1_000_000
     print(f"{time.strftime('%H:%M:%S', time.localtime(now_ms // 1000))}.{now_ms % 1000:03} {text}", flush=True)
 
@@ -200,7 +200,7 @@ def listen(path: Path) -> socket.socket:
 
 
 def serve(warden: Supervisor, listeners: list[tuple[socket.socket, dict[str, Callable[..., Answer]]]]) -> None:
-    """Answer until `down`, or until the standard input ends and has not said `background` before."""
+    """Serve requests until `down`, or until standard input ends without a `background` line."""
     with selectors.DefaultSelector() as selector:
         for listener, requests in listeners:
             selector.register(listener, selectors.EVENT_READ, requests)
@@ -219,7 +219,7 @@ def serve(warden: Supervisor, listeners: list[tuple[socket.socket, dict[str, Cal
 
 
 def run(directory: Path, settings: Settings) -> None:
-    """The lab's whole life."""
+    """Start the lab, serve requests, and tear it down."""
     with owned(directory), contextlib.ExitStack() as stack:
         layout.write(directory / "lab.json", settings.to_json(), 0o600)
         initial_files.write_shared_layer(directory / "layer", settings)

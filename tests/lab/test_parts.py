@@ -23,7 +23,7 @@ from lab.layout import Settings
 
 
 def fence_agent() -> ModuleType:
-    """guest/fence_lab as a module; it has no suffix, as Pacemaker wants it."""
+    """Import guest/fence_lab, which has no .py suffix because Pacemaker runs it as a fence agent."""
     path = str(layout.PACKAGE / "guest" / "fence_lab")
     loader = importlib.machinery.SourceFileLoader("fence_lab", path)
     spec = importlib.util.spec_from_loader("fence_lab", loader)
@@ -49,12 +49,12 @@ def test_a_lab_has_two_to_seven_nodes(nodes: int) -> None:
         Settings("a", nodes)
 
 
-def test_settings_survive_their_file() -> None:
+def test_settings_round_trip_through_json() -> None:
     settings = Settings("a", 2, False, 700, properties={"no-quorum-policy": "stop"})
     assert Settings.from_json(settings.to_json()) == settings
 
 
-def test_a_pid_file_names_one_process_for_ever(tmp_path: Path) -> None:
+def test_pid_file_detects_pid_reuse(tmp_path: Path) -> None:
     path = tmp_path / "pid"
     layout.write_pid(path, os.getpid())
     assert layout.read_pid(path) == os.getpid()
@@ -107,20 +107,20 @@ def test_one_of_two_links_is_cut_or_both() -> None:
     assert "ip daddr { 10.78.0.2 } drop" in rules
 
 
-def test_no_cuts_drop_nothing_and_replace_what_was_there() -> None:
+def test_empty_ruleset_drops_nothing_and_replaces_the_old_table() -> None:
     rules = faults.ruleset("n1", ["n1", "n2"], [])
     assert "drop" not in rules
     assert "delete table" in rules
 
 
 @pytest.mark.parametrize("bad", [{"links": "x"}, {"direction": "up"}, {"percent": 0}, {"percent": 101}])
-def test_a_cut_that_makes_no_sense_is_refused(bad: dict[str, Any]) -> None:
+def test_invalid_cut_is_refused(bad: dict[str, Any]) -> None:
     with pytest.raises(LabError, match=next(iter(bad))):
         Cut(**bad)
 
 
 def ask(request: bytes) -> dict[str, Any]:
-    """One request to a warden that knows `add` only."""
+    """Send one request to a supervisor that supports only `add`, and return the reply."""
     ours, theirs = socket.socketpair()
     with ours:
         ours.sendall(request)
@@ -135,7 +135,7 @@ def test_a_request_is_carried_out() -> None:
 
 
 @pytest.mark.parametrize("request_", [b'{"do": "x"}\n', b"[]\n", b"{}\n", b"\xff\n", b'{"do": "add"}\n', b"1\n"])
-def test_a_bad_request_is_answered_in_words(request_: bytes) -> None:
+def test_invalid_request_gets_an_error_reply(request_: bytes) -> None:
     assert ask(request_)["error"]
 
 
@@ -157,7 +157,7 @@ def test_the_fence_agents_metadata_names_its_actions(capsys: pytest.CaptureFixtu
         ("action=monitor\n", {"nodes": ["n1"]}, {"do": "list", "node": ""}, 0),
     ],
 )
-def test_the_fence_agent_asks_and_reports(
+def test_fence_agent_forwards_the_action_and_maps_the_reply_to_an_exit_code(
     tmp_path: Path, monkeypatch: Any, options: str, reply: dict[str, Any], asked: dict[str, str], code: int
 ) -> None:
     agent = fence_agent()
@@ -183,7 +183,7 @@ def test_the_fence_agent_asks_and_reports(
     assert heard == [asked]
 
 
-def test_a_lab_directory_belongs_to_one_and_is_gone_afterwards(tmp_path: Path) -> None:
+def test_lab_directory_is_locked_and_removed_on_exit(tmp_path: Path) -> None:
     directory = tmp_path / "labs" / "a"
     with ownership.owned(directory):
         assert ownership.is_live(directory)
@@ -235,7 +235,7 @@ def test_the_record_of_actions_is_read_in_order(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("words", [["--name", "x", "status"], ["status", "--name", "x"]])
-def test_the_labs_name_may_stand_before_the_action_or_behind_it(words: list[str]) -> None:
+def test_name_option_is_accepted_before_or_after_the_action(words: list[str]) -> None:
     command = [str(layout.REPOSITORY / "deploy" / "lab"), *words]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert "no lab x" in done.stderr

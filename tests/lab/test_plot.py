@@ -1,4 +1,4 @@
-"""The pictures: well-formed SVG, that says what it should, with lengths that are the figures."""
+"""Tests of the SVG charts: they are well-formed, carry the right labels, and are drawn to scale."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def texts(tree: ElementTree.Element) -> list[str]:
 
 
 def boxes(tree: ElementTree.Element, colour: str) -> list[tuple[float, float]]:
-    """Width and height of the boxes of a colour, those of the legend left out."""
+    """Return the width and height of each box of a colour, excluding the legend."""
     found = [element for element in tree.iter(f"{SVG}rect") if element.get("fill") == colour]
     sizes = [(float(element.get("width", "")), float(element.get("height", ""))) for element in found]
     return [size for size in sizes if size != (12.0, 12.0)]
@@ -50,7 +50,7 @@ def test_a_timeline_shades_and_names_each_gap() -> None:
     assert near > 10 * whole  # the close view shows what the overview cannot
 
 
-def test_of_a_repeated_event_the_median_is_shown_close() -> None:
+def test_close_up_shows_the_median_gap_of_a_repeated_event() -> None:
     marks = [Mark("kill", at, (at, at + gap)) for at, gap in ((10.0, 0.9), (20.0, 0.1), (30.0, 0.3))]
     found = texts(ElementTree.fromstring(plot.timeline("T", "S", [number / 10 for number in range(400)], marks)))
     assert [text for text in found if text.endswith(" ms")] == ["300 ms"]

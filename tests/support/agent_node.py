@@ -1,4 +1,4 @@
-"""One node as the agent sees it. Agent and guardian are real; the daemon and the cluster's tools are stand-ins."""
+"""A test node with a real agent and guardian, a fake daemon and fake Pacemaker CLI tools."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ HOUR = {"OCF_RESKEY_CRM_meta_timeout": str(1000 * HOUR_S)}  # for an action that
 
 
 def setting(constants: Mapping[str, float]) -> str:
-    """A line of Python that changes constants of the guardian, each named as "module.NAME"."""
+    """Return a line of Python that overrides guardian constants, each named as "module.NAME"."""
     statements = ["import food"]
     for name, value in constants.items():
         module = f"food.guardian.{name.rpartition('.')[0]}"
@@ -60,19 +60,19 @@ class AgentNode:
         self.errors = ""
 
     def set_constants(self, constants: Mapping[str, float]) -> None:
-        """For the guardians that start from now on."""
+        """Override constants in the guardians that start after this call."""
         lines = [f"#!{sys.executable} -Es", "import sys", f"sys.path.insert(0, {str(ROOT)!r})", setting(constants)]
         lines += ["from food.guardian.__main__ import main", "sys.exit(main())"]
         (self.directory / "food").write_text("\n".join(lines))
         (self.directory / "food").chmod(0o755)
 
     def count_waits(self) -> None:
-        """From now on only the agent's own waits advance its clock, and it takes the machine for idle."""
+        """Run the agent on a virtual clock that only its own waits advance, so that the machine appears idle."""
         self.program = [*PYTHON, str(SUPPORT / "counted_agent.py"), str(self.directory / "waited")]
 
     @property
     def waited_s(self) -> float:
-        """By the last action, after `count_waits`."""
+        """The time that the last action spent waiting. Requires `count_waits`."""
         return float((self.directory / "waited").read_text())
 
     def __call__(self, *action: str, **environment: str) -> int:
@@ -101,7 +101,7 @@ class AgentNode:
             file.write("".join(json.dumps(packet) + "\n" for packet in packets))
 
     def take_role(self, role: str) -> None:
-        """Returns when the guardian knows it: it answers the order that comes after it."""
+        """Make the fake daemon report a role, and wait until the guardian has replied to a request sent after it."""
         self.say({"role": role}, {"order": 1, "attributes": {}})
         eventually("the guardian's answer", lambda: '"done":1,' in (self.run_dir / "heard").read_text())
 
@@ -113,13 +113,16 @@ class AgentNode:
         return locks.holder(str(self.run_dir / lock))
 
     def kill(self, lock: str, number: int = signal.SIGKILL) -> None:
-        """A guardian is killed with its process group: its daemon, and the successor, which would take over."""
+        """Signal the holder of a lock file.
+
+        SIGKILL to a guardian hits its process group: the daemon, and the crash reporter, which would take over.
+        """
         pid = self.pid(lock)
         assert pid
         self._end(pid, lock, number)
 
     def _end(self, pid: int, lock: str, number: int) -> None:
-        with contextlib.suppress(ProcessLookupError):  # a successor may end by itself at this moment
+        with contextlib.suppress(ProcessLookupError):  # a crash reporter may be exiting by itself
             if number == signal.SIGKILL and os.getpgid(pid) == pid:
                 os.killpg(pid, number)
             else:
@@ -128,12 +131,12 @@ class AgentNode:
             eventually("it is dead", lambda: self.pid(lock) is None)
 
     def crash_reporters(self) -> set[int]:
-        """The processes that wait for the guardian's end."""
+        """Return the PIDs of the guardian's crash reporters."""
         guardian = self.pid(locks.GUARDIAN_LOCK)
         found: set[int] = set()
         with contextlib.suppress(OSError):
             for pid in Path(f"/proc/{guardian}/task/{guardian}/children").read_text().split():
-                with contextlib.suppress(OSError):  # a tool that has ended meanwhile
+                with contextlib.suppress(OSError):  # a CLI tool may have exited meanwhile
                     if Path(f"/proc/{pid}/comm").read_text() == "food-successor\n":
                         found.add(int(pid))
         return found

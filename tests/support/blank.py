@@ -1,3 +1,5 @@
+"""The recovered state of a new, empty store."""
+
 from food.core.log import Log
 from food.core.messages import NO_EPOCH
 from food.core.replica_state import Recovered
@@ -5,5 +7,5 @@ from food.core.state.machine import State
 
 
 def blank(member):
-    """A store that was just created."""
+    """Return the recovered state of a newly created store."""
     return Recovered(member, 1, NO_EPOCH, Log(), 0, State(), {})

@@ -9,7 +9,7 @@ from support.paths import ROOT
 
 
 def build(folder: Path, *options: str, tree: Path = ROOT) -> Path:
-    """The path of the new package in `folder`."""
+    """Build a package in `folder`, and return its path."""
     done = subprocess.run([tree / "deploy/package", *options, folder], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return Path(done.stdout.strip())

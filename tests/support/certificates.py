@@ -7,8 +7,10 @@ from pathlib import Path
 
 
 def issue(directory: Path, address: str, client: str = "client") -> None:
-    """Writes NAME.pem and NAME.key: `ca` signs those of `node`, which is for this address, and `client`; `stranger`
-    signs its own."""
+    """Write NAME.pem and NAME.key for `ca`, `node`, `client` and `stranger`.
+
+    `ca` signs `client` and `node`, which is valid for `address`. `stranger` is self-signed.
+    """
     new = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"]
     new += ["-addext", "keyUsage=critical,digitalSignature,keyCertSign"]  # which Python 3.13 demands
     for name in ("ca", "stranger", "node", "client"):
@@ -20,7 +22,7 @@ def issue(directory: Path, address: str, client: str = "client") -> None:
 
 
 def revoke(issued: Path, directory: Path, *names: str) -> Path:
-    """Adds these certificates of `issue` to the revocation list in `directory`, and returns that."""
+    """Add the named certificates from `issued` to the revocation list in `directory`, and return the list's path."""
     (directory / "index").touch()
     (directory / "ca.cnf").write_text("[ca]\ndefault_ca=it\n[it]\ndatabase=index\ndefault_md=sha256\n")
     argv = ["openssl", "ca", "-config", "ca.cnf", "-cert", f"{issued}/ca.pem", "-keyfile", f"{issued}/ca.key"]

@@ -33,7 +33,10 @@ def row_of(kv):
 
 
 class Watch:
-    """`next` is the first revision that it has not heard of; 0 until a watch from "now" is created."""
+    """One watch and its expected position.
+
+    `next` is the first revision not yet received. For a watch from "now", it is 0 until the watch is created.
+    """
 
     def __init__(self, cluster, start):
         r = cluster.r
@@ -41,7 +44,7 @@ class Watch:
         self.key, self.end = r.choice(SPANS)
         self.prev_kv, self.fragment = r.random() < 0.5, r.random() < 0.5
         self.hide = r.choice(["", "", "", "put", "delete"])
-        self.goes_by_header = r.random() < 0.5  # where it goes on: libraries differ
+        self.goes_by_header = r.random() < 0.5  # whether it resumes from the header's revision: libraries differ
         self.resume = start
 
     def request(self, number):
@@ -56,7 +59,7 @@ class Watch:
         }
 
     def due(self, upto):
-        """What etcd would tell up to this revision."""
+        """Return the events that etcd would send up to this revision."""
         told = self.cluster.model.watch(self.key, self.end, self.next, self.prev_kv, self.hide)
         return [event for events in told for event in events if event[0].mod_revision <= upto]
 
@@ -65,7 +68,7 @@ class Watch:
         self.created, self.began_after = True, self.next - 1
 
     def on_response(self, response):
-        """Events, or a progress report."""
+        """Check a response with events or a progress notification against the model."""
         self.parts += response["events"]
         if response["fragment"]:
             return require(self.fragment, "a fragment that was not asked for")
@@ -100,7 +103,10 @@ class Watch:
 
 
 class Client:
-    """One stream at a time, at any gateway. A watch that is cancelled is replaced by one after a new read."""
+    """A client with one watch stream at a time, on a random gateway.
+
+    It replaces a cancelled watch with one that starts at the current revision, as if after a new read.
+    """
 
     def __init__(self, cluster, seen):
         self.cluster, self.seen, self.r = cluster, seen, cluster.r

@@ -1,4 +1,4 @@
-"""Three nodes with real agents, guardians and daemons, for tests/faults/failpoints.py. This process is their Pacemaker.
+"""Three nodes with real agents, guardians and daemons, for tests/faults/failpoints.py. This process acts as Pacemaker.
 
 For each failpoint it arms one node, does something that reaches the point, recovers what died as Pacemaker would, and
 then checks everything: writes, reads, states, processes and scores.
@@ -40,13 +40,13 @@ from food.shared.encryption_keys import KeyUnusable, derive
 PORT = 18_700
 NODES = ("n1", "n2", "n3")
 KILLING = ("die", "both", "parent")
-ENDS_S = 0.3  # for a daemon that a failed call ends. One that takes longer answers no monitor meanwhile
+ENDS_S = 0.3  # time for a daemon to exit after a failed call. A slower one answers no monitor meanwhile
 RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
 LOG_SHOWN = 3_000  # characters of each node's log, in the message of a failure
 
 
 def launched(node: AgentNode) -> list[str]:
-    """Makes the node run its guardian with failpoints. Returns the command line of an agent with failpoints."""
+    """Enable failpoints in the node's guardian, and return the command line of an agent with failpoints."""
     lines = [f"#!{sys.executable} -Es", "import sys", f"sys.path.insert(0, {str(ROOT / 'tests')!r})"]
     lines += ["from faults.failpoints import main", "sys.exit(main('guardian', sys.argv[1:]))"]
     Path(node.environment["FOOD_COMMAND"]).write_text("\n".join(lines))
@@ -55,7 +55,7 @@ def launched(node: AgentNode) -> list[str]:
 
 
 class Node(RealNode):
-    """Its agent, guardian and daemon have failpoints. The stand-ins for Pacemaker's tools are the same on all nodes."""
+    """A node whose agent, guardian and daemon have failpoints. All nodes share the fake Pacemaker CLI tools."""
 
     def __init__(self, directory: Path, name: str, address: str, tools: FakeCli):
         directory.mkdir()
@@ -89,7 +89,7 @@ class Node(RealNode):
         return (self.directory / "hit").exists()
 
     def own_processes(self) -> set[int]:
-        """Of agent, guardian, successor and daemon, without the tools that a guardian runs."""
+        """Return the PIDs of the agent, guardian, crash reporter and daemon, excluding CLI tools."""
         return {pid for pid in self.processes() if LAUNCHER.name in _command(pid) or "/food" in _command(pid)}
 
 
@@ -100,7 +100,7 @@ def _command(pid: int) -> str:
 
 
 class Out:
-    """The file of a load's history. Counts the acknowledged writes."""
+    """A load's history file, which also counts the acknowledged writes."""
 
     def __init__(self, path: Path):
         self.path, self.acknowledged = path, 0
@@ -154,19 +154,19 @@ class Load:
         return Report(**check(self.history, final))
 
     def give_up(self) -> None:
-        """Ends it without a verdict: its cluster is gone."""
+        """Abort the load without checking it, because its cluster is being torn down."""
         self._given_up = self._writers.stop = True
         self.out.close()
 
     def check_again(self, client: Client) -> Report:
-        """Whether everything that it wrote is still there."""
+        """Check that everything that the load wrote is still in the store."""
         rows = {key: (value, revision) for key, value, revision in self._writers._rows(client)}
         return Report(**check(self.history, Final(rows, None)))
 
 
 @dataclasses.dataclass
 class Tally:
-    """The figures of a run."""
+    """Counters for the summary of a run."""
 
     points: int = 0
     acknowledged: int = 0
@@ -187,7 +187,7 @@ class Tally:
 
 
 class Clone:
-    """`with Clone() as clone: clone.run(point)`."""
+    """A three-node clone for failpoint tests: `with Clone() as clone: clone.run(point)`."""
 
     def __init__(self) -> None:
         self._temporary = tempfile.TemporaryDirectory(prefix="food-", dir="/tmp")
@@ -231,7 +231,7 @@ class Clone:
         return iter(self.nodes.values())
 
     def change_secret(self) -> None:
-        """Writes a new one for the nodes, and the clients' key that belongs to it."""
+        """Write a new cluster secret to all nodes, and the matching client key."""
         secret = os.urandom(64)
         for node in self:
             write_secret(Path(node.environment["OCF_RESKEY_key_file"]), secret)
@@ -244,7 +244,7 @@ class Clone:
     # --- What Pacemaker does ---
 
     def start(self, node: Node) -> None:
-        """Must succeed at once, whatever an earlier death has left behind."""
+        """Start a node. The first attempt must succeed, whatever an earlier crash left behind."""
         status = node("start", OCF_RESKEY_CRM_meta_timeout=str(HANG_TIMEOUT_MS))
         assert status == 0, f"{node.name} does not start: {node.errors}"
         self.tally.starts += 1
@@ -256,7 +256,7 @@ class Clone:
         assert node.score is None, f"{node.name} has a score after its stop"
 
     def lead(self, without: Node | None = None) -> Node:
-        """Promotes the node with the best score, as Pacemaker does."""
+        """Promote the node with the best score, as Pacemaker does."""
 
         def promoted() -> Node | None:
             able = [node for node in self if node is not without and node.lives and (node.score or -1) >= 0]
@@ -275,7 +275,10 @@ class Clone:
         return best
 
     def recover(self, hurt: Node, needed: bool) -> None:
-        """What Pacemaker does after a failed action or monitor: demote, promote another node, stop, start."""
+        """Recover a node as Pacemaker does after a failure: demote, promote another node, stop, start.
+
+        If the node is `needed` for a majority, the promotion comes after the restart.
+        """
         leaderless = self.primary in (hurt, None)
         if leaderless:
             hurt("demote")
@@ -288,7 +291,7 @@ class Clone:
             self.lead()
 
     def _recover_all(self) -> None:
-        """Starts the old primary last, because the others must have all that it acknowledged."""
+        """Restart all nodes, the old primary last: the others must already have every write that it acknowledged."""
         late, self.primary = self.primary, None
         for node in self:
             eventually(f"{node.name} is gone", lambda n=node: not n.lives)
@@ -304,13 +307,13 @@ class Clone:
 
     @property
     def backups(self) -> list[Node]:
-        """In a different order each time."""
+        """The backup nodes, in alternating order on each access."""
         self._turns += 1
         found = [node for node in self if node is not self.primary]
         return found if self._turns % 2 else found[::-1]
 
     def run(self, point: Point, later: int = 0) -> None:
-        """Reaches the point, `later` more times than it says, recovers what died, and checks everything."""
+        """Trigger the failpoint, delayed by `later` extra passes; then recover what died, and check everything."""
         self.broken = True  # until the end is reached
         try:
             self._run(point, later)
@@ -347,7 +350,7 @@ class Clone:
         self.tally.points += 1
 
     def _check_words(self, hurt: Node, point: Point, log_from: int) -> None:
-        """The log, or the action that was under way, must report the failure."""
+        """Wait until the log or the interrupted action reports the failure."""
         said = hurt.errors
         eventually(
             f"{hurt.name} says {point.words!r}",
@@ -355,7 +358,7 @@ class Clone:
         )
 
     def _needs_recovery(self, hurt: Node, point: Point) -> bool:
-        """Whether Pacemaker would see a failure: an action that was killed, or a monitor that fails."""
+        """Return whether Pacemaker would see a failure: a killed action or a failing monitor."""
         if point.process in ("agent", "foodctl"):
             return point.process == "agent"
         if point.mode in KILLING:
@@ -364,7 +367,7 @@ class Clone:
         return self._failed(hurt, point)
 
     def _failed(self, hurt: Node, point: Point) -> bool:
-        """Whether the daemon has ended after a call that failed. If so it must say why; if not, it must work."""
+        """Return whether the node is unhealthy after an injected error; if so, assert that it gave a reason."""
         said = point.words or hurt.reason
         time.sleep(ENDS_S)
         status = hurt("monitor", **RECURRING)
@@ -384,7 +387,7 @@ class Clone:
         self.level()
 
     def level(self) -> None:
-        """Waits until all nodes have the same state, the right scores, and no process too many."""
+        """Wait until all nodes have the same state, the right scores, and no orphan processes."""
         with self.client() as client:
             eventually("equal states", lambda: len(_states(client)) == 1)
         eventually("scores", lambda: all((node.score == 1000) == (node is self.primary) for node in self))
@@ -394,7 +397,7 @@ class Clone:
             eventually(f"no orphan on {node.name}", lambda n=node, p=pids: n.own_processes() == p | n.crash_reporters())
 
     def finish(self) -> None:
-        """Every acknowledged write must be there. Then all nodes stop, and must leave nothing behind."""
+        """Check that every acknowledged write is present, stop all nodes, and check that they left nothing behind."""
         with self.client() as client:
             for load in self.loads:
                 report = load.check_again(client)
@@ -408,6 +411,6 @@ class Clone:
 
 
 def _states(client: Client) -> set[object]:
-    """The different states of all nodes; one that does not answer counts as a state of its own."""
+    """Return the distinct states of all nodes; each node that does not reply counts as a separate state."""
     answers = client.status().answers
     return {(answer["applied"], answer["self"]["state_hash"]) if answer else at for at, answer in answers.items()}

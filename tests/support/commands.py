@@ -26,7 +26,7 @@ def put_entry(index: int, epoch: Epoch = FIRST_EPOCH, value: bytes = b"v") -> En
 
 
 class Machine:
-    """A state, and the index of its next entry. A command is checked, as a primary does, and applied."""
+    """A state machine for tests. Calling it validates a command, as a primary does, and applies it."""
 
     def __init__(self, log_version: int = 1) -> None:
         self.state = State()

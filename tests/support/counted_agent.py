@@ -16,7 +16,10 @@ _sleep, _socket_poll, _poller = time.sleep, zmq.Socket.poll, select.poll
 
 
 def counted(found, limit_ms):
-    """A wait that ends early does not count: how early depends on the machine."""
+    """Advance the virtual clock if the wait timed out, and return `found`.
+
+    A wait that ends early does not count, because its duration depends on the machine.
+    """
     global waited_s
     if not found:
         waited_s += max(limit_ms, 1) / 1000

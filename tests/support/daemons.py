@@ -1,4 +1,4 @@
-"""Real daemons on loopback, without Pacemaker: this process does the part of their guardians and agents.
+"""Real daemons on loopback, without Pacemaker: this process acts as their guardians and agents.
 
 Nodes have the addresses 127.0.1.1, .2, .3 … and the same port. All daemons are killed at the end.
 """
@@ -35,17 +35,16 @@ from food.shared.codec import pack, unpack
 from food.shared.curve import client_keys, encrypt_connection
 from food.shared.encryption_keys import ClientKeys, derive
 
-SLICE_MS = 100  # between two looks whether a daemon that was asked still lives
+SLICE_MS = 100  # how often to check that a daemon is still alive while waiting for its reply
 
 
-# What a look has beyond the fields that older versions know.
+# The peer check fields that older versions do not know.
 NEWER_PEER_CHECK_FIELDS = {"fenced": [], "operation": [1, 1], "joins": None, "former": None, "began": None}
 NEWER_PEER_CHECK_FIELDS |= dict.fromkeys(("lost", "left", "maintenance"), False)
 
 
 class Node:
-    """One daemon, and its guardian's part: `guardian_requests` are those that the daemon gave; each is confirmed at
-    once."""
+    """One daemon and its fake guardian, which records requests in `guardian_requests` and confirms them at once."""
 
     def __init__(self, cluster: Cluster, name: str, address: str):
         self.cluster, self.name, self.address = cluster, name, address
@@ -53,9 +52,9 @@ class Node:
         self.data_dir = cluster.stores / name / "data"
         self.run_dir.mkdir(parents=True)
         self.data_dir.mkdir(parents=True)
-        self.program: Sequence[str] | None = None  # instead of the cluster's, from its next start on
+        self.program: Sequence[str] | None = None  # overrides the cluster's program from the next start
         self.environment: dict[str, str] = {}
-        self.newer_peer_check_fields = NEWER_PEER_CHECK_FIELDS  # less if it runs an older food
+        self.newer_peer_check_fields = NEWER_PEER_CHECK_FIELDS  # fewer if it runs an older version
         self.process: subprocess.Popen[bytes] | None = None
         self.guardian_requests: list[dict[str, Any]] = []
         self.score: int | None = None
@@ -124,19 +123,19 @@ class Node:
                 self.exiting = packet.get("exiting", self.exiting)
 
     def shown(self) -> dict[str, Any]:
-        """What Pacemaker shows of this node. Its guardian writes that, and knows when the daemon ends."""
+        """Return the result of a peer check of this node, as Pacemaker would show it."""
         process, _ = parse_store_attribute(self.store_shown)
         what = {"process": process, "ended": process is not None and not self.alive}
         what |= dict.fromkeys(("stopped", "off", "absent", "fencing_disabled"), False)
         return {"node": self.name, "fenced": "", "fencing_failed": "", **what}
 
     def send(self, **packet: Any) -> None:
-        """Sends the daemon a packet as its guardian would."""
+        """Send the daemon a packet as its guardian would."""
         assert self._pipe
         self._pipe.send(json.dumps(packet).encode())
 
     def request(self, action: str, timeout_ms: int = HANG_TIMEOUT_MS, **more: Any) -> dict[str, Any]:
-        """Asks the daemon as the agent does, and gives it so much time. Raises TimeoutError."""
+        """Send the daemon a request as the agent does, and return the reply or raise TimeoutError."""
         with zmq.Context() as context, context.socket(zmq.REQ) as req:
             req.setsockopt(zmq.LINGER, 0)
             req.connect(f"ipc://{self.run_dir}/control.sock")
@@ -147,7 +146,7 @@ class Node:
             return found
 
     def answers(self, socket: zmq.Socket[bytes], within_ms: int) -> bool:
-        """Whether something arrives. For a daemon that has ended, nobody waits."""
+        """Return whether a message arrives in time. Stop waiting if the daemon has exited."""
         for _ in range(0, within_ms, SLICE_MS):
             lived = self.alive
             if socket.poll(SLICE_MS):
@@ -161,7 +160,7 @@ class Node:
         return self.process is not None and self.process.poll() is None
 
     def kill(self, number: int = signal.SIGKILL, wait_for_end: bool = True) -> None:
-        """Sends a signal, and waits until the daemon has ended unless the signal only suspends it."""
+        """Send a signal and, by default, wait for the daemon to exit unless it is SIGSTOP or SIGCONT."""
         assert self.process is not None
         self.process.send_signal(number)
         if wait_for_end and number not in (signal.SIGSTOP, signal.SIGCONT):
@@ -179,7 +178,7 @@ class Node:
 
 
 def _receive(pipe: socket.socket) -> bytes:
-    """The next packet. Empty once either end is closed: this one by another thread."""
+    """Return the next packet, or b"" once the daemon or another thread has closed the pipe."""
     with contextlib.suppress(OSError, ValueError):
         select.select([pipe], [], [])
         return pipe.recv(65536)
@@ -187,7 +186,7 @@ def _receive(pipe: socket.socket) -> bytes:
 
 
 class Cluster:
-    """`with Cluster(3) as cluster:` starts three daemons. `program` are the arguments of python."""
+    """A group of daemons: `with Cluster(3) as cluster:` starts three. `program` holds the arguments for python."""
 
     def __init__(
         self,
@@ -199,7 +198,7 @@ class Cluster:
         stores: Path | None = None,
         plaintext: bool = False,
     ):
-        """`stores`: another directory for the stores than that of the sockets, whose paths must be short."""
+        """Prepare the nodes. `stores` puts the data directories apart from the sockets, whose paths must be short."""
         self._temporary = tempfile.TemporaryDirectory(prefix="food-", dir="/tmp")
         self.directory = Path(self._temporary.name)
         self.port, self.program, self.environment, self.log_level = port, program, environment or {}, log_level
@@ -214,7 +213,7 @@ class Cluster:
         self.nodes = {name: Node(self, name, address) for name, address in self.addresses.items()}
 
     def __enter__(self) -> Self:
-        """Starts the daemons, and sets FOOD_KEY_FILE for clients in this process and its children."""
+        """Start the daemons, and set FOOD_KEY_FILE for clients in this process and its children."""
         self._key_file_before = os.environ.pop("FOOD_KEY_FILE", None)
         if self.keys:
             os.environ["FOOD_KEY_FILE"] = str(self.key_file)
@@ -233,7 +232,7 @@ class Cluster:
         self._temporary.cleanup()
 
     def connect(self, socket: zmq.Socket[bytes], endpoint: str, *, as_node: bool = False) -> None:
-        """Connects a plain ZeroMQ socket, with a client's key or a node's."""
+        """Connect a plain ZeroMQ socket, with the client key or the node key."""
         if self.keys and endpoint.startswith("tcp://"):
             keys = client_keys(self.keys)
             encrypt_connection(socket, ClientKeys(keys.server, self.keys.node) if as_node else keys)
@@ -250,7 +249,7 @@ class Cluster:
         return [node.endpoint for node in self]
 
     def promote(self, name: str, within_s: float = HANG_TIMEOUT_S) -> None:
-        """Waits for the node's score, as Pacemaker would, then promotes it."""
+        """Wait for the node to have a score, as Pacemaker would, then promote it."""
         eventually(f"a score for {name}", lambda: self[name].score is not None, within_s)
         answer = self[name].request("promote")
         assert answer["rc"] == 0, answer
@@ -264,13 +263,13 @@ def client(cluster: Cluster, *names: str, timeout_s: float = HANG_TIMEOUT_S) -> 
 
 
 def report(node: Node) -> dict[str, Any]:
-    """The node's status; {} if it does not answer."""
+    """Return the node's status, or {} if it does not reply."""
     answer = ask(node, [1, "i", None])
     return answer[2] if answer else {}
 
 
 def ask(node: Node, request: list[Any], within_ms: int = HANG_TIMEOUT_MS) -> Any:
-    """Sends one request to this node only. Returns the reply, or None."""
+    """Send one request to this node only, and return the reply or None."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.setsockopt(zmq.LINGER, 0)
         node.cluster.connect(dealer, f"tcp://{node.endpoint}")
@@ -279,7 +278,7 @@ def ask(node: Node, request: list[Any], within_ms: int = HANG_TIMEOUT_MS) -> Any
 
 
 def lead(cluster: Cluster, within_s: float = HANG_TIMEOUT_S) -> Node:
-    """Promotes the node with the best score, as Pacemaker does, until a promote succeeds."""
+    """Promote the node with the best score, as Pacemaker does, retrying until that succeeds."""
 
     def promoted() -> Node | None:
         best = max(cluster, key=lambda node: (node.alive and node.score) or -1)
@@ -297,7 +296,7 @@ def lead(cluster: Cluster, within_s: float = HANG_TIMEOUT_S) -> Node:
 
 
 def level(cluster: Cluster, *names: str, within_s: float = HANG_TIMEOUT_S) -> None:
-    """Waits until these nodes have applied the same state."""
+    """Wait until these nodes (default: all) have applied the same state."""
 
     def same() -> bool:
         found = [report(cluster[name]) for name in names or cluster.nodes]
@@ -308,14 +307,14 @@ def level(cluster: Cluster, *names: str, within_s: float = HANG_TIMEOUT_S) -> No
 
 
 def recovered(node: Node) -> Recovered:
-    """What is on the disk of a node whose daemon does not run."""
+    """Return the stored state of a node whose daemon is not running."""
     store = Store(node.data_dir, node.name)
     store.close()
     return store.recovered
 
 
 def on_disk(data_dir: Path, condition: Callable[[Recovered], object]) -> Any:
-    """Waits until the condition holds for what a running daemon has saved, and returns its value."""
+    """Wait until the condition holds for a running daemon's saved state, and return its value."""
 
     def in_a_copy() -> object:
         with tempfile.TemporaryDirectory() as copy, contextlib.suppress(OSError, StoreBroken):  # copied during a save

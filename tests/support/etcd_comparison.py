@@ -1,4 +1,4 @@
-"""Gives random requests to the gateway and to the model of etcd. Every answer, error and event must be equal."""
+"""Send random requests to the gateway and to the etcd model, and require equal responses, errors and events."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def compare(daemons: Daemons, seed: int, operations: int, express: bool) -
     await created.wait()
     for _ in range(operations):
         name, arguments = some_step(r, model)
-        if name == "compact":  # a watch that has not been told of a revision yet would end
+        if name == "compact":  # compaction would cancel a watch that lags behind
             await caught_up(told, expected)
         before, answers = model.revision, []
         for side in (model, gateway):

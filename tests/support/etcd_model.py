@@ -34,7 +34,7 @@ TTL_TOO_LARGE = 11, "etcdserver: too large lease TTL"
 
 
 class EtcdError(Exception):
-    """A refusal; nothing is changed. args: gRPC's status code and the exact text, which clients compare."""
+    """A rejected request, which changed nothing. args: the gRPC status code and the exact text, which clients match."""
 
 
 def refuse(if_so: object, error: tuple[int, str]) -> None:
@@ -43,7 +43,7 @@ def refuse(if_so: object, error: tuple[int, str]) -> None:
 
 
 class WatchCancelled(Exception):
-    """A watch that ends at once, by a message in its stream. args: the reason's text, the compact revision."""
+    """A watch was cancelled at creation, by a message in its stream. args: the reason, the compact revision."""
 
 
 class Row(NamedTuple):
@@ -102,7 +102,7 @@ class Txn(NamedTuple):
 
 
 Op = Put | Delete | Range | Txn
-Event = tuple[Row, Row | None]  # what a watch tells: a change; with prev_kv, the row before
+Event = tuple[Row, Row | None]  # a watch event: the change and, with prev_kv, the previous row
 
 
 class Result(NamedTuple):
@@ -127,18 +127,18 @@ Step = Put | Delete | Range | Chosen
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The range_end for all keys with this prefix. Clients compute it; the server knows no prefixes."""
+    """Return the range_end for all keys with this prefix. Clients compute it; the server knows no prefixes."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else TO_END
 
 
 def selects(start: bytes, end: bytes, key: bytes) -> bool:
-    """Whether [start, end) holds the key; without an end, whether it is `start`."""
+    """Return whether the key is in [start, end) or, without an end, equals `start`."""
     return start <= key and (end == TO_END or key < end) if end else key == start
 
 
 def check(op: Op, ops_left: int = MAX_TXN_OPS) -> None:
-    """What etcd refuses without looking at the store."""
+    """Raise the errors that etcd detects without reading the store."""
     if isinstance(op, Txn):
         most = max(len(op.compare), len(op.success), len(op.failure))
         refuse(most > ops_left, TOO_MANY_OPS)  # Trap: counted for each list; a nested one has what its parents left
@@ -153,10 +153,11 @@ def check(op: Op, ops_left: int = MAX_TXN_OPS) -> None:
 
 
 def check_branch(ops: Sequence[Op], strict: bool) -> tuple[set[bytes], list[Delete]]:
-    """Refuses a branch that puts a key twice, or puts and deletes it. Returns what the branch puts and deletes.
+    """Reject a branch that puts a key twice, or puts and deletes it; return its puts and deletes.
 
-    Trap: etcd overlooks deletions up to TO_END, and a nested put if a later nested transaction deletes its key. Not if
-    `strict`."""
+    Trap: unless `strict` is set, this overlooks what etcd overlooks: deletions up to TO_END, and a nested put whose key
+    a later nested transaction deletes.
+    """
     deletes, puts = [op for op in ops if isinstance(op, Delete)], set[bytes]()
 
     def hits(d: Delete, key: bytes) -> bool:
@@ -188,12 +189,12 @@ class Etcd:
         self.keeps_last_deletions = keeps_last_deletions  # see compact()
         self.strict = strict  # see check_branch()
         self.history: dict[bytes, list[Row]] = {}  # each key's rows, oldest first
-        self.log: list[Row] = []  # all changes, in the order in which watches tell them
-        self.leases: dict[int, tuple[int, float]] = {}  # id: TTL, when it ends
+        self.log: list[Row] = []  # all changes, in the order in which watches deliver them
+        self.leases: dict[int, tuple[int, float]] = {}  # id: (TTL, expiry time)
         self.visible = revision  # what a read sees. Once a transaction has written something: its own, new revision
 
     def row(self, key: bytes, revision: int) -> Row | None:
-        """The key as it was at that revision."""
+        """Return the key's row at that revision, or None if it did not exist."""
         row = next((row for row in reversed(self.history.get(key, [])) if row.mod_revision <= revision), None)
         return row if row and row.version else None
 
@@ -202,7 +203,7 @@ class Etcd:
         return [row for row in found if row]
 
     def do(self, op: Op) -> Result:
-        """Answers a request, or raises EtcdError and changes nothing."""
+        """Execute a request, or raise EtcdError and change nothing."""
         check(op)
         if isinstance(op, Txn):
             check_branch(op.success, self.strict)
@@ -212,7 +213,7 @@ class Etcd:
             steps = sorted(chosen.steps(), key=lambda step: isinstance(step, Range))
             wrong = [error for step in steps for error in self._wrong(step)]
         else:
-            plan, wrong = op, self._wrong(op)[::-1]  # Trap: of two errors a put alone tells the other one
+            plan, wrong = op, self._wrong(op)[::-1]  # Trap: outside a transaction, the order of errors is reversed
         if wrong:
             raise EtcdError(*wrong[0])
         result = self._run(plan)
@@ -220,7 +221,7 @@ class Etcd:
         return result._replace(revision=self.revision)
 
     def _wrong(self, op: Put | Delete | Range) -> list[tuple[int, str]]:
-        """Why the store refuses it, in the order in which a transaction finds out."""
+        """Return the errors that depend on the store's contents, in the order in which a transaction detects them."""
         if isinstance(op, Put):
             missing = (op.ignore_value or op.ignore_lease) and not self.row(op.key, self.revision)
             return [KEY_NOT_FOUND] * missing + [NO_LEASE] * (op.lease not in (0, *self.leases))
@@ -229,13 +230,19 @@ class Etcd:
         return []
 
     def _choose(self, t: Txn) -> Chosen:
-        """Trap: nested compares are decided here as well, before anything is written."""
+        """Evaluate the compares, and return the branch to run.
+
+        Trap: nested compares are evaluated here too, before anything is written.
+        """
         succeeded = all(self._holds(compare) for compare in t.compare)
         ops = t.success if succeeded else t.failure
         return Chosen(succeeded, [self._choose(op) if isinstance(op, Txn) else op for op in ops])
 
     def _holds(self, c: Compare) -> bool:
-        """All keys of a range must hold. Where there is no key its numbers count as 0, but no value compares."""
+        """Return whether the compare holds for every key in its range.
+
+        If there is no key, numeric fields count as 0, and every value compare fails.
+        """
         rows = self.rows(c.key, c.range_end, self.revision)
         if not rows and c.target == "value":
             return False  # Trap: for != too
@@ -265,7 +272,7 @@ class Etcd:
         return Result(self.visible, tuple(rows), total, more)
 
     def _put(self, p: Put) -> Result:
-        """A key belongs to the lease that its newest row names: a put without a lease detaches it."""
+        """Write a key. It belongs to the lease in its newest row, so a put without a lease detaches it."""
         old, revision = self.row(p.key, self.visible), self.revision + 1
         if (p.ignore_value or p.ignore_lease) and not old:  # deleted up to TO_END before, in the same transaction
             raise AssertionError("a real etcd dies of this request, and again at each start")
@@ -286,7 +293,7 @@ class Etcd:
         self.visible = self.revision + 1
 
     def compact(self, revision: int) -> None:
-        """Forgets what was overwritten or deleted by then. The store as it was at this revision can still be read.
+        """Discard rows that were overwritten or deleted by this revision, which itself stays readable.
 
         Trap: deletions *at* this revision are forgotten too, so a watch from just here misses them. etcd 3.5.16 and
         later keep them until the next compaction: keeps_last_deletions."""
@@ -303,9 +310,10 @@ class Etcd:
     def watch(
         self, key: bytes, range_end: bytes = b"", start_revision: int = 0, prev_kv: bool = False, hide: str = ""
     ) -> list[list[Event]]:
-        """What a watch has told by now: a list for each revision, its events in the order of the changes.
+        """Return the events that a watch has delivered so far: one list per revision, in the order of the changes.
 
-        start_revision is the first one told (0: the next one); hide leaves out "put", "delete" or "put delete"."""
+        start_revision is the first revision delivered (0: the next one). hide omits "put", "delete" or "put delete".
+        """
         if range_end not in (b"", TO_END) and range_end <= key:
             raise WatchCancelled("mvcc: watcher range is empty", 0)
         start = start_revision or self.revision + 1
@@ -321,7 +329,7 @@ class Etcd:
         return list(told.values())
 
     def grant(self, lease: int, ttl: int, now: float) -> int:
-        """Returns the TTL that it got. (For id 0 etcd picks an id; here the caller does.)"""
+        """Grant a lease, and return its actual TTL. (For ID 0, etcd picks an ID; here the caller does.)"""
         refuse(ttl > MAX_TTL, TTL_TOO_LARGE)
         refuse(lease in self.leases, LEASE_EXISTS)
         ttl = max(ttl, MIN_TTL)
@@ -332,7 +340,7 @@ class Etcd:
         return [row.key for row in self.rows(b"\0", TO_END, self.revision) if row.lease == lease]
 
     def revoke(self, lease: int) -> None:
-        """Deletes the lease's keys, in their order, all under one revision; without keys the revision stays."""
+        """Delete the lease and its keys, in key order and in one revision. Without keys, the revision is unchanged."""
         refuse(lease not in self.leases, NO_LEASE)
         for key in self.attached(lease):
             self._delete(Delete(key))
@@ -340,19 +348,19 @@ class Etcd:
         self.revision = self.visible
 
     def keep_alive(self, lease: int, now: float) -> int:
-        """Gives the full TTL again and returns it. 0, which is no error, if the lease is gone or over."""
+        """Renew the lease and return its TTL, or 0 (not an error) if it is missing or has expired."""
         ttl, end = self.leases.get(lease, (0, now))
         if end > now:
             self.leases[lease] = ttl, now + ttl
         return ttl if end > now else 0
 
     def time_to_live(self, lease: int, now: float) -> tuple[int, int, list[bytes]]:
-        """Whole seconds left, TTL and keys; seconds are -1, which is no error, if the lease is gone."""
+        """Return the whole seconds left, the TTL and the keys. A missing lease gives -1 seconds, not an error."""
         ttl, end = self.leases.get(lease, (0, now - 1))
         return int(end - now), ttl, self.attached(lease) if ttl else []
 
     def expire(self, now: float) -> list[int]:
-        """Revokes what is over, each lease under its own revision. etcd does it within about a second."""
+        """Revoke the expired leases, each in its own revision. etcd does this within about a second."""
         over = [lease for lease, (_, end) in sorted(self.leases.items(), key=lambda item: item[1][1]) if end <= now]
         for lease in over:
             self.revoke(lease)

@@ -1,4 +1,4 @@
-"""Random requests for the model of etcd, and a gateway that takes the same ones."""
+"""Generate random requests for the etcd model, and adapt a gateway to accept the same requests."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from food.gateway.backend.caller import CALLER
 from food.gateway.proto import errors
 from food.gateway.proto.messages import Message, decode, encode, from_json, to_json
 
-KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"c\xff", b"\xff"]  # with more, equal rows come in no certain order
+KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"c\xff", b"\xff"]  # with more keys, ties sort in no defined order
 ENDS = [b"", b"", b"", b"", TO_END, TO_END, TO_END, b"b", b"c", b"aa", b"a\0", b"ab\0", b"d", b"\xff"]
 VALUES = [b"", b"0", b"1", b"10", b"\xff"]
 LEASES = [1, 2**63 - 1]
@@ -27,7 +27,7 @@ RESULTS = {"=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER"}
 TARGETS = {"create_revision": "CREATE", "mod_revision": "MOD"}  # the others are called as the row's fields are
 
 
-# --- The model's requests as etcd's JSON, and its answers ---
+# --- Conversion between the model's types and etcd's JSON ---
 
 
 def plain(value: Any) -> Any:
@@ -69,10 +69,10 @@ def read(answer: Message) -> Result:
 
 
 class Gateway:
-    """With the model's methods."""
+    """Wraps a gateway's API in the same methods as the model."""
 
     def __init__(self, api: Api, express: bool = False):
-        """`express`: calls take that way if they can, as by gRPC."""
+        """Wrap `api`. With `express`, calls use the fast path where possible, as gRPC calls do."""
         self._api, self._express = api, express
         self.answers: list[bytes] = []  # as protobuf
         self.fast_path_calls = Counter[str]()
@@ -117,7 +117,7 @@ class Gateway:
 
 async def via_fast_path(method, request):
     answer = asyncio.get_running_loop().create_future()
-    with suppress(errors.EtcdError):  # the ordinary way says what is wrong
+    with suppress(errors.EtcdError):  # the regular path reports the error
         if method.fast_path(request, CALLER.get().credential, answer.set_result):
             return await answer
     return None
@@ -127,11 +127,11 @@ async def only(message: Message) -> AsyncIterator[Message]:
     yield message
 
 
-# --- Chance ---
+# --- Random requests ---
 
 
 def near(r: Random, model: Etcd) -> int:
-    """A revision of interest: near the newest one, or just where the history begins."""
+    """Return a random revision near the newest one or near the compaction point."""
     if r.random() < 0.2:
         return max(1, model.compacted + r.choice([-1, 0, 0, 1]))
     return max(1, model.revision + 2 - int(r.expovariate(0.1)))
@@ -174,7 +174,7 @@ def some_op(r: Random, model: Etcd, depth: int = 0) -> Op:
 
 
 def some_common_op(r: Random, model: Etcd) -> Op:
-    """A get, or a put that one compare guards; now and then a little different."""
+    """Return a get, or a put guarded by one compare, with occasional variations."""
     put = some_put(r)._replace(prev_kv=r.random() < 0.1)
     compare, get = some_compare(r, model), Range(put.key if r.random() < 0.9 else r.choice(KEYS))
     if r.random() < 0.3:
@@ -187,7 +187,7 @@ def some_common_op(r: Random, model: Etcd) -> Op:
 
 
 def some_step(r: Random, model: Etcd) -> tuple[str, list[Any]]:
-    """A method's name, and its arguments."""
+    """Return a random method name and its arguments."""
     chance, lease = r.random(), r.choice(LEASES)
     if chance < 0.05:
         return "do", [Txn(success=[some_range(r, model) for _ in range(r.choice([1, 2, 3]))])]

@@ -1,4 +1,4 @@
-"""Snapshots that etcd has made, each with what etcd said was in it (tests/compatibility/etcd-snapshots.tar.xz)."""
+"""Snapshots made by etcd, each with the contents that etcd reported (tests/compatibility/etcd-snapshots.tar.xz)."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ def sample_bytes(name: str) -> bytes:
 
 
 def sample(name: str, directory: Path) -> tuple[Path, dict[str, Any]]:
-    """Puts the file there. Returns it, and what is in it."""
+    """Write a sample snapshot to `directory`, and return its path and expected contents."""
     path = directory / f"{name}.db"
     path.write_bytes(sample_bytes(name))
     return path, json.loads(_files()[f"{name}.json"])
 
 
 def expected_rows(said: dict[str, Any]) -> list[tuple[bytes, bytes, int, int, int, int]]:
-    """Key, value, revision, created, version and lease, in the order of keys."""
+    """Return (key, value, revision, created, version, lease) for each row, in key order."""
 
     def data(row: dict[str, Any], name: str) -> bytes:
         return row[name].encode() if name in row else base64.b64decode(row[f"{name}_base64"])

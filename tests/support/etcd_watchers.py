@@ -1,4 +1,4 @@
-"""etcd's own programs as watchers: of a busy prefix, of an idle one, and a mirror into a real etcd."""
+"""Watchers run with etcdctl: one on a busy prefix, one on an idle prefix, and a mirror into a real etcd."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ import time
 from support.waiting import eventually
 
 MIRROR, MIRROR_PEER = "127.0.0.1:23798", "http://127.0.0.1:23799"
-FLUSH_S = 1.5  # what is younger is replayed from the log at a start, and needs no history files
-WAIT_S = 90.0  # Go's client waits longer and longer before it connects again
+FLUSH_S = 1.5  # newer changes are replayed from the log at startup, and need no history files
+WAIT_S = 90.0  # the Go client backs off before it reconnects
 
 
 @contextlib.contextmanager
 def watchers(start, endpoints, directory, mirror_data):
-    """`start` is like subprocess.Popen, on the machine where the programs run."""
+    """Yield running watchers. `start` works like subprocess.Popen, on the machine where they should run."""
     with contextlib.ExitStack() as stack:
         yield Watchers(start, endpoints, directory, mirror_data, stack)
 
@@ -53,7 +53,7 @@ class Watchers:
         return (self._directory / f"{name}.out").read_text().split()
 
     def keep_busy(self):
-        """Puts one key and deletes another. Returns when the watcher and the mirror have both, and nothing else."""
+        """Put one key and delete another, then wait until the watcher and the mirror show exactly these changes."""
         old, new = f"busy/{self._round}", f"busy/{self._round + 1}"
         self._round += 1
         assert self._etcdctl(self._endpoints, "put", new, "x").endswith("OK\n")
@@ -65,6 +65,6 @@ class Watchers:
         time.sleep(FLUSH_S)
 
     def check_idle(self):
-        """It has heard nothing so far, so it has gone on from its first revision each time."""
+        """Check that the idle watcher still works. With no events so far, it always resumed from its first revision."""
         assert self._etcdctl(self._endpoints, "put", "idle/key", "x").endswith("OK\n")
         eventually("the idle watcher's event", lambda: self._told("idle") == ["PUT", "idle/key", "x"], WAIT_S)

@@ -1,4 +1,4 @@
-"""One node whose food is started outside Pacemaker. Agent, guardian and daemon are real, the cluster's tools are not.
+"""A node on which food is started outside Pacemaker, with a real agent, guardian and daemon, and fake CLI tools.
 
 The unit runs under a real systemd (units.py). That needs root; without root, a loop in a shell restarts the guardian.
 """
@@ -27,7 +27,7 @@ ADDRESS, PORT = "127.0.1.9", 19_960
 
 
 class Loop:
-    """Does systemd's part without root: it starts the guardian again whenever it has ended."""
+    """Replaces systemd when not running as root: restarts the guardian whenever it exits."""
 
     def __init__(self, unit: str, environment: dict[str, str]) -> None:
         [line] = re.findall(r"^ExecStart=(.*)$", unit, re.MULTILINE)
@@ -60,7 +60,7 @@ class ExternalNode(AgentNode):
         self.unit: Manager | Loop | None = None
 
     def enable(self) -> None:
-        """systemctl start. Returns when the daemon can be asked."""
+        """Start the unit, and wait until the daemon accepts requests."""
         text = UNIT.read_text().replace("/usr/local/bin/food", self.environment["FOOD_COMMAND"])
         assert text.count("/etc/default") == 1
         text = text.replace("/etc/default", str(self.directory))
@@ -73,17 +73,17 @@ class ExternalNode(AgentNode):
         self.up()
 
     def up(self, *before: int | None) -> None:
-        """Waits for a daemon whose process id is none of `before`."""
+        """Wait for a daemon whose PID is not in `before`."""
         socket = self.run_dir / "control.sock"
         eventually("daemon", lambda: self.pid(locks.DAEMON_LOCK) not in (None, 0, *before) and socket.exists())
 
     def hold(self, held: bool) -> None:
-        """While the unit is held, it starts no other guardian."""
+        """Suspend or resume the service manager. While suspended, it does not restart the guardian."""
         assert self.unit is not None
         self.unit.process.send_signal(signal.SIGSTOP if held else signal.SIGCONT)
 
     def disable(self, number: int = signal.SIGTERM) -> None:
-        """systemctl stop; with SIGKILL, the same as a power failure."""
+        """Stop the unit. With SIGKILL, simulate a power failure instead."""
         assert self.unit is not None
         if number == signal.SIGTERM and isinstance(self.unit, Manager):
             self.unit("stop", "food@food")
@@ -91,9 +91,9 @@ class ExternalNode(AgentNode):
         if guardian := self.pid(locks.GUARDIAN_LOCK):
             with contextlib.suppress(ProcessLookupError):  # it may end by itself at this moment
                 if number == signal.SIGKILL:
-                    os.kill(guardian, signal.SIGSTOP)  # else it starts another successor
-                    for successor in self.crash_reporters():
-                        os.kill(successor, number)
+                    os.kill(guardian, signal.SIGSTOP)  # or it would start another crash reporter
+                    for reporter in self.crash_reporters():
+                        os.kill(reporter, number)
                 os.kill(guardian, number)
         eventually("the end", lambda: not self.pid(locks.GUARDIAN_LOCK) and not self.pid(locks.DAEMON_LOCK))
         self.unit.close()

@@ -1,4 +1,4 @@
-"""Stand-ins for the tools of Pacemaker and Corosync, for tests without a cluster: one shell script with many names.
+"""Fake Pacemaker and Corosync CLI tools for tests without a cluster: one shell script with many names.
 
 These files are in its directory:
 calls           one line for each call
@@ -68,7 +68,7 @@ nodelist.node.1.ring0_addr (str) = 10.0.0.2
 
 
 def write_secret(path: Path, secret: bytes = bytes(range(64)), mode: int = 0o400) -> Path:
-    """Writes a file for the parameter key_file."""
+    """Write a secret file for the parameter key_file, and return its path."""
     path.unlink(missing_ok=True)
     path.write_bytes(secret)
     path.chmod(mode)
@@ -90,12 +90,12 @@ class FakeCli:
         return {"FAKE_TOOLS": str(self.directory), "PATH": f"{self.bin}:/usr/sbin:/usr/bin:/sbin:/bin"}
 
     def n2_could_go_on(self) -> dict[str, object]:
-        """Gives n2 a score. Returns the packet with which a daemon says that n2 is the other one of two members."""
+        """Give n2 a score, and return the packet in which a daemon reports n2 as its only peer."""
         (self.directory / "score.n2").write_text("100\n")
         return {"voters": ["n2"], "needed": 1, "away": []}
 
     def calls(self, *words: str) -> list[str]:
-        """The calls so far that contain all these words."""
+        """Return the recorded calls that contain all of these words."""
         lines = (self.directory / "calls").read_text().splitlines()
         return [line for line in lines if all(word in line for word in words)]
 

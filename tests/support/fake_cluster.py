@@ -1,7 +1,7 @@
-"""Stands in for a cluster, so that a test can make it fail in any way: the clients' ports of several nodes, one state.
+"""A fake cluster with fault injection: the client ports of several nodes, backed by one state.
 
-It answers as food/client/WIRE.md promises, and no better. Tests with real daemons (tests/processes) show that those
-keep the same promises. Everything runs in one thread; a test may set `primary` from its own thread at any time.
+It gives exactly the guarantees of food/client/WIRE.md, and no more. tests/processes shows that real daemons give the
+same ones. Everything runs in one thread; a test may set `primary` from its own thread at any time.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from food.shared.codec import InvalidFrame, pack, pack_batch, unpack
 
 
 class FakeCluster:
-    """Each read or write that reaches the primary takes the next of `faults`:
+    """A fake cluster in which each read or write that reaches the primary consumes the next of `faults`.
 
     ok        no fault
     ignore    it is not executed and gets no reply

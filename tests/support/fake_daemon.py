@@ -1,4 +1,4 @@
-"""A stand-in for the daemon: it has no store, and says to guardian and agent only what the test writes into files.
+"""A fake daemon without a store, which sends the guardian and the agent only what the test writes into files.
 
 The guardian starts it because the parameter `daemon` names it. These files are in its run directory:
 say      from the test: JSON packets for the guardian, one a line, sent as soon as they are appended

@@ -1,4 +1,4 @@
-"""A stand-in whose writes pass through a real `Primary`, and whose requests are judged by who sends them."""
+"""A fake cluster that passes writes through a real `Primary`, and checks the caller's permissions."""
 
 from __future__ import annotations
 
@@ -49,7 +49,10 @@ class SolePrimary:
 
 
 class FakePrimary(FakeCluster):
-    """Call `bootstrap` first. All requests count as those of `caller`: root on a node, or the group food."""
+    """A fake cluster with access control. Call `bootstrap` first.
+
+    All requests are attributed to `caller`: root on a node, or the group food.
+    """
 
     caller: bytes = callers.ROOT
 

@@ -1,4 +1,4 @@
-"""Real gateways for clients of etcd, one beside each of the real daemons of a Cluster."""
+"""Real etcd gateway processes, one for each daemon of a Cluster, and clients for their JSON API."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from support.waiting import HANG_TIMEOUT_S, eventually
 
 PORT = 23_791
 RETRY_S = 0.1
-# By default it gives up after 2 and 5 s. It refuses an option that is also set here.
+# etcdctl times out after 2 and 5 s by default. It rejects a flag that is also set here.
 ETCDCTL_ENVIRONMENT = {"ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "60s", "ETCDCTL_COMMAND_TIMEOUT": "60s"}
 
 
@@ -41,7 +41,7 @@ class Endpoint:
         return self._ask("GET", path, None)
 
     def call(self, path: str, **fields: Any) -> Any:
-        """One call of the JSON API. Bytes are sent as base64. Returns the answer, also if it is an error."""
+        """Call the JSON API, encoding bytes as base64, and return the response even if it is an error."""
         body = {name: b64encode(value).decode() if type(value) is bytes else value for name, value in fields.items()}
         return self._ask("POST", f"/v3/{path}", json.dumps(body))[1]
 
@@ -56,7 +56,7 @@ class Endpoint:
             connection.close()
 
     def watch(self, **fields: Any) -> Iterator[Any]:
-        """Every response of a watch, until the stream ends."""
+        """Yield each response of a watch until the stream ends."""
         body = {name: b64encode(value).decode() if type(value) is bytes else value for name, value in fields.items()}
         connection = http.client.HTTPConnection(self.endpoint, timeout=HANG_TIMEOUT_S)
         connection.request("POST", "/v3/watch", json.dumps({"create_request": body}))
@@ -69,7 +69,7 @@ class Endpoint:
 
 
 class Gateway(Endpoint):
-    """A process. `daemons` are those that it knows, its own first. `tree` has its source."""
+    """A gateway process. `daemons` lists its daemons' endpoints, the local one first; `tree` is its source tree."""
 
     def __init__(
         self,
@@ -109,13 +109,12 @@ def gateways(cluster: Cluster, *options: str) -> Iterator[dict[str, Gateway]]:
 
 
 def text(value: str) -> str:
-    """A value of the JSON API."""
+    """Decode a base64 value from the JSON API."""
     return b64decode(value).decode()
 
 
 class Follower:
-    """Watches in a thread. If the stream ends it goes on at the next gateway, after the revision that it has reached,
-    as clients of etcd do."""
+    """Watches in a thread and, like an etcd client, resumes at the next gateway when the stream ends."""
 
     def __init__(self, *gateways: Endpoint, **keys: bytes):
         self.events: list[tuple[str, str]] = []

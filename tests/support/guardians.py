@@ -1,4 +1,4 @@
-"""Several guardians' reconcilers around one CIB, with simulated time. Nothing runs."""
+"""Simulate several guardians' reconcilers around one CIB, in virtual time and without subprocesses."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ STEP_S = 0.01
 
 
 class Guardians:
-    """n1 is the primary. The first `voters` nodes are members; the others run food, too, but have no score."""
+    """The simulated guardians. n1 is the primary; nodes beyond the first `voters` run food but have no score."""
 
     def __init__(self, nodes: int, voters: int = 0, watchdog_ms: int = 1500) -> None:
         self.now = 0.0
         self.names = [f"n{number}" for number in range(1, nodes + 1)]
-        self.cli_s = 0.03  # how long a tool takes
+        self.cli_s = 0.03  # duration of a CLI call
         self.lag_s = 0.02  # until the CIB shows a score
         self.failing: set[str] = set()  # kinds of jobs, or "KIND NAME"
         self.hanging: set[str] = set()  # kinds of jobs
@@ -25,7 +25,7 @@ class Guardians:
         self.attributes: dict[tuple[str, str], str] = {}
         self.jobs: list[tuple[float, str, str]] = []  # when, on which node, which
         self.killed: dict[str, float] = {}
-        self._stalls: dict[str, float] = {}  # by node: until when its daemon stands still
+        self._stalls: dict[str, float] = {}  # by node: when its daemon's pause ends
         self._tools: list[tuple[float, str, Job]] = []
         self._writes: list[tuple[float, str, int | None]] = []
         self.of = {name: Reconciler(0.0, watchdog_ms, Instance("food", name)) for name in self.names}

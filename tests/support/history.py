@@ -1,7 +1,7 @@
-"""Checks what the clients of tests/support/load.py saw: nothing lost, nothing done twice, nothing read too late.
+"""Check a history from tests/support/load.py for lost writes, duplicated writes and stale reads.
 
-A History holds every request and its answer; Final holds what the cluster had in the end. `check` compares the two. It
-knows nothing of food's code, and needs only the standard library.
+A History holds every request and its reply, and Final holds the cluster's final state. `check` compares the two. This
+module is independent of food's code, and needs only the standard library.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 PROBLEMS_SHOWN_MAX = 20
-NUMBER = "+"  # a key that ends so holds a number, to which the contenders add one
-LAST_LOOK = "last look"  # ends the name of the client that reads the contended keys after all others have ended
+NUMBER = "+"  # suffix of keys that hold a number, which the contenders increment
+LAST_LOOK = "last look"  # name suffix of the client that reads the contended keys after all others have stopped
 
 
 # --- The history ---
@@ -54,11 +54,13 @@ class Read(NamedTuple):
 
 
 class Touch(NamedTuple):
-    """A contender's request. `value` is what a put or cas wrote, or what a get found (None: absent). A txn puts it at
-    both keys that `key` names, with a space between them.
+    """A request by a contender, which is a client that shares its keys with others.
+
+    `value` is what a put or cas wrote, or what a get found (None: absent). A txn writes it to both keys in `key`, which
+    are separated by a space.
 
     `outcome` is "ack" (at `revision`, which is 0 if a get or del found no key), "unknown" or "compare" (the cas found
-    `revision`). Requests that were certainly not executed are not recorded. If one was executed after all, somebody
+    `revision`). Requests that were certainly not executed are not recorded. If one was executed after all, some client
     reads a value that no recorded request wrote.
     """
 
@@ -98,7 +100,7 @@ class Final:
 
 
 def read_history(path: str | Path) -> tuple[History, Final | None]:
-    """Reads what load.py has written so far. There is no Final before the run has ended well.
+    """Read what load.py has written so far. The Final is None until the run has completed.
 
     An incomplete last line is ignored: the load may be writing it just now.
     """
@@ -125,7 +127,7 @@ def read_history(path: str | Path) -> tuple[History, Final | None]:
 
 
 def merge(histories: Iterable[History]) -> History:
-    """Joins the histories of several loads that one host ran on one cluster."""
+    """Merge the histories of several loads that one host ran on one cluster."""
     merged = History()
     for history in histories:
         merged.writes += history.writes
@@ -136,7 +138,7 @@ def merge(histories: Iterable[History]) -> History:
 
 
 def write_gap(history: History, event_time: float, before_s: float = 1, after_s: float = 30) -> tuple[float, float]:
-    """Begin and end of the longest time around an event in which one writer got no acknowledgement.
+    """Return the start and end of the longest interval around an event in which a writer got no acknowledgement.
 
     A gap that began before the window counts from the window's begin. A gap that is still open at the window's end
     counts until the next acknowledgement, or to the end of the history.
@@ -163,7 +165,7 @@ def write_gap(history: History, event_time: float, before_s: float = 1, after_s:
 
 
 def write_gap_ms(history: History, event_time: float, before_s: float = 1, after_s: float = 30) -> float:
-    """The length of `write_gap`."""
+    """Return the length of `write_gap` in milliseconds."""
     began, over = write_gap(history, event_time, before_s, after_s)
     return (over - began) * 1000
 
@@ -201,7 +203,7 @@ class Report:
 
 
 def check(history: History, final: Final) -> dict[str, Any]:
-    """Returns the fields of a Report as a map, so that it can be printed as JSON."""
+    """Check a history against the final state, and return the Report as a JSON-serializable dict."""
     report = Report()
     for write in history.writes:
         if write.outcome == "ack":
@@ -215,14 +217,14 @@ def check(history: History, final: Final) -> dict[str, Any]:
     for write in history.writes:
         if write.counter:
             chains[write.key].append(write)
-    looks = defaultdict(list)
+    reads_by_key = defaultdict(list)
     for read in history.reads:
         if read.outcome == "ack":
-            looks[read.key].append(read)
+            reads_by_key[read.key].append(read)
     for key, chain in chains.items():
         chain.sort(key=lambda write: write.start)
-        applied += _check_counter(report, chain, looks[key], final.rows.get(key))
-    for key, reads in looks.items():
+        applied += _check_counter(report, chain, reads_by_key[key], final.rows.get(key))
+    for key, reads in reads_by_key.items():
         _check_reads(report, reads, chains[key])
     changes = [touch for touch in history.touches if touch.changes]
     acked = [_Change(*w[1:5], w.revision) for w in history.writes if w.outcome == "ack"]
@@ -239,7 +241,7 @@ def check(history: History, final: Final) -> dict[str, Any]:
 
 
 def _check_key(report: Report, write: Write, final: Final) -> bool:
-    """Checks a key that was written once. Returns whether the write ever took effect."""
+    """Check a key that was written once, and return whether the write ever took effect."""
     row = final.rows.get(write.key)
     if write.outcome == "compare":
         # The key was absent and no other client writes it. If it is there, this write was executed before.
@@ -260,7 +262,7 @@ def _check_key(report: Report, write: Write, final: Final) -> bool:
 
 
 def _check_counter(report: Report, chain: list[Write], reads: list[Read], row: tuple[str, int] | None) -> int:
-    """Checks a counter's writes, which come in order. Returns how many of them took effect."""
+    """Check a counter's writes, which must be in order, and return how many took effect."""
     applied = 0
     seen = {read.value for read in reads} | ({row[0]} if row else set())
     for write in chain:
@@ -298,7 +300,7 @@ def _check_counter(report: Report, chain: list[Write], reads: list[Read], row: t
 
 
 def _check_reads(report: Report, reads: list[Read], chain: list[Write]) -> None:
-    """A read must not return anything older than what was acknowledged, or read by anybody, before it began."""
+    """Check that no read returned anything older than what was acknowledged or read before it began."""
     report.reads += len(reads)
     known = sorted(
         [(write.end, write.revision) for write in chain if write.outcome == "ack"]
@@ -326,7 +328,7 @@ class _Change(NamedTuple):
 
 
 def _check_order(report: Report, acked: list[_Change]) -> None:
-    """Each revision must belong to one write, and be above all revisions acknowledged before that write began."""
+    """Check that each write has a unique revision, above all those acknowledged before it began."""
     ends, least = _running_max(sorted((write.end, write.revision) for write in acked))
     owner: dict[int, str] = {}
     for write in acked:
@@ -338,9 +340,9 @@ def _check_order(report: Report, acked: list[_Change]) -> None:
 
 
 def _check_numbers(report: Report, touches: list[Touch]) -> None:
-    """A shared number must end as the count of acknowledged additions; those of unknown outcome may be in it or not.
+    """Check that each shared number equals its acknowledged increments, plus at most those of unknown outcome.
 
-    This needs the last look at the number, which an interrupted run lacks.
+    This needs the final read of the number, which an interrupted run lacks.
     """
     added: dict[str, list[str]] = defaultdict(list)
     last: dict[str, int] = {}
@@ -359,7 +361,7 @@ def _check_numbers(report: Report, touches: list[Touch]) -> None:
 
 
 def _check_span(report: Report, applied: int, touched: list[Touch], span: tuple[int, int]) -> None:
-    """Between the load's first and last write there must be exactly one revision for each change.
+    """Check that there is exactly one revision for each change between the load's first and last write.
 
     `applied` counts the writers' changes. `touched` are the contenders' changes; those of unknown outcome may have
     taken effect or not.
@@ -378,7 +380,7 @@ def _check_span(report: Report, applied: int, touched: list[Touch], span: tuple[
 
 
 def _running_max(known: list[tuple[float, int]]) -> tuple[list[float], list[int]]:
-    """Returns the times, and the highest revision before each of them, with one more revision for the end."""
+    """Return the times, and the highest revision before each of them, followed by the overall highest."""
     most, least = 0, [0]
     for _, revision in known:
         most = max(most, revision)
@@ -387,5 +389,5 @@ def _running_max(known: list[tuple[float, int]]) -> tuple[list[float], list[int]
 
 
 def number_in(value: str | None) -> int:
-    """The number in a contended key's value, which also names the client that wrote it. An absent key counts as 0."""
+    """Parse the number from a contended key's value, which also names its writer. An absent key counts as 0."""
     return int(value.split()[0]) if value else 0

@@ -1,4 +1,4 @@
-"""The gateway's HTTP servers without sockets, with a few calls, and a client made of python3-hpack."""
+"""Drive the gateway's HTTP servers without sockets, using a few sample methods and a client built on hpack."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def prefixed(message, compressed=0):
 
 
 def api_of(methods, shared=None):
-    """Each method is /NAME for gRPC, and /v3/NAME for JSON."""
+    """Return a fake API that serves each method at /NAME for gRPC, and at /v3/NAME for JSON."""
     by_path = {f"/{name}": method for name, method in methods.items()}
     unfinished = shared or RequestBuffers()
     return SimpleNamespace(
@@ -39,13 +39,13 @@ def api_of(methods, shared=None):
 
 
 class Socket:
-    """The transport of a server."""
+    """A fake transport that collects what a server writes."""
 
     def __init__(self):
         self.connection = None
         self.sent = bytearray()
         self.closed = False
-        self.socket_bytes = 2**31  # that the socket takes before it says that it is full
+        self.socket_bytes = 2**31  # capacity, beyond which writing is paused
 
     def write(self, data):
         self.sent += data
@@ -65,7 +65,7 @@ class Socket:
 
 
 class Wire(Socket):
-    """With the server of HTTP/2, and the client at the other end."""
+    """An HTTP/2 server connection on a fake transport, with the client's side of it."""
 
     def __init__(self, window=65_535, shared=None, api=None, **methods):
         super().__init__()
@@ -82,19 +82,19 @@ class Wire(Socket):
         return self.block(stream, [*grpc_fields(path), *more])
 
     def send(self, stream, fields, body):
-        """A whole request."""
+        """Send a complete request."""
         size = frames.FRAME_BYTES_MAX
-        *pieces, last = [body[at : at + size] for at in range(0, len(body) or 1, size)]
+        *chunks, last = [body[at : at + size] for at in range(0, len(body) or 1, size)]
         self.connection.receive(self.block(stream, fields))
-        for piece in pieces:
-            self.connection.receive(frame(frames.DATA, 0, stream, piece))
+        for chunk in chunks:
+            self.connection.receive(frame(frames.DATA, 0, stream, chunk))
         self.connection.receive(frame(frames.DATA, frames.END_STREAM, stream, last))
 
     def call(self, stream, path, message=b"", *more):
         self.send(stream, [*grpc_fields(path), *more], prefixed(message))
 
     def take(self):
-        """(type, stream, payload) of each frame since the last call; headers as a dict."""
+        """Return (type, stream, payload) for each frame sent since the last call; headers are decoded to a dict."""
         found, at = [], 0
         while at < len(self.sent):
             high, low, kind, _, stream = frames.FRAME_HEADER.unpack_from(self.sent, at)
@@ -106,7 +106,7 @@ class Wire(Socket):
         return found
 
     async def answer(self, last="grpc-status"):
-        """Waits for this header. Returns all headers until then, and the DATA as "body"."""
+        """Wait for the header `last`, and return all headers received so far, with the DATA under "body"."""
         found = {"body": b""}
         async with asyncio.timeout(HANG_TIMEOUT_S):
             while last not in found:
@@ -133,7 +133,7 @@ ECHO = Method(PUT, EVENTS, streaming=echo)
 
 
 class Waiter:
-    """A call that never answers, as a Lock may."""
+    """A method that blocks until it is cancelled, as Lock may."""
 
     def __init__(self):
         self.begun = self.cancelled = 0
@@ -153,7 +153,7 @@ class Waiter:
 
 
 def running(test):
-    """Makes a test of a coroutine."""
+    """Wrap a coroutine function as a synchronous test."""
     return functools.wraps(test)(lambda **given: asyncio.run(test(**given)))
 
 

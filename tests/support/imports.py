@@ -1,4 +1,4 @@
-"""What is imported in tests: random content, the commands that bring it, and snapshot files."""
+"""Test data for imports: random content, the commands that import it, and snapshot files."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Content(NamedTuple):
         return [self.begin(), *self.pieces(), self.end()]
 
     def save(self, path):
-        """As a snapshot of etcd."""
+        """Write the content as an etcd snapshot, and return its path."""
         with path.open("wb") as file:
             revision = max((row[2] for row in self.rows), default=1)
             write(file, revision, map(tuple, self.rows), {n: ttl_ms // 1000 for n, ttl_ms in self.leases.items()})
@@ -50,7 +50,7 @@ class Content(NamedTuple):
 
 
 def content(seed, keys=20, value_bytes=50, ttl_ms=3_600_000):
-    """Of any two seeds, a key has the same revision and another value."""
+    """Return random content. Across seeds, each key has the same revision but a different value."""
     dice = Random(seed)
     leases = dict.fromkeys((5, -5, -7, 2**63 - 1, -(2**63)), ttl_ms)
     rows = [
@@ -62,7 +62,7 @@ def content(seed, keys=20, value_bytes=50, ttl_ms=3_600_000):
 
 
 def shown(state):
-    """Rows and leases, as in Content."""
+    """Return a state's rows and leases in the format of Content."""
     rows = [state.rows[key].to_wire(key) for key in state.keys]
     for number, lease in state.leases.items():
         assert lease.keys == {row[0] for row in rows if row[5] == number}

@@ -24,7 +24,7 @@ class Refused(Exception):
 
 
 def collection(resource: str, namespace: str = "default", group: str = "") -> str:
-    """The path of a namespace's objects. `group` is with its version, such as apps/v1."""
+    """Return the URL path of a namespace's objects. `group` includes the version, as in apps/v1."""
     return f"{f'/apis/{group}' if group else '/api/v1'}/namespaces/{namespace}/{resource}"
 
 
@@ -33,7 +33,7 @@ def named(name: str, **fields: Any) -> dict[str, Any]:
 
 
 def versions(objects: list[Any]) -> dict[str, int]:
-    """Each object's resourceVersion, which is the mod_revision of its key."""
+    """Return each object's resourceVersion, which is the mod_revision of its key."""
     return {one["metadata"]["name"]: int(one["metadata"]["resourceVersion"]) for one in objects}
 
 
@@ -53,13 +53,13 @@ class Api:
         self._idle: list[http.client.HTTPConnection] = []
 
     def close(self) -> None:
-        """Closes the idle connections. The next request opens another one."""
+        """Close the idle connections. The next request opens a new one."""
         with contextlib.suppress(IndexError):
             while True:
                 self._idle.pop().close()
 
     def text(self, verb: str, path: str, body: Any = None) -> str:
-        """Raises Refused, NO_ANSWER."""
+        """Send a request and return the response body; raise Refused or one of NO_ANSWER on failure."""
         try:
             connection = self._idle.pop()
         except IndexError:
@@ -91,7 +91,7 @@ class Api:
         return False
 
     def pages(self, path: str, limit: int) -> Iterator[list[Any]]:
-        """Asks for each page only when it is wanted."""
+        """Yield the pages of a list, requesting each one lazily."""
         query: dict[str, Any] = {"limit": limit}
         while query.get("continue") != "":
             page = self.get(path, **query)
@@ -99,7 +99,7 @@ class Api:
             yield page["items"]
 
     def watch(self, path: str, after: str, opened: Callable[[socket.socket], None]) -> Iterator[Any]:
-        """Events until the stream ends. `opened` gets the socket, so that another thread can shut it down."""
+        """Yield events until the stream ends. `opened` gets the socket, so that another thread can shut it down."""
         with contextlib.closing(self._connect()) as connection:
             connection.sock.settimeout(None)
             opened(connection.sock)

@@ -1,4 +1,4 @@
-"""Finds Kubernetes' own programs: in PATH, or else from conda-forge, which takes micromamba and the network."""
+"""Find the Kubernetes binaries in PATH, or install them from conda-forge, which needs micromamba and the network."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ DOWNLOADS = ROOT / ".venv" / "kubernetes"
 
 
 class Missing(Exception):
-    """Says how to get the programs."""
+    """The Kubernetes binaries are unavailable. The message says how to get them."""
 
 
 def link_programs(directory: Path) -> Path:
-    """Makes a directory with links to the programs, and to nothing else: the packages also bring a kubelet."""
+    """Create a directory with links to only these programs: their packages also contain a kubelet."""
     directory.mkdir()
     for name, path in (_find(None) or _find(DOWNLOADS / "env/bin") or _download()).items():
         (directory / name).symlink_to(path)
@@ -27,12 +27,12 @@ def link_programs(directory: Path) -> Path:
 
 
 def version(programs: Path) -> str:
-    """Such as v1.34.3."""
+    """Return the Kubernetes version, such as v1.34.3."""
     return subprocess.check_output([programs / API_SERVER, "--version"], text=True).split()[-1]
 
 
 def _find(directory: Path | None) -> dict[str, Path]:
-    """All or none, since programs of different versions do not work together."""
+    """Return all programs in `directory` (None: PATH), or {} if one is missing: versions must not be mixed."""
     found = {name: Path(path).absolute() for name in PROGRAMS if (path := shutil.which(name, path=directory))}
     return found if len(found) == len(PROGRAMS) else {}
 

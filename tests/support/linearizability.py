@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Whether clients saw one store that does one thing at a time: checks histories, and knows nothing of food's code.
+"""Check histories for linearizability, independently of food's code.
 
     tests/support/linearizability.py FILE…
 
 FILE has one operation a line as JSON, or the same as a stream of arrays (FILE.msgpack), or is what
-tests/support/load.py wrote, once it has ended: a write under way is in no file.
+tests/support/load.py wrote, once it has ended: a write in flight is in no file.
 Exit codes: 0 linearizable, 1 not, 2 unreadable
 
 An operation is a plain tuple (client, op, key, argument, result, invoked_at, returned_at), in any order, times of one
@@ -19,7 +19,7 @@ clock. A result of None means that the outcome is unknown: a write may take effe
 
 The key of a txn is None. If its outcome is known, it names only what it changed.
 A key is absent, revision 0, before its first write. Revisions are the whole store's and rise with each change (README,
-"Revision"), so they say much about the order: `_narrow` applies that to all keys together, then each key is judged by
+"Revision"), so they say much about the order: `_narrow` applies that to all keys together, then each key is checked by
 itself, which is enough (Herlihy and Wing, "Linearizability", 1990: it is local; Horn and Kroening, "Faster
 linearizability checking via P-compositionality", 2015). The search is Wing and Gong's ("Testing and verifying
 concurrent objects", 1993) as Lowe does it ("Testing for linearizability", 2017): just in time, that is, an operation
@@ -43,11 +43,11 @@ import msgpack
 
 CONFIGURATIONS_MAX = 200_000  # at one moment, of one key
 SHOWN_MAX = 30  # lines of a window
-THIN_TRIES_MAX = 100  # until its needless looks are left in
+THIN_TRIES_MAX = 100  # attempts to remove needless reads from a window
 
 
 class Undecided(Exception):
-    """So many writes of unknown outcome wait for one key that the search would not end."""
+    """The search was abandoned because too many writes of unknown outcome are pending on one key."""
 
 
 class Op(NamedTuple):
@@ -68,17 +68,20 @@ class Op(NamedTuple):
 
 
 class _Any:
-    """A value that is unknown, because its client was told only the revision. It fits every value."""
+    """A wildcard for a value that is unknown because the client saw only the revision."""
 
 
 ANY = _Any()
-PRESENT = -1  # some revision that nobody was told
+PRESENT = -1  # some revision that no client saw
 
 
 @dataclass(slots=True, eq=False)
 class Step:
-    """An operation as the search sees it. A change makes the key `value` (None: absent) at `revision` (None: unknown
-    outcome), if it was at revision `needs` (None: at any; PRESENT: not absent). A look saw `value` at `revision`."""
+    """An operation on one key, as the search sees it: a change or a read.
+
+    A change sets the key to `value` (None: absent) at `revision` (None: unknown outcome), if it was at revision `needs`
+    (None: any; PRESENT: not absent). A read saw `value` at `revision`.
+    """
 
     number: int
     source: Op
@@ -91,7 +94,7 @@ class Step:
     returned: float
 
     def allows(self, revision: int) -> bool:
-        """Whether a change can be made at that revision of its key."""
+        """Return whether this change can apply while its key is at `revision`."""
         return self.needs is None or self.needs == revision or (self.needs == PRESENT and revision != 0)
 
     def saw(self, revision: int, value: Any) -> bool:
@@ -99,9 +102,9 @@ class Step:
 
 
 class Configuration(NamedTuple):
-    """What may be so: the key's state, and which of the operations that still wait for their return are done."""
+    """A possible state of the search: the key's state, and which pending operations have taken effect."""
 
-    passed: int  # revisions that were told to anybody and are reached
+    passed: int  # how many of Search.revisions have been reached
     revision: int
     value: Any
     done: frozenset[int]  # of known outcome
@@ -109,7 +112,7 @@ class Configuration(NamedTuple):
 
 
 class Mismatch(NamedTuple):
-    """The operation at whose return no configuration was left, or whose revision contradicts another's."""
+    """A violation: an operation that no configuration explains, or whose revision contradicts another's."""
 
     step: Step
     why: str
@@ -120,7 +123,10 @@ class Mismatch(NamedTuple):
 
 
 def _step(number: int, op: Op) -> Step | None:
-    """None for a read without an answer, which proves nothing. Raises ValueError for what no client can have seen."""
+    """Convert an operation to a Step, or to None for a read without a reply, which proves nothing.
+
+    Raises ValueError for a malformed operation.
+    """
 
     def made(change: bool, revision: int | None, value: Any, needs: int | None = None) -> Step:
         known = op.result is not None
@@ -151,7 +157,7 @@ def _step(number: int, op: Op) -> Step | None:
 
 
 def _steps(number: int, op: Op) -> list[Step]:
-    """One for each key that a transaction writes, of the same source."""
+    """Convert an operation to steps. A transaction gives one for each key, all with the same source."""
     if op.op != "txn":
         return [step] if (step := _step(number, op)) else []
     found = []
@@ -164,7 +170,7 @@ def _steps(number: int, op: Op) -> list[Step]:
 
 
 def _transactions(steps: Iterable[Step]) -> dict[int | None, list[set[Any]]]:
-    """The keys of each transaction, by its revision. Under None are those of unknown outcome."""
+    """Return the key sets of the transactions by revision; those of unknown outcome are under None."""
     found: dict[int | None, list[set[Any]]] = defaultdict(list)
     for op in {id(step.source): step.source for step in steps if step.source.op == "txn"}.values():
         found[op.result].append({key for key, _ in op.argument})
@@ -172,11 +178,11 @@ def _transactions(steps: Iterable[Step]) -> dict[int | None, list[set[Any]]]:
 
 
 def _narrow(steps: list[Step]) -> Mismatch | None:
-    """Moves each step into the time that the revisions of all keys together leave it; or says which two contradict.
+    """Narrow each step's time interval using the revision order across all keys, or return a contradiction.
 
-    A change was made before every change with a later revision, so at the latest when anybody had been told of one,
-    and not before any with an earlier revision was invoked. Where it was a write of unknown outcome, a look is added,
-    as by somebody who saw it just then.
+    A change precedes every change with a later revision. So it took effect before any client saw a later revision, and
+    after every change with an earlier revision was invoked. For a revision made by a write of unknown outcome, a
+    synthetic read is added in that interval.
     """
     owner: dict[int, Step] = {}
     told: dict[int, Step] = {}  # by revision: the first that returned and knew of it
@@ -215,8 +221,10 @@ def _narrow(steps: list[Step]) -> Mismatch | None:
                 step.returned = min(step.returned, until[step.revision])
     for revision in [revision for revision in revisions if revision not in owner]:
         seen = told[revision]
-        looked = Step(-revision, seen.source, seen.key, False, revision, ANY, None, begun[revision], until[revision])
-        steps.append(looked)
+        synthetic_read = Step(
+            -revision, seen.source, seen.key, False, revision, ANY, None, begun[revision], until[revision]
+        )
+        steps.append(synthetic_read)
     return None
 
 
@@ -224,14 +232,14 @@ def _narrow(steps: list[Step]) -> Mismatch | None:
 
 
 class Search:
-    """All configurations that may be so, from event to event."""
+    """The search for one key, which tracks all possible configurations from event to event."""
 
     def __init__(self, steps: Sequence[Step]) -> None:
         self.steps = steps
         self.owner = {s.revision: s for s in steps if s.change and s.revision is not None}
         told = {s.revision for s in steps if s.revision and s.revision > 0}
         told |= {s.needs for s in steps if s.needs and s.needs > 0 and s.revision is not None}
-        # What only a compare of unknown outcome expects may have been, or not.
+        # A revision that only a compare of unknown outcome expects may or may not have existed.
         guessed = {s.needs for s in steps if s.needs and s.needs > 0} - told
         self.revisions: list[int] = sorted(told | guessed)
         self.told = told
@@ -239,10 +247,13 @@ class Search:
         self.values |= {revision: s.value for revision, s in self.owner.items()}
         self._known: dict[int, Step] = {}  # changes invoked and not returned, by revision
         self._unknown: dict[Any, list[Step]] = defaultdict(list)  # by what they write
-        self._looks: dict[int | None, dict[int, Step]] = defaultdict(dict)  # by the revision they saw
+        self._reads: dict[int | None, dict[int, Step]] = defaultdict(dict)  # by the revision they saw
 
     def run(self, starts: Iterable[Configuration] = ()) -> Step | None:
-        """The first step at whose return nothing is left. The key is absent at first, or as any of `starts` says."""
+        """Return the first step at whose return no configuration is left, or None.
+
+        The search begins with any of `starts`, or by default with the key absent.
+        """
         events = [(s.invoked, 0, s.number, s) for s in self.steps]
         events += [(s.returned, 1, s.number, s) for s in self.steps if s.returned < inf]
         events.sort(key=lambda event: event[:3])
@@ -266,7 +277,7 @@ class Search:
 
     def _invoke(self, step: Step) -> None:
         if not step.change:
-            self._looks[step.revision][step.number] = step
+            self._reads[step.revision][step.number] = step
         elif step.revision is None:
             self._unknown[step.value].append(step)
         else:
@@ -276,10 +287,10 @@ class Search:
         if step.change:
             self._known.pop(step.revision, None)  # type: ignore[arg-type]  # what returns has one
         else:
-            del self._looks[step.revision][step.number]
+            del self._reads[step.revision][step.number]
 
     def _reach(self, start: Configuration, step: Step) -> set[Configuration]:
-        """Every configuration in which `step` was the last to be done."""
+        """Return every configuration reachable from `start` in which `step` has just taken effect."""
         found: set[Configuration] = set()
         seen, ahead = {start}, [start]
         while ahead:
@@ -299,8 +310,11 @@ class Search:
             raise Undecided(f"more than {CONFIGURATIONS_MAX} orders are possible at: {step.source}")
 
     def _moves(self, c: Configuration) -> Iterator[Configuration]:
-        """One change more. Looks are no moves: they are done as soon as the state is what they saw, which costs nobody
-        anything. A change of unknown outcome is made only where somebody could tell."""
+        """Yield the configurations that one more change leads to.
+
+        Reads are not moves: they take effect as soon as the state matches, which rules nothing out. A change of unknown
+        outcome is applied only where it could be observed.
+        """
         for at in range(c.passed, len(self.revisions)):
             revision = self.revisions[at]
             change = self.owner.get(revision)
@@ -323,7 +337,7 @@ class Search:
                 yield self._settled(c.passed, 0, None, c.done, c.used | {u.number})
 
     def _waiting(self, c: Configuration, value: Any) -> Iterator[Step]:
-        """Changes of unknown outcome that may yet write that value. Of those that do the same, one is enough."""
+        """Yield the unused changes of unknown outcome that could write `value`, skipping equivalent ones."""
         for of_value in [value] if value is not ANY else [value for value in self._unknown if value is not None]:
             seen = set()
             for u in self._unknown.get(of_value, ()):
@@ -334,13 +348,13 @@ class Search:
     def _settled(
         self, passed: int, revision: int, value: Any, done: frozenset[int], used: frozenset[int]
     ) -> Configuration:
-        looks = self._looks.get(revision)
-        if looks:
-            done = done.union(number for number, look in looks.items() if look.saw(revision, value))
+        reads = self._reads.get(revision)
+        if reads:
+            done = done.union(number for number, pending_read in reads.items() if pending_read.saw(revision, value))
         return Configuration(passed, revision, value, done, used)
 
     def anything(self, steps: Sequence[Step], since: float) -> Iterator[Configuration]:
-        """Every state that the key may have had at `since`, in whatever order `steps` before were done."""
+        """Yield every state that the key may have had at `since`, for any order of the earlier `steps`."""
         made = {s.revision for s in steps if s.change and s.revision is not None and s.invoked <= since}
         might = [s.value for s in steps if s.change and s.revision is None and s.invoked <= since]
         for passed in range(len(self.revisions) + 1):
@@ -359,24 +373,26 @@ class Search:
 
 
 def _least(found: set[Configuration]) -> set[Configuration]:
-    """Leaves out each configuration that equals another one but has used up more writes of unknown outcome."""
+    """Drop each configuration that equals another one except for using more writes of unknown outcome."""
     groups: dict[tuple[Any, ...], list[Configuration]] = defaultdict(list)
     for c in found:
         groups[c[:4]].append(c)
     return {c for group in groups.values() for c in group if len(group) == 1 or not any(o.used < c.used for o in group)}
 
 
-# --- What is told of a violation ---
+# --- Reporting a violation ---
 
 
 def _between(steps: Sequence[Step], since: float, end: Step) -> list[Step]:
-    """What may have been done after `since` and up to the return of `end`. Looks under way at `since` are left out,
-    since anything before may have satisfied them."""
+    """Return the steps that may have taken effect between `since` and the return of `end`.
+
+    Reads in flight at `since` are omitted, because any earlier state may have satisfied them.
+    """
     return [s for s in steps if s.returned >= since and s.invoked <= end.returned and (s.change or s.invoked > since)]
 
 
 def _impossible(window: Sequence[Step], steps: Sequence[Step], since: float) -> bool:
-    """Whether the window cannot be so, whatever state `steps` before it had led to."""
+    """Return whether the window is not linearizable from any state that the earlier `steps` could produce."""
     search = Search(window)
     try:
         return search.run(search.anything(steps, since)) is not None
@@ -385,7 +401,7 @@ def _impossible(window: Sequence[Step], steps: Sequence[Step], since: float) -> 
 
 
 def _window(steps: Sequence[Step], end: Step) -> list[Step]:
-    """The operations of the shortest time that ends with the return of `end` and that no state before can explain."""
+    """Return the shortest window up to the return of `end` that no earlier state can explain."""
     times = [-inf, *sorted({s.invoked for s in steps if s.invoked <= end.returned})]
 
     def possible(since: float) -> bool:
@@ -400,20 +416,20 @@ def _window(steps: Sequence[Step], end: Step) -> list[Step]:
 
 
 def _thinned(window: list[Step], steps: Sequence[Step], since: float) -> list[Step]:
-    """The window without the looks that it does not need. Tries to leave out many at once, then fewer and fewer."""
-    looks = [s for s in window if not s.change]
-    size, tries = len(looks), 0
+    """Remove the reads that the violation does not need, trying large groups first and then smaller ones."""
+    reads = [s for s in window if not s.change]
+    size, tries = len(reads), 0
     while size and tries < THIN_TRIES_MAX:
-        for at in range(0, len(looks), size):
-            without, tries = set(looks[at : at + size]), tries + 1
+        for at in range(0, len(reads), size):
+            without, tries = set(reads[at : at + size]), tries + 1
             if _impossible(fewer := [s for s in window if s not in without], steps, since):
                 window = fewer
-        looks = [s for s in window if not s.change]
+        reads = [s for s in window if not s.change]
         size //= 2
     return window
 
 
-def _told(mismatch: Mismatch, window: Iterable[Step]) -> str:
+def _describe(mismatch: Mismatch, window: Iterable[Step]) -> str:
     ops = sorted({id(step.source): step.source for step in window}.values(), key=lambda op: op.invoked)
     told = [f"key {mismatch.step.key!r}: {mismatch.why}", *map(str, ops[-SHOWN_MAX:])]
     if len(ops) > SHOWN_MAX:
@@ -422,25 +438,25 @@ def _told(mismatch: Mismatch, window: Iterable[Step]) -> str:
 
 
 def check(history: Iterable[Sequence[Any]], *, whole: bool = False) -> str | None:
-    """None when the history is linearizable; else what is wrong, with the smallest window that shows it.
+    """Return None if the history is linearizable, or else a description with a minimal window of operations.
 
-    `whole`: it holds every change ever made to the store, so each revision must be somebody's.
+    Set `whole` if the history holds every change ever made to the store: each revision must then be accounted for.
     """
     steps = [step for number, op in enumerate(history) for step in _steps(number, Op(*op))]
     if mismatch := _narrow(steps) or (_counted(steps) if whole else None):
-        return _told(mismatch, [mismatch.step, *mismatch.others])
+        return _describe(mismatch, [mismatch.step, *mismatch.others])
     keys: dict[Any, list[Step]] = defaultdict(list)
     for step in steps:
         keys[step.key].append(step)
     for of_key in keys.values():
         if end := Search(of_key).run():
             why = "no order explains what was seen up to the return of " + str(end.source)
-            return _told(Mismatch(end, why), _window(of_key, end))
+            return _describe(Mismatch(end, why), _window(of_key, end))
     return None
 
 
 def _counted(steps: Sequence[Step]) -> Mismatch | None:
-    """There must not be more revisions than changes: each belongs to a known change or to one of unknown outcome."""
+    """Return a Mismatch if there are more revisions than known changes plus changes of unknown outcome."""
     told = [step for step in steps if step.revision and step.revision > 0]
     known = {step.revision for step in told if step.change}
     unknown = {id(step.source) for step in steps if step.change and step.revision is None}
@@ -455,7 +471,7 @@ def _counted(steps: Sequence[Step]) -> Mismatch | None:
 
 
 def read(path: Path) -> list[tuple[Any, ...]]:
-    """The history in a file. A torn last line is left out."""
+    """Read a history from a file, ignoring a torn last line."""
     if path.suffix == ".msgpack":
         with path.open("rb") as file:
             return [_plain(row) for row in msgpack.Unpacker(file)]
@@ -470,7 +486,7 @@ def _plain(row: list[Any]) -> tuple[Any, ...]:
 
 
 def _of_load(rows: Iterable[list[Any]]) -> Iterator[tuple[Any, ...]]:
-    """What tests/support/load.py writes; its final state counts as read by somebody after the end."""
+    """Convert the records of tests/support/load.py to operations. The final state counts as reads after the end."""
     keys: dict[str, tuple[str | None, int]] = {}
     end, final = 0.0, False
     for row in rows:

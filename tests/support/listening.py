@@ -1,4 +1,4 @@
-"""A gateway's listeners in the test's own process, in front of a state without daemons."""
+"""Run a gateway's listeners in the test's own process, backed by a state without daemons."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def free_port() -> int:
 
 
 def visit(client: Callable[[int], Any], **options: Any) -> Any:
-    """Starts a gateway, and returns what `client`, which gets the port, has found."""
+    """Start a gateway, call `client` with its port in a thread, and return the result."""
     port = free_port()
     given = vars(gateway_options().parse_args(["--daemons="])) | {"port": port, "addresses": LOOPBACK, **options}
 

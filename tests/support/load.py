@@ -1,9 +1,9 @@
-"""Writes and reads so that every lost, repeated or late answer shows. tests/support/history.py then checks the record.
+"""Generate a load that exposes lost writes, duplicated writes and stale reads. tests/support/history.py checks it.
 
     python tests/support/load.py --endpoints host:port,… --seconds 600 --writers 4 --readers 2 --out load.jsonl
     python tests/support/load.py --check load.jsonl …
 
-Each writer waits for an answer before it sends the next write. It alternates between two kinds:
+Each writer waits for a reply before it sends the next write. It alternates between two kinds:
   - A key that was never written before, by put or by cas from "absent". In the end each acknowledged key must be
     there, with its value, at exactly the acknowledged revision. A later revision means that it was written again.
   - Its own counter, by cas from the revision acknowledged last. Nobody else writes this key. So if the cas fails, a
@@ -19,7 +19,7 @@ The load begins and ends with a mark, a write of its own. Between the revisions 
 one revision for each change. That shows repeated writes which the keys alone would hide.
 
 After a write of unknown outcome the writer first closes its session. From then on the write has taken effect or never
-will, and the checker looks which. Every answer goes to the file at once.
+will, and the checker determines which. Every reply is written to the file at once.
 
 The load may start before the cluster does. SIGTERM or SIGINT ends it early, with the final checks; a second signal ends
 it at once. Exit codes: 0 all is well; 1 something was lost, repeated, late or otherwise wrong; 3 the final state could
@@ -72,7 +72,7 @@ __all__ = [
 
 PROBE_EVERY_S = 0.025  # this load measures failovers, so it looks for a new primary more often than a client does
 FLUSH_EVERY_S = 0.1
-DRAIN_S = 30.0  # for the last answers; requests without one are then of unknown outcome
+DRAIN_S = 30.0  # wait for the last replies; requests without one then have an unknown outcome
 FINAL_S = 120.0  # for reading the final state
 READ_TIMEOUT_S = 5.0
 BLOCK = 1000  # keys that are read at once at the end
@@ -95,8 +95,8 @@ class Writer:
         self.turn = 0
         self.revision: int | None = 0
         self.next_start = 0.0
-        self.step = "idle"  # or write; after a write of unknown outcome close (the session), then look (at the counter)
-        # The request under way: key, value, start, expected revision, whether it is for the counter.
+        self.step = "idle"  # or "write"; after an unknown outcome "close" (the session), then "look" (read the counter)
+        # The request in flight: key, value, start, expected revision, whether it is for the counter.
         self.current: tuple[str, str, float, int | None, bool] = ("", "", 0.0, None, False)
 
     def go(self, now: float) -> None:
@@ -125,12 +125,12 @@ class Writer:
         self.step = "close"
 
     def _fence(self, now: float) -> None:
-        """Closes the session. After that the write of unknown outcome has taken effect, or never will."""
+        """Close the session, so that the write of unknown outcome has either taken effect or never will."""
         self.step = "close"
         if not self.client.finish(now, self.load.timeout_s):
-            self._look(now)
+            self._read_counter(now)
 
-    def _look(self, now: float) -> None:
+    def _read_counter(self, now: float) -> None:
         self.step = "look"
         self.current = (self.counter, "", now, None, True)
         self.client.submit(Request("r", "get", (self.counter.encode(),)), now, self.load.timeout_s)
@@ -139,7 +139,7 @@ class Writer:
         step, self.step = self.step, "idle"
         if step == "close":
             if not outcome.error:
-                self._look(now)
+                self._read_counter(now)
         elif step == "look":
             if not outcome.error:
                 value, self.revision = _row(outcome.value)
@@ -205,7 +205,7 @@ class Contender:
         self.next_start = 0.0
         self.idle = True
         self.seen: dict[str, tuple[str | None, int]] = {}  # by key: what the last get found, until a cas uses it
-        # The request under way: operation, key, value, expected revision, start.
+        # The request in flight: operation, key, value, expected revision, start.
         self.current: tuple[str, str, str | None, int, float] = ("", "", None, 0, 0.0)
 
     def go(self, now: float) -> None:
@@ -233,7 +233,7 @@ class Contender:
         self.idle, self.current = False, ("close", "", None, 0, 0.0)
 
     def _choose(self, key: str) -> str:
-        """After a get mostly a cas from what it found. Numbers are only read and added to."""
+        """Choose the next operation: usually a cas after a get. Numbers are only read and incremented."""
         if key in self.seen and random.random() < CAS_AFTER_GET:
             return "cas"
         return "get" if key.endswith(NUMBER) else random.choice(OPERATIONS)
@@ -286,7 +286,7 @@ class Load:
         self.out.write(json.dumps([kind, *item]) + "\n")
 
     def run(self) -> bool:
-        """Returns False if the final state could not be read."""
+        """Run the load, and return whether the final state could be read."""
         try:
             with Client(self.endpoints, timeout_s=1.0, key_file=self.key_file) as client:
                 first = self._mark(client, "first", time.monotonic() + self.options.seconds)
@@ -299,7 +299,7 @@ class Load:
             return self._finish(client, first)
 
     def _mark(self, client: Client, name: str, deadline: float) -> int:
-        """Writes a mark, and returns its revision, or 0 if no write was acknowledged in time.
+        """Write a marker key, and return its revision, or 0 if no write was acknowledged in time.
 
         If an attempt's outcome is unknown, the client closes its session before the next one. So whatever the attempt
         did comes before the mark.
@@ -324,7 +324,7 @@ class Load:
             now = time.monotonic()
 
     def _settle(self) -> None:
-        """Waits for the last answers, then closes all sessions. After that no write can take effect any more."""
+        """Wait for the last replies, then close all sessions, so that no write can take effect any more."""
         deadline = time.monotonic() + DRAIN_S
         while not all(actor.idle for actor in self.actors) and time.monotonic() < deadline:
             self._round(0.01)
@@ -359,8 +359,10 @@ class Load:
             for key in self.contended:
                 start = time.monotonic()
                 value, revision = _row(client.get(key.encode()))
-                look = Touch(f"{self.name}/{LAST_LOOK}", "get", key, value, 0, "ack", revision, start, time.monotonic())
-                self.record("x", look)
+                final_read = Touch(
+                    f"{self.name}/{LAST_LOOK}", "get", key, value, 0, "ack", revision, start, time.monotonic()
+                )
+                self.record("x", final_read)
             for key, value, revision in self._rows(client):
                 self.out.write(json.dumps(["state", key, value, revision]) + "\n")
         except FoodError as error:
@@ -382,7 +384,7 @@ class Load:
 
 
 def contended_keys(name: str, count: int) -> list[str]:
-    """The keys that all contenders share. Every fourth holds a number."""
+    """Return the keys that all contenders share. Every fourth holds a number."""
     return [f"{name}/k{number:03d}{'' if number % 4 else NUMBER}" for number in range(count)]
 
 
@@ -419,7 +421,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _judge(paths: Sequence[str]) -> int:
-    """Prints the report on one load, or on several that ran on one cluster at the same time."""
+    """Print the report for one load, or for several concurrent ones, and return the exit code."""
     found = [read_history(path) for path in paths]
     final = Final()
     for path, (_, rest) in zip(paths, found, strict=True):

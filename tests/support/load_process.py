@@ -1,4 +1,4 @@
-"""tests/support/load.py as a process beside the test, and the judgement on what its clients saw."""
+"""Run tests/support/load.py as a subprocess of a test, and check its history."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
 
 class Load:
-    """Writes and reads until `judge`."""
+    """A load process that writes and reads until `judge` is called."""
 
     def __init__(self, cluster: Cluster):
         self.out = cluster.directory / "load.jsonl"
@@ -45,23 +45,23 @@ class Load:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Nothing new is asked meanwhile, so that nodes can be compared."""
+        """Suspend the load, so that the nodes' states can be compared."""
         self.process.send_signal(signal.SIGSTOP)
         yield
         self.process.send_signal(signal.SIGCONT)
 
     def _done(self) -> int:
-        """Acknowledged writes, but at most four for each read."""
+        """Return the number of acknowledged writes, capped at four per read."""
         kinds = Counter(line[2] for line in self.out.read_text().splitlines() if '"ack"' in line)
         return min(kinds["w"], 4 * kinds["r"])
 
     def goes_on(self, writes: int = 50) -> None:
-        """Returns when so many more writes were acknowledged, and some reads."""
+        """Wait until this many more writes, and some reads, are acknowledged."""
         wanted = self._done() + writes
         eventually("the load goes on", lambda: self._done() >= wanted)
 
     def judge(self) -> None:
-        """Ends it, once it has gone on after all that happened."""
+        """Wait for further progress, stop the load, and assert that its history is clean."""
         self.goes_on()
         self.process.send_signal(signal.SIGTERM)
         output, _ = self.process.communicate(timeout=2 * HANG_TIMEOUT_S)

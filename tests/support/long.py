@@ -1,6 +1,6 @@
-"""How deep this run goes: FOOD_LONG is `no`, `yes` (tests/run --long) or `release` (tests/run --release).
+"""The depth of this test run: FOOD_LONG is `no`, `yes` (tests/run --long) or `release` (tests/run --release).
 
-Apart from marks.py, because tests/cluster/soak has no pytest.
+This is separate from marks.py, because tests/cluster/soak runs without pytest.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ RELEASE = DEPTH == "release"
 
 
 def size(plain: T, long: T, release: T) -> T:
-    """The one for this run."""
+    """Return the argument that matches this run's depth."""
     return (plain, long, release)[DEPTHS.index(DEPTH)]
 
 
 def commit_seed() -> int:
-    """The commit's first six digits; 0 outside a repository."""
+    """Return the first six hex digits of the current commit as a number, or 0 outside a repository."""
     try:
         done = subprocess.run(["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=True)
     except (OSError, subprocess.CalledProcessError):
@@ -35,5 +35,5 @@ def commit_seed() -> int:
     return int(done.stdout[:6], 16)
 
 
-# The plain run always tries the same, so that it fails for the change at hand. The others try something new each time.
+# The plain run uses a fixed seed, so that failures come from the change at hand. Deeper runs vary it by commit.
 SEED = int(os.environ.get("FOOD_SEED") or (commit_seed() if LONG else 0))

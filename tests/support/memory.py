@@ -1,4 +1,4 @@
-"""How much memory another process takes."""
+"""Measure and limit the memory of another process."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ def mib(pid: int, field: str = "VmRSS") -> float:
 
 
 class Growth:
-    """By how much the process's peak lies above what it had when this was made."""
+    """Measures how far a process's peak RSS has risen above its RSS when this object was created."""
 
     def __init__(self, pid: int):
         self._pid = pid
-        Path(f"/proc/{pid}/clear_refs").write_text("5")  # the peak begins anew
+        Path(f"/proc/{pid}/clear_refs").write_text("5")  # reset the peak
         self._before = mib(pid)
 
     @property
@@ -28,6 +28,6 @@ class Growth:
 
 
 def limited(limit_mib: int, module: str = "food.daemon") -> list[str]:
-    """Python's arguments for running the module under a limit on its data."""
+    """Return Python's arguments for running the module with a limit on its data segment."""
     limit = f"resource.setrlimit(resource.RLIMIT_DATA, ({limit_mib * MIB},) * 2)"
     return ["-c", f"import resource, runpy; {limit}; runpy.run_module({module!r}, run_name='__main__')"]

@@ -1,4 +1,4 @@
-"""Configurations for `foodctl doctor`: what an operator types after the recipes, and what the doctor must find then.
+"""Test cases for `foodctl doctor`: commands that an operator types after the recipes, and the expected findings.
 
 misconfigurations.xml has what pcs made of each, so that quick tests need no pcs. tests/cluster/test_doctor_with_pcs.py
 compares it with what pcs makes, or writes it anew if FOOD_RECORD=yes, and runs the commands that the doctor prints.
@@ -215,7 +215,7 @@ CASES = {
 
 
 def filled_in(command: str) -> str:
-    """The words in capitals, for the lab's fence agent."""
+    """Replace a command's uppercase placeholders with values for the lab's fence agent."""
     words = {"NAME": "power", "AGENT": "fence_lab", "OPTIONS": "", "OPTION": "pcmk_host_check", "VALUE": "static-list"}
     return re.sub(r"\b[A-Z]+\b", lambda word: words.get(word[0], word[0]), command)
 
@@ -235,9 +235,9 @@ def recorded(name: str) -> ElementTree.Element:
 def facts_of(
     cib: ElementTree.Element, nodes: int = 2, *, forecast: bool = False, members: Sequence[str] = (), **quorum: str
 ) -> Facts:
-    """With Corosync as `pcs cluster setup` leaves it, but for `quorum`, and with daemons of one version.
+    """Return the doctor's facts for a CIB, with daemons that all run one version.
 
-    A forecast takes half a second.
+    Corosync has the defaults of `pcs cluster setup`, overridden by `quorum`. A forecast takes half a second.
     """
     names, read = [f"n{number}" for number in range(1, nodes + 1)], Cib(cib)
     keys = {f"nodelist.node.{place}.name": name for place, name in enumerate(names)} | {"nodelist.local_node_pos": "0"}

@@ -1,4 +1,4 @@
-"""A food with one operation more, as the next version may have. Run as a program, this is its daemon."""
+"""Simulate a future version of food that has one more operation. Run as a program, this is its daemon."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NEXT = commands.LOG_VERSION + 1
 
 @contextmanager
 def with_replace() -> Iterator[None]:
-    """`replace` does the same as `put`."""
+    """Temporarily add the operation `replace`, which does the same as `put`."""
     original = State._execute_other
 
     def execute(self: State, index: int, op: str, args: list[Any]) -> Result:

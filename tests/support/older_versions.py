@@ -11,12 +11,12 @@ from support.paths import ROOT
 
 
 def source_tree(commit: str, tree: Path) -> Path:
-    """Unpacks the food of that commit into the directory `tree`."""
+    """Unpack a commit's food package into the directory `tree`."""
     return checkout(commit, tree, "food", ":(glob)tests/**/small_limits.py")
 
 
 def checkout(commit: str, tree: Path, *paths: str) -> Path:
-    """Unpacks these paths of the commit, or else all."""
+    """Unpack the given paths of a commit (default: all) into `tree`."""
     argv = ["git", "-c", f"safe.directory={ROOT}", "-c", "tar.umask=022", "archive", commit, *paths]
     done = subprocess.run(argv, cwd=ROOT, capture_output=True, check=False)
     if done.returncode:
@@ -30,7 +30,7 @@ def checkout(commit: str, tree: Path, *paths: str) -> Path:
 
 
 def install(node: Node, tree: Path) -> None:
-    """From its next start on, the node runs the daemon of that source tree."""
+    """Make the node run the daemon of that source tree from its next start."""
     node.program = ["-P", "-m", "food.daemon"]  # -P: the current directory's food is today's
     node.environment = {"PYTHONPATH": str(tree)}
     proof = tree / "food" / "core" / "proof.py"

@@ -1,4 +1,4 @@
-"""The gateway's daemons in virtual time, with failovers and partitions."""
+"""Fake daemons for a gateway, in virtual time, with simulated failovers and partitions."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import NO_LEADER, TIMED_OUT, EtcdError
 from food.shared.codec import pack
 
-ISOLATION_S = 1.5  # then a daemon says that another one is silent
+ISOLATION_S = 1.5  # after this long, a daemon reports a peer as unresponsive
 FAILOVER, CUT_OFF = "the primary has died", "this node reaches no other"
 
 
 class Outages(StateDaemons):
-    """This node is n2, and n1 is the primary. `write_elsewhere` is a client of another gateway."""
+    """Fake daemons as seen from n2, with n1 as primary. `write_elsewhere` acts as a client of another gateway."""
 
     write_elsewhere = StateDaemons.write
 
@@ -96,7 +96,7 @@ class Outages(StateDaemons):
 
 
 def in_virtual_time(members, test):
-    """Runs `test(api, daemons)` beside a gateway's own tasks."""
+    """Run `test(api, daemons)` in virtual time, alongside a gateway's background tasks."""
 
     async def run():
         state = Outages(members)

@@ -1,4 +1,4 @@
-"""The daemon that ships, cut off from its peers while the file `cut` is in its data directory."""
+"""The real daemon, partitioned from its peers while the file `cut` exists in its data directory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A process and all below it, as /proc shows them."""
+"""Read a process tree and its CPU times from /proc."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ PARENT, TIMES = 1, slice(11, 15)
 
 
 def descendants(top: int) -> dict[int, float]:
-    """Each one's processor seconds, with those of the children that it has reaped. Includes `top`."""
+    """Return the CPU seconds of `top` and each descendant by PID, including their reaped children."""
     children: dict[int, list[int]] = defaultdict(list)
     used_s = {}
     for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):

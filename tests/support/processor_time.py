@@ -1,6 +1,6 @@
-"""Processor time: how much of it a busy machine had to give to a test, and a limit for tests that only compute.
+"""Measure the machine's CPU load during a test, and limit the CPU time of CPU-bound tests.
 
-A limit on the clock would fail such a test when the machine does other work.
+A wall-clock limit would fail such a test when the machine is busy with other work.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ LIMIT_CLOCK = -8
 
 
 class ProcessorTime:
-    """Counts from when it is made; its text says what happened since."""
+    """Measures elapsed time and CPU load since its creation. str() gives a summary."""
 
     def __init__(self) -> None:
         self._began_s = time.monotonic()
@@ -34,7 +34,7 @@ class ProcessorTime:
 
     @property
     def waited_s(self) -> float:
-        """For how long some process has had to wait for a processor; 0 where the kernel does not count that."""
+        """Seconds during which some process waited for a CPU, or 0 if the kernel does not report that."""
         now_s = _waited_s()
         return 0.0 if now_s is None or self._waited_s is None else now_s - self._waited_s
 
@@ -49,14 +49,14 @@ class ProcessorTime:
 
 
 def _busy_s() -> float:
-    """Of all processors together. What a hypervisor gave to other machines counts as busy: it was not ours."""
+    """Return the busy seconds of all CPUs together. Steal time counts as busy, because it was unavailable."""
     with open("/proc/stat") as file:
         columns = [int(word) for word in file.readline().split()[1:9]]
     return sum(ticks for column, ticks in enumerate(columns) if column not in IDLE) / TICKS_S
 
 
 def _waited_s() -> float | None:
-    """How long any process has waited for a processor; None where the kernel does not count that."""
+    """Return the total seconds in which some process waited for a CPU, or None if the kernel does not report that."""
     try:
         line = Path("/proc/pressure/cpu").read_text().splitlines()[0]  # some avg10=… total=MICROSECONDS
         return int(line.rpartition("total=")[2]) / 1e6
@@ -65,12 +65,12 @@ def _waited_s() -> float | None:
 
 
 class OutOfProcessorTime(Exception):
-    """A process has computed for as long as it may."""
+    """The process exceeded its CPU time limit."""
 
 
 @contextlib.contextmanager
 def limited(seconds: int) -> Iterator[None]:
-    """Raises OutOfProcessorTime in the body once this process has computed for so long.
+    """Raise OutOfProcessorTime in the body once this process has used `seconds` more of CPU time.
 
     Each process that the body starts may compute for at least as long, and is killed by SIGXCPU then.
     """

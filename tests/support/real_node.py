@@ -1,4 +1,4 @@
-"""One node with real agent, guardian and daemon; only the cluster's tools are stand-ins.
+"""A node with a real agent, guardian and daemon; only the cluster's CLI tools are fake.
 
 Corosync's list names this node only, so it forms a cluster and serves writes alone.
 """
@@ -22,7 +22,7 @@ NODES = "nodelist.local_node_pos (u32) = 0\nnodelist.node.0.name (str) = n1\nnod
 
 
 class RealNode(AgentNode):
-    """An AgentNode with the daemon that ships."""
+    """An AgentNode with the real daemon."""
 
     def __init__(self, directory: Path, address: str = ADDRESS) -> None:
         super().__init__(directory)
@@ -38,12 +38,12 @@ class RealNode(AgentNode):
         return Client([str(self.run_dir / "client.sock")], timeout_s=timeout_s)
 
     def up(self, **environment: str) -> None:
-        """Starts and promotes it."""
+        """Start and promote the node."""
         assert self("start", **environment) == 0, self.errors
         assert self("promote", **environment) == 0, self.errors
 
     def report(self) -> dict[str, Any]:
-        """The daemon's status, as a client gets it."""
+        """Return the daemon's status, as a client receives it."""
         with self.client() as client:
             (answer,) = client.status().answers.values()
         assert answer
@@ -61,7 +61,7 @@ class RealNode(AgentNode):
         super().close()
 
     def processes(self) -> list[int]:
-        """Every process of this node, whether it holds a lock or not."""
+        """Return the PIDs of all of this node's processes, whether or not they hold a lock."""
         mark = f"FOOD_RUN_DIR={self.environment['FOOD_RUN_DIR']}".encode()
         found = []
         for entry in Path("/proc").iterdir():
@@ -72,6 +72,6 @@ class RealNode(AgentNode):
         return found
 
     def gateway(self) -> int:
-        """The process that serves clients of etcd."""
+        """Return the PID of the etcd gateway."""
         (pid,) = (pid for pid in self.processes() if b"food.gateway" in Path(f"/proc/{pid}/cmdline").read_bytes())
         return pid

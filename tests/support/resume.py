@@ -1,4 +1,4 @@
-"""A plugin for pytest, by which a stage goes on where it failed or was interrupted."""
+"""A pytest plugin that resumes a failed or interrupted stage by skipping the tests that passed."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ import pytest
 
 
 class Resume:
-    """`path` lists the tests that have passed, with their fixtures' set-up and teardown.
+    """Records in `path` the tests that passed, including setup and teardown, and deselects them next time.
 
-    Beside it, NAME.failed has each failure at once. pytest shows them only at its end, which may be an hour away.
+    Failures are written to NAME.failed immediately, because pytest shows them only at the end, up to an hour later.
     """
 
     def __init__(self, path: Path, writes: bool) -> None:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-# With processes of its own: a user can only be deleted if no process on the machine has its number.
+# A private PID namespace is needed because a user cannot be deleted while any visible process has its UID.
 NAMESPACES = ("unshare", "--mount", "--propagation", "private", "--pid", "--fork", "--kill-child", "--mount-proc")
 HANGS_S = 500  # dpkg alone may take minutes on a busy machine
 
 
 def in_scratch(directory: Path, script: str) -> subprocess.CompletedProcess[str]:
-    """Runs a shell script that sees copies of /usr, /etc and /var/lib without food, and empty /var/log and /run."""
+    """Run a shell script that sees copies of /usr, /etc and /var/lib without food, and empty /var/log and /run."""
     lines = ["set -e"]
     for top in ("usr", "etc", "var/lib"):
         upper, work = directory / "upper" / top, directory / "work" / top

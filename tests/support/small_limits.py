@@ -1,4 +1,4 @@
-"""The daemon with limits so small that a test reaches them: it compacts early, and sends snapshots in many pieces."""
+"""The daemon with limits small enough for tests to reach: it compacts early, and sends snapshots in many chunks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ food.core.snapshot.CHUNK_BYTES_MAX = 2_000
 food.daemon.storage.database.CHECKPOINT_BYTES = 256 * 1024
 if pace := os.environ.get("PACE_BYTES_PER_MS"):
     food.core.throttle.BYTES_PER_MS, food.core.throttle.SPEEDUP_MAX = int(pace), 1
-    food.core.throttle.BURST_BYTES = food.core.snapshot.CHUNK_BYTES_MAX  # so each piece must be waited for
+    food.core.throttle.BURST_BYTES = food.core.snapshot.CHUNK_BYTES_MAX  # so that every chunk is throttled
 if idle := os.environ.get("EXPORT_IDLE_MS"):
     food.core.state.exports.IDLE_MS = int(idle)
 

@@ -1,4 +1,4 @@
-"""Other people's stacks of gRPC and HTTP, as clients of food or etcd, and as proxies before them."""
+"""Third-party gRPC and HTTP implementations, used as clients of food or etcd, and as proxies in front of them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ WAIT_S = int(HANG_TIMEOUT_S)
 
 
 class Route(NamedTuple):
-    """The way to a server."""
+    """The endpoints and TLS settings for reaching a server."""
 
     http1: str  # HOST:PORT
     http2: str
@@ -32,7 +32,7 @@ class Route(NamedTuple):
         return f"{'https' if self.certificates else 'http'}://{endpoint}{path}"
 
     def files(self):
-        """The authority, the client's key, and its certificate."""
+        """Return the paths of the CA certificate, the client key and the client certificate, or [] without TLS."""
         return [f"{self.certificates}/{name}" for name in ("ca.pem", "client.key", "client.pem") if self.certificates]
 
 
@@ -44,7 +44,7 @@ def run(*argv, check=True, **options):
 
 @contextlib.contextmanager
 def server(argv, directory, *endpoints):
-    """Runs in this directory, and listens at these endpoints."""
+    """Run a server in `directory`, and yield its process once it listens on all endpoints."""
     with (directory / f"{Path(argv[0]).name}.log").open("a") as log:
         process = subprocess.Popen([*map(str, argv)], cwd=directory, stdout=log, stderr=log)
 
@@ -100,7 +100,10 @@ defaults
 
 @contextlib.contextmanager
 def nginx(directory, host, behind):
-    """gRPC goes on as gRPC. JSON goes on as HTTP/1.0, nginx's default, or as 1.1 if it came by HTTP/2."""
+    """Run nginx as a proxy, and yield its Route.
+
+    gRPC is forwarded as gRPC. JSON is forwarded as HTTP/1.0, nginx's default, or as 1.1 if it arrived over HTTP/2.
+    """
     route = Route(f"{host}:23801", f"{host}:23802")
     (directory / "nginx.conf").write_text(NGINX.format(route=route, behind=behind.http1))
     with server(["/usr/sbin/nginx", "-e", "stderr", "-p", directory, "-c", "nginx.conf"], directory, *route[:2]):
@@ -109,7 +112,10 @@ def nginx(directory, host, behind):
 
 @contextlib.contextmanager
 def haproxy(directory, host, behind, checks=None):
-    """It offers both versions by ALPN. `checks` are more backends, by name: their options, and their server."""
+    """Run haproxy as a proxy that offers both HTTP versions to the server by ALPN, and yield its Route.
+
+    `checks` maps the names of additional backends to their option and server.
+    """
     route = Route(f"{host}:23803", f"{host}:23803", padding=0)  # haproxy 2.6 refuses nghttp's padding
     ca, *both = behind.files()
     (directory / "both.pem").write_text("".join(Path(path).read_text() for path in both))
@@ -123,7 +129,7 @@ def haproxy(directory, host, behind, checks=None):
 
 
 def haproxy_checks(directory):
-    """The HTTP status that the last check of each backend has got."""
+    """Return the HTTP status of each backend's last health check."""
     with socket.socket(socket.AF_UNIX) as control, contextlib.chdir(directory):
         control.connect("haproxy.sock")
         control.sendall(b"show stat\n")
@@ -155,7 +161,7 @@ def curl_http2(*request):
 
 
 def nghttp(route, directory, verb, path, body, headers):
-    """With all that HTTP/2 allows: padding, priorities, small windows, and no table for the server's headers."""
+    """Send a request with nghttp, using padding, priorities, small windows and no table for response headers."""
     argv = ["nghttp", "-t", WAIT_S, f"--padding={route.padding}", "--window-bits=10", "--header-table-size=0"]
     argv += [word for pair in zip(("--key", "--cert"), route.files()[1:], strict=False) for word in pair]
     argv += [word for name, value in ({":method": verb} | headers).items() for word in ("-H", f"{name}: {value}")]

@@ -1,4 +1,4 @@
-"""The gateway's daemons without processes: the core's state and its watches, in the place of `Daemons`."""
+"""An in-process replacement for the gateway's `Daemons`, backed by the core's state and watches."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class StateDaemons:
         return cast(Daemons, self)
 
     async def write(self, op: str, *args: Any) -> Any:
-        """What was sent is executed, even if nobody waits for the answer any more."""
+        """Execute a write, even if the caller is cancelled meanwhile."""
         return await asyncio.shield(self._write(op, *args))
 
     async def _write(self, op: str, *args: Any) -> Any:
@@ -70,7 +70,7 @@ class StateDaemons:
         return self._value(self.state.query(op, sent))
 
     def start(self, request, done):
-        """Through `write` and `read`, which tests replace."""
+        """Start a request through `write` or `read`, which tests replace, and return a function that cancels it."""
 
         async def run():
             try:
@@ -133,7 +133,7 @@ def now_ms() -> int:
 
 
 def served(test: Callable[[Services, StateDaemons], Awaitable[None]]) -> Callable[[], None]:
-    """Makes a test of a coroutine that gets a gateway's services."""
+    """Wrap a coroutine function that takes a gateway's services and daemons as a synchronous test."""
 
     async def run() -> None:
         state = StateDaemons()

@@ -1,4 +1,4 @@
-"""Stores and what is saved in them, for tests of the store."""
+"""Helpers that create, fill and damage stores, for the storage tests."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def save_and_reopen(directory: Path, *saves: Save) -> Recovered:
 
 
 def applied(count: int) -> tuple[State, Save]:
-    """A founded log of `count` entries in one Save, with the state after it."""
+    """Return the state after a bootstrapped log of `count` entries, and one Save that contains both."""
     state = State()
     state.skip(1)
     log = [bootstrap_entry(), *put_entries(2, count - 1)]
@@ -60,17 +60,17 @@ def applied(count: int) -> tuple[State, Save]:
 
 
 def staged(state: State, at: Position, commit: int = 0) -> tuple[list[Save], SnapshotHeader]:
-    """Saves that stage `state`, three keys each, and the snapshot that installs it."""
+    """Return the Saves that stage `state` in chunks of three keys, and the snapshot header that installs it."""
     records = [*state.pack_records().items()]
     rows = [(key, *row.stored) for key, row in sorted(state.rows.items())]
-    pieces = [StagedChunk(at, 0, [], []), StagedChunk(at, 1, records, [])]
-    pieces += [StagedChunk(at, number, [], rows[3 * number - 6 :][:3]) for number in range(2, len(rows) // 3 + 3)]
+    chunks = [StagedChunk(at, 0, [], []), StagedChunk(at, 1, records, [])]
+    chunks += [StagedChunk(at, number, [], rows[3 * number - 6 :][:3]) for number in range(2, len(rows) // 3 + 3)]
     snapshot = SnapshotHeader(at, MEMBERS, state.numbers, len(records), len(rows))
-    return [Save(staged=[piece], commit=commit) for piece in pieces], snapshot
+    return [Save(staged=[chunk], commit=commit) for chunk in chunks], snapshot
 
 
 def corruption_of(directory: Path) -> str:
-    """Opens a store that must be called corrupt, and returns the reason."""
+    """Assert that opening the store raises StoreCorrupt, and return the message."""
     with pytest.raises(StoreCorrupt) as caught:
         Store(directory, "n1")
     return str(caught.value)
@@ -83,7 +83,7 @@ def overwrite_byte(path: Path, at: int, value: int) -> None:
 
 
 def killed_after(directory: Path, saves: int) -> None:
-    """A process saves so many times and is killed, which leaves its write-ahead log behind."""
+    """Save `saves` times in a subprocess that is then killed, leaving its write-ahead log behind."""
     program = (
         "import os, sys; from pathlib import Path; from food.daemon.storage.store import Store\n"
         "from food.core.messages import Entry, Epoch; from food.core.ready import Save\n"

@@ -1,4 +1,4 @@
-"""Changes a value in a store, and every checksum and hash with it, so that only other nodes can notice."""
+"""Change a value in a store along with its checksums and hashes, so that only other nodes can detect it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from food.daemon.storage.database import checksum
 
 
 def tamper(database: Path, key: bytes, value: bytes) -> None:
-    """Gives `key`, which must exist, another value. Nobody may have the store open."""
+    """Change the value of an existing key. The store must not be open."""
     with contextlib.closing(sqlite3.connect(database)) as db, db:
         for number, data in db.execute("SELECT number, data FROM segments ORDER BY number").fetchall():
             rows = {found: stored for found, *stored in msgpack.unpackb(data)}

@@ -1,4 +1,4 @@
-"""The checker of histories is right: about known ones, and about all tiny ones, where every order can be tried."""
+"""Test the linearizability checker on known histories, and against a brute-force search on tiny ones."""
 
 from __future__ import annotations
 
@@ -134,13 +134,13 @@ BAD: dict[str, list[Row]] = {
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_good(name: str) -> None:
+def test_linearizable_history_is_accepted(name: str) -> None:
     assert check(GOOD[name]) is None
     assert check(list(reversed(GOOD[name]))) is None
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_bad(name: str) -> None:
+def test_non_linearizable_history_is_rejected(name: str) -> None:
     wrong = check(BAD[name])
     assert wrong is not None and "key " in wrong
     assert check(list(reversed(BAD[name]))) is not None
@@ -153,7 +153,7 @@ def test_a_whole_history_accounts_for_every_revision() -> None:
     assert check([*doubled, put("b", None, 0)], whole=True) is None
 
 
-def test_nonsense_is_refused() -> None:
+def test_malformed_operation_is_refused() -> None:
     rows: list[Row] = [
         ("c", "add", "k", 1, 2, 0, 1),
         ("c", "get", "k", None, ("a", 0), 0, 1),
@@ -168,7 +168,7 @@ def test_nonsense_is_refused() -> None:
 
 
 def busy(rounds: int, clients: int = 1, keys: int = 1, lost_every: int = 0) -> list[Row]:
-    """Clients that write and read beside each other; every operation takes effect in the middle of its time."""
+    """Return a history of concurrent clients in which each operation takes effect at the middle of its interval."""
     rows: list[Row] = []
     revision = 0
     held: dict[str, tuple[str | None, int]] = {f"k{number}": (None, 0) for number in range(keys)}
@@ -192,7 +192,7 @@ def busy(rounds: int, clients: int = 1, keys: int = 1, lost_every: int = 0) -> l
 )
 @pytest.mark.processor_time(60)
 def test_long_histories_take_seconds(clients: int, keys: int) -> None:
-    """Only processor time is bounded; tests/support/linearizability.py on a real load's file shows the figure."""
+    """Only CPU time is limited. To see the real duration, run linearizability.py on a load's file."""
     count = 30_000 if keys > 1 else 10_000
     rows = busy(count // clients, clients, keys, lost_every=50)
     assert check(rows) is None
@@ -205,7 +205,7 @@ def test_long_histories_take_seconds(clients: int, keys: int) -> None:
 
 
 def test_the_window_is_small() -> None:
-    """Of a thousand operations, the stale read, the write that it misses, and hardly more."""
+    """Of a thousand operations, the report shows little more than the stale read and the write that it missed."""
     rows = [*busy(1000), put("x", 5001, 1100, 1101, key="k0"), put("y", 5002, 1102, 1103, key="k0")]
     rows += [get("y", 5002, 1104, 1105, key="k0"), get("x", 5001, 1106, 1107, key="k0")]
     wrong = check(rows)
@@ -222,11 +222,15 @@ def test_too_many_writes_of_unknown_outcome_are_reported(monkeypatch: pytest.Mon
         check(rows)
 
 
-# --- All orders tried ---
+# --- Brute-force oracle ---
 
 
 def allowed(rows: Sequence[Row]) -> bool:
-    """Tries every order of every subset of the unknown, with every revision that is named or lies between two."""
+    """Return whether a history is linearizable, by brute force.
+
+    This tries every order, every subset of the writes of unknown outcome, and every revision that is named or lies
+    between two named ones.
+    """
     named = {0}
     for _, op, _, argument, result, _, _ in rows:
         named |= {result} if isinstance(result, int) else {result[1]} if result else set()
@@ -270,7 +274,7 @@ VALUES = ("a", "b")
 
 @st.composite
 def executed(draw: st.DrawFn, keys: tuple[str, ...]) -> list[Row]:
-    """An execution as it should be, of which one result may be made wrong."""
+    """Generate a correct execution, in which one result may then be corrupted."""
     rows: list[Row] = []
     state: dict[str, tuple[str | None, int]] = {}
     revision = 0
@@ -326,7 +330,7 @@ def test_two_keys_never_refused_when_an_order_exists(rows: list[Row]) -> None:
 # --- The command line ---
 
 
-def test_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_line_checks_each_file_format(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     good, bad, packed, load = (tmp_path / name for name in ("good", "bad", "packed.msgpack", "load"))
     good.write_text("".join(json.dumps(row) + "\n" for row in GOOD["compares"]) + '["torn')
     bad.write_text("".join(json.dumps(row) + "\n" for row in BAD["stale read"]))
@@ -357,7 +361,7 @@ def test_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert linear.main([str(load)]) == 1  # an acknowledged key is not in the final state
     assert "'k': no order explains" in capsys.readouterr().out
     load.write_text("".join(json.dumps(row) + "\n" for row in [row for row in lines if "del" not in row]))
-    assert linear.main([str(load)]) == 1  # the last look found the key absent
+    assert linear.main([str(load)]) == 1  # the final read found the key absent
     assert "'x': no order explains" in capsys.readouterr().out
     assert linear.main([str(tmp_path / "nothing")]) == 2
     assert linear.main([]) == 2

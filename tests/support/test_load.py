@@ -1,4 +1,4 @@
-"""The checker finds what it is for, in made-up histories; the load finds it in a cluster that does wrong."""
+"""Test the history checker on synthetic histories, and the load generator against a faulty fake cluster."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from food.core.state.rows import Row
 
 
 def good() -> tuple[History, Final]:
-    """Marks at 1 and 7; in between two keys, and a counter written three times."""
+    """Return a correct history: markers at revisions 1 and 7, with two keys and three counter writes in between."""
     writes = [
         Write("a/0", "a/w/0", "v0", 1.0, 1.1, "ack", 2, None, False),
         Write("a/0", "a/c", "c1", 1.2, 1.3, "ack", 3, 0, True),
@@ -58,7 +58,7 @@ def counts(history: History, final: Final) -> dict[str, int]:
     return {name: number for name, number in report.items() if number and name not in ("acknowledged", "reads")}
 
 
-def test_a_good_history() -> None:
+def test_correct_history_has_no_problems() -> None:
     report = check(*good())
     assert report["acknowledged"] == 5
     assert report["reads"] == 5
@@ -143,7 +143,7 @@ BAD: dict[str, tuple[list[Change], dict[str, int]]] = {
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_a_bad_history(name: str) -> None:
+def test_each_anomaly_is_counted(name: str) -> None:
     changes, expected = BAD[name]
     history, final = good()
     for change in changes:
@@ -160,17 +160,17 @@ def test_without_a_span_other_changes_do_not_matter() -> None:
 
 
 def test_two_loads_are_checked_together() -> None:
-    """The readers of one read the counters of the other."""
+    """One load's readers read the other load's counters."""
     history, final = good()
     other = History([], [Read("b/r", "a/c", "c1", 1.95, 2.0, "ack", 3)], end=2.0)
     assert counts(merge([history, other]), final) == {"stale_reads": 1}
 
 
-# --- What many change ---
+# --- Contended keys ---
 
 
 def touched() -> tuple[History, Final]:
-    """Between marks at 1 and 7: a key put and deleted, a number that two add to; a compare that failed."""
+    """Return a correct history of contenders: a key put and deleted, two increments, and a failed compare."""
     touches = [
         Touch("a", "put", "k", "a:1", 0, "ack", 2, 1.0, 1.1),
         Touch("b", "cas", "n+", "1 b:1", 0, "ack", 3, 1.0, 1.2),
@@ -246,7 +246,7 @@ def test_write_gap_is_the_worst_writers() -> None:
 
 
 def run(cluster: FakeCluster, path: Path, during: Callable[[Load], None], **more: Any) -> dict[str, Any]:
-    """The verdict on a load that lasts until `during` returns."""
+    """Run a load until `during` returns, and return the checker's report."""
 
     def direct(load: Load) -> None:
         try:
@@ -289,7 +289,7 @@ def writes(path: Path, outcome: str = "ack") -> int:
 
 
 def wait_for_writes(path: Path, more: int) -> None:
-    """Counts instead of seconds, because a busy machine needs longer for them."""
+    """Wait for more acknowledged writes. Counting them, unlike sleeping, also works on a busy machine."""
     number = writes(path) + more
     eventually(f"{number} writes", lambda: writes(path) > number)
 
@@ -297,7 +297,7 @@ def wait_for_writes(path: Path, more: int) -> None:
 def test_a_correct_cluster_passes(tmp_path: Path) -> None:
     path, opened = tmp_path / "load", set[int]()
 
-    def trouble(load: Load) -> None:
+    def inject_faults(load: Load) -> None:
         # No fault may hit the opening of a session: a client that never learns its number cannot close it.
         sessions = [actor.client.requester.session for actor in load.changing]
         eventually("a session for everybody who writes", lambda: all(session.id for session in sessions))
@@ -310,7 +310,7 @@ def test_a_correct_cluster_passes(tmp_path: Path) -> None:
         eventually("100 reads", lambda: path.read_text().count('["r"') > 100)
 
     with FakeCluster() as cluster:
-        report = run(cluster, path, trouble)
+        report = run(cluster, path, inject_faults)
     assert report["acknowledged"] > 300
     assert report["reads"] > 100
     assert report["problems"] == []
@@ -348,7 +348,7 @@ def test_a_cluster_that_executes_retries_again_is_caught(tmp_path: Path) -> None
 
 
 def between_two_requests(cluster: FakeCluster, change: Callable[[], None]) -> None:
-    """Changes the state in the stand-in's own thread."""
+    """Call `change` in the fake cluster's thread, just before it executes the next request."""
     execute = cluster._execute
 
     def changed(kind: str, body: Any) -> Any:
@@ -391,7 +391,7 @@ def test_a_cluster_with_stale_reads_is_caught(tmp_path: Path) -> None:
     assert report["lost"] > 0, "its compare found an older revision"
 
 
-def test_it_may_start_before_the_cluster_and_be_ended_early(tmp_path: Path) -> None:
+def test_load_can_start_before_the_cluster_and_stop_early(tmp_path: Path) -> None:
     def serve(load: Load) -> None:
         eventually("it looks for a primary", lambda: cluster.probes > 10)
         cluster.promote(0)
@@ -404,7 +404,9 @@ def test_it_may_start_before_the_cluster_and_be_ended_early(tmp_path: Path) -> N
     assert report["problems"] == []
 
 
-def test_the_program(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_line_runs_a_load_and_checks_its_history(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     path, record = str(tmp_path / "load"), Load.record
 
     def record_and_stop(load: Load, *line: Any) -> None:

@@ -1,4 +1,4 @@
-"""A test that computes is limited by what it computes; one that waits is told how busy the machine was."""
+"""Test the CPU time limit, and the report of the machine's load when a wait times out."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ print(done.returncode)
 
 
 @only_long
-def test_a_process_that_it_starts_is_stopped_too() -> None:
-    """A new process starts it, because a child may compute for one second longer than its parent ever did."""
+def test_cpu_limit_also_stops_child_processes() -> None:
+    """Use a fresh parent process, because a child's limit includes all the CPU time that its parent has used."""
     argv = [sys.executable, "-c", STARTS_ANOTHER]
     done = subprocess.run(argv, cwd=ROOT / "tests", capture_output=True, text=True, check=True)
     assert int(done.stdout) < 0
@@ -56,7 +56,7 @@ def test_the_limit_is_not_passed_at_once_if_the_exact_clock_lags_behind_the_kern
     subprocess.run([sys.executable, "-c", CLOCKS_DIFFER], cwd=ROOT / "tests", check=True)
 
 
-def test_who_runs_out_of_time_is_told_how_busy_the_machine_was() -> None:
+def test_timeout_reports_the_machines_load() -> None:
     assert re.match(BUSY, str(ProcessorTime()))
     with pytest.raises(AssertionError, match=rf"it rains: gave up after 0.1 s \({BUSY}"):
         eventually("it rains", lambda: False, 0.1)

@@ -1,4 +1,4 @@
-"""A relay on loopback that is as slow as a distant link. All its connections share the rate of each direction."""
+"""A loopback relay that simulates a slow, distant link. All its connections share each direction's bandwidth."""
 
 import asyncio
 import contextlib
@@ -30,7 +30,7 @@ class Direction:
 
 
 class NarrowLink:
-    """`routes` maps where it listens to where it connects, and to whether that is at the link's far end."""
+    """A throttled relay. `routes` maps each listening address to (target, whether it is at the link's far end)."""
 
     def __init__(self, routes, bits_per_s, delay_s):
         self._routes = routes

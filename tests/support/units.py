@@ -34,17 +34,17 @@ exec {PROGRAM} --user --unit=basic.target --log-target=console
 
 
 def boot(cgroup: str) -> list[str]:
-    """The command line that becomes a manager. It needs the environment that `lives_in` returns."""
+    """Return the command line that starts a systemd user manager. It needs the environment from `lives_in`."""
     return ["unshare", "--mount", "sh", "-c", BOOT, cgroup]
 
 
 def lives_in(directory: str, *units: str) -> dict[str, str]:
-    """A manager's environment: it keeps its sockets in `directory`, and looks for units there and in `units`."""
+    """Return the environment for a manager with its sockets in `directory`, and units there and in `units`."""
     return {"XDG_RUNTIME_DIR": directory, "SYSTEMD_UNIT_PATH": ":".join([*units, directory])}
 
 
 def clear(cgroup: str) -> None:
-    """Removes a killed manager's control groups. Dead processes may remain in them for a moment."""
+    """Remove a killed manager's control groups, waiting for dead processes to leave them."""
     for root in CGROUPS:
         for directory, _, _ in os.walk(f"{root}/{cgroup}", topdown=False):
             eventually(f"{directory} is empty", lambda path=directory: _removed(path))
@@ -57,7 +57,7 @@ def _removed(directory: str) -> bool:
 
 
 class Manager:
-    """`unit` is the text of food@.service; `environment` is added to that of its instances."""
+    """A systemd user manager. `unit` is the text of food@.service; `environment` is added to its instances'."""
 
     def __init__(self, unit: str, environment: Mapping[str, str]) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="food-", dir="/tmp"))
@@ -79,11 +79,11 @@ class Manager:
         assert done.returncode == 0, f"{words}: {done.stderr}{(self.directory / 'log').read_text()}"
 
     def kill(self) -> None:
-        """As in a power failure, nothing is started again."""
+        """Kill the manager, so that nothing is restarted, as in a power failure."""
         self.process.kill()
         self.process.wait()
 
     def close(self) -> None:
-        """Call it when everything that the manager started has ended."""
+        """Remove the manager's cgroups and directory. Everything that it started must have exited."""
         clear(self.directory.name)
         shutil.rmtree(self.directory)

@@ -1,4 +1,4 @@
-"""A state with users, and callers that ask it."""
+"""A state machine with authentication enabled, and sample callers."""
 
 import msgpack
 from support.commands import Machine, command

@@ -1,4 +1,4 @@
-"""Time for tasks: an event loop whose clock jumps to the next timer, and waits that no busy machine cuts short."""
+"""An asyncio event loop whose clock jumps to the next timer, and waits that tolerate a busy machine."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Clock(selectors.SelectSelector):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """Without sockets and threads."""
+    """An event loop in virtual time. It supports neither sockets nor threads."""
 
     def __init__(self):
         self._clock = Clock()
@@ -33,13 +33,13 @@ def now():
 
 
 async def settled():
-    """Lets all other tasks go as far as they can without a timer, socket or thread."""
+    """Let all other tasks run until they block on a timer, socket or thread."""
     for _ in range(200):
         await asyncio.sleep(0)
 
 
 async def until(found):
-    """As `eventually`, while the other tasks go on."""
+    """Wait until `found()` is true, letting other tasks run. This is the async version of `eventually`."""
     async with asyncio.timeout(HANG_TIMEOUT_S):
         while not found():
             await asyncio.sleep(0.001)

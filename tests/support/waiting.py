@@ -10,24 +10,24 @@ from typing import Any
 from support.processor_time import ProcessorTime
 
 LOOK_S = 0.01
-LOOK_S_MAX = 0.1  # a condition that takes long is looked at less often, which leaves the processors to it
+LOOK_S_MAX = 0.1  # slow conditions are polled less often, which leaves them more CPU time
 HANG_TIMEOUT_S = 60.0  # also for the timeouts of sockets, clients and subprocesses that are not meant to run out
 HANG_TIMEOUT_MS = 60_000
-HOUR_S = 3_600  # for the wrong path: if it is taken, the test runs out of patience
+HOUR_S = 3_600  # a delay on the wrong code path: if that is taken, the test times out
 
 
 class GaveUp(AssertionError):
-    """What was waited for has not come."""
+    """A condition did not become true in time."""
 
 
 def eventually(what: str, found: Callable[[], Any], limit_s: float = HANG_TIMEOUT_S) -> Any:
-    """Waits until found() returns something true, and returns that. Pass `limit_s` only to wait longer.
+    """Poll until found() returns a true value, and return it. Pass `limit_s` only to wait longer.
 
-    Time in which processes had to wait for a processor lengthens the limit, at most to twice as much.
+    Time that processes spent waiting for a CPU extends the limit, to at most twice its length.
     """
     given = ProcessorTime()
     while True:
-        passed_s = given.passed_s  # before the look, so that one look comes after the limit
+        passed_s = given.passed_s  # read before polling, so that one poll comes after the limit
         if value := found():
             return value
         if passed_s >= limit_s and passed_s >= limit_s + min(given.waited_s, limit_s):
@@ -36,10 +36,10 @@ def eventually(what: str, found: Callable[[], Any], limit_s: float = HANG_TIMEOU
 
 
 def wait(condition: Callable[[], Any], within_s: float, what: str) -> None:
-    """`eventually` as scripts outside this repository call it."""
+    """Call `eventually`, with the signature that scripts outside this repository use."""
     eventually(what, condition, max(within_s, HANG_TIMEOUT_S))
 
 
 def ended(pid: int) -> Callable[[], bool]:
-    """A condition for `eventually`."""
+    """Return a condition for `eventually` that holds once the process is gone."""
     return lambda: not Path(f"/proc/{pid}").exists()

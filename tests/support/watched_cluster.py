@@ -1,8 +1,8 @@
 """Three members and their gateways in one process, for tests of watches.
 
-Real are each member's Store with its history files, ReplicaState, State and Watches, the gateway's watches, and the
-client's retry rules. The replication is not: there is one log of committed entries, which each member applies a little
-later. The model of etcd gets every write too, and forgets nothing.
+Each member's Store with its history files, ReplicaState, State and Watches is real, as are the gateway's watches and
+the client's retry rules. Replication is simulated: there is one log of committed entries, which each member applies
+with a delay. The etcd model gets every write too, and never compacts.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Cluster:
     def __init__(self, directory, r):
         self.r, self.model = r, Etcd()
         self.log = []
-        self.leader = ReplicaState(blank(messages.Member("n0", "s0")), "0", ENVIRONMENT)  # it is asked by no gateway
+        self.leader = ReplicaState(blank(messages.Member("n0", "s0")), "0", ENVIRONMENT)  # no gateway queries it
         self.jumps = []  # (start, end): the revisions between are of another history
         self.forgotten = 0  # some member has lost or compacted the changes up to here
         self.members = {}
@@ -80,7 +80,7 @@ class Cluster:
         return result
 
     def name_anew(self):
-        """As the founding does, and `foodctl member survive`."""
+        """Give the cluster a new identity, as bootstrap and `foodctl member survive` do."""
         listed = tuple(messages.Member(name, name) for name in NAMES)
         if self.log:
             self._jump(-1, self.model.revision + LOST_REVISIONS)
@@ -100,7 +100,7 @@ class Member:
         self.cluster, self.name, self.directory = cluster, name, directory
         self.budget = LARGE._replace(history=cluster.r.choice([4_000, 15_000, 1 << 20, 1 << 20]))
         self.store = None
-        self.trouble = ""  # "cut off": it says so. "frozen": it says nothing
+        self.trouble = ""  # "cut off": it replies that it is not following; "frozen": it does not reply
         directory.mkdir()
         self.start()
 
@@ -128,7 +128,7 @@ class Member:
         self.turn(leader.commit)
 
     def stop(self):
-        """As if it were killed: what was not flushed is replayed at the next start."""
+        """Stop the member as if it were killed: unflushed changes are replayed at the next start."""
         if self.store:
             self._ticks.cancel()
             self.store.close()
@@ -173,7 +173,7 @@ class Member:
 
 
 class Channels:
-    """In the place of food/aio/channels.py."""
+    """An in-process replacement for food/aio/channels.py."""
 
     def __init__(self, cluster, own):
         self._cluster, self._own = cluster, cluster.members[own]
@@ -243,7 +243,7 @@ class NodeDaemons(Daemons):
 
 
 class Gateway:
-    """As its guardian does, it is started again when it has ended."""
+    """A gateway that restarts when the cluster's identity changes, as it would under its guardian."""
 
     def __init__(self, cluster, own):
         self._cluster, self._own = cluster, own

@@ -1,4 +1,4 @@
-"""food as pip gets it: the sdist and the wheel of this source tree, and a git repository. Needs a package index."""
+"""Build the sdist, the wheel and a git repository of this source tree, for pip to install. Needs a package index."""
 
 import os
 import shutil
@@ -17,12 +17,12 @@ def run(*argv, **keywords):
 
 
 def copy_source(target):
-    """A build leaves files behind, and git would miss what is not committed yet."""
+    """Copy the source tree to `target`: builds leave files behind, and git would miss uncommitted changes."""
     return shutil.copytree(ROOT, target, ignore=shutil.ignore_patterns(".*", "__pycache__", "*.egg-info", "build"))
 
 
 def build(directory):
-    """(sdist, wheel, what the build said). The wheel is made from the sdist, so that one must be whole, too."""
+    """Build and return (sdist, wheel, build output). The wheel is built from the sdist, which tests that too."""
     said = run(sys.executable, "-m", "build", "--outdir", directory, copy_source(directory / "source"))
     shutil.rmtree(directory / "source")
     return next(directory.glob("*.tar.gz")), next(directory.glob("*.whl")), said
@@ -43,7 +43,7 @@ def environment(python, directory, *requirements):
 
 
 def other_python(directory):
-    """The Python that FOOD_OTHER_PYTHON names, or conda-forge's newest. None without both that and micromamba."""
+    """Return FOOD_OTHER_PYTHON or else conda-forge's newest Python, or None if micromamba is missing too."""
     if os.environ.get("FOOD_OTHER_PYTHON"):
         return os.environ["FOOD_OTHER_PYTHON"]
     return conda_python(directory, "python")
