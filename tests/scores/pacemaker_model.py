@@ -1,7 +1,7 @@
-"""food under Pacemaker's own scheduler, without any process of food's.
+"""food under Pacemaker's real scheduler, without running any of food's processes.
 
 Each node is a simulated member with the real AgentRequests and the real Reconciler. The guardian's command lines change
-a saved CIB. crm_simulate plans what Pacemaker would do then, and this is done to the members, until all is at rest.
+a saved CIB. crm_simulate then plans Pacemaker's actions, which are applied to the members until the cluster is stable.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from food.shared.codec import pack, unpack
 from food.shared.encryption_keys import INSECURE
 
 TURN_MS = 50
-QUIET_MS = 5_000  # longer than any wait of food's before it tells Pacemaker something
+QUIET_MS = 5_000  # longer than any delay before food reports something to Pacemaker
 ROUNDS_MAX = 200
-TRANSITIONS_MAX = 8  # after one event: a cluster that does not come to rest flaps
+TRANSITIONS_MAX = 8  # per event: a cluster that needs this many is flapping
 DETECTED_MS = 2_000
 LOOK_MS = 200  # about what Pacemaker needs for a transition
 ACTION_MS = 5_000
@@ -36,7 +36,7 @@ NOT_RUNNING = 7
 
 
 class Links(ScriptedSimulation):
-    """A stage that can cut nodes off, or hold back the log on its way to some of them."""
+    """A scripted simulation that can isolate nodes, or drop the log entries that are sent to them."""
 
     cut: frozenset[str] = frozenset()
     lagging: frozenset[str] = frozenset()
@@ -56,7 +56,7 @@ class Nowhere(RunDirectory):
 
 
 class Deciding(Guardian):
-    """A guardian that writes no files and runs no tools. The world passes it the time."""
+    """A guardian that writes no files and runs no CLI tools. The simulation supplies the time."""
 
     def __init__(self, name: str, nodes: list[str], now_s: float):
         parameters = {"id": RESOURCE, "user": "root", "node": name, "plaintext": INSECURE}
@@ -85,7 +85,7 @@ class Instance:
         self.orders = GuardianClient(replica, pipe, RESOURCE, _ignore, world.stage.now, external=False)
         self.agent_requests = AgentRequests(replica, pipe, self.orders, _ignore)
 
-    # What AgentRequests sees of its GuardianPipe
+    # The GuardianPipe interface that AgentRequests uses
 
     def order(self, **fields: Any) -> int:
         self._orders += 1
@@ -108,7 +108,7 @@ class Instance:
             if job.kind == "list_nodes" or job.kind.endswith("attribute"):
                 if job.kind == "set_attribute":
                     self.world.attributes[self.name, job.name] = str(job.value)
-                reconciler.on_job_done(job, 0, str(job.value), "", now)  # read from Corosync, or for people only
+                reconciler.on_job_done(job, 0, str(job.value), "", now)  # read from Corosync, or informational
                 continue
             if job.kind in ("get_membership", "get_crm_mon", "get_other_ban"):  # food can do without these
                 reconciler.on_job_done(job, 1, "", "not simulated", now)
@@ -128,12 +128,12 @@ class Instance:
 
 class World:
     def __init__(self, size: int, scratch: Path):
-        """A cluster at rest, with n1 promoted."""
+        """Create a stable cluster with n1 promoted."""
         self.stage = Links(size)
-        self.stage.cluster.answers = False  # the guardians look at the saved cluster
+        self.stage.cluster.answers = False  # the guardians' peer checks read the saved CIB
         self.scheduler = Scheduler(size, scratch)
         assert self.scheduler.nodes == self.stage.names
-        self.held = {"n1"}  # what Pacemaker believes promoted
+        self.held = {"n1"}  # the nodes that Pacemaker considers promoted
         self.attributes: dict[tuple[str, str], str] = {}  # by node and name: those that no score depends on
         self.fencings: list[tuple[str, int]] = []  # which node, and when
         self.instances = {name: Instance(self, name) for name in self.stage.names}
@@ -151,7 +151,7 @@ class World:
         return self.scheduler.score(node)
 
     def node_state(self, node: str) -> str:
-        """What cibadmin shows of a node."""
+        """Return a node's state as cibadmin prints it."""
         state = ET.fromstring(self.scheduler.node_state(node))
         for (where, name), value in self.attributes.items():
             if where == node:
@@ -159,7 +159,7 @@ class World:
         return ET.tostring(state, encoding="unicode")
 
     def fencing_history(self) -> str:
-        """What stonith_admin shows."""
+        """Return the fencing history as stonith_admin prints it."""
         history = ET.Element("history")
         for node, at_ms in self.fencings:
             when = f"2026-01-01 00:{at_ms // 60_000:02}:{at_ms // 1000 % 60:02} +00:00"
@@ -167,7 +167,7 @@ class World:
         return ET.tostring(history, encoding="unicode")
 
     def run(self, ms: int) -> None:
-        """Time passes for daemons and guardians, but Pacemaker does nothing."""
+        """Advance time for daemons and guardians, while Pacemaker does nothing."""
         stage = self.stage
         for _ in range(0, ms, TURN_MS):
             stage.tick(ms=TURN_MS)
@@ -178,7 +178,7 @@ class World:
     def _look_at(self, instance: Instance) -> None:
         node, reconciler = self.stage.node(instance.name), instance.reconciler
         if reconciler.daemon_alive and node.up and instance.agent_requests.replica is not node.running:
-            node.crash()  # the simulated member went on at once with an empty store; a daemon ends
+            node.crash()  # the simulated member restarted at once with an empty store; a real daemon exits
             reconciler.daemon_died("this store must not be used any more", self.now_s)
         elif reconciler.daemon_alive and node.up:
             reconciler.watchdog.on_heartbeat(self.now_s)
@@ -186,14 +186,14 @@ class World:
             instance.agent_requests.reply_to_finished(self.stage.now)
         instance.jobs()
 
-    # --- What happens ---
+    # --- Events ---
 
     def cut(self, *nodes: str) -> None:
-        """Cuts these nodes off from all others, for food only. Pacemaker still reaches them."""
+        """Cut food's links to these nodes. Pacemaker can still reach them."""
         self.stage.cut = frozenset(nodes)
 
     def lag(self, *nodes: str) -> None:
-        """From now on no log entries reach these nodes. Then writes something."""
+        """Stop log entries from reaching these nodes, then write a key."""
         self.stage.lagging = frozenset(nodes)
         self.write()
 
@@ -203,13 +203,13 @@ class World:
         self.run(2_000)
 
     def kill(self, node: str) -> None:
-        """The daemon dies, and its guardian notices."""
+        """Kill the daemon, and notify its guardian."""
         self.stage.node(node).crash()
         self.instances[node].reconciler.daemon_died("killed by signal 9 (SIGKILL)", self.now_s)
         self.instances[node].jobs()
 
     def power_off(self, node: str) -> None:
-        """Corosync needs some time to notice it, and so does fencing."""
+        """Power off a node. Pacemaker learns of it only after the time that Corosync and fencing need."""
         self._gone(node)
         self.run(DETECTED_MS)
         self.scheduler.fails(node)
@@ -227,7 +227,7 @@ class World:
     # --- What Pacemaker does ---
 
     def settle(self) -> list[str]:
-        """Runs until neither food nor Pacemaker does anything more, and returns Pacemaker's transitions in words."""
+        """Run until food and Pacemaker are both idle, and return Pacemaker's transitions as text."""
         quiet_ms, looked, monitored = 0, b"", False
         first = len(self.transitions)
         for _ in range(ROUNDS_MAX):
@@ -252,7 +252,7 @@ class World:
         raise AssertionError(f"it does not come to rest: {self.transitions[first:]}")
 
     def monitor(self, names: Iterable[str]) -> None:
-        """Runs a recurring monitor on each node."""
+        """Run the recurring monitor on each of these nodes."""
         for name in sorted(self.instances.keys() & names):
             instance = self.instances[name]
             promoted = name in self.held
@@ -261,7 +261,7 @@ class World:
                 self.scheduler.result(name, "monitor", INTERVALS_MS[promoted], code)
 
     def _code(self, instance: Instance) -> int:
-        """The status of the agent's monitor. While Pacemaker moves a dead primary's role, it still says "promoted"."""
+        """Return the monitor's exit status. It stays "promoted" while Pacemaker moves a dead primary's role."""
         if not self.stage.node(instance.name).up:
             return OCF_RUNNING_PROMOTED if instance.reconciler.awaits_role_move() else NOT_RUNNING
         return instance.agent_requests.monitor(self.stage.now)[0]

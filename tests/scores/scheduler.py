@@ -1,7 +1,7 @@
-"""Pacemaker's scheduler, asked by crm_simulate what it would do with a saved cluster.
+"""Pacemaker's real scheduler, run by crm_simulate on a saved CIB.
 
-The saved clusters (tests/scores/*.xml) are CIBs of the lab at rest: food's clone runs on all nodes, n1 is promoted, and
-no node has a score. A test puts scores there with the very command lines that the guardian would run.
+The saved CIBs (tests/scores/*.xml) come from an idle lab: food's clone runs on all nodes, n1 is promoted, and no node
+has a score. Tests set scores with the same command lines that the guardian would run.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from typing import NamedTuple
 SAVED = Path(__file__).resolve().parent
 RESOURCE, CLONE = "food", "food-clone"
 SCORE = f"master-{RESOURCE}"
-NO_SUCH = 105  # how the tools say that an attribute is not there
-LIMIT_S = 120.0  # crm_simulate takes a tenth of a second, but on a machine that does much else
+NO_SUCH = 105  # the CLI tools' exit status for a missing attribute
+LIMIT_S = 120.0  # crm_simulate takes a tenth of a second, but far longer on a busy machine
 DEGRADED = (190, 191)
-SHOWN = ("promote", "demote", "start", "stop")  # of what is done to food's instances
+SHOWN = ("promote", "demote", "start", "stop")  # the actions on food's instances that a Plan lists
 
 
 class Plan(NamedTuple):
-    """`steps` in the order of their execution, such as "demote n1", and who is promoted after them."""
+    """A transition: its `steps` in execution order, such as "demote n1", and the nodes promoted afterwards."""
 
     steps: tuple[str, ...]
     promoted: tuple[str, ...]
@@ -41,7 +41,7 @@ class Scheduler:
     # --- What food's guardian runs ---
 
     def run(self, argv: list[str]) -> tuple[int, str]:
-        """Does to the CIB what that tool would do. Returns (exit status, output)."""
+        """Apply a command line to the CIB as the real tool would, and return (exit status, output)."""
         match argv:
             case ["crm_master", "-r", "food", "-N", node, "-l", "reboot", "-v", value]:
                 self.set_score(node, int(value))
@@ -82,14 +82,14 @@ class Scheduler:
             ET.SubElement(attributes, "nvpair", id=f"{SCORE}-{node}", name=SCORE, value=str(score))
 
     def result(self, node: str, action: str, interval_ms: int, code: int) -> None:
-        """An action of food's agent on that node ended with this exit status."""
-        if code in DEGRADED:  # injected, it would be said to be another role than the one expected
+        """Record that an action of food's agent on this node exited with `code`."""
+        if code in DEGRADED:  # an injected result would be reported as an unexpected role
             return self._recorded(node, f"{RESOURCE}_{action}_{interval_ms}", code)
         self.injected += ["--op-inject", f"{RESOURCE}_{action}_{interval_ms}@{node}={code}"]
         return None
 
     def _recorded(self, node: str, operation: str, code: int) -> None:
-        """Records the newest result of a recurring action, as Pacemaker's controller does."""
+        """Record the latest result of a recurring action, as Pacemaker's controller does."""
         state = next(found for found in self.root.iter("node_state") if found.get("uname") == node)
         found = next(found for found in state.iter("lrm_rsc_op") if found.get("id") == operation)
         status, _, key = (found.get("transition-magic") or "").partition(";")
@@ -97,7 +97,7 @@ class Scheduler:
         found.set("transition-magic", f"{status.partition(':')[0]}:{code};{key}")
 
     def fails(self, node: str) -> None:
-        """The node has lost its power."""
+        """Inject a failure of the node, as after a power loss."""
         self.injected += ["--node-fail", node]
 
     def returns(self, node: str) -> None:
@@ -107,7 +107,7 @@ class Scheduler:
         self._set_permanent(node, "standby", "on" if on else None)
 
     def forget_floors(self) -> None:
-        """As a configuration does that is pushed without them."""
+        """Remove all default scores, as pushing a configuration without them does."""
         for node in self.nodes:
             self._set_permanent(node, SCORE, None)
 
@@ -129,7 +129,7 @@ class Scheduler:
         ET.SubElement(properties, "nvpair", id=f"test-{name}", name=name, value=value)
 
     def disable(self, on: bool = True) -> None:
-        """`pcs resource disable food-clone`."""
+        """Disable the clone as `pcs resource disable food-clone` does, or enable it again."""
         meta = next(one for one in self.root.iter("clone") if one.get("id") == CLONE).find("meta_attributes")
         assert meta is not None
         for pair in [pair for pair in meta if pair.get("name") == "target-role"]:
@@ -138,7 +138,7 @@ class Scheduler:
             ET.SubElement(meta, "nvpair", id="test-target-role", name="target-role", value="Stopped")
 
     def prefer(self, node: str, score: int | str, *, others: bool = False) -> None:
-        """A location rule for the promoted role, as pcs writes it; `others`: for all nodes but that one."""
+        """Add a location rule for the promoted role, as pcs does. With `others`, it applies to all other nodes."""
         constraints = next(self.root.iter("constraints"))
         name = f"test-{len(constraints)}"
         location = ET.SubElement(constraints, "rsc_location", id=name, rsc=CLONE)
@@ -161,17 +161,17 @@ class Scheduler:
             attributes = ET.SubElement(transient, "instance_attributes", id=f"status-{state.get('id')}")
         return attributes
 
-    # --- What Pacemaker makes of it ---
+    # --- Scheduling ---
 
     def fingerprint(self) -> bytes:
-        """As long as this is equal, Pacemaker would plan the same again."""
+        """Return a value that changes whenever the scheduler's input does."""
         return ET.tostring(self.root) + "\n".join(self.injected).encode()
 
     def plan(self) -> Plan:
-        """Plans the next transition and carries it out in the saved cluster."""
+        """Plan the next transition, and apply it to the saved CIB."""
         before, after = self._scratch / "before.xml", self._scratch / "after.xml"
         ET.ElementTree(self.root).write(before)
-        if self.injected:  # in a run of its own: Pacemaker 3.0.0's XML of one run for both ends with what was injected
+        if self.injected:  # a separate run: in a combined one, Pacemaker 3.0.0's XML output ends after the injection
             injected = self._scratch / "injected.xml"
             self._simulate("-x", str(before), "-I", str(injected), *self.injected)
             before = injected

@@ -1,6 +1,6 @@
-"""The doctor finds a danger wherever Pacemaker's scheduler would not fail over, whatever setting is to blame.
+"""The doctor reports a danger whenever Pacemaker's scheduler would not fail over, whichever setting causes that.
 
-The oracle plays each failure on a saved cluster, until that is at rest. It shares no code with the doctor.
+The oracle simulates each failure on a saved CIB until the cluster is stable. It shares no code with the doctor.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ def only_with(name: str, attribute: str) -> str:
     )
 
 
-# Each adds elements to the CIB. For the first ones the doctor has a remedy, of the next it knows nothing, and the last
-# ones do no harm.
+# Each setting adds elements to the CIB. The doctor has a remedy for those in KNOWN, and no specific check for those in
+# UNKNOWN. Those in HARMLESS do not prevent a failover.
 KNOWN = {
     "standby until the reboot": {LAST: pair("standby", "on")},
     "a failed start": {LAST: pair("fail-count-food#start_0", "INFINITY")},
@@ -96,7 +96,7 @@ def cluster_with(names: list[str], nodes: int, scratch: Path) -> Scheduler:
 
 
 def at_rest(cluster: Scheduler) -> tuple[tuple[str, ...], set[str]]:
-    """Who is promoted, and where food runs."""
+    """Run the scheduler until the cluster is stable. Return the promoted nodes, and the nodes where food runs."""
     for _ in range(TRANSITIONS_MAX):
         plan = cluster.plan()
         if not plan.steps:
@@ -128,7 +128,10 @@ def fails_over(cluster: Scheduler) -> bool:
 
 
 def dangers(cluster: Scheduler) -> list[Finding]:
-    """With a parameter, which changes no placement. But crm_simulate then restarts food in every transition."""
+    """Return the doctor's danger findings for the cluster, after adding a parameter to food.
+
+    The parameter changes no placement, but makes crm_simulate restart food in every transition.
+    """
     root = copy.deepcopy(cluster.root)
     ET.SubElement(root.find(".//clone/primitive"), "instance_attributes", id="own").append(
         ET.fromstring(pair("port", "1"))
@@ -138,7 +141,7 @@ def dangers(cluster: Scheduler) -> list[Finding]:
     return [one for one in found if one.level == DANGER and one.name != "no-fencing-delay"]
 
 
-def test_a_setting_that_the_doctor_does_not_know(tmp_path: Path) -> None:
+def test_doctor_reports_unknown_setting_that_prevents_failover(tmp_path: Path) -> None:
     [found] = dangers(cluster_with(["promoted after what is stopped"], 2, tmp_path))
     assert (found.name, found.command.split()[0]) == ("no-failover", "crm_simulate")
 
@@ -154,7 +157,7 @@ def test_the_remedy_lets_pacemaker_fail_over(name: str, tmp_path: Path) -> None:
 
 @only_long
 @pytest.mark.parametrize("name", SETTINGS)
-def test_each_setting_is_what_it_is_said_to_be(name: str, tmp_path: Path) -> None:
+def test_only_harmless_settings_allow_failover_and_pass_the_doctor(name: str, tmp_path: Path) -> None:
     cluster = cluster_with([name], 2, tmp_path)
     assert fails_over(cluster) == (name in HARMLESS) == (not dangers(cluster))
 

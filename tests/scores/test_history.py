@@ -1,4 +1,4 @@
-"""Whether a death is news to Pacemaker: the guardian's question, asked by the real cibadmin of a saved cluster."""
+"""The guardian's query for whether Pacemaker already knows of a death, run by the real cibadmin on a saved CIB."""
 
 import os
 import subprocess
@@ -23,7 +23,7 @@ DIED = 1_800_000_000
         ("last_failure_0", "monitor", 8, DIED, True),
     ],
 )
-def test_a_death_is_reported_only_while_pacemaker_takes_food_for_healthy(entry, operation, status, at, news, tmp_path):
+def test_death_is_reported_only_while_pacemaker_considers_food_healthy(entry, operation, status, at, news, tmp_path):
     cib = ET.parse(SAVED / "2.xml")
     history = cib.find(".//node_state[@uname='n2']//lrm_resource[@id='food']")
     history[:] = [one for one in history if one.get("id") != f"food_{entry}"]

@@ -1,7 +1,7 @@
-"""What Pacemaker does because of food's scores and monitor codes. Its own scheduler (crm_simulate) says so.
+"""How Pacemaker reacts to food's scores and monitor codes, according to its real scheduler (crm_simulate).
 
-A scene is a list of events. Beside each event stand the transitions that follow it until the cluster is at rest. So a
-scene shows who is promoted, and that nobody is restarted, fenced or moved without need.
+A scene is a list of events, each with the transitions that must follow until the cluster is stable. It therefore shows
+which node is promoted, and that nothing is restarted, fenced or moved unnecessarily.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ NOTHING: tuple[str, ...] = ()
 class Scene(NamedTuple):
     size: int
     events: tuple[tuple[Event, tuple[str, ...]], ...]
-    scores: str  # of the nodes in the end, "-" for none
+    scores: str  # the nodes' final scores, "-" for none
 
 
 # --- Events ---
@@ -80,7 +80,7 @@ def score_is(node: str, score: int | None) -> Event:
 
 
 def new_disk(node: str) -> Event:
-    """The daemon dies, and finds its data directory empty when it starts again."""
+    """Return an event that kills the daemon and empties its data directory."""
 
     def event(world: World) -> None:
         world.kill(node)
@@ -90,7 +90,7 @@ def new_disk(node: str) -> Event:
 
 
 def flip(node: str) -> Event:
-    """From now on this node has other data than the others."""
+    """Return an event that makes this node's state diverge from the others."""
 
     def event(world: World) -> None:
         world.write()
@@ -100,20 +100,20 @@ def flip(node: str) -> Event:
 
 
 def superseded(world: World) -> None:
-    """Another member becomes primary of a newer epoch, which Pacemaker does not know, and steps down again."""
+    """Make another member primary in a newer epoch without Pacemaker's knowledge, and demote it again."""
     world.stage.node("n3").running.promote(world.stage.now, world.stage.now + 5_000)
     world.run(200)
     world.stage.node("n3").running.demote(world.stage.now, 0)
 
 
 def cut_as_it_is_promoted(world: World) -> None:
-    """The primary dies, and the one that Pacemaker will choose is cut off in the same moment."""
+    """Kill the primary, and at the same moment isolate the node that Pacemaker will choose."""
     world.kill("n1")
     world.cut("n3")
 
 
 def dies_before_the_log_comes(world: World) -> None:
-    """The primary dies while n3 still has the score of a backup that lags."""
+    """Kill the primary while n3 still has the score of a lagging backup."""
     world.stage.lagging = frozenset()
     world.kill("n1")
 
@@ -352,7 +352,7 @@ def play(scene: Scene, scratch: Path) -> None:
     assert world.held == set(held), "Pacemaker holds promoted who is primary, and nobody else"
 
 
-# One of each kind, and all that a defect below needs.
+# The plain test run plays one scene of each kind, and all scenes that a defect below needs.
 USUAL = {
     "a backup that lags is not chosen",
     "a backup that is cut off is not chosen",
@@ -375,14 +375,14 @@ USUAL = {
 
 
 @pytest.mark.parametrize("name", [name if name in USUAL else pytest.param(name, marks=only_long) for name in SCENES])
-def test_what_pacemaker_does(name: str, tmp_path: Path) -> None:
+def test_scene_causes_the_expected_transitions(name: str, tmp_path: Path) -> None:
     play(SCENES[name], tmp_path)
 
 
 @only_long
 @patch.object(DefaultScoreController, "jobs", lambda self, now: ())
-def test_without_its_floor_a_preferred_node_without_a_score_moves_the_role_to_and_fro(tmp_path: Path) -> None:
-    """A positive preference puts such a node above the healthy primary."""
+def test_role_flaps_if_preferred_node_has_no_score_and_no_default_score(tmp_path: Path) -> None:
+    """A positive location preference ranks a node without any score above the healthy primary."""
     world = World(3, tmp_path)
     new_disk("n3")(world)
     assert world.settle() == ["stop n3, start n3"]
@@ -394,7 +394,7 @@ def test_without_its_floor_a_preferred_node_without_a_score_moves_the_role_to_an
     assert world.transitions[1:3] == ["demote n1, promote n3", "demote n3, stop n3, start n3, promote n1"]
 
 
-def test_the_mark_of_a_daemon_that_stands_still_moves_no_role(tmp_path: Path) -> None:
+def test_stall_mark_in_the_score_moves_no_role(tmp_path: Path) -> None:
     world = World(3, tmp_path)
     for scores in ((999, 100, 100), (999, 99, 99), (1000, 9, 99)):
         for node, score in zip(world.stage.names, scores, strict=True):
@@ -402,14 +402,17 @@ def test_the_mark_of_a_daemon_that_stands_still_moves_no_role(tmp_path: Path) ->
         assert world.scheduler.plan() == ((), ("n1",))
 
 
-# --- Defects: each patches the shipped code from outside, and the scene named notices ---
+# --- Defects: each patches the product's code, and the scene listed with it must fail ---
 
 Defect = Callable[[], Any]
 
 
 @contextmanager
 def score_0_instead_of_deleted() -> Iterator[None]:
-    """Pacemaker promotes a node with score 0, but none with -1 or without a score."""
+    """Set the score to 0 instead of deleting it.
+
+    Pacemaker promotes a node with score 0, but not one with -1 or without a score.
+    """
 
     def zero(instance: Instance) -> list[str]:
         return pacemaker.set_score(instance, 0)
@@ -426,7 +429,7 @@ def no_floor() -> Iterator[None]:
 
 @contextmanager
 def failure_injected_first() -> Iterator[None]:
-    """Before the score is deleted. Then Pacemaker restarts this instance before it promotes another one."""
+    """Report the failure before deleting the score, so that Pacemaker restarts this instance before it promotes."""
     jobs, died = Reconciler._due_jobs, Reconciler.daemon_died
 
     def failure_first(self: Reconciler, now: float) -> Iterator[Job]:
@@ -527,7 +530,7 @@ def a_primary_of_two_gives_its_role_to_who_is_gone() -> Iterator[None]:
 
 @contextmanager
 def a_dead_primary_says_so_before_its_role_has_moved() -> Iterator[None]:
-    """The monitor answers 7 at once, which has the same effect as a failure that is reported first."""
+    """Make the monitor return 7 immediately, which has the same effect as reporting the failure first."""
     with patch.object(Reconciler, "awaits_role_move", lambda self: False), patch.object(World, "settle", _impatient):
         yield
 
@@ -557,7 +560,7 @@ DEFECTS: tuple[tuple[Defect, str], ...] = (
 
 @only_long
 @pytest.mark.parametrize(("defect", "scene"), DEFECTS, ids=[defect.__name__ for defect, _ in DEFECTS])
-def test_a_defect_is_noticed(defect: Defect, scene: str, tmp_path: Path) -> None:
+def test_scene_detects_seeded_defect(defect: Defect, scene: str, tmp_path: Path) -> None:
     assert scene in USUAL, "or the plain run would not notice"
     with defect(), pytest.raises(AssertionError) as caught:
         play(SCENES[scene], tmp_path)

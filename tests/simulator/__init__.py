@@ -1,5 +1,5 @@
-"""A simulated world around the shipped core: network, disks, clients, and a hostile cluster manager.
+"""A deterministic simulator around the real core: network, disks, clients, and a hostile cluster manager.
 
-One seed is one world. Everything random comes from the seed's generator, so a seed replays exactly. To begin, read
-simulation.py for chance and scripted.py for scripts.
+One seed defines one simulation run (`world` in the code). All randomness derives from the seed, so a run replays
+exactly. Start with simulation.py for random runs, and with scripted.py for scripted ones (`stage` in the code).
 """

@@ -1,6 +1,6 @@
-"""What applications do besides reading and writing: they watch keys, read older revisions, and hold leases.
+"""Simulated applications that watch keys, read older revisions, hold leases and manage users.
 
-Only in some worlds (`versions`): the others have a log of version 1 throughout, as before an update.
+They exist only in runs that have `versions`. The other runs stay at log version 1, like a cluster before an upgrade.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from simulator.simulation import Simulation
 
 WATCHED: list[list[bytes | None]] = [[b"", None], [b"a", b"c"], [b"t", b"u"], [b"l", None], [b"a", b"a\0"]]
-KEYS = [b"t1", b"t2", b"t3"]  # which only transactions write
-READ = [b"a", b"ab", b"b"]  # which clients read and write as well
+KEYS = [b"t1", b"t2", b"t3"]  # written only by transactions
+READ = [b"a", b"ab", b"b"]  # also read and written by the ordinary clients
 STEP_MS = 80
-TIMEOUT_MS = 1_300  # then an answer is lost
+TIMEOUT_MS = 1_300  # after this, the reply counts as lost
 TTL_MS = 1_000
 LEASES_END_WITHIN_TICKS = 60
 TOLD_WITHIN_TICKS = 120
@@ -37,12 +37,12 @@ def has_users(seed: int) -> bool:
 
 
 class Asked:
-    """A question of a watcher or a holder."""
+    """A request from a simulated application."""
 
     def __init__(self, who: Asker, kind: str, args: list[Any]) -> None:
         self.who, self.kind, self.args = who, kind, args
-        self.since_ms = self.clock_ms = 0  # when it was taken: the world's time, and that of the node
-        self.index = 0  # how far the node had applied then
+        self.since_ms = self.clock_ms = 0  # arrival time, by the simulation's clock and by the node's
+        self.index = 0  # the node's commit index at arrival
 
 
 class Asker:
@@ -83,13 +83,13 @@ class Asker:
 
 
 class Watcher(Asker):
-    """Goes on at any node behind the revision that it was told. Invariants compares each answer."""
+    """A watcher that resumes at any node after the last revision it received. `Invariants` checks each reply."""
 
     def __init__(self, world: Simulation, number: int) -> None:
         super().__init__(world, number)
         self.keys = self.rng.choice(WATCHED)
         self.resume: tuple[str, int] | None = None
-        self.told = 0  # up to which revision a watch has told something new, if only that its keys did not change
+        self.told = 0  # the latest revision that a watch reply advanced to, with or without events
 
     def go_on(self) -> None:
         if self.rng.random() < 0.1:
@@ -109,7 +109,7 @@ class Watcher(Asker):
 
 
 class Holder(Asker):
-    """Keeps a lease with a key for a while, then leaves it to end by itself, and takes another one."""
+    """A client that renews a lease with a key for a while, lets it expire, and takes a new one."""
 
     def __init__(self, world: Simulation, number: int) -> None:
         super().__init__(world, number)
@@ -137,7 +137,7 @@ class Holder(Asker):
 
 
 class Administrator(Asker):
-    """Turns users on, and then gives and takes permissions until the faults stop."""
+    """A client that enables authentication, then grants and revokes permissions until the faults stop."""
 
     def __init__(self, world: Simulation, number: int) -> None:
         super().__init__(world, number)
@@ -167,7 +167,7 @@ class Administrator(Asker):
 class Applications:
     def __init__(self, world: Simulation, seed: int) -> None:
         self.world = world
-        self.rng = Random(seed)  # its own, so that worlds without applications stay as they are
+        self.rng = Random(seed)  # a separate generator, so that runs without applications are unaffected
         self._leases = 0
         self._has_users = has_users(seed)
         self.all: list[Asker] = []
@@ -185,7 +185,7 @@ class Applications:
         return self._leases
 
     def command(self) -> list[Any] | None:
-        """What a client with a session sends now and then, once the log allows it."""
+        """Occasionally return a transaction, compaction or revoke for a client to send, from log version 2 on."""
         watch, rng = self.world.watch, self.rng
         if not self.all or watch.model.log_version < 2 or rng.random() < 0.7:
             return None
@@ -200,7 +200,7 @@ class Applications:
         return ["txn", compares, then, [["del", b"t", b"u"], ["get", other]]]
 
     def take(self, node: Node, asked: Asked, now_ms: int) -> None:
-        """A question arrives at a node."""
+        """Pass an application's request to the node's replica."""
         replica = node.running
         asked.since_ms, asked.clock_ms = self.world.now, now_ms
         asked.index = replica.local.commit
@@ -215,7 +215,7 @@ class Applications:
             node.propose(node, asked, msgpack.packb([0, 0, 0, *asked.args]), caller)
 
     def answered(self, node: Node, asked: Asked, result: Result) -> None:
-        """An answer leaves `node`. It is checked here, whether or not it arrives."""
+        """Check a reply from `node`, then send it over the network, which may lose it."""
         watch = self.world.watch
         if result.status == "denied":
             self.world.count("denied")
@@ -229,16 +229,16 @@ class Applications:
             self.world.after(delay, asked.who.answered, asked, result)
 
     def told(self, revision: int) -> bool:
-        """Whether every watcher knows what has changed up to `revision`."""
+        """Return whether every watcher has received all changes up to `revision`."""
         return all(asker.told >= revision for asker in self.all if isinstance(asker, Watcher))
 
     def left_leases(self) -> set[int]:
-        """Those that nobody keeps any more."""
+        """Return the leases that no holder renews any more."""
         return self.world.watch.model.leases.keys() - {asker.lease for asker in self.all if isinstance(asker, Holder)}
 
 
 class Versions:
-    """Nodes that run an older food, and are updated one after the other."""
+    """A rolling upgrade: nodes may start with an older release, and are upgraded one at a time."""
 
     def __init__(self, world: Simulation, seed: int) -> None:
         self.world = world
@@ -262,6 +262,6 @@ class Versions:
             self.world.after(self.rng.randrange(4 * TICK_MS), node.start)
 
     def finish(self) -> None:
-        """When the faults stop, the last nodes are updated as well."""
+        """Upgrade the remaining nodes when the faults stop."""
         for node in self.world.nodes:
             self.update(node)

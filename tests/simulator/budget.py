@@ -1,21 +1,21 @@
-"""The budget of faults: how much a world may break while all promises must hold. It is stated only here.
+"""The fault budget: how much a run may break while all guarantees must still hold. It is defined only here.
 
-**Disks.** A majority of every member list keeps its disks. This holds for the newest committed list, and for each
-list that was appended after it and may still rule. Other disks may be lost, damaged or rolled back. Such a store
-counts as gone until no list names it: its node comes back with a new store, as a learner, and an operator replaces
-the member. Food's own limits apply as well:
-- At least one node in Corosync's list has a log. Otherwise the nodes could not be told from a first start.
-- A disk is rolled back only if every other node remembers it as newer. A copy whose list has one member comes back only
-  while the other node stays up (`Simulation._restore`): if that one is down, nobody can tell that the copy is old.
-- Members are not changed between the moment in which a disk is lost and the moment in which its node stops answering.
+**Disks.** A majority of every membership keeps its disks. This applies to the newest committed membership, and to each
+later one that may still take effect. Other disks may be lost, damaged or rolled back. Such a store counts as lost until
+no membership names it: its node returns as a learner with a new store, and an operator replaces the member. food's own
+limitations apply as well:
+- At least one node in Corosync's node list has a log. Otherwise the cluster would look like one at its first start.
+- A disk is rolled back only if every other node has recorded a later start of it. A copy with a one-member list is
+  restored only while the peer stays up (`Simulation._restore`), because nobody else can detect that it is stale.
+- The membership does not change between the loss of a disk and the moment when its node counts as unresponsive.
 
-**Everything else** has no budget. Any number of nodes may crash, pause, be cut off or run out of space; clocks may
-drift and leap; the cluster manager may do anything. Only safety is promised then.
+**Other faults** are unlimited. Any number of nodes may crash, pause, be isolated or run out of space; clocks may drift
+and jump; the cluster manager may do anything. Only safety is guaranteed during that time.
 
-**When the faults stop**, the cluster must serve again. Some nodes may stay down, or cut off in one or both
-directions: so few that a majority of the disks remains, and a majority of the nodes (a store that was away while
-members changed asks that many before it votes). This needs a committed member list, because a founding needs every
-node. Once the clients have been served, these nodes come back, too.
+**When the faults stop**, the cluster must serve again. Some nodes may stay down, or isolated in one or both directions,
+as long as a majority of the disks and a majority of the nodes remain (a store that missed a membership change polls a
+majority of the nodes before it votes). This requires a committed membership, because a bootstrap needs every node. Once
+the clients have been served, these nodes return too.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from simulator.node import TICK_MS, Node
 if TYPE_CHECKING:
     from simulator.simulation import Simulation
 
-# A node whose disk was lost counts as answering for this long, at most.
+# The longest time for which a node whose disk was lost still counts as responsive.
 MISSED_MS = int(RESPONSIVE_MS / min(SPEEDS)) + TICK_MS
 
 
@@ -47,18 +47,18 @@ class Budget:
         return not self._returns(node) and self._affords(node.disk.member.store) and self.data_left(node)
 
     def _returns(self, node: Node) -> bool:
-        """Whether it was away and still answers, so that it may become a member before anybody notices the loss."""
+        """Return whether the node is away but responsive, so it could rejoin before anybody notices a lost disk."""
         members = self._world.watch.members
         answers = node.up or self._world.now - node.stopped_ms <= MISSED_MS
         return members is not None and node.name in members.away and answers
 
     def may_roll_back(self, node: Node) -> bool:
-        """To its image. Every other node must remember a later start than that."""
+        """Return whether the disk may be rolled back to its image. All other nodes must know a later start."""
         store, starts, image = node.disk.member.store, node.disk.starts, node.image
         others = [other.disk.known_starts.get(store, (0, ""))[0] for other in self._world.nodes if other is not node]
         if image is None or image.starts >= starts or not others or min(others) < starts:
             return False
-        # The only member of a list leads once the other nodes are down, and then nobody could tell it.
+        # A sole member leads once the other nodes are down, and then nobody could tell it that it is stale.
         alone = image.members is not None and len(image.members.members) == 1
         return self._world.watch.members is not None and not alone and self.may_lose(node)
 
@@ -69,7 +69,7 @@ class Budget:
     # --- Members ---
 
     def may_change_members(self) -> bool:
-        """Whether the nodes of all lost disks have stopped answering, and no node is about to stay away."""
+        """Return whether all nodes with lost disks count as unresponsive, and no node is chosen to stay broken."""
         world = self._world
         if world.away:
             return False
@@ -79,7 +79,7 @@ class Budget:
     # --- When the faults stop ---
 
     def stay_broken(self) -> list[Node]:
-        """Nodes that may stay away while nothing else goes wrong; perhaps none."""
+        """Choose the nodes, possibly none, that may stay unavailable after the other faults stop."""
         world = self._world
         if world.watch.members is None:
             return []
@@ -93,12 +93,12 @@ class Budget:
     # --- The rule ---
 
     def _affords(self, *stores: str) -> bool:
-        """Whether every list that may rule keeps a majority of its stores if these are gone, too."""
+        """Return whether every membership that may take effect keeps a majority if these stores are lost too."""
         gone = {*self._gone, *stores}
         return all(_keeps(members, gone) for members in self._may_rule())
 
     def _known_to_its_stores(self) -> bool:
-        """Whether the newest list is committed on its own stores' disks, too: after a restart they rely on that."""
+        """Return whether the newest membership's stores have all saved its commit, as they need after a restart."""
         watch = self._world.watch
         assert watch.members is not None
         disks = [node.disk for node in self._world.nodes if node.disk.member in watch.members.members]

@@ -1,7 +1,7 @@
-"""Clients with sessions. They pipeline writes, retry them at any node with the same sequence number, and read in all
-ways.
+"""Simulated clients with sessions.
 
-A history of what they did and saw goes to a checker that knows nothing of nodes, logs or epochs.
+They pipeline writes, retry them at any node with the same sequence number, and use every kind of read. Their history
+goes to a linearizability checker that knows nothing about nodes, logs or epochs.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ if TYPE_CHECKING:
     from simulator.simulation import Simulation
 
 KEYS = [b"a", b"ab", b"b", b"c", b"d"]
-RETRY_MS = 250  # until a session is asked for again
+RETRY_MS = 250  # interval between attempts to open a session
 QUIET_STEP_MS = 200
-UNKNOWN_MAX = 8  # answers "outcome unknown" to one write: then its result is no longer kept
+UNKNOWN_MAX = 8  # after this many "unknown" replies to one write, its result counts as no longer stored
 
 
 class Habits(NamedTuple):
     step_ms: int = 25
     pipeline: int = 4
     retry_ms: int = 250
-    leaves: float = 0.0  # chance of beginning another session at a step
+    leaves: float = 0.0  # probability per step of switching to a new session
 
 
 USUAL = Habits()
-# The last three are slow; retry before an answer can arrive; and change their session often.
+# The last three: a slow client, one that retries before a reply can arrive, and one that often changes sessions.
 HABITS = (USUAL, USUAL, Habits(300, 8, 1_500), Habits(25, 2, 15), Habits(25, 4, 250, 0.04))
 
 
@@ -52,7 +52,7 @@ Seen = tuple[int, str, bytes | None, Any, Any, int, int | None]
 
 
 class History:
-    """Every operation once, however often it was sent, in the order in which they began."""
+    """The clients' operations in order of invocation. A retried operation appears once."""
 
     def __init__(self, world: Simulation) -> None:
         self._world = world
@@ -64,12 +64,12 @@ class History:
         return self._moment
 
     def invoked(self, client: int, op: str, key: bytes | None, argument: Any) -> int:
-        """Returns its number, for `returned`."""
+        """Record the start of an operation, and return its number for `returned`."""
         self._seen.append([client, op, key, argument, None, self._now(), None])
         return len(self._seen) - 1
 
     def returned(self, number: int, result: Any) -> None:
-        """The first answer that arrives counts."""
+        """Record an operation's result. Only the first reply counts."""
         seen = self._seen[number]
         if seen[-1] is None:
             seen[4], seen[6] = result, self._now()
@@ -91,18 +91,18 @@ class Operation(NamedTuple):
     seq: int  # 0 if a session is opened or closed
     read: int  # 0 for a write
     key: bytes
-    floor: Version | None = None  # of the key: a read must not return an older one
-    number: int = 0  # of a read in the history
+    floor: Version | None = None  # the oldest version of the key that the read may return
+    number: int = 0  # the read's number in the history
     kind: str = "get"
-    since: int = 0  # newest committed entry when the read of a list began
+    since: int = 0  # the newest committed index when a range read began
 
 
 class Write:
     def __init__(self, op: list[Any], number: int | None, never_ms: int) -> None:
         self.op = op
-        self.number = number  # in the history; None of what writes no single key
+        self.number = number  # its number in the history; None if the history does not track this operation
         self.sent_ms = never_ms
-        self.unknown = 0  # how often the answer was "outcome unknown"
+        self.unknown = 0  # number of "unknown" replies so far
 
 
 class Client:
@@ -138,7 +138,7 @@ class Client:
         if rng.random() < 0.4:
             self._read(rng.choice(KEYS))
         elif self._awaits_read and not self.world.chaos:
-            self._find()  # by chance alone a slow client would rarely try another node
+            self._find()  # otherwise a slow client would rarely try another node
             self._read(rng.choice(KEYS))
         self.world.after(habits.step_ms, self.step)
 
@@ -169,7 +169,7 @@ class Client:
             self._write(seq, self.waiting[seq])
 
     def _leave(self) -> None:
-        """The client never learns whether its waiting writes took effect, or will."""
+        """Abandon the session. The client never learns the outcome of its pending writes."""
         self._former.add(self.session)
         self.session, self.seq, self.waiting = 0, 0, {}
 
@@ -212,15 +212,15 @@ class Client:
     def _arrive(self, target: Node, request: Operation, packed: bytes | None) -> None:
         watch = self.world.watch
         if request.read:
-            # The read begins now at the latest, so it must see everything that is committed.
+            # The read has begun by now, so it must see everything that is committed.
             floor = watch.floor(request.key) if request.kind == "get" else None
             request = request._replace(floor=floor, since=len(watch.ledger))
         target.take(Frame(request, packed, request.key if request.read else None, kind=request.kind))
 
     def _find(self) -> None:
-        """A guess at the primary: mostly a node that believes itself one.
+        """Guess the primary, usually by picking a node that considers itself primary.
 
-        After the faults a client turns away from a dead node, as a real one does when its connection is refused.
+        After the faults stop, a client avoids a dead node, as a real one does when its connection is refused.
         """
         world, rng = self.world, self.world.rng
         primaries = [n.name for n in world.nodes if n.replica and n.replica.primary]
@@ -268,7 +268,7 @@ class Client:
                     self.world.count("result lost")
                     self._leave()
             case "refused" if write.op[0] in MIN_LOG_VERSION:
-                pass  # by a former primary, which has missed that the log's version was raised: try again as usual
+                pass  # from a former primary that missed the raise of the log version: retry as usual
             case other:
                 raise Violation(f"answer {other}: {result.value}")
 
@@ -288,7 +288,7 @@ class Clients:
         return Client(self, number, habits._replace(step_ms=QUIET_STEP_MS) if self._quiet else habits)
 
     def answered(self, node: Node, request: object, result: Result) -> None:
-        """An answer leaves `node`. It is checked here, whether or not it arrives."""
+        """Check a reply from `node`, then send it over the network, which may lose it."""
         if isinstance(request, OperatorRequest):
             self.world.operators.answered(node, request, result)
             return

@@ -1,7 +1,7 @@
-"""A node's monotonic clock. It has its own zero and speed, leaps forward, and agrees with no other node's.
+"""A node's monotonic clock, which has its own origin and speed, and can jump forward.
 
-food/daemon/clock.py's Clock counts a pause as ITERATION_MS_MAX at most. Leaps are longer here, and speeds differ more
-than on any machine.
+The real clock (food/daemon/clock.py) counts a pause as at most ITERATION_MS_MAX. Here the jumps are longer, and the
+speeds differ more than on any real machine.
 """
 
 from __future__ import annotations
@@ -18,6 +18,6 @@ class Clock:
         return self._shown_ms + int((world_ms - self._since_ms) * self._speed)
 
     def change(self, world_ms: int, *, speed: float = 1.0, leap_ms: int = 0) -> None:
-        """Leaps, and then goes on at that speed."""
+        """Jump forward by `leap_ms`, then run at `speed`."""
         self._shown_ms, self._since_ms = self.read(world_ms) + leap_ms, world_ms
         self._speed = speed

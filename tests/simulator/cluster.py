@@ -1,8 +1,9 @@
-"""What Pacemaker shows each node of the others: which process runs there, how it ended, and when it was fenced.
+"""What Pacemaker reports to each node about the others: which process runs there, how it exited, and any fencing.
 
-It is always late. Each observer has its own copy of the cluster's state, which receives the facts in their order, and a
-fencing history, which lags apart from it, is empty after a start and then learns old events. Corosync's membership is
-never late. And it is not always true: an operator may push an old status section, and a fence agent may lie.
+These reports always lag. Each observer has its own copy of the cluster state, which receives updates in order. It also
+has a fencing history, which lags independently, is empty after a start, and then relearns old events. Corosync's
+membership never lags. Reports can also be false: an operator may push an old status section, and a fence agent may
+report a success that did not happen.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ if TYPE_CHECKING:
     from simulator.node import Node
     from simulator.simulation import Simulation
 
-LATE_MS = 400  # mostly; a fact takes this long at most until it is written, and until an observer has it
+LATE_MS = 400  # the usual maximum delay until an update is written, and until it reaches an observer
 VERY_LATE_MS = 2_500
-LONG_AGO = 0  # every node was fenced once before its world began
-TOOL_MS = 30  # a look runs two tools, one after the other
-SLOW_TOOL_MS = 6_000  # at most, which is longer than the core waits before it repeats its order
+LONG_AGO = 0  # every node was fenced once before the run began
+TOOL_MS = 30  # a peer check runs two CLI tools in sequence
+SLOW_TOOL_MS = 6_000  # the maximum; longer than the core waits before it repeats its request
 
 
 class Status(NamedTuple):
@@ -37,9 +38,9 @@ class Status(NamedTuple):
     former: ProcessId | None = None
 
     def after(self, what: str, process: ProcessId | None, operation: tuple[int, int]) -> Status:
-        if what == "ended":  # its guardian says so, beside the name of the process
+        if what == "ended":  # its guardian reports the exit, next to the process ID
             return self._replace(ended=True, former=process or self.former)
-        if what == "left":  # Pacemaker was stopped in maintenance mode, and food lives
+        if what == "left":  # Pacemaker was stopped in maintenance mode, and food keeps running
             return Status(stopped=False, left=True, operation=self.operation)
         if what == "fenced":
             return Status(stopped=False, off=True, left=True, operation=None)
@@ -51,10 +52,11 @@ class Picture:
     """One observer's copy of one node's state."""
 
     def __init__(self) -> None:
-        self.statuses = [Status()]  # all that it has had: a saved file may hold any of them
-        self.pushed = 0, Status()  # until when an old one is shown instead
-        self.facts: list[tuple[int, str, ProcessId | None, tuple[int, int]]] = []  # in order, with when they arrive
-        self.fencings = [(0, LONG_AGO)]  # (when they arrive, which)
+        self.statuses = [Status()]  # every status so far: a saved CIB file may contain any of them
+        self.pushed = 0, Status()  # until when a pushed old status is shown instead, and that status
+        # Pending updates in order, with arrival times.
+        self.facts: list[tuple[int, str, ProcessId | None, tuple[int, int]]] = []
+        self.fencings = [(0, LONG_AGO)]  # (arrival time, fencing number)
 
     def add(self, arrives_ms: int, what: str, process: ProcessId | None, operation: tuple[int, int]) -> None:
         earlier_ms = self.facts[-1][0] if self.facts else 0
@@ -73,18 +75,18 @@ class Picture:
 class Cluster:
     def __init__(self, world: Simulation, seed: int) -> None:
         self._world = world
-        self._rng = Random(seed)  # its own, so that it changes nothing else in a world
+        self._rng = Random(seed)  # a separate generator, so that the rest of the run is unaffected
         self._pictures: dict[tuple[str, str], Picture] = {}  # by observer and node
-        self.answers = True  # False: whoever uses this class answers the looks itself
+        self.answers = True  # False if the caller provides the results of peer checks itself
         self._fencings = 0
         self._looking: dict[
             str, Callable[[PeerCheck | None], None]
-        ] = {}  # by observer: answers its look that is under way
-        self._running: dict[str, ProcessId] = {}  # by node: whose end has not been told yet
+        ] = {}  # by observer: the callback that completes its running peer check
+        self._running: dict[str, ProcessId] = {}  # by node: the process whose exit has not been reported yet
         self._calls: dict[str, int] = {}  # by node: the number of its last operation since it booted
         self._lost: set[str] = set()  # nodes that are not in Corosync
         self._joins: dict[str, int] = {}
-        self._was_lost: set[tuple[str, ProcessId]] = set()  # processes whose node Corosync has lost while they ran
+        self._was_lost: set[tuple[str, ProcessId]] = set()  # processes whose node left Corosync while they were running
         self.lies: list[FalseFencing] = []
 
     def _picture(self, observer: str, name: str) -> Picture:
@@ -103,22 +105,22 @@ class Cluster:
         late = self._world.chaos and self._rng.random() < 0.1
         return self._rng.randrange(VERY_LATE_MS if late else LATE_MS)
 
-    # --- What happens ---
+    # --- Events ---
 
     def on_start(self, node: Node) -> None:
-        self.on_end(node.name, stopped=True)  # Pacemaker stops what is dead before it starts it again
+        self.on_end(node.name, stopped=True)  # Pacemaker stops a dead instance before it restarts it
         self.join(node.name)
         self._looking.pop(node.name, None)
         process = ProcessId(node.disk.member.store, node.disk.starts)
         self._running[node.name] = process
         self._world.after(self._delay_ms(), self._name, node.name, process)
-        for other in self._world.names:  # its fencing history is empty, and learns the old events again
+        for other in self._world.names:  # its fencing history starts empty, and relearns the old events
             picture = self._picture(node.name, other)
             picture.fencings = [(self._world.now + self._delay_ms(), which) for _, which in picture.fencings]
             picture.pushed = 0, Status()
 
     def lose(self, name: str) -> None:
-        """Corosync loses a node."""
+        """Remove a node from Corosync's membership."""
         self._lost.add(name)
         if name in self._running:
             self._was_lost.add((name, self._running[name]))
@@ -129,12 +131,12 @@ class Cluster:
             self._joins[name] = self._joins.get(name, 0) + 1
 
     def start_pacemaker(self, name: str) -> None:
-        """It finds food running."""
+        """Start Pacemaker on a node, where it finds food already running."""
         if name in self._running:
             self._name(name, self._running[name])
 
     def _name(self, name: str, process: ProcessId) -> None:
-        """The guardian has written the process's name into an attribute of its node."""
+        """Publish the process ID in a node attribute, as the guardian does."""
         if self._running.get(name) != process or not self._world.node(name).up or self._world.node(name).frozen:
             return
         what = "started by hand" if self._world.chaos and self._rng.random() < 0.05 else "runs"
@@ -147,7 +149,7 @@ class Cluster:
         self._maintain(name, self._running[name])
 
     def _maintain(self, name: str, process: ProcessId) -> None:
-        """Pacemaker is stopped there for a while, in maintenance mode."""
+        """Stop Pacemaker on a node for a while, in maintenance mode."""
         if self._running.get(name) != process or self._world.node(name).frozen or not self._world.chaos:
             return
         self._world.count("Pacemaker stopped in maintenance")
@@ -157,7 +159,7 @@ class Cluster:
         self._world.after(self._rng.randrange(1_500), self._name, name, process)
 
     def on_crash(self, name: str) -> None:
-        """The process has ended. Pacemaker finds out, and says so."""
+        """Schedule Pacemaker's report that the node's process has exited."""
         if name in self._running:
             self._world.after(self._delay_ms(), self._end, name, self._running[name])
 
@@ -194,33 +196,34 @@ class Cluster:
         return self._fencings
 
     def lie(self, node: Node) -> FalseFencing:
-        """The node is reported as fenced, and its process lives."""
+        """Report the node as fenced although its process is still running."""
         self.lies.append(FalseFencing(node, self._report_fencing(node.name)))
         return self.lies[-1]
 
     def push_old_status(self, name: str, for_ms: int) -> None:
-        """An operator pushes a file that was saved earlier. After a moment, Pacemaker repairs the status."""
+        """Show an old status for `for_ms`, as if an operator had pushed a saved CIB and Pacemaker then repaired it."""
         now_ms = self._world.now
         for picture in self._others(name):
-            # Beyond any rule otherwise: an old fencing that looks new, its old status, and a node out of Corosync.
+            # Exclude what no rule can handle: an old fencing that looks new, its old status, and a node that left
+            # Corosync.
             in_corosync = (name, self._running.get(name)) not in self._was_lost
             picture.status(now_ms)
             old = self._rng.choice([status for status in picture.statuses if in_corosync or not status.off])
             picture.pushed = now_ms + for_ms, old
 
     def misleads(self, observer: Node, victim: Node) -> bool:
-        """Whether the observer must take a living process for ended: no answer has refuted the report."""
+        """Return whether an unrefuted false report forces the observer to consider a running process dead."""
         lies = [lie for lie in self.lies if lie.is_about(victim) and lie.misleads(observer)]
         return bool(lies) and (victim.name, self._running[victim.name]) in self._was_lost
 
     def settle(self) -> None:
-        """Pacemaker runs everywhere again, and knows what it started. Tools that still hang fail."""
+        """Restore Pacemaker on all nodes, with correct status, and fail the peer checks that still hang."""
         for answer in list(self._looking.values()):
             answer(None)
         for name, process in self._running.items():
             self._name(name, process)
 
-    # --- Looks ---
+    # --- Peer checks ---
 
     def peer_check_if_due(self, observer: Node) -> None:
         name = self.answers and observer.running.pair.node_to_check(observer.now)
@@ -228,7 +231,7 @@ class Cluster:
             self.peer_check(observer, name)
 
     def peer_check(self, observer: Node, name: str) -> None:
-        """Reads the fencing history now, the node's state a little later, and answers later still."""
+        """Start a peer check: read the fencing history now and the node state later, then deliver the result."""
         picture, incarnation, now_ms = self._picture(observer.name, name), observer.incarnation, self._world.now
         began = observer.running.pair.moment(observer.now)
 
@@ -244,7 +247,7 @@ class Cluster:
         def answer(found: PeerCheck | None) -> None:
             if self._looking.get(observer.name) is answer and observer.incarnation == incarnation:
                 del self._looking[observer.name]
-                found = None if observer.frozen or observer.unaware else found  # the guardian tells of a pause first
+                found = None if observer.frozen or observer.unaware else found  # the guardian reports a pause first
                 for lie in self.lies if found else ():
                     lie.on_peer_check(observer, found)
                 observer.running.pair.on_peer_check(found, observer.now)

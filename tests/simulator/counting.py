@@ -1,7 +1,7 @@
-"""One long world in which many clients count up to a number, through many failovers.
+"""A long run in which many clients increment counters through many failovers.
 
-A counter is a key that holds a number, and an increment is a compare-and-set in a session. The counters end where the
-clients believe them to be only if every retry gets the first result, and not "another client was faster".
+A counter is a key that holds a number, and an increment is a compare-and-set in a session. The final values match the
+clients' own counts only if every retry returns the original result instead of a failed comparison.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ CLIENTS = 64
 SHARED = (b"shared 1", b"shared 2")  # each is shared by every eighth client; the others have their own
 HABITS = Habits(step_ms=50)
 SLICE_MS = 1_000
-PATIENCE_SLICES = 120  # without any increment: then the run has failed
+PATIENCE_SLICES = 120  # the run fails after this many slices without progress
 COUNTING = Profile(
     "counting", (3,), hostile=0.05, stale=0.02, manage_ms=400, faults_ms=(600, 1_200), strike=0.5, wipes=0.01
 )
 
 
 class Incrementer(Client):
-    """Increments one counter again and again."""
+    """A client that increments one counter repeatedly."""
 
     def __init__(self, clients: Counters, number: int) -> None:
         super().__init__(clients, number, HABITS)
@@ -85,7 +85,7 @@ class Incrementer(Client):
 
 
 class Work(Clients):
-    """What clients do in a long world, until it is enough."""
+    """The workload of a long run. It continues until `enough` is set."""
 
     def __init__(self, world: Simulation, count: int) -> None:
         self.counted = 0
@@ -96,15 +96,15 @@ class Work(Clients):
         return not any(client.waiting for client in self.all)
 
     def complete(self) -> bool:
-        """Whether everybody knows everything, once all nodes have returned."""
+        """Return whether all clients have caught up. Called after all nodes have returned."""
         return True
 
     def compare(self) -> None:
-        """Raises Violation if the count is not exact."""
+        """Raise Violation if the count is not exact."""
         raise NotImplementedError
 
     def told(self) -> str:
-        """What was counted, for the run's last line."""
+        """Describe what was counted, for the run's summary line."""
         raise NotImplementedError
 
 
@@ -118,7 +118,7 @@ class Counters(Work):
         return self.incrementers[-1]
 
     def compare(self) -> None:
-        """Every counter, on every node, must be what the clients counted."""
+        """Check that every counter on every node equals the clients' count."""
         believed: Counter[bytes] = Counter()
         for client in self.incrementers:
             believed[client.key] += client.counted
@@ -134,7 +134,7 @@ class Counters(Work):
 
 
 class Long(Simulation):
-    """Counts at least this far, through at least this many promotions."""
+    """A run that continues until it reaches both a target count and a number of promotions."""
 
     work: Work
 

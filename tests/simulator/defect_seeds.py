@@ -1,8 +1,8 @@
-"""The world that shows each seeded defect: its seed, its profile (None: drawn from the seed), and the broken rule.
+"""The run that exposes each seeded defect: its seed, its profile (None: drawn from the seed), and the violated rule.
 
-`tests/simulator/simulate --defects` writes this table. Run it again if a change of the core or of the simulator makes
-a defect's test fail: then the seed has become another world. Defects that chance meets too rarely are shown by a
-script.
+`tests/simulator/simulate --defects` writes this table. Run it again if a change to the core or the simulator makes a
+defect's test fail, because the seed then produces a different run. Scripts cover the defects that random runs expose
+too rarely.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Shown(NamedTuple):
 
 
 def scripted(defect: str) -> bool:
-    """Whether a script shows it. The scripts have tables of pairs (script, "defect")."""
+    """Return whether a script exposes the defect, by searching the scripts' tables of (script, "defect") pairs."""
     tests = Path(__file__).resolve().parent.parent
     return any(f', "{defect}"),' in (tests / name).read_text() for name in SCRIPTS)
 

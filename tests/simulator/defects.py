@@ -1,6 +1,6 @@
-"""Seeded defects. Each leaves out one rule of food/core/PROTOCOL.md, to show that the tests notice.
+"""Seeded defects. Each removes one rule of food/core/PROTOCOL.md, to show that the tests detect it.
 
-A defect patches the shipped code from outside, while its context is open.
+A defect is a context manager that patches the product's code while it is active.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ DEFECTS: dict[str, Defect] = {}
 
 
 def replaced(target: Any, name: str, replacement: Callable[..., Any]) -> Any:
-    """A context in which `replacement` stands in for `target.name`. Its first argument is the original."""
+    """Return a context manager that replaces `target.name`. `replacement` gets the original as its first argument."""
     original = getattr(target, name)
     function = original.fget if isinstance(original, property) else original
 
@@ -73,7 +73,7 @@ def replaced(target: Any, name: str, replacement: Callable[..., Any]) -> Any:
 
 
 def defect(target: Any, name: str) -> Callable[[Callable[..., Any]], Defect]:
-    """Registers a replacement for `target.name`."""
+    """Return a decorator that registers a replacement for `target.name` as a defect."""
 
     def register(replacement: Callable[..., Any]) -> Defect:
         def applied() -> Any:
@@ -86,7 +86,7 @@ def defect(target: Any, name: str) -> Callable[[Callable[..., Any]], Defect]:
 
 
 def defect_of_several(build: Callable[[], Sequence[Any]]) -> Defect:
-    """Registers a defect of several replacements, for a rule that is kept in more than one place."""
+    """Register a defect made of several replacements, for a rule that is enforced in more than one place."""
 
     @contextmanager
     def applied() -> Iterator[None]:
@@ -145,7 +145,7 @@ def rolled_back_store_votes(original: Any, self: Replica, sender: Member, messag
 
 @defect(Replica, "_on_poll")
 def introduced_before_it_was_checked(original: Any, self: Replica, sender: Member, ask: Any, now_ms: int) -> None:
-    """A copied store then overwrites what the others remember of the true one, and is not recognised."""
+    """Skip the check of a polling peer, so that a copied store overwrites the record of the real one undetected."""
     heard = self.peers.known
     self.peers.known = {sender.store: Peer(sender, ask, -1_000_000), **heard}
     original(self, sender, ask, now_ms)
@@ -159,7 +159,7 @@ def unlisted_store_votes_at_once(original: Any, self: Replica, sender: Member) -
 
 @defect(quorum, "has_majority")
 def pairs_that_merely_add_up(original: Any, stores: Collection[str], present: Collection[str]) -> bool:
-    """Two of four may seal, because three hold what is committed."""
+    """Let two of four members seal, on the grounds that three hold every committed entry."""
     return sum(store in present for store in stores) >= len(stores) - quorum.majority(stores) + 1
 
 
@@ -215,7 +215,7 @@ def starts_of_others_forgotten(original: Any, self: Peers, *args: Any) -> None:
 
 @defect(Peers, "_was_incarnation")
 def only_starts_compared(original: Any, self: Peers, starts: int, incarnation: str) -> bool:
-    """Only the number of starts is compared. An older copy catches up if it is restarted often enough."""
+    """Compare only the start counts, so that an older copy passes after enough restarts."""
     return starts <= self._local.starts
 
 
@@ -235,7 +235,7 @@ def learner_shows_a_score(original: Any, *args: Any) -> Any:
 
 
 class ByLength(Position):
-    """Compares by index first, which is wrong."""
+    """A position that wrongly compares by index first."""
 
     def __le__(self, other: Any) -> bool:
         return (self.index, self.epoch) <= (other.index, other.epoch)
@@ -264,7 +264,7 @@ def unlisted_candidate_leads(original: Any, self: Candidate, now_ms: int) -> Non
 
 @defect_of_several
 def founded_with_a_node_missing() -> list[Any]:
-    """A majority of the nodes may found the cluster."""
+    """Let a majority of the nodes bootstrap the cluster."""
 
     def enough(original: Any, self: Candidate, stores: set[str], now_ms: int) -> bool:
         here = {self._members[store].node for store in stores}
@@ -317,7 +317,7 @@ def old_epochs_entries_counted(original: Any, self: Primary) -> None:
 
 @defect(Candidate, "_count")
 def adopted_list_not_counted(original: Any, self: Candidate, now_ms: int) -> None:
-    """Seals are counted in the list that ruled when the promotion began."""
+    """Count seals against the membership that was current when the promotion began."""
     members = self._local.log.members
     first: MemberList | None = vars(self).setdefault("list at first", members)
     if members and first and self._local.store in self._sealed and self._local.store in members.stores:
@@ -388,7 +388,7 @@ def cut_in_memory_only(original: Any, self: Save, index: int) -> None:
 
 @defect_of_several
 def late_answer_cuts_what_is_matched() -> list[Any]:
-    """Two checks prevent this: a primary that restarted sends no entries, and what is matched is never cut."""
+    """Remove two safeguards: a restarted primary sends no entries, and matched entries are never truncated."""
 
     def serve(original: Any, self: Replica, sender: Member, message: Fetch | FetchChunk, now_ms: int) -> None:
         if isinstance(message, Fetch) and message.epoch == self.local.promise:
@@ -448,7 +448,7 @@ def sessions_outside_the_snapshot(original: Any, self: ReplicaState, piece: Stag
 @defect(ReplicaState, "stage")
 def pieces_of_snapshots_mixed(original: Any, self: ReplicaState, piece: StagedChunk) -> None:
     if piece.number == 0 and self._staged:
-        self._staged = (piece.at, 0)  # the staged pieces of another snapshot stay
+        self._staged = (piece.at, 0)  # keep the staged chunks of another snapshot
     else:
         original(self, piece)
 
@@ -478,13 +478,13 @@ def suffix_lost_with_the_snapshot(original: Any, self: Log, base: Position, *arg
 
 @defect(Log, "has")
 def suffix_of_another_epoch_kept(original: Any, self: Log, position: Position) -> bool:
-    """Wherever a log is asked for a position, it compares the index only."""
+    """Compare only the index when looking up a position in the log."""
     return self.base.index <= position.index <= self.last.index
 
 
 @defect(Disk, "save")
 def half_installed_snapshot(original: Any, self: Disk, save: Save) -> None:
-    """Each piece of a snapshot changes the state tables at once, instead of all in one transaction at the end."""
+    """Write each snapshot chunk to the state tables immediately, instead of all in one final transaction."""
     original(self, save)
     for piece in self.staged:
         self.rows.update({row[0]: Row.of(*row) for row in piece.rows})
@@ -492,7 +492,7 @@ def half_installed_snapshot(original: Any, self: Disk, save: Save) -> None:
 
 @defect(sim_node, "finish_iteration")
 def went_on_after_a_failed_save(original: Any, own: Replica, shell: Any, now_ms: int) -> None:
-    """The process survives a failed save. It publishes and acknowledges what no disk holds."""
+    """Continue after a failed save, publishing and acknowledging entries that are on no disk."""
 
     def save(original: Any, self: Any, save: Save) -> None:
         with suppress(sim_node.Crash):
@@ -507,7 +507,7 @@ def went_on_after_a_failed_save(original: Any, own: Replica, shell: Any, now_ms:
 
 @defect_of_several
 def corosync_says_who_votes() -> list[Any]:
-    """A member that left Corosync's node list does not count."""
+    """Ignore members that have left Corosync's node list."""
 
     def voters(original: Any, self: ReplicaState) -> tuple[str, ...]:
         members = self.log.members
@@ -543,7 +543,7 @@ def list_published_before_its_save() -> list[Any]:
 
 @defect_of_several
 def two_stores_changed_at_once() -> list[Any]:
-    """One new list replaces a member's old disk by its new one."""
+    """Replace a member's old store with its new one in a single membership change."""
 
     def with_added(original: Any, added: Member, current: MemberList, *args: Any) -> Any:
         kept = tuple(member for member in current.members if member.node != added.node)
@@ -560,7 +560,7 @@ def two_stores_changed_at_once() -> list[Any]:
 
 @defect(Replica, "step")
 def a_node_votes_whatever_its_disk(original: Any, self: Replica, sender: Member, message: Any, now_ms: int) -> None:
-    """A member is a node: its new disk counts as the lost one."""
+    """Identify members by node, so that a new disk counts as the lost one."""
     members = self.local.log.members
     if members and isinstance(message, Sealed | Ack | PollReply):
         sender = next((member for member in members.members if member.node == sender.node), sender)
@@ -679,7 +679,7 @@ def revision_rises_with_every_entry(original: Any, self: State, index: int) -> N
 
 @defect(Primary, "step_down")
 def certainly_not_done_says_who_cannot_know(original: Any, self: Primary) -> None:
-    """When a leadership ends, clients are told that their writes in flight were refused."""
+    """On stepping down, tell clients that their writes in flight were refused."""
     for request in self.pending.values():
         self._refuse(request, "not_primary", "the primary changed")
     self.pending = {}
@@ -694,12 +694,12 @@ def duplicates_applied_again(original: Any, self: State, index: int, command: by
     return original(self, index, command)
 
 
-# --- States compared ---
+# --- Divergence detection ---
 
 
 @defect(ReplicaState, "advance")
 def a_key_forgotten_on_one_node(original: Any, self: ReplicaState, commit: int) -> Any:
-    """Now and then n1 applies a put and loses the key. Its state hash is that of the keys it has."""
+    """Make n1 occasionally lose a key after a put. Its state hash matches the keys that remain."""
     before = self.commit
     results = original(self, commit)
     if self.member.node == "n1":
@@ -835,7 +835,7 @@ def a_watch_misses_the_first_change(original: Any, self: RecentChanges, revision
 
 @defect(Watches, "_notify")
 def changes_are_told_twice(original: Any, self: Watches, keys: Any, found: Any) -> None:
-    """A node that was behind its client tells it what it knows already."""
+    """Resend events that the client already has, when the node was behind that client."""
     for watch in [*self._waiting[keys]]:
         self._reply(watch, self._result(found, self._local.state.revision, watch.before))
 
@@ -848,7 +848,7 @@ def events_in_the_order_of_keys(original: Any, self: Watches, found: Any, revisi
 
 @defect(Watches, "_result")
 def revisions_are_torn(original: Any, self: Watches, found: Any, revision: int, before: bool) -> Result:
-    """An answer ends with the event that fills it."""
+    """Cut a watch reply after two events, even in the middle of a revision."""
     found = found[:2]
     result: Result = original(self, found, found[-1][0], before)
     return result
@@ -867,7 +867,7 @@ def compaction_forgets_too_much(original: Any, self: RecentChanges, revision: in
 
 @defect(Watches, "_expire")
 def a_watch_runs_ahead(original: Any, self: Watches, watch: Any) -> None:
-    """A node that is behind its client tells the revision that it has."""
+    """Reply with the node's own revision when it is behind its client."""
     watch.after = min(watch.after, self._seen)
     original(self, watch)
 
@@ -879,7 +879,7 @@ def cut_off_and_still_watched(original: Any, self: Watches, now_ms: int, level_m
 
 @defect(Watches, "_reply")
 def watches_tell_nothing(original: Any, self: Watches, watch: Any, result: Result) -> None:
-    """Each answer says that nothing has changed up to the revision that the client knows."""
+    """Make every watch reply report no changes and no progress."""
     original(self, watch, Result(0, [self._cluster, watch.after, []]) if result.status == 0 else result)
 
 
@@ -947,7 +947,7 @@ def alone_without_proof(original: Any, self: Pair, peer: Peer) -> str:
 
 @defect(Pair, "paired_peer")
 def alone_without_a_pair(original: Any, self: Pair) -> Peer | None:
-    """The node that answered this process last counts as paired with it."""
+    """Treat any member that has replied to this process as paired with it."""
     members = self._local.committed_members
     if not members or len(members.members) != 2 or self._local.member not in members.members:
         return None
@@ -956,7 +956,7 @@ def alone_without_a_pair(original: Any, self: Pair) -> Peer | None:
 
 @defect(Pair, "tick")
 def paired_under_different_lists(original: Any, self: Pair) -> None:
-    """Which list the other one has does not matter."""
+    """Ignore the peer's membership number when pairing."""
     members = self._local.committed_members
     with changed_answers(self, membership_number=members.number if members else 0):
         original(self)
@@ -974,7 +974,7 @@ def changed_answers(pair: Pair, **fields: Any) -> Iterator[None]:
 
 @defect(Replica, "__init__")
 def paired_under_an_uncommitted_list(original: Any, self: Replica, own: ReplicaState, now_ms: int) -> None:
-    """The other one may take that list back, and write alone."""
+    """Pair under an uncommitted membership, although the peer may revert it and write alone."""
     original(self, own, now_ms)
     view: Any = TakesListsForCommitted(own)
     self.pair = HastyPair(view, self.peers)
@@ -987,7 +987,7 @@ class HastyPair(Pair):
 
 
 class TakesListsForCommitted:
-    """A view of a ReplicaState in which a list of two that follows a list of one is committed at once."""
+    """A view of a ReplicaState that treats a change from one member to two as committed immediately."""
 
     def __init__(self, local: ReplicaState) -> None:
         self._local = local
@@ -1001,12 +1001,12 @@ class TakesListsForCommitted:
 
 @defect(Peers, "_record_start")
 def a_later_process_is_not_noticed(original: Any, self: Peers, sender: Member, incarnation: str) -> None:
-    """The proven end of a former process serves for its successor."""
+    """Ignore new starts, so that the proof of termination for a former process also applies to the next one."""
 
 
 @defect(Peers, "_record_start")
 def a_late_question_counts_as_the_latest(original: Any, self: Peers, sender: Member, incarnation: str) -> None:
-    """An old question of a former process arrives behind the first one of its successor."""
+    """Treat a delayed poll from a former process as newer than the first poll of the next one."""
     self.latest_starts.pop(sender.store, None)
     original(self, sender, incarnation)
 
@@ -1023,7 +1023,7 @@ def take_for_fenced(pair, peer):
 
 @defect(Pair, "on_peer_check")
 def an_end_without_a_beginning(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
-    """An end counts for the process that answered last, whether it was shown running or not."""
+    """Apply a termination to the process that replied last, even if Pacemaker never showed it running."""
     original(self, look, now_ms)
     if look and (look.stopped or look.off):
         for peer in self._peers.known.values():
@@ -1033,7 +1033,7 @@ def an_end_without_a_beginning(original: Any, self: Pair, look: PeerCheck | None
 
 @defect(Pair, "on_peer_check")
 def a_node_that_left_counts_as_fenced(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
-    """Pacemaker may have been stopped there in maintenance mode, with food alive."""
+    """Treat a node that left as fenced, although Pacemaker may have stopped in maintenance mode with food running."""
     original(self, look, now_ms)
     peer = self.paired_peer()
     if look and peer and self._seen_running(peer) and look.process is None and not look.absent:
@@ -1042,20 +1042,20 @@ def a_node_that_left_counts_as_fenced(original: Any, self: Pair, look: PeerCheck
 
 @defect(Pair, "on_peer_check")
 def a_newer_fencing_is_proof_enough(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
-    """A node that has just booted learns of old fencings late, so they seem to be new."""
+    """Accept any new fencing event as proof, although a node that has just booted learns old events late."""
     original(self, look._replace(off=True, lost=True) if look else None, now_ms)
 
 
 @defect(Pair, "on_peer_check")
 def the_end_of_another_node_counts(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
-    """Which node was looked at does not matter."""
+    """Apply a peer check to the peer, whichever node it was about."""
     peer = self.paired_peer()
     original(self, look._replace(node=peer.member.node) if look and peer else look, now_ms)
 
 
 @defect(ReplicaState, "take_ready")
 def alone_in_memory_only(original: Any, self: ReplicaState, now_ms: int) -> Ready:
-    """The list of one is taken for saved, but does not reach the disk."""
+    """Treat the one-member list as saved without writing it to disk."""
     ready: Ready = original(self, now_ms)
     if ready.save and self.members_pending and len(self.voters) == 1 and self.log.members and self.log.members.away:
         ready.save.entries = [entry for entry in ready.save.entries if entry.index < self.log.members_index]
@@ -1064,7 +1064,7 @@ def alone_in_memory_only(original: Any, self: ReplicaState, now_ms: int) -> Read
 
 @defect(Primary, "force_membership")
 def alone_without_a_new_list(original: Any, self: Primary, alone: MemberList) -> None:
-    """The primary counts its own disk for both."""
+    """Count the primary's own disk for both members."""
     for store in self._local.voters:
         self._matched[store] = self._saved
     self.maybe_commit()
@@ -1072,7 +1072,7 @@ def alone_without_a_new_list(original: Any, self: Primary, alone: MemberList) ->
 
 @defect(Replica, "_become_candidate")
 def alone_in_the_former_primarys_epoch(original: Any, self: Replica, now_ms: int) -> None:
-    """A backup goes on alone without an epoch of its own."""
+    """Let a backup continue alone without an epoch of its own."""
     alone = self.pair.membership_without_peer(now_ms)
     if alone is None:
         original(self, now_ms)
@@ -1093,7 +1093,7 @@ def the_former_two_are_not_asked(original: Any, self: ReplicaState) -> tuple[str
 
 @defect(Replica, "_list_before_return")
 def taken_back_at_any_time(original: Any, self: Replica, primary: Primary, now_ms: int) -> MemberList | None:
-    """Also after the list with which the member returned was committed."""
+    """Revert a rejoin even after its membership was committed."""
     log, (index, since_ms) = self.local.log, primary.rejoin_index
     assert log.members is not None
     if index != log.members_index or now_ms - since_ms < 200 or now_ms - primary.quorum_contact_ms(now_ms) < 200:
@@ -1110,7 +1110,7 @@ def taken_back_at_any_time(original: Any, self: Replica, primary: Primary, now_m
 
 @defect(TerminationProofs, "on_poll_reply")
 def a_false_proof_is_kept(original, self, node, process, answered_round):
-    """Although the process has answered since."""
+    """Keep a proof of termination although the process has replied since."""
     if how := original(self, node, process, answered_round):
         self.prove(node, process, Termination(how, answered_round, answered_round, own_word=False))
     return ""
@@ -1118,7 +1118,7 @@ def a_false_proof_is_kept(original, self, node, process, answered_round):
 
 @defect(TerminationProofs, "_record_observation")
 def a_refuted_report_proves_again(original, self, record, seen, round_):
-    """An answer voids the proof, but not what it was made of."""
+    """Let a reply void the proof, but not the report that it was based on."""
 
 
 @defect(Baseline, "including")
@@ -1150,7 +1150,7 @@ def last_words_to_who_was_left_behind(original, self):
 
 @defect(Pair, "on_pause")
 def a_pause_is_not_noticed(original, self, paused_s):
-    """Of the whole machine."""
+    """Ignore a pause of the whole machine."""
 
 
 @defect(Pair, "_unpair")
@@ -1194,7 +1194,7 @@ def who_wrote_alone_follows_the_other_one(original, self, sender):
     return True
 
 
-# --- Two members: slow looks, and proofs that need no silence ---
+# --- Two members: slow peer checks, and proofs that need no silence period ---
 
 
 @defect(TerminationProofs, "on_peer_check")
@@ -1204,7 +1204,7 @@ def a_look_is_dated_by_its_end(original, self, look, round_):
 
 @defect(TerminationProofs, "on_peer_check")
 def a_look_is_dated_by_its_beginning(original, self, look, round_):
-    """An answer from before a fencing erases it, and it is never new again."""
+    """Date a peer check by its start, so that a reply from before a fencing erases that fencing for good."""
     original(self, look, look.began.round if look.began else round_)
 
 

@@ -1,4 +1,4 @@
-"""A simulated store in plain lists. It does what food/daemon/storage/store.py promises, and shares no code with it."""
+"""An in-memory store that implements the contract of food/daemon/storage/store.py, and shares no code with it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Disk:
     def __init__(self, member: Member) -> None:
         self.member = member
         self.starts = 0
-        self.damaged = False  # in a way that no crash explains: the real store refuses to start
+        self.damaged = False  # corrupted in a way that no crash explains; the real store refuses to open
         self.promise: Epoch = NO_EPOCH
         self.base: Position = START
         self.base_members: MemberList | None = None
@@ -27,18 +27,18 @@ class Disk:
         self.applied, self.numbers = 0, StateMetadata(0, 0)
         self.rows: dict[bytes, Row] = {}
         self.records: dict[int, bytes] = {}  # sessions, and leases under negative numbers
-        self.staged: list[StagedChunk] = []  # pieces of a snapshot that is not complete
+        self.staged: list[StagedChunk] = []  # chunks of an incomplete snapshot
         self.history: list[SavedHistory] = []  # oldest first
-        self.marks: list[int | None] = []  # for each part: up to which revision the history is whole there
+        self.marks: list[int | None] = []  # for each part: the revision up to which the history is complete
 
     @property
     def members(self) -> MemberList | None:
-        """The member list that rules in the saved log."""
+        """The current membership according to the saved log."""
         found = [entry for entry in self.entries if entry.kind == Kind.MEMBERS]
         return unpack_members(found[-1].data) if found else self.base_members
 
     def copy(self) -> Disk:
-        """An image, for a later rollback."""
+        """Return an image of this disk, for a later rollback."""
         found = Disk(self.member)
         for name, value in vars(self).items():
             setattr(found, name, value.copy() if isinstance(value, list | dict) else value)
@@ -59,14 +59,14 @@ class Disk:
         return Position(entry.epoch, index) if entry else None
 
     def staged_after(self, save: Save) -> list[StagedChunk]:
-        """The staged pieces after this save."""
+        """Return the chunks that will be staged after this save."""
         staged = self.staged
         for piece in save.staged:
             staged = [*staged, piece] if piece.number else [piece]
         return staged
 
     def save(self, save: Save) -> None:
-        """One transaction, in the order of Save's fields."""
+        """Apply a save as one transaction, in the order of its fields."""
         if save.history:
             self.save_history(save.history)
         self.staged = self.staged_after(save)
@@ -104,7 +104,7 @@ class Disk:
         self.commit = save.commit
 
     def save_history(self, unsaved: UnsavedHistory) -> None:
-        """Before the transaction, so a node may die in between."""
+        """Append to the history. This precedes the transaction, so a node may crash between the two."""
         if not unsaved.follows:
             self.history, self.marks = [], []
         since = unsaved.since
@@ -132,7 +132,7 @@ class Disk:
         self.base, self.base_members = position, members
 
     def state(self) -> State:
-        """What the tables hold."""
+        """Build the state from the saved tables."""
         state, draft = State(), StateBuilder()
         for key, row in self.rows.items():
             draft.add(key, *row.stored)
@@ -141,7 +141,7 @@ class Disk:
         return state
 
     def recover(self, history_bytes: int = LARGE.history) -> Recovered:
-        """What the next process starts from. Counts the start, durably."""
+        """Record a new start, and return the data that the new process starts from."""
         self.starts += 1
         self.staged = []
         state = self.state()

@@ -1,7 +1,7 @@
-"""Fencings that were reported although the process lives, and what each member can know of them.
+"""False fencing reports, where the process keeps running, and what each member can know about them.
 
-This is the truth that the rules are checked against. It reads nothing of food's own evidence: only which looks and
-answers have reached a node.
+This is the ground truth for the invariants. It does not use food's own evidence, only which peer checks and poll
+replies have reached a node.
 """
 
 from __future__ import annotations
@@ -16,29 +16,32 @@ if TYPE_CHECKING:
 
 
 class BeyondAnyRule(Exception):
-    """What follows loses writes, and no node could have known (deploy/handbook/two-nodes.md). The world ends here."""
+    """Ends a run that would lose writes in a way that no node could detect (deploy/handbook/two-nodes.md)."""
 
 
 class FalseFencing:
     def __init__(self, victim: Node, fencing: int) -> None:
         self.victim, self._incarnation = victim, victim.incarnation
         self._fencing = fencing
-        self._seen: dict[tuple[str, int], int] = {}  # by observer's process: its last question before it saw the report
-        self._events: dict[tuple[str, int], set[int]] = {}  # the fencings that it has seen with the report
-        # Its last question before the last such look began, and the last one that the victim has answered:
+        self._seen: dict[tuple[str, int], int] = {}  # by observer process: its last poll before it saw the report
+        self._events: dict[tuple[str, int], set[int]] = {}  # the fencings that it saw along with the report
+        # Its last poll before the latest such peer check began, and its last poll that the victim replied to:
         self._began: dict[tuple[str, int], int] = {}
         self._answered: dict[tuple[str, int], int] = {}
-        self._refuted: set[tuple[str, int]] = set()  # observers to which the victim has answered a later one
-        self.acted_on = False  # the other member has gone on without the victim
-        self.warned_from: int | None = None  # the victim's last question before it learned that it had stood still
-        self._reassured = False  # since then the other member has answered it, and did not know of the report yet
-        self._told = False  # an answer has reached it that says that the other member has gone on
+        self._refuted: set[tuple[str, int]] = set()  # observers that got the victim's reply to a later poll
+        self.acted_on = False  # the peer has continued without the victim
+        self.warned_from: int | None = None  # the victim's last poll before it learned of its pause
+        self._reassured = False  # the peer has replied since then, before it knew of the report
+        self._told = False  # the victim has received a reply saying that the peer continued alone
 
     def is_about(self, node: Node) -> bool:
         return node is self.victim and node.incarnation == self._incarnation
 
     def on_peer_check(self, observer: Node, look: PeerCheck) -> None:
-        """The status may show the report before the history does, and beside an old event that looks new."""
+        """Record that a peer check has shown this report to the observer.
+
+        The status may show the report before the fencing history does, along with an old event that looks new.
+        """
         key = observer.name, observer.incarnation
         if look.node != self.victim.name or not (look.off or self._fencing in look.fenced):
             return
@@ -70,5 +73,8 @@ class FalseFencing:
 
     @property
     def victim_cannot_know(self) -> bool:
-        """Its clocks stood still with it; or it was cut off again before the other member had seen the report."""
+        """Whether the victim has no way to know of the report.
+
+        Either its clocks were paused with it, or it was isolated again before the peer had seen the report.
+        """
         return not self._told and (self.warned_from is None or self._reassured)

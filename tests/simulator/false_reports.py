@@ -1,4 +1,4 @@
-"""Schedules with false reports of a node's end, for scripts and unit tests."""
+"""Scenarios with false reports of a node's termination, for scripts and unit tests."""
 
 from unittest.mock import patch
 
@@ -9,13 +9,13 @@ from simulator.scripted import ScriptedSimulation, paired
 
 
 def reported(stage: ScriptedSimulation, observer: str, name: str, *fenced: int) -> None:
-    """Pacemaker and Corosync show a node as fenced."""
+    """Make Pacemaker and Corosync report a node as fenced to the observer."""
     look = stage.peer_check(name)._replace(off=True, absent=True, lost=True, fenced=fenced)
     stage.node(observer).running.pair.on_peer_check(look, stage.now)
 
 
 def left_behind() -> ScriptedSimulation:
-    """n2 was frozen and reported as fenced, and n1 has written alone."""
+    """Return a pair in which n2 was frozen and reported as fenced, and n1 has written alone."""
     stage = paired()
     stage.promote("n2")
     stage.run(500)
@@ -34,7 +34,7 @@ def left_behind() -> ScriptedSimulation:
 
 
 def both_have_written_alone() -> None:
-    """T11: a fence agent has lied to both sides. Each store keeps what it has acknowledged."""
+    """T11: both nodes get a false fencing report and write alone. Each store keeps the writes that it acknowledged."""
     with patch.object(invariants, "must", lambda *_: None), patch.object(Invariants, "_goes_alone", lambda *_: None):
         stage = paired()
         for name, other in (("n1", "n2"), ("n2", "n1")):

@@ -31,7 +31,7 @@ class Faults:
             node.clock.change(0, speed=rng.choice(SPEEDS), leap_ms=rng.randrange(1_000_000))
         world.after(rng.choice((0, 700)), self.step)
         if world.profile.sequences and rng.random() < world.profile.sequences:
-            self.max_ms *= 4  # or hardly any sequence would get to its end
+            self.max_ms *= 4  # otherwise few sequences would complete
             Sequences(world).begin()
 
     def step(self) -> None:
@@ -83,7 +83,7 @@ class Faults:
 
     def _switch_off(self, node: Node) -> None:
         if not all(other.up for other in self.world.nodes) and self.world.rng.random() < 0.7:
-            return  # mostly one at a time: if both are down, neither goes on alone
+            return  # usually one at a time: if both are down, neither continues alone
         self.world.count("power off")
         node.crash()
         self.world.after(self.world.rng.randrange(POWER_OFF_MS_MAX), node.start)
@@ -102,7 +102,7 @@ class Faults:
         network.cuts = {cut: None for cut in network.cuts if name not in cut}
 
     def _fill_queues(self, node: Node) -> None:
-        """One subscriber of that node, or all of them, cannot keep up."""
+        """Simulate that one subscriber of the node, or all of them, cannot keep up."""
         world, rng = self.world, self.world.rng
         world.count("PUB at its high-water mark")
         others = [name for name in world.names if name != node.name]
@@ -113,7 +113,10 @@ class Faults:
     # --- Disks ---
 
     def _harm_disk(self, node: Node) -> None:
-        """Nothing on the disk is lost. A failed save ends the process, and may have been carried out or not."""
+        """Inject a full disk or an I/O error, without losing data.
+
+        A failed save terminates the process, and may or may not have taken effect.
+        """
         world, rng = self.world, self.world.rng
         chance = rng.random()
         if chance < 0.5:
@@ -144,13 +147,13 @@ class Faults:
         self.world.count(what)
         way(node)
         for other in self.world.nodes:
-            other.forget_changes()  # a paused node may still have a change that was asked for before this disk was lost
+            other.forget_changes()  # a paused node may still hold a change that was requested before this disk was lost
         self.world.after(self.world.mostly_short(2_000), node.start)
 
     # --- Corosync ---
 
     def change_nodes(self) -> None:
-        """A node is removed from Corosync or put back. Each other node learns of it a little later."""
+        """Remove a node from Corosync's node list, or add it back. The other nodes learn of it a little later."""
         world, rng = self.world, self.world.rng
         name = rng.choice(world.names)
         if name in world.corosync and not world.budget.data_left(world.node(name)):

@@ -1,4 +1,4 @@
-"""The nodes' histories: small ones in some worlds, damaged ones, and what each node must still know."""
+"""The nodes' change histories: small or damaged in some runs, and which changes each node must still have."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ if TYPE_CHECKING:
     from simulator.simulation import Simulation
 
 SMALL_BYTES = 24_000
-SURE_CHANGES = 40  # that a small history holds in any case
-DAMAGED = 0.2  # share of the starts in such worlds
-# Several blocks have an index, and the tables often wait for the history.
+SURE_CHANGES = 40  # the number of changes that a small history is sure to hold
+DAMAGED = 0.2  # fraction of starts that lose history, in runs with small histories
+# With these limits several blocks have an index, and the state tables often wait for the history to be saved.
 SMALL: Limits = {(replica_state, "HISTORY_SAVE_BYTES"): 1_000, (recent_changes, "BLOCKS_MIN"): 32}
 
 
 class Histories:
     def __init__(self, world: Simulation, seed: int, small: bool) -> None:
         self.world = world
-        self.rng = Random(seed + 2)  # its own, so that other worlds stay as they are
+        self.rng = Random(seed + 2)  # a separate generator, so that other runs are unaffected
         self.small = small
         self.bytes_max = SMALL_BYTES if small else LARGE.history
 
@@ -33,11 +33,11 @@ class Histories:
             node.disk.lose_history(1 + self.rng.randrange(len(node.disk.history)))
 
     def known_from(self, node: Node) -> int:
-        """After a start: the node must know all that changed after this revision."""
+        """Return the revision after which a node that has just started must have every change."""
         return node.disk.history[0].since if node.disk.history else node.disk.numbers.revision
 
     def outgrown(self) -> int:
-        """Changes up to this revision may have left a history for lack of room."""
+        """Return the revision up to which changes may have been evicted from a small history."""
         changes = 0
         for events in reversed(self.world.watch.model.changes) if self.small else ():
             changes += len(events)

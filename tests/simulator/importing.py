@@ -1,7 +1,7 @@
-"""Worlds in which two snapshots are imported, and given up, while nodes fail and other clients go on.
+"""Runs in which two snapshots are imported and aborted, while nodes fail and other clients keep working.
 
-The simulator's invariants compare each node's state with the model's after every entry. Here, readers and a watcher
-at any node must see only what the store has had outside an import.
+The simulator's invariants compare each node's state with the model after every entry. In addition, readers and a
+watcher at any node must never see a partial import.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ ALL = [b"", None]
 
 
 class Importer:
-    """As foodctl: it sends one step after the other, and all again after a failure."""
+    """A client that imports like foodctl: it sends the steps in order, and starts over after a failure."""
 
     def __init__(self, name: str, rng: Random) -> None:
         self.name, self.rng = name, rng
@@ -95,7 +95,7 @@ class World:
         return [name for name in self.stage.names if name not in self.cut_off]
 
     def carry(self) -> None:
-        """Some messages arrive, in any order; some are lost, and the others wait."""
+        """Deliver some messages out of order, drop a few, and leave the rest in flight."""
         stage = self.stage
         for _ in range(self.rng.choice([0, 3, 40, 40])):
             if stage.wire:
@@ -122,7 +122,7 @@ class World:
     def empty(self) -> None:
         node, seq = self.stage.node(self.primary()), self.model.sessions[self.session].seq
         self.stage.send(node.name, "txn", [], [["del", *ALL]], [])
-        for at, number in enumerate([*self.model.leases], seq + 1):  # without a session, only a primary ends leases
+        for at, number in enumerate([*self.model.leases], seq + 1):  # without a session, only a primary revokes leases
             node.take(Frame("revoke", msgpack.packb([self.session, at, at - 1, "revoke", number]), None))
             node.run_iteration()
 
@@ -183,7 +183,7 @@ class World:
         self.stage.promote(self.rng.choice(self.reachable()), *self.reachable())
 
     def finish(self) -> None:
-        """Without faults, whatever has happened, an operator can import a snapshot."""
+        """Check that an import succeeds once the faults have stopped, whatever happened before."""
         stage, self.cut_off = self.stage, []
         stage.run(6_000)
         for name in stage.names:
@@ -211,6 +211,6 @@ class World:
 
 
 def run(seed: int) -> Counter[str]:
-    """Returns what has happened. Raises Violation."""
+    """Run one seed and return counts of what happened. Raise Violation if a rule is broken."""
     with bounded(SMALL):
         return World(seed).run()

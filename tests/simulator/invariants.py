@@ -1,6 +1,6 @@
-"""Checks the rules (tests/simulator/rules.py) at every save, publish, send, answer and turn of every node.
+"""Checks the rules (tests/simulator/rules.py) at every save, publish, send, reply and loop iteration of every node.
 
-It sees all nodes at once, which no node can. A broken rule raises Violation with the rule's sentence and source.
+Unlike a node, the checker sees all nodes at once. A broken rule raises Violation with the rule's text and source.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def must(holds: bool, rule: Rule, index: int | None = None) -> None:
         raise Violation(rule, index)
 
 
-# Of commands that were executed. Another status says that one was not, or that nobody knows.
+# The statuses of executed commands. Any other status means that the command was not executed, or that this is unknown.
 RESULTS = (0, "compare", "no_lease", "lease_exists", "compacted", "future")
 
 
@@ -83,7 +83,7 @@ def print_of(state: State) -> bytes:
 
 
 def _opens_epoch(before: Position, entry: Entry) -> bool:
-    """Whether a member list may be an epoch's first entry: at the founding, or where one of two goes on alone."""
+    """Return whether the entry is a membership that may open an epoch: at bootstrap, or when continuing alone."""
     if entry.kind != Kind.MEMBERS:
         return False
     members = unpack_members(entry.data)
@@ -91,19 +91,19 @@ def _opens_epoch(before: Position, entry: Entry) -> bool:
 
 
 class Written(NamedTuple):
-    """An entry that was ever in any log."""
+    """An entry that has appeared in some node's log."""
 
-    before: Position  # of the entry in front of it
+    before: Position  # the position of the preceding entry
     entry: Entry
-    ruling: tuple[int, MemberList | None]  # index and member list that rule where this is the last entry
+    ruling: tuple[int, MemberList | None]  # index and value of the current membership in a log that ends here
 
 
 class Led(NamedTuple):
-    """An epoch that was led."""
+    """An epoch that had a primary."""
 
     node: str
     incarnation: int
-    held: dict[int, Epoch]  # by index: the epochs of the entries in its log when it began
+    held: dict[int, Epoch]  # by index: the epochs of the entries in the primary's log when the epoch began
     barrier: int
 
 
@@ -112,33 +112,33 @@ class Invariants:
         self._world = world
         self.ledger: list[Entry] = []  # every committed entry, by index - 1
         self._committed_in: list[Epoch] = []  # for each of them, the epoch whose primary committed it
-        self._known_counted: set[Position] = set()  # entries whose counting was checked
+        self._known_counted: set[Position] = set()  # entries whose commit quorum was checked
         self.model = Model(*world.sessions)
         self.members: MemberList | None = None  # the newest committed list
-        self.members_index = 0  # of its entry
+        self.members_index = 0  # the index of its entry
         self.lists: dict[int, list[MemberList]] = {}  # every list ever appended, by number
-        # What operators asked for; None if a script changes lists.
+        # The changes that operators requested; None if a script changes the membership directly.
         self.asked: set[tuple[int, str, Member]] | None = None
-        self._former: dict[MemberList, MemberList] = {}  # the list that each list followed
+        self._former: dict[MemberList, MemberList] = {}  # the predecessor of each membership
         self._written: dict[Position, Written] = {}  # every entry that was ever in any log
         self._leaders: dict[Epoch, Led] = {}
-        self._sealed_by: dict[str, Epoch] = {}  # by store: the greatest epoch that it said it promised
-        # Who may be paired with whom: (the store that answered, its list's number, the process that had asked).
+        self._sealed_by: dict[str, Epoch] = {}  # by store: the highest epoch that it reported as promised
+        # Possible pairings: (the store that replied, its membership number, the process that polled).
         self._answered: set[tuple[str, int, str]] = set()
-        self._checked: dict[str, int] = {}  # by node: up to here its committed entries were compared
+        self._checked: dict[str, int] = {}  # by node: the index up to which its committed entries were compared
         self._promise: dict[str, Epoch] = {}
-        self.flipped: set[str] = set()  # stores whose state was made wrong on purpose
+        self.flipped: set[str] = set()  # stores whose state was corrupted on purpose
         self.gone: dict[str, None] = {}  # stores whose disk is lost, damaged or rolled back
-        self.at = ""  # the node whose turn it is
+        self.at = ""  # the node that is running its loop iteration
         self.promotions = self.snapshots = 0
         self.acknowledged = 0
-        self.events = self.renewals = self.ended = 0  # what watches told, and of leases
-        self._served_from: dict[Epoch, tuple[int, int]] = {}  # the world's time, and that of the epoch's primary
+        self.events = self.renewals = self.ended = 0  # counts of watch events, lease renewals and lease expiries
+        self._served_from: dict[Epoch, tuple[int, int]] = {}  # first commit, by simulation time and the primary's clock
         # By lease: until when its holder may rely on it, by the clock of that epoch's primary.
         self._kept_until: dict[int, tuple[Epoch, int]] = {}
         self._last_led: dict[str, Epoch] = {}  # by node
-        self._ended_in: set[tuple[Epoch, int]] = set()  # leases whose revoke that epoch's primary has written
-        self._known_from: dict[str, int] = {}  # by node: it may have forgotten what changed up to this revision
+        self._ended_in: set[tuple[Epoch, int]] = set()  # leases for which that epoch's primary has appended a revoke
+        self._known_from: dict[str, int] = {}  # by node: changes up to this revision may be missing from its history
 
     # --- Hooks ---
 
@@ -154,22 +154,22 @@ class Invariants:
         self._promise[node.name] = local.promise
 
     def on_gone(self, node: Node) -> None:
-        """Its disk is lost, damaged, or older than it was."""
+        """Record that the node's disk was lost, damaged or rolled back."""
         self.gone[node.disk.member.store] = None
 
     def on_unusable(self, node: Node, why: str) -> None:
-        """The node itself found out that its store must not be used any more."""
+        """Check that a node which rejects its own store as diverged really has a corrupted state."""
         wrong = node.disk.member.store in self.flipped
         must(wrong or not why.startswith("the state differs"), rules.RIGHTLY_OUTVOTED)
 
     def on_stepped(self, node: Node) -> None:
-        """The turn's messages were handled. Nothing is saved or sent yet."""
+        """Check a node after it has handled an iteration's messages, before it saves or sends anything."""
         local = node.running.local
         must(local.promise >= self._promise[node.name], rules.PROMISE_RISES)
         self._promise[node.name] = local.promise
 
     def on_iteration_end(self, node: Node) -> None:
-        """The turn is over: memory and disk must agree, and each role's invariants hold."""
+        """Check that memory and disk agree after a loop iteration, and that the invariants of the node's role hold."""
         replica, local, disk = node.running, node.running.local, node.disk
         must(disk.promise == local.promise, rules.PROMISE_DURABLE)
         must(disk.last == local.log.last, rules.DISK_IS_MEMORY)
@@ -249,7 +249,7 @@ class Invariants:
         return node.disk.last == position or node.disk.last.epoch >= position.epoch
 
     def _write(self, node: Node, before: Position, entry: Entry) -> None:
-        """Log matching: one position means one entry, with one entry in front of it, committed or not."""
+        """Record an entry and check log matching: a position has one entry and one predecessor, committed or not."""
         position = Position(entry.epoch, entry.index)
         known = self._written.get(position)
         if known is None:
@@ -283,7 +283,7 @@ class Invariants:
         same_cluster = new.cluster == old.cluster or old.cluster in new.replaces
         must(new.number == old.number + 1 and same_cluster, rules.LIST_NUMBER, entry.index)
         if new.cluster != old.cluster:
-            return  # an operator gave the others up
+            return  # an operator abandoned the other members
         self._former[new] = old
         a, b = set(old.stores), set(new.stores)
         if a == b and {*new.away} < {*old.away}:
@@ -297,7 +297,7 @@ class Invariants:
         barrier = self._leaders[entry.epoch].barrier
         must(node.running.local.commit >= max(at, barrier), rules.LIST_ALONE, entry.index)
         returns = member in new.members and member.node in old.away
-        for lie in self._world.cluster.lies:  # a member that has restarted knows of no lie, and takes the victim in
+        for lie in self._world.cluster.lies:  # a restarted member knows of no false report, and readmits the victim
             lie.acted_on &= lie.victim.disk.member not in new.members
         if returns:
             self._world.count("returned" if self._world.chaos else "returned, tested")
@@ -307,7 +307,7 @@ class Invariants:
         must(len(a) // 2 + 1 + len(b) // 2 + 1 > len(a | b), rules.OVERLAP, entry.index)
 
     def _goes_alone(self, node: Node, left: Member, at: int, old: MemberList, index: int) -> None:
-        """One of two leaves the other one out: after its end, or because the list with it was never committed."""
+        """Check that one of two members drops its peer only if it has terminated, or its rejoin is uncommitted."""
         must(len(old.members) == 2, rules.ALONE_AFTER_THE_END, index)
         if at > len(self.ledger):
             self._world.count("taken back")
@@ -322,7 +322,7 @@ class Invariants:
         self._goes_on_without(node, other, lives or self._may_be_paired(left, node, old), index)
 
     def _goes_on_without(self, node: Node, other: Node, lives: bool, index: int) -> None:
-        """Only a false report that nothing has refuted excuses going on without a process that lives."""
+        """Check that a node drops a running peer only because of a false report that nothing has refuted."""
         cluster = self._world.cluster
         self._end_if_left_behind(node, index)
         if lives:
@@ -332,26 +332,32 @@ class Invariants:
                 lie.acted_on |= lie.is_about(other)
 
     def _end_if_left_behind(self, node: Node, index: int) -> None:
-        """The node goes on alone. If the other one has done so before, that is wrong, or nobody could know."""
+        """End the run if a node continues alone after its peer already did.
+
+        This is a violation if the node could have known, and BeyondAnyRule otherwise.
+        """
         if lies := [lie for lie in self._world.cluster.lies if lie.is_about(node) and lie.acted_on]:
             must(all(lie.victim_cannot_know for lie in lies), rules.LEFT_BEHIND, index)
             raise BeyondAnyRule
 
     def _may_be_paired(self, member: Member, node: Node, members: MemberList) -> bool:
-        """Whether a process of `member` runs that `node` has answered under this list, whatever `node` remembers."""
+        """Return whether `node` has replied to the running process of `member` under this membership.
+
+        This does not depend on what `node` remembers.
+        """
         other = self._world.node(member.node)
         if not other.up or other.disk.member != member:
             return False
         return (node.disk.member.store, members.number, other.running.local.incarnation) in self._answered
 
     def _ruling(self, position: Position) -> tuple[int, MemberList | None]:
-        """The list that rules where `position` is the last entry, and its index."""
+        """Return the index and value of the current membership in a log that ends at `position`."""
         return self._written[position].ruling if position.index else (0, None)
 
     def _truncation(self, node: Node, save: Save) -> None:
         cut = save.truncate_from
         if cut is None and save.snapshot:
-            # Entries behind the snapshot that are not kept are cut as well.
+            # Entries after the snapshot that are not kept are truncated too.
             cut = save.snapshot.at.index + len(save.entries) + 1
         if cut is None:
             return
@@ -375,7 +381,7 @@ class Invariants:
         self.snapshots += 1
 
     def _led(self, node: Node, primary: Primary) -> None:
-        """One process leads an epoch, after a majority sealed it, and its log holds everything that was committed."""
+        """Check that an epoch has one primary, was sealed by a majority, and starts with every committed entry."""
         epoch, incarnation = primary.epoch, node.running.local.starts
         known = self._leaders.get(epoch)
         if known:
@@ -398,7 +404,7 @@ class Invariants:
         self.promotions += 1
 
     def _in_log_of(self, epoch: Epoch, position: Position) -> bool:
-        """Whether the log of that epoch's primary holds `position`."""
+        """Return whether the log of that epoch's primary contains `position`."""
         _, _, held, barrier = self._leaders[epoch]
         if position.index >= barrier:
             return position.epoch == epoch
@@ -407,7 +413,7 @@ class Invariants:
         return position.index == 0 or self.ledger[position.index - 1].epoch == position.epoch
 
     def _progress(self, node: Node) -> None:
-        """Compares what a node committed with what the others did, and its state with the model's."""
+        """Compare a node's committed entries with those of the other nodes, and its state with the model."""
         local = node.running.local
         checked = self._checked[node.name]
         if local.commit == checked:
@@ -427,7 +433,7 @@ class Invariants:
             must(same, rules.STATE_IS_FOLD, local.state.applied)
 
     def _entries(self, log: Log, after: int, to: int) -> list[Entry]:
-        """The entries from `after` + 1 to `to`, even if the log has just compacted some of them away."""
+        """Return the entries from `after` + 1 to `to`, including any that the log has just compacted."""
         compacted: list[Entry] = []
         position = log.base
         while position.index > after:
@@ -456,7 +462,7 @@ class Invariants:
         if entry.kind == Kind.COMMAND:
             self.model.apply(entry.data)
             for number in self.model.leases.keys() - self._kept_until.keys():
-                # A primary that has stepped down in this very turn ends no lease, and the next one gives the full time.
+                # A primary that stepped down in this iteration expires no lease, and the next one grants the full TTL.
                 self._kept_until[number] = (epoch, node.now + self.model.leases[number]) if primary else (NO_EPOCH, 0)
         elif entry.kind == Kind.VERSION:
             self.model.raise_log_version(int(entry.data))
@@ -470,7 +476,7 @@ class Invariants:
             self.model.skip(10**9 if given_up else 0)
 
     def _sealed(self, node: Node, primary: Primary) -> None:
-        """A majority of the adopted log's list promised the epoch; for a founding, every founding node."""
+        """Check that a majority of the adopted membership promised the epoch; at bootstrap, all of its members."""
         epoch, members = primary.epoch, node.running.local.log.members
         assert members is not None, "an epoch is led from its barrier on, which may be the founding list"
         promised = [s for s in members.stores if s in self.gone or self._sealed_by.get(s, START.epoch) >= epoch]
@@ -478,14 +484,14 @@ class Invariants:
         must(len({*promised, epoch.candidate}) >= needed, rules.SEALED_BY_MAJORITY)
 
     def _counted_ahead(self, node: Node) -> None:
-        """Checks entries that a primary has counted but not applied: by the time it does, another list may rule."""
+        """Check entries that a primary has counted but not applied, because the membership may change before then."""
         local = node.running.local
         if primary := node.running.primary:
             for index in range(len(self.ledger) + 1, local.commit_target + 1):
                 self._counted(node, primary, local.log.entry(index))
 
     def _counted(self, node: Node, primary: Primary, entry: Entry) -> None:
-        """A primary commits an entry: a majority of disks holds it, and one of its own epoch is committed with it."""
+        """Check that a majority of disks has the entry, and that it commits with an entry of the primary's epoch."""
         local, position = node.running.local, Position(entry.epoch, entry.index)
         if position in self._known_counted:
             return
@@ -496,7 +502,7 @@ class Invariants:
             for other in self._world.nodes
             if other.disk.position(entry.index) == position or other.disk.base.index > entry.index
         }
-        # This turn may have appended a list after the entry was counted: the former one counts as well.
+        # This iteration may have appended a membership after it counted the entry, so accept the previous one too.
         lists = [self._ruling(last)[1] for last in {local.log.last, node.disk.last}]
         must(
             any(members and self._majority_holds(members, held) for members in lists),
@@ -506,7 +512,7 @@ class Invariants:
         self._both_hold(node, held, entry)
 
     def _both_hold(self, node: Node, held: set[str], entry: Entry) -> None:
-        """Behind a list of two, and before its successor is committed, both disks hold what is committed."""
+        """Check that committed entries are on both disks until the change from a two-member list is committed."""
         log = node.running.local.log
         at, new = self._ruling(log.last)
         if at <= len(self.ledger) or new is None:
@@ -533,7 +539,7 @@ class Invariants:
             must(len(self.ledger) >= barrier, rules.SERVED_AFTER_BARRIER, barrier)
 
     def on_write_answer(self, node: Node, session: int, seq: int, result: Result) -> None:
-        """Every answer to an executed write must be its first result."""
+        """Check that every reply to an executed write carries its original result."""
         self._progress(node)
         if result.status in RESULTS:
             self._serving(node)
@@ -547,7 +553,7 @@ class Invariants:
             must(session not in self.model.sessions, rules.SESSION_KNOWN)
 
     def floor(self, key: bytes) -> Version:
-        """The newest committed version. A read that begins now must not return an older one."""
+        """Return the key's newest committed version. A read that begins now must not return an older one."""
         history = self.model.history.get(key)
         return history[-1] if history else ABSENT
 
@@ -562,7 +568,7 @@ class Invariants:
             must(False, rules.READ_LATEST)
 
     def on_keys_answer(self, node: Node, start: bytes, since: int, answer: Any) -> None:
-        """A page of keys must be as it was after one entry, which is no older than the read's beginning."""
+        """Check that a page of keys matches the state at a single index, no older than the start of the read."""
         self._progress(node)
         self._serving(node)
         later = {v.index for key, history in self.model.history.items() if key >= start for v in history}
@@ -583,12 +589,12 @@ class Invariants:
     # --- Leases ---
 
     def on_renewal_answer(self, node: Node, asked: Asked, result: Result) -> None:
-        """A holder is told that it has its lease for `ttl_ms`, counted from its question on."""
+        """Check a lease renewal, and record that the holder may rely on `ttl_ms` from the arrival of its request."""
         self._progress(node)
         (number,), ttl_ms = asked.args, result.value
         if result.status != 0 or not ttl_ms:
             return
-        led = self._last_led[node.name]  # it may have stepped down in this turn, after it had found the answer
+        led = self._last_led[node.name]  # it may have stepped down in this iteration, after it computed the reply
         must((led, number) not in self._ended_in, rules.LEASE_KEPT)
         later = [since_ms for epoch, (since_ms, _) in self._served_from.items() if epoch > led]
         must(all(since_ms >= asked.since_ms for since_ms in later), rules.RENEWED_BY_THE_PRIMARY)
@@ -599,19 +605,19 @@ class Invariants:
         self.renewals += 1
 
     def _lease_ends(self, node: Node, entry: Entry) -> None:
-        """A primary, which writes without a session, ends a lease because its time is over."""
+        """Check that a lease has expired if the primary revokes it, which it does without a session."""
         session, _, _, op, number, *_ = msgpack.unpackb(unwrapped(entry.data)[1])
         if session or op != "revoke":
             return
         epoch, until_ms = self._kept_until[number]
-        if epoch != entry.epoch:  # it does not know what the former primary has promised
+        if epoch != entry.epoch:  # it does not know which renewals the former primary confirmed
             until_ms = self._served_from[entry.epoch][1] + node.running.local.state.leases[number].ttl_ms
         must(node.now >= until_ms, rules.LEASE_KEPT, entry.index)
         self._ended_in.add((entry.epoch, number))
         self.ended += 1
 
     def on_events_answer(self, node: Node, asked: Asked, result: Result) -> None:
-        """A watch is told every change of its keys once, in order, and the changes of one revision together."""
+        """Check that a watch receives every change to its keys once, in order, and in whole revisions."""
         self._progress(node)
         _, first, end, after = asked.args
         self._judged(asked, result, first, end, result.value[1] if result.status == 0 else 0)
@@ -624,7 +630,7 @@ class Invariants:
             self.events += len(events)
 
     def on_rows_answer(self, node: Node, asked: Asked, result: Result) -> None:
-        """A page of an older revision is as it was then."""
+        """Check that a page read at an older revision matches the state at that revision."""
         self._progress(node)
         first, revision = asked.args[0], asked.args[-1]
         self._judged(asked, result, first, None, 0)
@@ -634,18 +640,18 @@ class Invariants:
             must([row[:3] for row in result.value[0]] == self.model.rows_at(first, revision), rules.OLDER_REVISION)
 
     def _judged(self, asked: Asked, result: Result, first: bytes, end: bytes | None, revision: int) -> None:
-        """By a table that the node has had since the question, and that is no older than what the answer tells."""
+        """Check an access decision against the permissions in force since both the request and the reply's revision."""
         if result.status in (0, "denied"):
             tables = self.model.users_since(asked.index, revision)
             verdicts = {users.allows(asked.who.user, False, first, end) for users in tables}
             must((result.status == 0) in verdicts, rules.ONLY_WHAT_IS_ALLOWED)
 
     def _forgotten(self, node: Node) -> int:
-        """Changes up to this revision may be gone there."""
+        """Return the revision up to which changes may be missing from the node's history."""
         return max(self._known_from[node.name], self.model.compacted, self._world.histories.outgrown())
 
     def on_list_answer(self, node: Node, change: MembershipChange, answered: MemberList) -> None:
-        """An operator is told that a change is done. The list that says so must be committed."""
+        """Check that a membership change which is confirmed to an operator is committed."""
         self._progress(node)
         newest = next(entry for entry in reversed(self.ledger) if entry.kind == Kind.MEMBERS)
         committed = [unpack_members(entry.data) for entry in self.ledger if entry.kind == Kind.MEMBERS]

@@ -1,4 +1,4 @@
-"""Small limits for the core, so that a short run meets compaction, snapshots of many pieces, and full batches."""
+"""Small limits for the core, so that a short run reaches compaction, multi-chunk snapshots and full batches."""
 
 from __future__ import annotations
 
@@ -57,14 +57,14 @@ Limits = dict[tuple[ModuleType, str], int]
 
 
 class Sessions(NamedTuple):
-    """How many sessions there may be, and how many results each keeps."""
+    """The maximum number of sessions, and of stored results per session."""
 
     most: int
     results: int
 
 
 def sessions(wanted: Limits) -> Sessions:
-    """The limits that the model must know as well."""
+    """Return the session limits, which the model needs too."""
     return Sessions(wanted[state, "SESSIONS_MAX"], wanted[state, "SESSION_RESULTS_MAX"])
 
 

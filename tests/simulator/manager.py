@@ -1,7 +1,7 @@
-"""The cluster manager. It behaves as Pacemaker does, or worse.
+"""A simulated cluster manager that behaves like Pacemaker, or worse.
 
-It may promote any node, or two at once. Its orders may be late or lost, its actions given up midway, and its scores
-old. It sends no notify, because the daemon only logs it.
+It may promote any node, or two at once. Its actions may be late, lost or aborted, and its scores may be stale. It sends
+no notify action, because the daemon only logs those.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from simulator.simulation import Simulation
 
 DRAIN_MS = 200
-LATE_MS = 1_500  # how late an order may come
+LATE_MS = 1_500  # the maximum delay of an action
 NONE = DesiredScore(None, Code.STARTING())
 
 
@@ -25,7 +25,7 @@ class Manager:
         self.world = world
         self._seen: dict[str, DesiredScore] = {}  # by node: the newest score it has seen
 
-    # --- Orders ---
+    # --- Actions ---
 
     def promote(self, node: Node, budget_ms: int) -> None:
         if node.replica and not node.frozen:
@@ -51,7 +51,7 @@ class Manager:
             self.sane(budget_ms=2_000)
 
     def sane(self, budget_ms: int) -> None:
-        """Promotes the node with the best score. Nodes that failed or lost their score are demoted first."""
+        """Promote the node with the best score, after demoting nodes that failed or lost their score."""
         up = [node for node in self.world.nodes if node.replica and not node.frozen]
         seen = {node.name: self._score_of(node) for node in up}
         scored = [node for node in up if seen[node.name].score is not None]
@@ -73,7 +73,7 @@ class Manager:
             self.promote(best, budget_ms)
 
     def _score_of(self, node: Node) -> DesiredScore:
-        """The score as the cluster manager sees it. Now and then it is an older one, even from before a restart."""
+        """Return the score that the cluster manager sees. It is sometimes stale, even from before a restart."""
         if self.world.chaos and self.world.rng.random() < self.world.profile.stale:
             self.world.count("stale score")
             return self._seen.get(node.name, NONE)
@@ -121,7 +121,7 @@ class Manager:
         self.promote(node, 1_000)
 
     def _give_up_midway(self, node: Node) -> None:
-        """The agent's action runs into its timeout and is killed. Then the node is demoted or stopped."""
+        """Simulate an agent action that times out and is killed, followed by a demote or stop."""
         world, rng = self.world, self.world.rng
         if node.promoted:
             world.count("demote timed out")

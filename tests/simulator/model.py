@@ -1,6 +1,6 @@
-"""What the state must be: a second, simple state machine, written from the documentation, without any code of food.
+"""The reference model: a simple state machine, written from the documentation without any of food's code.
 
-Every node's state, every answer to a write and every read is compared with it.
+Every node state, write result and read is compared with it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import msgpack
 
 from simulator.model_users import Users, unwrapped
 
-LIST_KEYS = 3  # that a client asks for: fewer than there are, so that answers also say that there is more
+LIST_KEYS = 3  # keys per page: fewer than exist, so that some replies indicate a further page
 
 
 class Row(NamedTuple):
@@ -52,34 +52,38 @@ class Model:
         self.log_version = 1
         self.compacted = 0
         self.rows: dict[bytes, Row] = {}
-        self.leases: dict[int, int] = {}  # time to live, by number
-        # What watches must tell: the changes of each revision that has some, oldest first.
+        self.leases: dict[int, int] = {}  # TTL by lease ID
+        # The events that watches must deliver, grouped by revision, oldest first.
         self.changes: list[list[list[Any]]] = []
         self._changed_at: list[int] = []
-        self._events: list[list[Any]] = []  # of the command that is executed
+        self._events: list[list[Any]] = []  # events of the current command
         self.sessions: dict[int, Session] = {}
         self.cluster = ""
         self.users = Users()
-        self.former_users: list[tuple[int, int, Users]] = []  # each with the index and the revision at its end
-        self._user: str | None = None  # of the command that is executed
+        # Each with the index and revision at which it was replaced.
+        self.former_users: list[tuple[int, int, Users]] = []
+        self._user: str | None = None  # the user of the current command
         self.history: dict[bytes, list[Version]] = {}
         self.executed: dict[
             tuple[int, int], tuple[Any, Any]
         ] = {}  # (session, seq): status and value, which never change
-        self.importing: list[Any] | None = None  # as it was announced
-        self.imported: tuple[str, int] | None = None  # the name of the last whole import, and its revision
+        self.importing: list[Any] | None = None  # the arguments that began the running import
+        self.imported: tuple[str, int] | None = None  # the name and revision of the last completed import
         self.served: dict[int, dict[bytes, list[Any]]] = {1: {}}  # the rows of each revision
-        self.keeps_served = False  # that takes too long for other worlds than those of importing.py
-        self.prints: list[bytes] = [self._print()]  # by index
+        self.keeps_served = False  # whether to fill `served`; too slow for any runs but those of importing.py
+        self.prints: list[bytes] = [self._print()]  # state fingerprints by index
 
     def skip(self, revisions: int = 0) -> None:
-        """An entry that is no command. `revisions` are passed over."""
+        """Apply an entry that is not a command, and advance the revision by `revisions`."""
         self.index += 1
         self.revision += revisions
         self.prints.append(self._print() if revisions else self.prints[-1])
 
     def raise_log_version(self, version: int) -> None:
-        """From here on rows have create revision, version and lease, and an empty store is at revision 1."""
+        """Raise the log version.
+
+        From version 2 on, rows have a create revision, version and lease, and an empty store is at revision 1.
+        """
         self.index += 1
         self.log_version, self.revision = max(version, self.log_version), max(1, self.revision)
         self.prints.append(self._print())
@@ -139,7 +143,10 @@ class Model:
         return 0, self._finish()
 
     def _may(self, op: str, args: list[Any]) -> bool:
-        """Users here only take leases, and put keys that they may also read."""
+        """Return whether the current user may run the command.
+
+        Simulated users only take leases, and put keys that they may also read.
+        """
         if self._user is None:
             return True
         puts = _puts([op, *args])
@@ -148,7 +155,7 @@ class Model:
         return self.users.knows(self._user) and all(self.users.allows(self._user, True, k, k + b"\0") for k in keys)
 
     def users_since(self, index: int, revision: int) -> list[Users]:
-        """The tables that have ruled since the state had reached both."""
+        """Return the user tables that have been in force since the state reached both `index` and `revision`."""
         return [*(users for until, at, users in self.former_users if until > index and at >= revision), self.users]
 
     def _write(self, key: bytes, value: bytes | None, lease: int = 0) -> None:
@@ -174,7 +181,7 @@ class Model:
             self.served[self.revision] = {key: [key, *row] for key, row in self.rows.items()}
 
     def _import(self, step: str, name: str = "", *args: Any) -> tuple[Any, Any]:
-        """Only what importers here send: no users, and the same keys under the same name."""
+        """Apply an import step. Simulated imports have no users, and the same name always has the same keys."""
         if step == "begin" and not (
             self.importing or self.rows or self.leases or self.imported == (name, self.revision)
         ):
@@ -201,7 +208,7 @@ class Model:
         return 0, self.revision if step == "end" else len(self.rows)
 
     def _transact(self, compares: list[Any], then: list[Any], otherwise: list[Any]) -> tuple[Any, Any]:
-        """Only what clients here send: compares of a key's version, and plain operations."""
+        """Apply a transaction. Simulated clients only compare key versions, and do not nest transactions."""
         succeeded = all((self.rows[key].version if key in self.rows else 0) == wanted for _, _, wanted, key in compares)
         ops = then if succeeded else otherwise
         if any(op[0] == "put" and op[3] not in (0, *self.leases) for op in ops):
@@ -243,13 +250,13 @@ class Model:
         return 0, self.revision
 
     def events(self, first: bytes, end: bytes | None, after: int, upto: int) -> list[list[Any]]:
-        """What a watch of these keys must tell of the revisions behind `after`."""
+        """Return the events that a watch on this range must deliver for the revisions after `after`, up to `upto`."""
         since, until = bisect_right(self._changed_at, after), bisect_right(self._changed_at, upto)
         changes = [change for one in self.changes[since:until] for change in one]
         return [change for change in changes if first <= change[0] and (end is None or change[0] < end)]
 
     def rows_at(self, first: bytes, revision: int) -> list[list[Any]]:
-        """[key, value, revision] of the keys from `first` on, as they were at that revision."""
+        """Return [key, value, revision] for the keys from `first` on, as of `revision`."""
         found: list[list[Any]] = []
         for key in sorted(key for key in self.history if key >= first):
             version = next((v for v in reversed(self.history[key]) if v.revision <= revision), ABSENT)
@@ -258,7 +265,7 @@ class Model:
         return found
 
     def keys_at(self, start: bytes, index: int) -> tuple[list[list[Any]], bytes | None]:
-        """The first LIST_KEYS keys from `start` on, as they were after entry `index`, and the next one."""
+        """Return the first LIST_KEYS rows from `start` on, as of entry `index`, and the next key."""
         found: list[list[Any]] = []
         for key in sorted(self.history):
             if key >= start:
@@ -280,7 +287,7 @@ class Model:
 
 
 def _puts(op: list[Any]) -> list[tuple[bytes, int]]:
-    """Keys and leases, of all branches."""
+    """Return (key, lease) for every put of a command, in all transaction branches."""
     if op[0] == "txn":
         return [put for branch in op[2:] for inner in branch for put in _puts(inner)]
     return [(op[1], op[3] if op[0] == "put" and len(op) > 3 else 0)] if op[0] in ("put", "cas") else []

@@ -1,4 +1,4 @@
-"""What users may do: a second, simple table, written from the documentation. It knows the changes that tests make."""
+"""The reference model of users and permissions, written from the documentation. It covers only what tests use."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgpack
 
 
 def unwrapped(entry: bytes) -> tuple[str | None, bytes]:
-    """The user in front of a command, None if there is none or it is root on a node; and the command."""
+    """Split an entry into its user and its command. The user is None if absent, or if it is root on a node."""
     if entry[0] != 0xC1:
         return None, entry
     sender, user, _ = msgpack.unpackb(entry[2 : 2 + entry[1]])
@@ -23,7 +23,7 @@ class Users:
         self.roles: dict[str, dict[tuple[bytes, bytes], int]] = {}
 
     def changed(self, change: str, args: list[Any]) -> Users | None:
-        """None if it is refused."""
+        """Return a copy with the change applied, or None if the change is refused."""
         new = copy.deepcopy(self)
         match change, args:
             case "enable", [] if "root" in new.users.get("root", ()):
@@ -63,7 +63,7 @@ class Users:
             for (key, to), kind in self.roles[role].items()
             if kind in (int(write), 2)
         ]
-        # If a range has a hole, one begins with the range, or where a permission ends.
+        # Any gap in the permitted range starts where the range starts, or where a permission ends.
         edges = [key for key in (first or b"\0", *(to for _, to in granted if to)) if first <= key]
         edges = [key for key in edges if end is None or key < end]
         return self.knows(user) and all(any(a <= key and (b is None or key < b) for a, b in granted) for key in edges)

@@ -1,7 +1,7 @@
-"""Links between nodes. Messages are lost, doubled and delayed, and links are cut in one direction or both.
+"""Links between nodes. Messages are lost, duplicated and delayed, and links are cut in one direction or both.
 
 Messages arrive in any order, which is worse than ZeroMQ. If a subscriber cannot keep up, the publisher queues a few
-messages, which arrive all at once later, and drops the others silently. Messages that are sent directly still pass.
+messages, which arrive in a burst later, and silently drops the rest. Direct messages still get through.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from food.core.messages import Member, Message
 
 
 class Weather(NamedTuple):
-    """How bad the links are while faults last: the chances for each message."""
+    """Link quality during the fault phase, as probabilities per message."""
 
     loss: float = 0.0
     double: float = 0.0
-    slow: float = 0.0  # it takes up to `slow_ms`
+    slow: float = 0.0  # the message is delayed by up to `slow_ms`
     slow_ms: int = 600
 
 
@@ -33,7 +33,7 @@ class Queue:
 
 
 class Held(NamedTuple):
-    """A message that was held back on its way."""
+    """A message that `Network.hold` has intercepted."""
 
     target: str
     item: tuple[Member, Message]
@@ -49,7 +49,7 @@ class Network:
         self.lost = self.doubled = self.slowed = self.dropped = 0
 
     def delays(self, source: str, target: str) -> list[int]:
-        """The delay of each copy of a message. Empty if it is lost."""
+        """Return the delay of each copy of a message, or an empty list if it is lost."""
         if (source, target) in self.cuts:
             self.lost += 1
             return []
@@ -64,7 +64,7 @@ class Network:
         return [self._delay(weather) for _ in range(copies)]
 
     def published(self, source: str, target: str, now_ms: int) -> list[int]:
-        """As `delays`, for a published message."""
+        """Return the delay of each copy of a published message, allowing for a subscriber that does not read."""
         queue = self.queues.get((source, target))
         if queue is None:
             return self.delays(source, target)
@@ -78,15 +78,15 @@ class Network:
         return [queue.until_ms - now_ms + delay for delay in self.delays(source, target)]
 
     def fill(self, source: str, target: str, room: int, until_ms: int) -> None:
-        """The subscriber does not read until `until_ms`. Its queue has room for so many messages."""
+        """Stop the subscriber from reading until `until_ms`, with a queue of `room` messages."""
         self.queues[source, target] = Queue(room, until_ms)
 
     def hold(self, source: str, kind: type) -> None:
-        """From now on, no message of this kind from that node arrives."""
+        """Intercept all further messages of this kind from `source`."""
         self.held[source, kind] = []
 
     def release(self, source: str, kind: type) -> list[Held]:
-        """Ends `hold`. Returns what was held back, which is lost unless the caller delivers it."""
+        """End `hold` and return the intercepted messages, which are lost unless the caller delivers them."""
         return self.held.pop((source, kind))
 
     def _delay(self, weather: Weather) -> int:

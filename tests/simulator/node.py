@@ -1,5 +1,4 @@
-"""One node: the real Replica and finish_iteration with a simulated shell, which can crash at several points of a
-turn."""
+"""One node: the real Replica and finish_iteration in a simulated shell that can crash at several points."""
 
 from __future__ import annotations
 
@@ -26,25 +25,25 @@ if TYPE_CHECKING:
 
 ISOLATION_MS = 1_000
 TICK_MS = 50
-NEVER = 1 << 60  # a round of questions
+NEVER = 1 << 60  # a poll round that is never reached
 NO_SPACE = "no space (simulated)"
-# The process dies before one of these steps. "saved" is after the save, before anything leaves.
+# The process crashes before one of these steps. "saved" is after the save, before anything is sent.
 CRASH_POINTS = ("publish", "save", "saved", "send", "answer")
 
 
 class Crash(Exception):
-    """The process dies."""
+    """Raised to crash the simulated process."""
 
 
 class Frame(NamedTuple):
-    """A frame that arrives: a write (`command`), a read (`key`), or an operator's command."""
+    """An incoming request: a write (`command`), a read (`key`), or an operator's command."""
 
     request: Any
     command: bytes | None
-    key: bytes | None  # or the first one of a list
+    key: bytes | None  # for a range read, the first key
     change: MembershipChange | None = None
     names: tuple[str, ...] = ()
-    kind: str = "get"  # of read
+    kind: str = "get"  # the kind of read
 
 
 def _propose(node: Node, request: object, command: bytes, *caller: bytes) -> None:
@@ -52,7 +51,7 @@ def _propose(node: Node, request: object, command: bytes, *caller: bytes) -> Non
 
 
 class Node:
-    """It is also its Replica's Shell."""
+    """A simulated node, which also serves as the Shell of its Replica."""
 
     def __init__(self, world: Simulation, name: str) -> None:
         self.world = world
@@ -63,20 +62,20 @@ class Node:
         self.inbox: list[tuple[Member, Message] | Frame] = []
         self.wiped_ms = self.stopped_ms = -1_000_000
         self.image: Disk | None = None  # an earlier state of the disk, for a rollback
-        self.armed: str | None = None  # crash when a turn next gets to this point
+        self.armed: str | None = None  # crash when a loop iteration next reaches this point
         self.paused_until_ms = 0
         self.frozen = False  # its machine is suspended
-        self.unaware = False  # it runs again, and its guardian has not yet told it of that
+        self.unaware = False  # it has resumed, but its guardian has not reported the pause yet
         self.unreadable_until_ms = 0  # until then every start fails with a read error
         self.short_until_ms = 0  # until then the disk is almost full
         self.clock = Clock()
-        self.promoted = False  # the cluster manager believes it promoted
+        self.promoted = False  # whether the cluster manager considers it promoted
         self._due = False
         self._tick_due_ms = 0
         self.incarnation = 0
-        self.budget = LARGE  # but for the history's size
-        self.log_version = 1  # that its food knows
-        self.propose: Callable[..., None] = _propose  # worlds with a quota check each write
+        self.budget = LARGE  # `start` overrides the history size
+        self.log_version = 1  # the highest log version that its release supports
+        self.propose: Callable[..., None] = _propose  # runs with a quota replace this to check each write
 
     @property
     def up(self) -> bool:
@@ -89,7 +88,7 @@ class Node:
 
     @property
     def now(self) -> int:
-        """By this node's own clock."""
+        """The time by this node's own clock."""
         return self.clock.read(self.world.now)
 
     # --- Process and disk ---
@@ -118,7 +117,7 @@ class Node:
         self._tick(self.incarnation)
 
     def stop(self) -> None:
-        """The process ends in order, and says so."""
+        """Stop the process cleanly, sending its goodbye messages."""
         if self.replica and not self.frozen:
             for name in self.replica.pair.goodbye_recipients():
                 self.world.carry(self, name, Goodbye(self.replica.local.incarnation))
@@ -133,7 +132,7 @@ class Node:
             self.paused_until_ms, self.frozen, self.unaware = 0, False, False
 
     def thaw(self, paused_s: float) -> None:
-        """`paused_s` is what its clocks show of the time that it was frozen: 0 if they stood still, too."""
+        """Resume a frozen node. `paused_s` is the pause that its clocks show: 0 if they were frozen too."""
         if self.frozen:
             self.frozen, self.unaware, self._due = False, bool(paused_s), False
             self._wake()
@@ -152,11 +151,11 @@ class Node:
             self.running.pair.on_pause(paused_s)
 
     def forget_changes(self) -> None:
-        """Drops changes of members that have arrived and were not handled yet."""
+        """Drop membership changes that have arrived but were not handled yet."""
         self.inbox = [item for item in self.inbox if not (isinstance(item, Frame) and item.change)]
 
     def wipe(self) -> None:
-        """The disk is replaced by an empty one, which is another member."""
+        """Crash the process and replace the disk with an empty one, which is a different member."""
         self.crash()
         self.world.watch.on_gone(self)
         self.wiped_ms = self.world.now
@@ -165,21 +164,21 @@ class Node:
         self.image = None
 
     def damage(self) -> None:
-        """The process ends, and the disk is damaged: the next start will notice."""
+        """Crash the process and corrupt the disk, which the next start detects."""
         self.crash()
         self.world.watch.on_gone(self)
         self.wiped_ms = self.world.now
         self.disk.damaged = True
 
     def roll_back(self) -> None:
-        """The process ends, and the disk is as it was when the image was taken."""
+        """Crash the process and restore the disk from its image."""
         assert self.image
         self.crash()
         self.world.watch.on_gone(self)
         self.disk, self.image = self.image, None
 
     def hear_of_nodes(self) -> None:
-        """Corosync's node list has changed."""
+        """Pass Corosync's current node list to the replica."""
         if self.replica:
             self.change_environment(nodes=tuple(self.world.corosync))
 
@@ -198,7 +197,7 @@ class Node:
             self._wake()
 
     def poke(self) -> None:
-        """An order of the cluster manager came: a turn follows."""
+        """Schedule a loop iteration, such as after an action of the cluster manager."""
         self._wake()
 
     def _wake(self) -> None:
@@ -220,7 +219,7 @@ class Node:
         self.run_iteration()
 
     def run_iteration(self) -> None:
-        """Step with everything that has arrived, tick if it is time, and finish the turn."""
+        """Handle everything in the inbox, tick if due, and finish the loop iteration."""
         replica, now, inbox = self.running, self.now, self.inbox
         self.inbox = []
         self.world.watch.at = self.name
@@ -251,7 +250,7 @@ class Node:
             self.crash()
             self.world.after(self.world.mostly_short(1_000), self.start)
             return
-        except LogTooNew:  # its food is older than the log: it is updated, and its store is as it was
+        except LogTooNew:  # its release is too old for the log: upgrade it, and keep its store
             self.world.count("log too new")
             self.crash()
             self.log_version = self.world.newest_log

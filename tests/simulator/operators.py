@@ -1,9 +1,8 @@
-"""Operators who change members by command. They ask any node, refer to old lists, repeat commands, and ask for
-nonsense.
+"""Simulated operators who change the membership, also at the wrong node, with stale, repeated or invalid requests.
 
-Their commands are Replica.change_members and Replica.found. They keep two of food's limits: members are not changed
-just after a disk was lost (budget.py), and a founding with fewer nodes happens only if no other node has ever been
-started.
+They call Replica.change_members and Replica.bootstrap_cluster. They respect two of food's limitations: the membership
+does not change just after a disk was lost (budget.py), and a subset of the nodes bootstraps only if no other node has
+ever started.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ if TYPE_CHECKING:
     from simulator.simulation import Simulation
 
 TELL_MS = 300
-DELAY_MS = 400  # of a repeated request
+DELAY_MS = 400  # the maximum delay of a repeated request
 KNOWN = (0, "busy", "refused", "list_changed", "behind", "not_primary", "unknown")
 
 
 class OperatorRequest(NamedTuple):
-    """An operator's request, by which its answer is recognised."""
+    """An operator's request, which also identifies its reply."""
 
     change: MembershipChange | None
     names: tuple[str, ...] = ()
@@ -41,10 +40,10 @@ class Operators:
             self.founders = tuple(sorted(rng.sample(names, rng.randrange(1, len(names)))))
             world.after(rng.randrange(TELL_MS), self._tell)
 
-    # --- Changes of members ---
+    # --- Membership changes ---
 
     def change(self) -> None:
-        """Adds or removes any member, or removes a node that is away, according to the list of any node."""
+        """Add or remove a random member, or remove a node that is away, based on a random node's membership."""
         world, rng = self.world, self.world.rng
         views = [node.running.local.log.members for node in world.nodes if node.replica]
         lists = [members for members in views if members]
@@ -82,10 +81,10 @@ class Operators:
             self.world.count("member command done")
             self.world.watch.on_list_answer(node, order.change, result.value)
 
-    # --- Founding with fewer ---
+    # --- Bootstrap with a subset of the nodes ---
 
     def _tell(self) -> None:
-        """Names the founding nodes to one of them. It forgets them when it restarts, so this is repeated."""
+        """Send the list of bootstrap nodes to one of them. Repeat, because a node forgets it on restart."""
         world, rng = self.world, self.world.rng
         others = [node for node in world.nodes if node.name not in self.founders]
         if world.watch.lists or any(node.disk.starts for node in others):
@@ -95,7 +94,7 @@ class Operators:
         world.after(rng.randrange(TELL_MS), self._tell)
 
     def may_start(self, node: Node) -> bool:
-        """Whether the node may run: one that was left out of the founding is missing at the first start."""
+        """Return whether the node may run. A node that is excluded from the bootstrap starts late."""
         if not self.founders or node.name in self.founders or self.world.watch.lists:
             return True
         return self.world.now > self.world.late_ms
@@ -103,7 +102,7 @@ class Operators:
     # --- After the faults: every node becomes a member again ---
 
     def repair(self) -> bool:
-        """One step of `foodctl member replace` and `add`. Returns True once every node's store votes."""
+        """Do one step of `foodctl member replace` or `add`. Return True once every node's store is a voter."""
         world = self.world
         primaries = [node for node in world.nodes if node.up and node.running.role == "primary"]
         if not primaries:
@@ -116,7 +115,7 @@ class Operators:
         return change is None and world.watch.members == current
 
     def bootstrap_all(self) -> None:
-        """All nodes are there and found the cluster together."""
+        """Tell all nodes to bootstrap the cluster together."""
         names = tuple(self.world.names)
         for node in self.world.nodes:
             node.take(Frame(OperatorRequest(None, names), None, None, names=names))

@@ -1,4 +1,4 @@
-"""Profiles of worlds. Chance alone meets some schedules too rarely, so each profile makes a few of them likely."""
+"""Profiles of simulation runs. Each makes a few schedules likely that uniform randomness rarely produces."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ class Profile(NamedTuple):
     name: str
     sizes: tuple[int, ...]
     small: float = 0.6  # chance of small limits
-    hostile: float = 0.4  # share of the cluster manager's orders that make no sense
+    hostile: float = 0.4  # fraction of the cluster manager's actions that are arbitrary
     stale: float = 0.1  # chance that the cluster manager sees an older score of a node
-    manage_ms: int = 200  # longest time between two of its orders
+    manage_ms: int = 200  # longest time between two of its actions
     faults_ms: tuple[int, ...] = (200, 400, 800)  # longest time between two faults
     strike: float = 0.2  # share of crashes, pauses and cuts that hit a primary
     wipes: float = 0.1
-    power: float = 0.0  # share of faults that switch a node off, for long enough to be fenced
-    lists: float = 0.0  # changes of members, and of Corosync's nodes
-    fewer: float = 0.0  # chance that the first start is made with fewer nodes
-    sequences: float = 0.0  # share of worlds in which faults also come in an order: tests/simulator/sequences.py
-    quiet: float = 0.0  # share of worlds whose clients ask seldom: logs are often equal, and a world takes less time
-    slow_tools: float = 0.05  # share of the tools of a look
+    power: float = 0.0  # fraction of faults that power a node off for long enough to be fenced
+    lists: float = 0.0  # fraction of faults that change the membership or Corosync's node list
+    fewer: float = 0.0  # chance that a subset of the nodes bootstraps
+    sequences: float = 0.0  # fraction of runs that add fault sequences: tests/simulator/sequences.py
+    quiet: float = 0.0  # fraction of runs with few requests: logs are often equal, and the run is faster
+    slow_tools: float = 0.05  # fraction of CLI calls in peer checks that are slow
     weathers: tuple[Weather, ...] = (
         FAIR,
         Weather(loss=0.02, double=0.02, slow=0.05),
@@ -37,7 +37,7 @@ USUAL = Profile("usual", ANY, lists=0.02, fewer=0.1)
 CALM = Profile("calm", ANY, hostile=0.1, manage_ms=500, faults_ms=(800, 1500), wipes=0.0)
 # Primaries die or are cut off as soon as they lead, and little arrives: old tails, Raft's figure 8.
 CHURN = Profile("churn", (3, 3, 4, 5), hostile=0.7, manage_ms=150, faults_ms=(200, 400), strike=0.8)
-# Lists change all the time, many of them never committed.
+# The membership changes constantly, and many changes are never committed.
 LISTS = Profile(
     "lists", (2, 3, 3, 4, 4, 5), manage_ms=150, faults_ms=(100, 200), strike=0.5, wipes=0.1, lists=0.5, fewer=0.2
 )
@@ -45,7 +45,7 @@ LISTS = Profile(
 LAG = Profile("lag", (2, 3, 3, 5), small=1.0, hostile=0.2, faults_ms=(150, 300), strike=0.1, wipes=0.2, lists=0.2)
 PROFILES = (USUAL, USUAL, CALM, CHURN, LISTS, LAG)
 
-# Two members, one of which goes on alone when the other one dies.
+# Two members, one of which continues alone when its peer dies.
 PAIR = Profile(
     "pair",
     (2, 2, 2, 3),
@@ -61,7 +61,7 @@ PAIR = Profile(
 )
 SLOW = PAIR._replace(name="slow", slow_tools=0.5, sequences=0.8)
 
-# The following are used only with --steer, to show a defect that other worlds rarely meet.
+# The following are used only with --steer, to expose defects that other runs rarely reach.
 # Many messages come late, twice or out of order, from primaries that have been replaced and promoted again by then.
 LATE = Profile(
     "late",

@@ -1,6 +1,6 @@
-"""Worlds whose store is nearly full all the time. Each node has a quota of its own, which rises slowly.
+"""Runs whose store is always nearly full. Each node has its own quota, which rises slowly.
 
-They draw from their own random numbers, and other worlds draw none for this.
+Quotas use a separate random generator, so other runs are unaffected.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Quotas:
         must(new and local.log.last == last, REFUSED_IS_NOT_DONE)
 
     def finish(self) -> None:
-        """Checks what was committed so far. Then an operator sets a large quota, so that every client is served."""
+        """Check the committed log against the quotas, then set a large quota so that every client can be served."""
         state, epoch, began_at = State(), None, 0
         for entry in self._world.watch.ledger:
             if entry.epoch != epoch:

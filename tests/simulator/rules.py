@@ -1,4 +1,4 @@
-"""The rules that tests/simulator/invariants.py checks: each one's sentence, and where it comes from.
+"""The rules that tests/simulator/invariants.py checks, each with its text and its source.
 
 E1, P2, L3 and so on are the numbers in food/core/PROTOCOL.md, which also names the papers. Raft and VSR are cited by
 section, and Ongaro's dissertation as Raft D.

@@ -1,7 +1,6 @@
-"""A world without chance, for scripts. Its nodes, disks and invariants are the simulator's.
+"""A simulation without randomness, for scripts. It uses the simulator's nodes, disks and invariants.
 
-Messages wait on the wire until the script passes them on or drops them. Time stands still until the script lets it
-pass.
+Messages stay in flight until the script delivers or drops them, and time advances only when the script says so.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ class InFlight:
 
 
 class ScriptedSimulation:
-    """The world of its nodes, in place of Simulation."""
+    """A replacement for Simulation in which a script controls every event."""
 
     def __init__(self, size: int, log_version: int = 1) -> None:
         self.names = [f"n{number}" for number in range(1, size + 1)]
@@ -52,7 +51,7 @@ class ScriptedSimulation:
         self.rng: Any = FixedRandom()
         self.sessions = Sessions(10_000, 256)
         self.chaos = False
-        world: Any = self  # stands in for a Simulation: it has all that these four use
+        world: Any = self  # provides everything that these four classes use of a Simulation
         self.cluster = Cluster(world, 0)
         self.histories = Histories(world, 0, small=False)
         self.watch = Invariants(world)
@@ -67,7 +66,7 @@ class ScriptedSimulation:
             node.log_version = log_version
             node.start()
 
-    # --- What the nodes need ---
+    # --- Interface for the nodes ---
 
     def node(self, name: str) -> Node:
         return self.nodes[self.names.index(name)]
@@ -76,7 +75,7 @@ class ScriptedSimulation:
         return True
 
     def after(self, delay_ms: int, action: Callable[..., None], *args: Any) -> None:
-        """Ignored: nothing happens by itself."""
+        """Ignore the timer: nothing happens unless the script does it."""
 
     def mostly_short(self, max_ms: int) -> int:
         return max_ms
@@ -98,7 +97,7 @@ class ScriptedSimulation:
             self.watch.on_write_answer(node, request.session, request.seq, result)
         self.answers.append((request, result))
 
-    # --- What scripts use ---
+    # --- Interface for scripts ---
 
     def run_iteration(self, *names: str) -> None:
         for name in names or self.names:
@@ -106,7 +105,7 @@ class ScriptedSimulation:
                 self.node(name).run_iteration()
 
     def tick(self, *names: str, ms: int = 50) -> None:
-        """Time passes for all nodes. The named ones, or all, have a turn with a tick."""
+        """Advance time for all nodes, and run a loop iteration on the named ones (default: all)."""
         self.now += ms
         self.run_iteration(*names)
 
@@ -118,17 +117,17 @@ class ScriptedSimulation:
             node.run_iteration()
 
     def deliver_next(self, source: str, target: str, kind: type[Any]) -> Any:
-        """Delivers the oldest such message and returns it. There must be one."""
+        """Deliver and return the oldest matching message, which must exist."""
         wired = next(w for w in self.wire if (w.source, w.target) == (source, target) and type(w.message) is kind)
         self.deliver(wired)
         return wired.message
 
     def is_in_flight(self, source: str, target: str, kind: type[Any]) -> bool:
-        """Whether such a message is on the wire."""
+        """Return whether a matching message is in flight."""
         return any((w.source, w.target) == (source, target) and type(w.message) is kind for w in self.wire)
 
     def intercept(self, source: str, target: str, kind: type[Any]) -> InFlight:
-        """Takes the oldest such message off the wire. `deliver_late` delivers it later."""
+        """Remove and return the oldest matching message, for `deliver_late`."""
         wired = next(w for w in self.wire if (w.source, w.target) == (source, target) and type(w.message) is kind)
         self.wire.remove(wired)
         return wired
@@ -138,7 +137,7 @@ class ScriptedSimulation:
         self.deliver(wired)
 
     def drop(self, source: str = "", target: str = "", kind: type[Any] | None = None) -> None:
-        """Drops all messages of this source, target and kind. Without arguments it drops everything."""
+        """Drop all messages that match the source, target and kind. Without arguments, drop everything."""
         self.wire = [
             w
             for w in self.wire
@@ -148,7 +147,7 @@ class ScriptedSimulation:
         ]
 
     def flow(self, *names: str, most: int = 3_000) -> None:
-        """Delivers messages between the named nodes, or all, until none is left. Messages to others are lost."""
+        """Deliver messages among the named nodes (default: all) until none is left, and drop all others."""
         among = names or tuple(self.names)
         for _ in range(most):
             wired = next((w for w in self.wire if w.source in among and w.target in among), None)
@@ -160,7 +159,7 @@ class ScriptedSimulation:
         self.wire = []
 
     def flow_until(self, source: str, target: str, kind: type[Any], *names: str) -> None:
-        """As `flow`, but stops as soon as such a message is on the wire, and leaves it there."""
+        """Deliver messages among the named nodes (default: all) until a matching one is in flight, and leave it."""
         among = names or tuple(self.names)
         while not any((w.source, w.target) == (source, target) and isinstance(w.message, kind) for w in self.wire):
             wired = next((w for w in self.wire if w.source in among and w.target in among), None)
@@ -168,18 +167,18 @@ class ScriptedSimulation:
             self.deliver(wired)
 
     def flow_only_polls(self) -> None:
-        """Delivers only messages that promise nothing: questions, answers and digests."""
+        """Deliver only messages that promise nothing: polls, poll replies and digests."""
         while wired := next((w for w in self.wire if isinstance(w.message, Poll | PollReply | Digest)), None):
             self.deliver(wired)
 
     def run(self, ms: int, *names: str) -> None:
-        """Time passes in ticks, and messages flow between the named nodes, or all."""
+        """Advance time in ticks, and deliver messages among the named nodes (default: all)."""
         for _ in range(ms // 50):
             self.tick(*names)
             self.flow(*names)
 
     def promote(self, name: str, *names: str, ms: int = 5_000) -> None:
-        """Promotes a node, and lets messages flow between the named nodes, or all."""
+        """Promote a node, and deliver messages among the named nodes (default: all)."""
         node = self.node(name)
         node.running.promote(self.now, self.now + ms)
         node.run_iteration()
@@ -190,12 +189,12 @@ class ScriptedSimulation:
         self.tick(name)
 
     def propose(self, name: str, value: bytes, key: bytes = b"k") -> None:
-        """A write without a session arrives. `write_status` finds its answer by the value."""
+        """Send a put without a session. `write_status` finds its reply by the value."""
         self.node(name).take(Frame(value, msgpack.packb([0, 0, 0, "put", key, value]), None))
         self.node(name).run_iteration()
 
     def send(self, name: str, op: str, *args: Any) -> str:
-        """A command without a session arrives. Returns its name, for `result`."""
+        """Send a command without a session, and return its name for `result`."""
         self._commands += 1
         request = f"command {self._commands}"
         self.node(name).take(Frame(request, msgpack.packb([0, 0, 0, op, *args]), None))
@@ -203,7 +202,7 @@ class ScriptedSimulation:
         return request
 
     def read(self, name: str, op: str, *args: Any) -> str:
-        """A linearizable read of any kind arrives. Returns its name, for `result`."""
+        """Send a linearizable read of any kind, and return its name for `result`."""
         self._commands += 1
         request = f"command {self._commands}"
         self.node(name).running.read(request, op, list(args), self.node(name).now)
@@ -211,13 +210,13 @@ class ScriptedSimulation:
         return request
 
     def update(self, name: str, log_version: int) -> None:
-        """A node stops, and starts with another food."""
+        """Restart a node with a release that supports `log_version`."""
         self.node(name).crash()
         self.node(name).log_version = log_version
         self.start(name)
 
     def read_key(self, name: str, key: bytes = b"k") -> int:
-        """A linearizable read arrives. Returns its number, for `read_result`."""
+        """Send a linearizable read of one key, and return its number for `read_result`."""
         self._reads += 1
         request = Operation(0, 0, 0, self._reads, key, self.watch.floor(key))
         self.node(name).take(Frame(request, None, key))
@@ -225,14 +224,14 @@ class ScriptedSimulation:
         return self._reads
 
     def write_status(self, value: bytes) -> Any:
-        """The status that the write of `value` was answered with, or None."""
+        """Return the status of the reply to the write of `value`, or None if there is no reply yet."""
         return next((result.status for request, result in self.answers if request == value), None)
 
     def read_result(self, number: int) -> Result | None:
         return next((r for w, r in self.answers if isinstance(w, Operation) and w.read == number), None)
 
     def change(self, name: str, *stores: str) -> str | None:
-        """Has that primary append a list of these stores, without the checks of an operator's command."""
+        """Make a primary append a membership of these stores, bypassing the checks of an operator's command."""
         node = self.node(name)
         current = node.running.local.log.members
         assert current and node.running.primary
@@ -242,7 +241,7 @@ class ScriptedSimulation:
         return refused
 
     def command(self, name: str, op: str, store: str, number: int | None = None, force: bool = False) -> str:
-        """An operator's change of members arrives. Returns its name, for `result`."""
+        """Send an operator's membership change, and return its name for `result`."""
         members = self.node(name).running.local.log.members
         if number is None:
             number = members.number if members else 0
@@ -254,7 +253,7 @@ class ScriptedSimulation:
         return request
 
     def set_bootstrap_nodes(self, name: str, *names: str) -> str:
-        """An operator names the founding nodes. Returns the command's name, for `result`."""
+        """Send an operator's list of bootstrap nodes, and return the command's name for `result`."""
         self._commands += 1
         request = f"command {self._commands}"
         self.node(name).take(Frame(request, None, None, names=names))
@@ -262,7 +261,7 @@ class ScriptedSimulation:
         return request
 
     def flip(self, name: str, key: bytes = b"k", value: bytes = b"flipped") -> None:
-        """Changes a key's value in that node's memory, with the hashes that depend on it."""
+        """Corrupt a key's value in a node's memory, and update the hashes to match."""
         node = self.node(name)
         state = node.running.local.state
         self.watch.flipped.add(node.disk.member.store)
@@ -271,7 +270,7 @@ class ScriptedSimulation:
         state.hash ^= old.hash ^ new.hash
 
     def tamper(self, name: str, key: bytes = b"k", value: bytes = b"tampered") -> None:
-        """Does the same in its saved state, and starts it again. No checksum tells."""
+        """Corrupt a key's value on a node's disk, update the hashes to match, and restart the node."""
         node, disk = self.node(name), self.node(name).disk
         node.crash()
         self.watch.flipped.add(disk.member.store)
@@ -284,7 +283,7 @@ class ScriptedSimulation:
         return next((result for request, result in self.answers if request == asked), None)
 
     def start(self, name: str) -> None:
-        """Starts a node and delivers its questions, the answers, and nothing else."""
+        """Start a node, and deliver only polls, poll replies and digests."""
         self.node(name).start()
         self.tick(name)
         self.flow_only_polls()
@@ -294,25 +293,25 @@ class ScriptedSimulation:
         self.start(name)
 
     def show(self, observer: str, name: str) -> None:
-        """Pacemaker shows the observer which process runs on a node."""
+        """Give the observer a peer check that shows the process running on node `name`."""
         node, seen = self.node(observer), self.node(name)
         process = ProcessId(seen.disk.member.store, seen.disk.starts)
         node.running.pair.on_peer_check(self.peer_check(name)._replace(process=process), node.now)
 
     def show_terminated(self, observer: str, name: str, how: str = "fenced") -> None:
-        """Pacemaker shows the observer that food has ended on a node."""
+        """Give the observer a peer check that shows food as terminated on node `name`."""
         self.fencings += 1
         node = self.node(observer)
         look = self.peer_check(name)._replace(stopped=how == "stopped", off=how == "fenced", lost=how == "fenced")
         node.running.pair.on_peer_check(look._replace(absent=True), node.now)
 
     def peer_check(self, name: str) -> PeerCheck:
-        """A look that shows nothing but the past: each end so far has left a fencing and an operation."""
+        """Return a peer check that shows only the past: a fencing and an operation for each termination so far."""
         fenced = tuple(range(self.fencings))
         return PeerCheck(name, None, False, False, False, False, fenced, operation=(1, self.fencings), joins=1)
 
     def power_off(self, name: str, observer: str, how: str = "fenced") -> None:
-        """A node loses its power, and Pacemaker confirms its end to the other one."""
+        """Crash a node, and have Pacemaker confirm its termination to the observer."""
         self.node(name).crash()
         self.run(1_000, observer)
         self.show_terminated(observer, name, how)
@@ -328,12 +327,12 @@ class ScriptedSimulation:
         return self.node(name).running.role
 
     def epochs(self, name: str) -> list[int]:
-        """The epoch's number of each entry in that node's log."""
+        """Return the epoch number of each entry in a node's log."""
         log = self.node(name).running.local.log
         return [entry.epoch.number for entry in log.after(log.base.index, 1 << 40)]
 
     def values(self, name: str) -> list[Any]:
-        """The log as scripts write it: for each entry the value that it puts, or "barrier" or "list"."""
+        """Return a node's log in short form: for each entry the value that it puts, or "barrier" or "list"."""
         log = self.node(name).running.local.log
         shown: list[Any] = []
         for entry in log.after(log.base.index, 1 << 40):
@@ -342,7 +341,7 @@ class ScriptedSimulation:
 
 
 def bootstrapped(size: int, log_version: int = 1) -> ScriptedSimulation:
-    """A cluster whose n1 is primary in epoch 1, and whose logs are equal."""
+    """Return a cluster in which n1 is primary in epoch 1 and all logs are equal."""
     stage = ScriptedSimulation(size, log_version)
     stage.run(1_000)
     stage.promote("n1")
@@ -353,7 +352,7 @@ def bootstrapped(size: int, log_version: int = 1) -> ScriptedSimulation:
 
 
 def paired() -> ScriptedSimulation:
-    """Two members: n1 is primary and n2 its backup. Pacemaker has shown each of them to the other."""
+    """Return a paired two-member cluster in which n1 is primary and n2 is its backup."""
     stage = bootstrapped(2)
     stage.run(500)
     stage.show("n1", "n2")

@@ -1,4 +1,4 @@
-"""Looks for a seed that shows each seeded defect, and writes the table in tests/simulator/defect_seeds.py."""
+"""Searches for a seed that exposes each seeded defect, and writes the table in tests/simulator/defect_seeds.py."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ TABLE = Path(__file__).with_name("defect_seeds.py")
 BEGIN = "SHOWN: dict[str, Shown] = {"
 RULE_CHARACTERS_MAX = 55
 SEEDS_MAX = 1_000
-STRIDE = 50  # seeds of each profile in turn: one profile may show a defect soon, and another never
+STRIDE = 50  # seeds per profile before switching: one profile may expose a defect early, and another never
 # A defect must end in a broken rule, a failed assertion of the core, or a state that does not fit its hash.
 # Anything else is a mistake in the defect itself.
 NOTICED = ("Violation: ", "AssertionError: ", "ValueError: ")
 
 
 def broken_by(defect: str, seed: int, profile: str | None) -> str | None:
-    """The rule that is broken in that world with the defect."""
+    """Run a seed with the defect applied, and return the violated rule, if any."""
     with DEFECTS[defect]():
         broken = counted(seed, BY_NAME[profile] if profile else None).broken
     if broken and not broken.startswith(NOTICED):
@@ -38,7 +38,7 @@ def _one(job: tuple[str, int, str | None]) -> tuple[int, str | None, str | None]
 
 
 def _first(pool: PoolType, defect: str) -> Shown | None:
-    """The known world if it still shows the defect; otherwise the first one of any profile that does."""
+    """Return the known run if it still exposes the defect, otherwise the first run of any profile that does."""
     known = SHOWN.get(defect)
     if known and (rule := broken_by(defect, known.seed, known.profile)):
         return known._replace(rule=rule)
@@ -52,10 +52,9 @@ def _first(pool: PoolType, defect: str) -> Shown | None:
 
 
 def search(names: Sequence[str]) -> int:
-    """Finds and prints a world for each of `names`. Without names it does so for all defects that no script shows, and
-    writes the table.
+    """Find and print a run that exposes each named defect. Return the number of defects that no seed exposes.
 
-    Returns the number of defects that no seed shows.
+    Without names, do so for all defects that are in the table or have no script, and rewrite the table.
     """
     wanted = names or [name for name in DEFECTS if name in SHOWN or not scripted(name)]
     lines: list[str] = []

@@ -1,4 +1,4 @@
-"""What the tests ask of random worlds."""
+"""Assertions about random simulation runs, shared by the tests."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from simulator.simulation import Outcome, counted
 
 
 def holding(seed: int, steer: Profile | None = None) -> Outcome:
-    """Runs a world, which must break no rule."""
+    """Run a seed, assert that it violates no rule, and return its outcome."""
     command = f"tests/simulator/simulate --trace --seeds 1 --from {seed}" + (f" --steer {steer.name}" if steer else "")
     try:
         outcome = counted(seed, steer)
@@ -21,7 +21,10 @@ def holding(seed: int, steer: Profile | None = None) -> Outcome:
 
 
 def never_met(kinds: Iterable[str], seeds: Iterable[int], steer: Profile | None = None) -> set[str]:
-    """The kinds of fault that none of these worlds meets. Give fixed seeds: others might miss a kind by chance."""
+    """Return the kinds of fault that occur in none of these runs.
+
+    Pass fixed seeds: random ones might miss a kind by chance.
+    """
     missing = set(kinds)
     for seed in seeds:
         missing -= holding(seed, steer).faults.keys()

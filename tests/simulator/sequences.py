@@ -1,7 +1,7 @@
-"""Faults that endanger two members only if they come in a certain order, and close together.
+"""Fault sequences that endanger a two-member cluster only in a specific order and in quick succession.
 
-Chance alone hardly ever produces that order. Each sequence here waits for the moment that matters and leaves the rest
-to chance: which node, how long, which messages. The other faults and the cluster manager's mistakes go on meanwhile.
+Independent random faults hardly ever produce that order. Each sequence waits for the critical moment and randomizes the
+rest: which node, how long, which messages. The other faults and the cluster manager's mistakes continue meanwhile.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 Steps = Iterator[int]  # yields how many milliseconds to wait
 POLL_MS = 10
-TIMEOUT_MS = 2_500  # another fault may have come in between, and then the awaited moment never comes
-OFF_MS = 3_000  # long enough for the other member to go on alone
+TIMEOUT_MS = 2_500  # another fault may intervene, so that the awaited moment never comes
+OFF_MS = 3_000  # long enough for the peer to continue alone
 
 
 class Sequences:
@@ -57,7 +57,7 @@ class Sequences:
                 yield from rng.choice(sequences)(*two)
 
     def _paired(self, members: MemberList) -> tuple[Node, Node] | None:
-        """The primary and its backup, if each of them could go on without the other one."""
+        """Return the primary and its backup if each could continue without the other, else None."""
         nodes = [self._world.node(member.node) for member in members.members]
         if len(nodes) != 2 or not all(node.up and node.running.pair.can_take_over() for node in nodes):
             return None
@@ -67,7 +67,7 @@ class Sequences:
     # --- The sequences ---
 
     def _command_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
-        """The backup does not hear that it is removed, or that a learner is added. Then one of the two dies."""
+        """Remove the backup or add a learner while the backup is isolated, then power off one of the pair."""
         world, rng = self._world, self._rng
         members = primary.running.local.log.members
         assert members is not None
@@ -86,7 +86,7 @@ class Sequences:
         world.faults.heal(backup.name)
 
     def _restart_that_is_half_heard(self, primary: Node, backup: Node) -> Steps:
-        """The new process's questions arrive, its answers do not, and the former one's questions come behind them."""
+        """Restart a node so that its new polls arrive, its replies do not, and its former polls arrive late."""
         network, rng = self._world.network, self._rng
         node = rng.choice((primary, backup))
         network.hold(node.name, Poll)
@@ -102,7 +102,7 @@ class Sequences:
         network.release(node.name, PollReply)
 
     def _pacemaker_stops_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
-        """A node seems to be gone in every way, but food runs there."""
+        """Stop Pacemaker on a node and isolate it, so that it seems dead although food is running."""
         world, rng = self._world, self._rng
         node = rng.choice((primary, backup))
         world.cluster.stop_pacemaker(node.name)
@@ -111,7 +111,10 @@ class Sequences:
         world.faults.heal(node.name)
 
     def _survivor_dies_at_the_return(self, primary: Node, backup: Node) -> Steps:
-        """The node that returns lacks what was written alone. It may hear nothing but answers to its former process."""
+        """Power off the survivor when its peer returns without the entries that were written alone.
+
+        The returning node may receive nothing but replies addressed to its former process.
+        """
         world, network, rng = self._world, self._world.network, self._rng
         away, survivor = rng.sample((primary, backup), 2)
         network.hold(survivor.name, PollReply)
@@ -134,7 +137,7 @@ class Sequences:
         yield OFF_MS
 
     def _returned_node_is_not_heard(self, primary: Node, backup: Node) -> Steps:
-        """The survivor takes the other node in, gets no acknowledgement, and takes that back. Then it dies."""
+        """Let the survivor readmit its peer, revert that for lack of an acknowledgement, and then die."""
         world, network, rng = self._world, self._world.network, self._rng
         away, survivor = rng.sample((primary, backup), 2)
         if not (yield from self._outlive(survivor, away)):
@@ -142,7 +145,7 @@ class Sequences:
         away.start()
         if not (yield from self._until(lambda: _voters(survivor) == 2, poll_ms=1)):
             return
-        yield rng.choice((0, 0, 100))  # after 100 ms the list is committed, and must not be taken back any more
+        yield rng.choice((0, 0, 100))  # after 100 ms the membership is committed, and must not be reverted
         network.hold(away.name, Ack)
         yield rng.randrange(700)
         network.isolate(away.name, world.names, True, True)
@@ -155,13 +158,13 @@ class Sequences:
         yield OFF_MS
 
     def _frozen_and_reported_as_fenced(self, primary: Node, backup: Node) -> Steps:
-        """A machine is suspended, its fence agent takes that for off, and it is resumed. The other one may be gone."""
+        """Suspend a machine, report it as fenced, and resume it. Its peer may have exited by then."""
         world, rng = self._world, self._rng
         victim, survivor = rng.sample((primary, backup), 2)
         world.count("frozen and reported as fenced")
         victim.frozen, began_ms = True, world.now
         world.cluster.lose(victim.name)
-        if rng.random() < 0.7:  # else its sockets keep what arrives
+        if rng.random() < 0.7:  # otherwise its sockets buffer incoming messages
             world.network.isolate(victim.name, world.names, True, True)
         yield rng.randrange(700)
         if not victim.frozen:
@@ -177,7 +180,7 @@ class Sequences:
         if fate in ("dies", "is stopped"):
             self._switch_off(survivor, OFF_MS)
             yield rng.randrange(300)
-        if fate == "dies soon":  # the victim hears its answers, and gets none of its writes
+        if fate == "dies soon":  # the victim gets the survivor's poll replies, but none of its writes
             world.network.fill(survivor.name, victim.name, 0, world.now + 1_000)
         victim.thaw((world.now - began_ms) / 1000 if rng.random() < 0.7 else 0)
         world.cluster.join(victim.name)
@@ -190,7 +193,7 @@ class Sequences:
         world.cluster.start_pacemaker(victim.name)
 
     def _old_status_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
-        """While writes wait, an operator pushes a configuration together with the status that was saved with it."""
+        """Isolate a node, and while writes wait, push a saved configuration along with its old status section."""
         world, rng = self._world, self._rng
         node = rng.choice((primary, backup))
         world.network.isolate(node.name, world.names, True, True)
@@ -201,7 +204,10 @@ class Sequences:
         world.faults.heal(node.name)
 
     def _fence_agent_lies(self, primary: Node, backup: Node) -> Steps:
-        """A node's Pacemaker is killed, and its fence agent only reports success. Corosync and food live."""
+        """Report a node as fenced while Corosync and food keep running.
+
+        This happens if its Pacemaker is killed and the fence agent reports success without acting.
+        """
         world, rng = self._world, self._rng
         victim = rng.choice((primary, backup))
         world.count("reported as fenced while in Corosync")
@@ -212,10 +218,10 @@ class Sequences:
         yield from self._partition_later(victim)
         world.cluster.start_pacemaker(victim.name)
 
-    # --- Their parts ---
+    # --- Building blocks ---
 
     def _partition_later(self, node: Node) -> Steps:
-        """After the node has answered again, it loses all its links. Nobody fences it: Pacemaker believes it off."""
+        """Isolate a node after it has had time to reply again. Nobody fences it, because Pacemaker considers it off."""
         world = self._world
         yield self._rng.randrange(1_500)
         world.count("partition after a false report")
@@ -226,7 +232,7 @@ class Sequences:
         world.cluster.join(node.name)
 
     def _outlive(self, survivor: Node, away: Node) -> Generator[int, None, bool]:
-        """Switches a node off. Returns whether the other one has gone on alone, and has had time to write."""
+        """Power off a node, wait for its peer to continue alone and write, and return whether it did continue."""
         self._switch_off(away, TIMEOUT_MS + 200)
         alone = yield from self._until(lambda: _voters(survivor) == 1)
         yield self._rng.randrange(200)

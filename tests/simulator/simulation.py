@@ -1,4 +1,4 @@
-"""The event loop of one simulated world: a phase full of faults, which tests safety, and one without, for liveness."""
+"""The event loop of one simulation run: a phase with faults, which tests safety, then one without, for liveness."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ from simulator.quotas import Quotas, has_quota
 from simulator.trace import Trace
 
 CHAOS_MS = 8_000
-# Liveness, in ticks of a node from the moment in which the faults stop.
-# Every client writes and reads. The scores' hysteresis, which doubles with every loss, comes on top.
+# Liveness bounds, in node ticks from the moment when the faults stop.
+# Until every client has written and read. The scores' hysteresis, which doubles with every loss, is added to this.
 SERVE_WITHIN_TICKS = 160
 CONVERGE_WITHIN_TICKS = 120
 MEND_WITHIN_TICKS = 160  # members are changed one at a time, which takes seconds each
@@ -42,9 +42,9 @@ PAIR_WITHIN_TICKS = 80
 LATE_COMMAND_MS = 500  # by then the last of the operators' commands has arrived
 MEND_MS = 100
 RESTORED = 0.1  # share of survivors whose disk is later restored from a copy
-OLD_LOGS = 50  # of a hundred worlds have a log of version 1, and no applications: tests/simulator/applications.py
-SMALL_HISTORIES = (0, 4, 7)  # of eight worlds with applications
-FRAMED = 0.05  # share of worlds whose messages are encoded and decoded as on the wire, which is slow
+OLD_LOGS = 50  # percentage of runs with log version 1 and no applications: tests/simulator/applications.py
+SMALL_HISTORIES = (0, 4, 7)  # values of seed % 8 that give a run with applications small histories
+FRAMED = 0.05  # fraction of runs that encode and decode their messages as on the wire, which is slow
 
 
 class Outcome(NamedTuple):
@@ -53,15 +53,15 @@ class Outcome(NamedTuple):
     acknowledged: int
     reads: int
     promotions: int
-    events: int  # that watches told
+    events: int  # delivered by watches
     renewals: int  # of leases
-    leases_ended: int  # because their time was over
+    leases_ended: int  # by expiry
     faults: dict[str, int]
     served_ticks: int  # from the end of the faults until all clients were served
     broken: str | None  # the broken rule, if any
     ended_ms: int
     trace: list[str]
-    useful: list[str]  # the part of it that explains what broke
+    useful: list[str]  # the lines of the trace that explain the violation
     history: list[Seen]  # what clients did and saw: tests/simulator/clients.py
 
 
@@ -82,7 +82,7 @@ class Simulation:
         self.down: dict[str, None] = {}  # nodes that stay down for a while
         self.names = [f"n{number}" for number in range(1, self.rng.choice(self.profile.sizes) + 1)]
         self.corosync = self.names
-        self.late_ms = self.rng.randrange(1_000, CHAOS_MS)  # a node that was left out of the founding comes by then
+        self.late_ms = self.rng.randrange(1_000, CHAOS_MS)  # a node excluded from the bootstrap starts by then
         self.network = Network(self.rng)
         small = self.rng.random() < self.profile.small
         self._limits = limits or (SMALL if small else ROOMY)
@@ -95,7 +95,7 @@ class Simulation:
         self.cluster = Cluster(self, seed)
         self.nodes = [Node(self, name) for name in self.names]
         self._by_name = {node.name: node for node in self.nodes}
-        self.newest_log = LOG_VERSION if has_users(seed) else ON_DEMAND_VERSION - 1  # other worlds stay as they are
+        self.newest_log = LOG_VERSION if has_users(seed) else ON_DEMAND_VERSION - 1  # other runs are unaffected
         self.applications = Applications(self, seed)
         self.versions = Versions(self, seed) if seed % 100 >= OLD_LOGS else None
         self.quotas = Quotas(self, seed) if has_quota(seed) else None
@@ -110,7 +110,7 @@ class Simulation:
     def _new_clients(self) -> Clients:
         return Clients(self, self.rng.choice((2, 3, 4)))
 
-    # --- What the parts of the world need ---
+    # --- Interface for the simulation's components ---
 
     def node(self, name: str) -> Node:
         return self._by_name[name]
@@ -127,7 +127,7 @@ class Simulation:
         heapq.heappush(self._queue, (self.now + delay_ms, self._ticket, action, args))
 
     def mostly_short(self, max_ms: int) -> int:
-        """A random time, mostly short, because long outages find few mistakes and take much time."""
+        """Return a random duration, usually short, because long outages are slow to simulate and find few bugs."""
         return 10 + int(max_ms * self.rng.random() ** 4)
 
     def carry(self, source: Node, target: str, message: Message, published: bool = False) -> None:
@@ -234,11 +234,11 @@ class Simulation:
             self._survive()
 
     def _survive(self) -> None:
-        """Two nodes: one dies and is fenced, the other one serves alone; then it returns, and counts again."""
+        """Check that one of two nodes serves alone after its peer is fenced, and that the peer then rejoins."""
         self._until(self.now + LATE_COMMAND_MS, lambda: False)
         self._mend("not every node is a member")
         dead, survivor = self.rng.sample(self.nodes, 2)
-        if self.rng.random() < 0.3:  # its disk is lost, and food is back at once with an empty one
+        if self.rng.random() < 0.3:  # its disk is lost, and food restarts immediately with an empty one
             self._await_pairing(survivor, dead)
             dead.wipe()
             self.after(self.rng.randrange(600), dead.start)
@@ -246,7 +246,7 @@ class Simulation:
         else:
             self._outlive(survivor, dead)
             survivor.image = survivor.disk.copy()
-            survivor.crash()  # it restarts with its list of one, and leads again
+            survivor.crash()  # it restarts as the sole member, and leads again
             survivor.start()
             self._serve()
             self.down = {}
@@ -257,7 +257,7 @@ class Simulation:
         self._mend("the returned node is no member")
 
     def _restore(self, node: Node, other: Node) -> None:
-        """A node dies, and comes back with a copy of its disk from when it was alone. It is cut off, and promoted."""
+        """Restore a node's disk from a copy made while it was alone, then isolate the node and promote it."""
         self._outlive(other, node)
         self.count("restored from the time alone")
         node.roll_back()
@@ -284,7 +284,7 @@ class Simulation:
         self._serve()
 
     def _serve(self) -> None:
-        """Every client must complete a write and a read."""
+        """Require that every client completes a write and a read."""
         began_ms, clients = self.now, self.clients.all
         before = [(client.done, client.has_read) for client in clients]
 
@@ -299,7 +299,7 @@ class Simulation:
             raise Violation(f"liveness: {otherwise} within {ticks} ticks: {self._why()}")
 
     def _mend(self, otherwise: str) -> None:
-        """An operator makes every node's store a member."""
+        """Have an operator make every node's store a member, and require that this succeeds."""
         self._mending()
         self._must_within(MEND_WITHIN_TICKS, lambda: self.mended, otherwise)
 
@@ -329,7 +329,7 @@ class Simulation:
             self.after(100, self._managing)
 
     def _calm(self) -> None:
-        """The faults stop, except for those that may stay (tests/simulator/budget.py). All other nodes run."""
+        """End the faults, except those that the budget allows to stay (budget.py), and start all other nodes."""
         self.note("", "calm")
         self.chaos = False
         if self.quotas:
@@ -348,13 +348,13 @@ class Simulation:
             node.armed, node.paused_until_ms, node.unreadable_until_ms, node.short_until_ms = None, 0, 0, 0
             node.clock.change(self.now)
             if away:
-                node.forget_changes()  # they were asked for before anybody could know which nodes stay away
+                node.forget_changes()  # they were requested before it was known which nodes stay away
             node.start()
             node.hear_of_nodes()
         for node in away:
             kind = self.rng.choice(("down", "down", "in", "out", "both"))
             if self.watch.members and len(self.watch.members.members) <= 2:
-                kind = "down"  # a node that may have gone on alone must be known to be down
+                kind = "down"  # a node that may have continued alone must be known to be down
             self.count(f"stays {'down' if kind == 'down' else 'cut off: ' + kind}")
             if kind == "down":
                 node.crash()
@@ -362,10 +362,10 @@ class Simulation:
             else:
                 network.isolate(node.name, self.names, kind != "out", kind != "in")
         if not any(node.up and node.running.local.log.members for node in self.nodes):
-            self.operators.bootstrap_all()  # also if a founding list was lost before it was saved anywhere
+            self.operators.bootstrap_all()  # also covers a first membership that was lost before any node saved it
 
     def _return(self) -> None:
-        """The nodes that stayed broken come back."""
+        """Bring back the nodes that stayed broken."""
         self.note("", "all return")
         self.network.cuts, self.down, self.away = {}, {}, []
         for node in self.nodes:
@@ -375,7 +375,7 @@ class Simulation:
         return max(node.running._score._hold_ms for node in self.nodes if node.up)
 
     def _level(self) -> bool:
-        """Whether every node has applied almost everything that was committed, and there is a primary."""
+        """Return whether there is a primary and every node has nearly caught up with the committed log."""
         behind = len(self.watch.ledger) - 20
         return all(node.up and node.running.local.commit >= behind for node in self.nodes) and any(
             node.up and node.running.role == "primary" for node in self.nodes
@@ -399,5 +399,5 @@ def run(seed: int, trace: bool = False, steer: Profile | None = None) -> Outcome
 
 
 def counted(seed: int, steer: Profile | None = None) -> Outcome:
-    """As `run`, without the history, which would take much memory over many worlds."""
+    """Run a seed and return its outcome without the history, which would use much memory over many runs."""
     return run(seed, steer=steer)._replace(history=[])

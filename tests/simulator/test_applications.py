@@ -1,4 +1,4 @@
-"""What applications rely on: schedules of leases, watches and versions, with the rule and with the rule left out."""
+"""Scripted scenarios for leases, watches and log versions. Each passes with its rule, and fails without it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def status(stage: ScriptedSimulation, request: str) -> Any:
 
 
 def events(stage: ScriptedSimulation, name: str, after: int, first: bytes = b"", end: bytes | None = None) -> Any:
-    """What that node answers at once to a watch: None if it waits, or the status, or the revision and the events."""
+    """Start a watch and return the immediate result: None if it waits, an error status, or (revision, events)."""
     replica, request = stage.node(name).running, f"watch {len(stage.log)} {len(stage.answers)}"
     members = replica.local.log.members
     assert members
@@ -37,7 +37,7 @@ def events(stage: ScriptedSimulation, name: str, after: int, first: bytes = b"",
 
 
 def lease_ends_everywhere() -> None:
-    """K1: when a lease's time is over its keys are deleted, by an entry of the log."""
+    """K1: when a lease expires, a log entry deletes its keys on every node."""
     stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, TTL_MS)
     stage.send("n1", "txn", [], [["put", b"lock", b"me", 7]], [])
@@ -49,7 +49,7 @@ def lease_ends_everywhere() -> None:
 
 
 def lease_is_kept() -> None:
-    """K2: each renewal gives the full time."""
+    """K2: each renewal restores the full TTL."""
     stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, TTL_MS)
     for _ in range(3):
@@ -60,7 +60,7 @@ def lease_is_kept() -> None:
 
 
 def new_primary_gives_full_time() -> None:
-    """K2: it does not know what the former one has promised."""
+    """K2: a new primary grants the full TTL, because it does not know which renewals the former one confirmed."""
     stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, 2 * TTL_MS)
     stage.run(1_500)
@@ -73,7 +73,7 @@ def new_primary_gives_full_time() -> None:
 
 
 def replaced_primary_renews_nothing() -> None:
-    """K3: it does not know that another one counts the time."""
+    """K3: a replaced primary confirms no renewal, although it does not know that another node now times the lease."""
     stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, TTL_MS)
     stage.run(200)
@@ -85,7 +85,7 @@ def replaced_primary_renews_nothing() -> None:
 
 
 def ended_lease_takes_no_renewal() -> None:
-    """K4: the revoke is in the log and not committed yet, and the renewal's round is confirmed first."""
+    """K4: a renewal fails if the revoke is already in the log, even if the renewal's round is confirmed first."""
     stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, TTL_MS)
     stage.run(200)
@@ -99,7 +99,7 @@ def ended_lease_takes_no_renewal() -> None:
 
 
 def snapshot_carries_leases() -> None:
-    """S2: a node that has missed much gets them with their keys."""
+    """S2: a node that catches up from a snapshot gets the leases and their keys."""
     with limited(small=True):
         stage = bootstrapped(3, log_version=2)
         stage.node("n3").crash()
@@ -118,7 +118,7 @@ def snapshot_carries_leases() -> None:
 
 
 def written() -> ScriptedSimulation:
-    """Revisions 2 to 5: b, then a and c together, then b deleted, then a."""
+    """Return a cluster with revisions 2 to 5: put b, put a and c together, delete b, put a."""
     stage = bootstrapped(3, log_version=2)
     stage.send("n1", "put", b"b", b"1")
     stage.send("n1", "txn", [], [["put", b"c", b"2", 0], ["put", b"a", b"2", 0]], [])
@@ -132,8 +132,8 @@ SECOND: list[list[Any]] = [[b"c", b"2", 3], [b"a", b"2", 3]]
 ALL = [[b"b", b"1", 2], *SECOND, [b"b", None, 4], [b"a", b"4", 5]]
 
 
-def watch_goes_on_at_another_node() -> None:
-    """W1: everything behind the revision that the client knows, once and in order, before and after a failover."""
+def watch_resumes_at_another_node() -> None:
+    """W1: any node delivers everything after the client's revision, once and in order, also after a failover."""
     stage = written()
     assert [events(stage, name, 1) for name in ("n1", "n2", "n3")] == [(5, ALL)] * 3
     stage.node("n1").crash()
@@ -142,8 +142,8 @@ def watch_goes_on_at_another_node() -> None:
     assert events(stage, "n2", 2, b"a", b"b") == (5, [ALL[2], ALL[4]])
 
 
-def waiting_watch_is_told_once() -> None:
-    """W1: also if it waited while other keys changed."""
+def waiting_watch_gets_its_event_once() -> None:
+    """W1: a watch that waited while other keys changed gets its own event exactly once."""
     stage = written()
     replica = stage.node("n3").running
     members = replica.local.log.members
@@ -159,7 +159,7 @@ def waiting_watch_is_told_once() -> None:
 
 
 def large_answer_ends_with_a_revision() -> None:
-    """W1: a transaction is never seen in part."""
+    """W1: a large reply is cut between revisions, so a transaction is never seen in part."""
     stage = written()
     before, watches.EVENTS_BYTES_MAX = watches.EVENTS_BYTES_MAX, 60
     try:
@@ -169,7 +169,7 @@ def large_answer_ends_with_a_revision() -> None:
 
 
 def node_behind_its_client() -> None:
-    """W1: it neither tells what the client knows already, nor sends it back there."""
+    """W1: a node that is behind its client neither repeats events nor moves the client back to an older revision."""
     stage = written()
     replica = stage.node("n3").running
     members = replica.local.log.members
@@ -187,7 +187,7 @@ def node_behind_its_client() -> None:
 
 
 def history_outlives_a_restart() -> None:
-    """W2: also what its tables held already."""
+    """W2: the history survives a restart, including changes that were already in the state tables."""
     stage = written()
     stage.run(1_500)
     stage.restart("n3")
@@ -196,7 +196,7 @@ def history_outlives_a_restart() -> None:
 
 
 def full_history_says_what_it_lacks() -> None:
-    """W2: the oldest changes go."""
+    """W2: a full history evicts its oldest changes, and reports them as compacted."""
     stage = bootstrapped(3, log_version=2)
     local = stage.node("n3").running.local
     local.budget = local.budget._replace(history=600)
@@ -208,7 +208,7 @@ def full_history_says_what_it_lacks() -> None:
 
 
 def restarted_node_says_what_it_lacks() -> None:
-    """W2: without its history's files, it cannot tell what its tables held already."""
+    """W2: a node that lost its history files reports the changes already in its state tables as compacted."""
     stage = written()
     stage.run(1_500)
     disk = stage.node("n3").disk
@@ -220,7 +220,7 @@ def restarted_node_says_what_it_lacks() -> None:
 
 
 def compaction_keeps_the_revision_named() -> None:
-    """W2: and everything from there on."""
+    """W2: a compaction keeps the named revision and all later ones."""
     stage = written()
     stage.send("n1", "compact", 3)
     stage.run(200)
@@ -228,7 +228,7 @@ def compaction_keeps_the_revision_named() -> None:
 
 
 def pages_show_one_revision() -> None:
-    """W3: a client reads the next page as it was when it read the first one."""
+    """W3: a client can read a later page at the revision of its first page."""
     stage = written()
     page = stage.read("n1", "rows", b"", None, 9, False, 3)
     stage.flow()
@@ -237,7 +237,7 @@ def pages_show_one_revision() -> None:
 
 
 def cut_off_node_ends_its_watches() -> None:
-    """W4: its clients go elsewhere."""
+    """W4: an isolated or diverged node ends its watches, so that their clients move to another node."""
     stage = written()
     stage.run(800, "n1", "n2")
     assert events(stage, "n3", 5) is None, "it waits"
@@ -252,7 +252,7 @@ def cut_off_node_ends_its_watches() -> None:
 
 
 def version_waits_for_the_last_member() -> None:
-    """V1: and for those that may come back with an older food."""
+    """V1: the log version rises only when all members support it, including any that may return with an old release."""
     stage = bootstrapped(3)
     stage.update("n2", 2)
     stage.update("n1", 2)
@@ -265,7 +265,7 @@ def version_waits_for_the_last_member() -> None:
 
 
 def rows_stay_as_they_were_written() -> None:
-    """V2: a node that starts again has the same hash as the others."""
+    """V2: an upgrade does not convert old rows, so a restarted node has the same hash as the others."""
     stage = bootstrapped(3)
     stage.propose("n1", b"old")
     stage.run(1_500)
@@ -278,8 +278,8 @@ def rows_stay_as_they_were_written() -> None:
     assert len({node.running.local.state.hash for node in stage.nodes}) == 1
 
 
-def first_write_is_behind_an_empty_store() -> None:
-    """V2: whoever reads an empty store, and then watches, misses nothing."""
+def first_write_follows_the_empty_stores_revision() -> None:
+    """V2: a client that reads an empty store and then watches it misses nothing."""
     stage = bootstrapped(3, log_version=2)
     assert stage.node("n2").running.local.state.revision == 1
     stage.propose("n1", b"first")
@@ -295,9 +295,9 @@ RULES: tuple[tuple[Callable[[], None], str], ...] = (
     (replaced_primary_renews_nothing, "renewed_without_a_round"),
     (ended_lease_takes_no_renewal, "renewed_after_its_end"),
     (snapshot_carries_leases, "leases_outside_the_snapshot"),
-    (watch_goes_on_at_another_node, "a_watch_misses_the_first_change"),
-    (watch_goes_on_at_another_node, "events_in_the_order_of_keys"),
-    (waiting_watch_is_told_once, "a_watch_misses_the_first_change"),
+    (watch_resumes_at_another_node, "a_watch_misses_the_first_change"),
+    (watch_resumes_at_another_node, "events_in_the_order_of_keys"),
+    (waiting_watch_gets_its_event_once, "a_watch_misses_the_first_change"),
     (node_behind_its_client, "changes_are_told_twice"),
     (large_answer_ends_with_a_revision, "revisions_are_torn"),
     (node_behind_its_client, "a_watch_runs_ahead"),
@@ -309,12 +309,12 @@ RULES: tuple[tuple[Callable[[], None], str], ...] = (
     (cut_off_node_ends_its_watches, "cut_off_and_still_watched"),
     (version_waits_for_the_last_member, "raised_before_all_know_it"),
     (rows_stay_as_they_were_written, "rows_converted_at_the_start"),
-    (first_write_is_behind_an_empty_store, "an_empty_store_stays_at_revision_0"),
+    (first_write_follows_the_empty_stores_revision, "an_empty_store_stays_at_revision_0"),
 )
 
 
 @pytest.mark.parametrize(("script", "defect"), RULES, ids=[defect for _, defect in RULES])
-def test_the_promise_is_kept_by_the_rule(script: Callable[[], None], defect: str) -> None:
+def test_scenario_passes_with_its_rule_and_fails_without(script: Callable[[], None], defect: str) -> None:
     script()
     with DEFECTS[defect](), pytest.raises(AssertionError):
         script()

@@ -1,5 +1,4 @@
-"""Schedules that need a rule of food/core/PROTOCOL.md. Each holds with the rule, and is caught if the rule is left
-out."""
+"""Scripted scenarios that each depend on a rule of food/core/PROTOCOL.md: they pass with it, and fail without it."""
 
 from __future__ import annotations
 
@@ -34,7 +33,7 @@ pytestmark = pytest.mark.core  # they reach branches that no test of a single mo
 
 
 def heartbeat_over_an_old_tail() -> None:
-    """L2: with a new epoch matched begins anew, so an old tail as long as the new log is not acknowledged."""
+    """L2: a new epoch resets `matched`, so an old tail of the same length as the new log is not acknowledged."""
     stage = bootstrapped(3)
     stage.propose("n1", b"never committed")
     stage.drop()
@@ -51,7 +50,7 @@ def heartbeat_over_an_old_tail() -> None:
 
 
 def commit_over_an_old_tail() -> None:
-    """L2: a backup commits only what is matched, not all that it holds."""
+    """L2: a backup commits only matched entries, not everything in its log."""
     stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.deliver_next("n1", "n2", Append)
@@ -66,7 +65,7 @@ def commit_over_an_old_tail() -> None:
     assert stage.write_status(b"new 4") == 0
     stage.start("n1")
     stage.drop()
-    with limited(small=True):  # one entry a Range
+    with limited(small=True):  # one entry per FetchReply
         stage.tick("n2", ms=200)
         stage.deliver_next("n2", "n1", Heartbeat)
         stage.deliver_next("n1", "n2", Fetch)
@@ -87,7 +86,7 @@ def restart_in_the_own_epoch() -> None:
     stage.start("n1")
     assert stage.role("n1") == "backup"
     assert stage.values("n1") == ["list"]
-    # A backup that still follows it gets no entries: its shorter log would cut what was matched.
+    # A backup that still follows it gets no entries, because its shorter log would truncate matched entries.
     backup = stage.node("n2").running.backup
     assert backup
     assert backup.matched == 2
@@ -129,7 +128,7 @@ def two_halves_of_four() -> None:
 
 
 def donor_dies() -> None:
-    """P3: a donor's seal counts only once its log is here."""
+    """P3: a donor's seal counts only after the candidate has fetched its log."""
     stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.flow("n1", "n2")
@@ -168,7 +167,7 @@ def majority_of_a_list_that_is_gone() -> None:
 
 
 def two_lists_at_once() -> None:
-    """M4: a list is appended only when the former one is committed."""
+    """M4: a membership is appended only after the previous one is committed."""
     stage = bootstrapped(3)
     assert stage.change("n1", "n1.1", "n2.1") is None
     refused = stage.change("n1", "n1.1")
@@ -221,7 +220,7 @@ def figure_8() -> None:
     stage.start("n1")
     stage.node("n1").running.promote(stage.now, stage.now + 5_000)
     stage.run_iteration("n1")
-    with limited(small=True):  # one entry a Range
+    with limited(small=True):  # one entry per FetchReply
         stage.flow_until("n1", "n2", Append, "n1", "n2")
         stage.deliver_next("n1", "n2", Append)
         stage.deliver_next("n2", "n1", Fetch)
@@ -239,7 +238,7 @@ def figure_8() -> None:
 
 
 def read_joins_only_a_round_not_yet_sent() -> None:
-    """C3: an echo that was sent before the read came does not show who is primary now."""
+    """C3: a heartbeat reply that was sent before a read arrived does not prove who is primary now."""
     stage = bootstrapped(3)
     first = stage.read_key("n1")
     stage.deliver_next("n1", "n2", Heartbeat)
@@ -303,7 +302,7 @@ def rolled_back_store() -> None:
 
 
 def copy_that_was_started_more_often() -> None:
-    """M8: a store first hears what a peer remembers of it. Its own word would replace the memory of the true one."""
+    """M8: a store first learns what a peer has recorded about it, or it would overwrite the real store's record."""
     stage = bootstrapped(3)
     stage.node("n2").image = stage.node("n2").disk.copy()
     stage.restart("n2")
@@ -328,7 +327,7 @@ def copy_that_was_started_more_often() -> None:
 
 
 def rolled_back_to_before_it_was_a_member() -> None:
-    """M8: a store missing from its own member list may be in a newer one, so it asks before it votes as well."""
+    """M8: a store that is missing from its own member list may be in a newer one, so it also polls before it votes."""
     stage = bootstrapped(3)
     assert stage.change("n1", "n1.1", "n2.1") is None
     stage.run(500)
@@ -351,8 +350,8 @@ def rolled_back_to_before_it_was_a_member() -> None:
     assert stage.node("n3").disk.member.store == "n3.2"
 
 
-def two_foundings() -> None:
-    """M7: the founding nodes must all have the same list of founding nodes."""
+def two_bootstraps() -> None:
+    """M7: all bootstrap nodes must have the same list of bootstrap nodes."""
     stage = ScriptedSimulation(5)
     for name in ("n1", "n2"):
         stage.set_bootstrap_nodes(name, "n1", "n2", "n3")
@@ -424,7 +423,7 @@ def ack_of_a_former_epoch() -> None:
 
 
 def answer_of_a_former_epoch() -> None:
-    """E7: so does an answer to Fetch. Its entries may have been replaced since."""
+    """E7: a FetchReply belongs to one epoch. Its entries may have been replaced since."""
     stage = bootstrapped(3)
     stage.propose("n1", b"old 2")
     stage.drop()
@@ -448,8 +447,7 @@ def answer_of_a_former_epoch() -> None:
 
 
 def own_promise_first() -> None:
-    """E1: a candidate counts itself once its promise is durable. Otherwise it could take the same epoch after a
-    restart."""
+    """E1: a candidate counts its own seal only once it is durable, or it could reuse the epoch after a restart."""
     stage = ScriptedSimulation(1)
     stage.run(500)
     stage.node("n1").armed = "save"
@@ -461,7 +459,7 @@ def own_promise_first() -> None:
 
 
 def late_answer_of_a_primary_that_restarted() -> None:
-    """L3, E4: a late answer to Fetch cannot cut what is matched, and a primary that restarted sends no entries."""
+    """L3, E4: a late FetchReply cannot truncate matched entries, and a restarted primary sends no entries."""
     stage = bootstrapped(3)
     stage.propose("n1", b"old 2")
     stage.drop()
@@ -488,7 +486,7 @@ def late_answer_of_a_primary_that_restarted() -> None:
     assert stage.values("n3") == ["list", "barrier", "barrier"]
 
 
-def what_stands_behind_a_snapshot() -> None:
+def entries_after_a_snapshot() -> None:
     """S1: the entries that continue a snapshot are kept, because they were acknowledged."""
     with limited(small=True):
         stage = bootstrapped(3)
@@ -537,7 +535,7 @@ def candidate_that_was_removed() -> None:
 
 
 def list_that_was_cut() -> None:
-    """M2: a list is undone if its entry is cut."""
+    """M2: a membership change is undone if its entry is truncated."""
     stage = bootstrapped(3)
     assert stage.change("n1", "n1.1", "n2.1") is None
     stage.node("n1").crash()
@@ -554,7 +552,7 @@ def list_that_was_cut() -> None:
 
 
 def new_disk_of_a_member() -> None:
-    """M3: a list differs by one store, so a new disk is added only after the old one was removed."""
+    """M3: memberships differ by one store, so a new disk is added only after the old one was removed."""
     stage = bootstrapped(3)
     stage.node("n3").wipe()
     stage.node("n3").start()
@@ -566,7 +564,7 @@ def new_disk_of_a_member() -> None:
 
 
 def written_by_a_newer_primary() -> ScriptedSimulation:
-    """n2 leads and has acknowledged a write, and n1 does not know it yet."""
+    """Return a cluster in which n2 leads and has acknowledged a write, while n1 still considers itself primary."""
     stage = bootstrapped(3)
     stage.promote("n2", "n2", "n3")
     stage.propose("n2", b"newer")
@@ -577,7 +575,7 @@ def written_by_a_newer_primary() -> ScriptedSimulation:
 
 
 def read_at_a_deposed_primary() -> None:
-    """C3: a read waits for a round that a majority, still promised to this epoch, echoes."""
+    """C3: a read waits until a majority that is still promised to this epoch confirms a heartbeat round."""
     stage = written_by_a_newer_primary()
     asked = stage.read_key("n1")
     assert stage.read_result(asked) is None
@@ -596,7 +594,7 @@ def read_when_a_leadership_ends() -> None:
 
 
 def list_that_nobody_could_commit() -> None:
-    """M9: a list is made only if a majority of it answers, because it rules from its append."""
+    """M9: a membership is appended only if a majority of it is responsive, because it takes effect immediately."""
     stage = bootstrapped(3)
     stage.node("n3").crash()
     stage.run(2_000, "n1", "n2")
@@ -604,8 +602,8 @@ def list_that_nobody_could_commit() -> None:
     assert answer and answer.status == "refused"
 
 
-def command_of_somebody_who_looked_before() -> None:
-    """M9: a change is made only to the list that the operator saw."""
+def change_based_on_a_stale_membership() -> None:
+    """M9: a change applies only to the membership that the operator saw."""
     stage = bootstrapped(4)
     stage.run(500)
     assert stage.result(stage.command("n1", "remove", "n4.1")) is None
@@ -623,7 +621,7 @@ def refusal_is_an_answer() -> None:
 
 
 def deposed_primary_says_so() -> None:
-    """It gives its score up and says why, before the cluster manager has demoted it."""
+    """A deposed primary clears its score and gives the reason, before the cluster manager demotes it."""
     stage = written_by_a_newer_primary()
     stage.run(300)
     running = stage.node("n1").running
@@ -631,7 +629,7 @@ def deposed_primary_says_so() -> None:
 
 
 def promotion_that_gets_nowhere() -> None:
-    """P6: every wait has a bound, and a failed promote names the members that it missed."""
+    """P6: every wait is bounded, and a failed promote names the members that did not reply."""
     stage = bootstrapped(3)
     stage.node("n1").crash()
     stage.node("n2").crash()
@@ -663,7 +661,7 @@ def demoted_primary_takes_no_more() -> None:
 
 
 def isolated_candidate_outbids_nobody() -> None:
-    """P1: a candidate asks before it seals, so an isolated one promises nothing."""
+    """P1: a candidate polls before it seals, so an isolated one promises nothing."""
     stage = bootstrapped(3)
     stage.node("n3").running.promote(stage.now, stage.now + 5_000)
     stage.run(500, "n3")
@@ -722,14 +720,14 @@ RULES: tuple[tuple[Callable[[], None], str], ...] = (
     (rolled_back_store, "rolled_back_store_votes"),
     (rolled_back_store, "starts_of_others_forgotten"),
     (copy_that_was_started_more_often, "introduced_before_it_was_checked"),
-    (two_foundings, "founders_not_compared"),
+    (two_bootstraps, "founders_not_compared"),
     (rolled_back_to_before_it_was_a_member, "unlisted_store_votes_at_once"),
     (log_of_a_newer_epoch_is_better, "longest_log_adopted"),
     (ack_of_a_former_epoch, "acks_of_other_epochs_counted"),
     (answer_of_a_former_epoch, "answers_of_other_epochs_taken"),
     (own_promise_first, "own_seal_counted_before_its_save"),
     (late_answer_of_a_primary_that_restarted, "late_answer_cuts_what_is_matched"),
-    (what_stands_behind_a_snapshot, "suffix_lost_with_the_snapshot"),
+    (entries_after_a_snapshot, "suffix_lost_with_the_snapshot"),
     (new_disk_of_a_member, "two_stores_changed_at_once"),
     (read_at_a_deposed_primary, "read_without_a_round"),
     (read_when_a_leadership_ends, "reads_answered_at_the_end"),
@@ -737,8 +735,8 @@ RULES: tuple[tuple[Callable[[], None], str], ...] = (
 
 
 @pytest.mark.parametrize(("script", "defect"), RULES, ids=[defect for _, defect in RULES])
-def test_the_rule_is_needed(script: Callable[[], None], defect: str) -> None:
-    """An invariant or an assertion of the core notices it before the script's own assertions do."""
+def test_missing_rule_violates_an_invariant(script: Callable[[], None], defect: str) -> None:
+    """An invariant or an assertion in the core detects the defect before the script's own assertions do."""
     script()
     with DEFECTS[defect](), pytest.raises(AssertionError) as caught:
         script()
@@ -754,7 +752,7 @@ PROMISES: tuple[tuple[Callable[[], None], str], ...] = (
     (demoted_primary_takes_no_more, "demoted_and_still_writing"),
     (list_that_was_cut, "list_outlives_its_truncation"),
     (list_that_nobody_could_commit, "list_that_cannot_commit"),
-    (command_of_somebody_who_looked_before, "old_look_at_the_list"),
+    (change_based_on_a_stale_membership, "old_look_at_the_list"),
     (isolated_candidate_outbids_nobody, "sealed_without_asking"),
     (gap_at_the_tail, "gap_at_the_tail_not_noticed"),
     (session_that_nobody_opened, "unknown_session_executed"),
@@ -763,8 +761,8 @@ PROMISES: tuple[tuple[Callable[[], None], str], ...] = (
 
 
 @pytest.mark.parametrize(("script", "defect"), PROMISES, ids=[defect for _, defect in PROMISES])
-def test_the_promise_is_kept_by_the_rule(script: Callable[[], None], defect: str) -> None:
-    """These defects break a promise to clients or operators, and no invariant between nodes."""
+def test_missing_rule_breaks_a_guarantee(script: Callable[[], None], defect: str) -> None:
+    """These defects break a guarantee to clients or operators, but no invariant between nodes."""
     script()
     with DEFECTS[defect](), pytest.raises(AssertionError):
         script()
@@ -786,7 +784,7 @@ def test_corosync_does_not_change_who_votes() -> None:
     assert stage.values("n4")[1] == b"a"
 
 
-def test_pieces_of_two_snapshots_never_mix() -> None:
+def test_chunks_of_two_snapshots_never_mix() -> None:
     with limited(small=True):
         stage = ScriptedSimulation(3)
         stage.run(1_000)
@@ -800,7 +798,7 @@ def test_pieces_of_two_snapshots_never_mix() -> None:
         stage.deliver_next("n1", "n3", Heartbeat)
         stage.flow_until("n3", "n1", FetchChunk, "n1", "n3")
         stage.drop()
-        # While the first snapshot is on its way more is written, and its primary restarts.
+        # While the first snapshot is in flight, another write commits and the primary restarts.
         stage.propose("n1", b"later", key=b"key 3")
         stage.flow("n1", "n2")
         stage.restart("n1")

@@ -1,4 +1,4 @@
-"""Imports hold in generated worlds, and those notice if a rule is left out."""
+"""Imports keep their guarantees in random runs, and those runs detect a missing rule."""
 
 from collections import Counter
 
@@ -13,7 +13,7 @@ from simulator.rules import STATE_IS_FOLD
 
 
 @pytest.mark.parametrize("seeds", [range(5), pytest.param(range(5, 200), marks=only_long)], ids=len)
-def test_imports_hold(seeds):
+def test_imports_violate_no_rule(seeds):
     seen = sum(map(run, seeds), Counter())
     met = "snapshots", "restarts in an import", "failovers in an import", "read refused", "watch compacted", "watch 0"
     assert all(seen[what] for what in met), seen
@@ -28,7 +28,7 @@ def test_imports_hold(seeds):
     ],
 )
 @only_long
-def test_a_rule_left_out_is_noticed(monkeypatch, owner, name, defect, rule):
+def test_missing_import_rule_is_detected(monkeypatch, owner, name, defect, rule):
     monkeypatch.setattr(owner, name, defect)
     with pytest.raises(Violation, match=rule.sentence):
         for seed in range(50):

@@ -1,4 +1,4 @@
-"""The worlds with a quota notice if one of its rules is left out."""
+"""Runs with a quota detect a missing quota rule."""
 
 import pytest
 from support.marks import only_long
@@ -22,6 +22,6 @@ def writes_under_way_not_counted(self):
         ("_is_repeated", lambda self, command: False, REFUSED_IS_NOT_DONE),
     ],
 )
-def test_a_rule_left_out_is_noticed(monkeypatch, method, defect, rule):
+def test_missing_quota_rule_is_detected(monkeypatch, method, defect, rule):
     monkeypatch.setattr(Admission, method, defect)
     assert any(str(rule) in (run(seed).broken or "") for seed in range(SEEDS_MAX) if has_quota(seed))

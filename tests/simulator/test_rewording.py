@@ -33,7 +33,7 @@ def metric_values(status):
 
 
 class RecordedWorld(ShellSimulation):
-    """Records once a second everything that a program could decide by."""
+    """A simulation that records, once a second, every output that a program could base a decision on."""
 
     def __init__(self, seed):
         super().__init__(seed)

@@ -1,4 +1,4 @@
-"""Guardian and daemon against tools that are slow, fail or hang. simulator/shell/simulation.py has the oracle."""
+"""Guardian and daemon with CLI tools that are slow, fail or hang. The oracle is in simulator/shell/simulation.py."""
 
 import pytest
 from support.long import SEED, size
@@ -13,11 +13,11 @@ from food.guardian.reconciler import Reconciler
 from simulator.shell.simulation import ShellSimulation, play
 
 WORLDS, BATCH = size(8, 160, 2_000), 8
-WORLDS_MAX = 200  # until a defect shows
+WORLDS_MAX = 200  # runs to try until a defect is detected
 
 
 @pytest.mark.parametrize("first", range(SEED, SEED + WORLDS, BATCH))
-def test_no_world_breaks_a_rule(first):
+def test_random_runs_violate_no_rule(first):
     for seed in range(first, first + BATCH):
         play(seed)
 
@@ -55,7 +55,7 @@ DEFECTS = {
 
 @only_long
 @pytest.mark.parametrize("defect", DEFECTS)
-def test_the_oracle_finds(defect, monkeypatch):
+def test_oracle_detects_seeded_defect(defect, monkeypatch):
     monkeypatch.setattr(*DEFECTS[defect])
     with pytest.raises(AssertionError):
         for seed in range(WORLDS_MAX):

@@ -1,5 +1,7 @@
-"""Random schedules over the shipped core. The rules of food/core/PROTOCOL.md hold at every step, a seed replays
-exactly, and the simulator notices if a rule is left out on purpose."""
+"""Random simulation runs of the real core.
+
+The rules of food/core/PROTOCOL.md hold at every step, a seed replays exactly, and seeded defects are detected.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,7 @@ from simulator.watching import Watching
 
 USUAL_SEEDS = range(0, 280, 7)  # spread, because a seed's range decides on applications, users and quotas
 FURTHER_WORLDS, BATCH = size(0, 1_200, 4_000), 100
-KINDS_SEEDS = (671, *range(2_000))  # the first one meets the rarest kind, "log too new", which saves minutes
+KINDS_SEEDS = (671, *range(2_000))  # the first one hits the rarest kind, "log too new", which saves minutes
 DEFECT_SEEDS_MAX = 300
 CLIENTS_SEEDS_MAX = 200
 KINDS = {
@@ -58,7 +60,7 @@ KINDS = {
 }
 
 
-def test_the_usual_worlds_hold_and_do_much_work() -> None:
+def test_default_seeds_violate_no_rule_and_do_enough_work() -> None:
     outcomes, worlds = [holding(seed) for seed in USUAL_SEEDS], len(USUAL_SEEDS)
     assert sum(outcome.commits for outcome in outcomes) >= 200 * worlds
     assert sum(outcome.acknowledged for outcome in outcomes) >= 100 * worlds
@@ -74,18 +76,18 @@ def test_the_usual_worlds_hold_and_do_much_work() -> None:
 
 @only_long
 @pytest.mark.parametrize("offset", range(0, FURTHER_WORLDS, BATCH))
-def test_further_worlds_hold(offset: int) -> None:
+def test_additional_seeds_violate_no_rule(offset: int) -> None:
     for seed in range(SEED + offset, SEED + offset + BATCH):
         assert holding(seed).faults.keys() <= KINDS, f"seed {seed}"
 
 
 @only_long
 def test_every_kind_of_fault_occurs() -> None:
-    """Two kinds are left to the worlds of two members, which meet them far more often."""
+    """Two kinds are left to the two-member runs, where they occur far more often."""
     assert not never_met(KINDS - {"taken back", "removed while away"}, KINDS_SEEDS)
 
 
-def test_what_broke_is_explained() -> None:
+def test_trace_explains_a_violation() -> None:
     """The trace is reduced to the lines that concern the broken rule."""
     with DEFECTS["matched_not_reset"]():
         seed = next(seed for seed in range(DEFECT_SEEDS_MAX) if run(seed).broken)
@@ -106,7 +108,7 @@ def test_every_rule_is_checked_and_its_source_exists() -> None:
 @pytest.mark.parametrize(
     "arguments", [("--seeds", "6", "--from", "100"), pytest.param(("--minutes", "0.02"), marks=only_long)]
 )
-def test_simulate(arguments: tuple[str, ...]) -> None:
+def test_simulate_command_prints_a_summary(arguments: tuple[str, ...]) -> None:
     simulate = Path(__file__).with_name("simulate")
     done = subprocess.run([sys.executable, simulate, *arguments], capture_output=True, text=True, check=True)
     last = done.stdout.splitlines()[-1]
@@ -116,14 +118,14 @@ def test_simulate(arguments: tuple[str, ...]) -> None:
 
 
 @pytest.mark.parametrize("name", SHOWN)
-def test_a_rule_left_out_is_noticed(name: str) -> None:
-    """If worlds have changed, `simulate --defects` finds others."""
+def test_recorded_seed_exposes_its_defect(name: str) -> None:
+    """If a change has altered the runs, `simulate --defects` finds new seeds."""
     shown = SHOWN[name]
     assert broken_by(name, shown.seed, shown.profile), "not in this world: run tests/simulator/simulate --defects"
 
 
 @only_long
-def test_the_worlds_that_show_a_defect_hold_without_it() -> None:
+def test_recorded_seeds_pass_without_their_defects() -> None:
     for seed, profile in dict.fromkeys((shown.seed, shown.profile) for shown in SHOWN.values()):
         holding(seed, BY_NAME[profile] if profile else None)
 
@@ -131,14 +133,14 @@ def test_the_worlds_that_show_a_defect_hold_without_it() -> None:
 @pytest.mark.parametrize(
     "name", ["duplicates_applied_again", "served_before_the_barrier", "each_operation_has_a_revision"]
 )
-def test_clients_alone_notice_it(name: str) -> None:
-    """Even without the rules about nodes: what the clients saw is not linearizable."""
+def test_linearizability_check_alone_detects_defect(name: str) -> None:
+    """With the invariants disabled, the clients' history still fails the linearizability check."""
     with DEFECTS[name](), patch.object(invariants, "must", lambda *_: None):
         assert any("not linearizable" in str(counted(seed).broken) for seed in range(OLD_LOGS, CLIENTS_SEEDS_MAX))
 
 
-def test_every_defect_is_shown() -> None:
-    """By a seed, or by a script if chance meets it too rarely."""
+def test_every_defect_has_a_seed_or_a_script() -> None:
+    """Each defect needs a seed that exposes it, or a script if random runs do so too rarely."""
     assert [name for name in DEFECTS if name not in SHOWN and not scripted(name)] == []
     assert SHOWN.keys() <= DEFECTS.keys()
     assert len(DEFECTS) >= 60
@@ -162,8 +164,8 @@ def test_counting_clients_notice_a_retry_that_is_executed_again() -> None:
         assert any(Counting(seed, 5_000, 5).run().broken for seed in range(5))
 
 
-def test_watchers_are_told_each_event_once() -> None:
-    """Through promotions, snapshots and compactions. `simulate --events 10000000` goes on for longer."""
+def test_watchers_receive_each_event_once() -> None:
+    """The run includes promotions, snapshots and compactions. `simulate --events 10000000` runs a longer one."""
     world = Watching(1, 100_000, 3)
     outcome = world.run()
     assert outcome.broken is None
@@ -184,7 +186,7 @@ for seed in (3, 11, 70, 78):
 
 
 def test_a_seed_replays_exactly() -> None:
-    """Even if Python orders sets differently: nothing in the core may depend on that order."""
+    """The trace is the same under different hash seeds: nothing in the core may depend on the order of a set."""
     tests = Path(__file__).resolve().parents[1]
     found = {
         subprocess.run(

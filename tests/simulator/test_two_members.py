@@ -1,6 +1,6 @@
-"""Two members: random worlds in which one goes on alone, and the schedules that lose writes without a rule.
+"""Two-member clusters: random runs in which one member continues alone, and scripts that each depend on a rule.
 
-What the rules are is in food/core/PROTOCOL.md, "Two members".
+The rules are in food/core/PROTOCOL.md, "Two members".
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from simulator.profiles import PAIR, SLOW
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from simulator.seed_runs import holding, never_met
 
-USUAL_SEEDS = range(0, 280, 7)  # a quarter of the worlds have a third node, which comes and goes as a member
+USUAL_SEEDS = range(0, 280, 7)  # a quarter of the runs have a third node, which joins and leaves the membership
 FURTHER_WORLDS, BATCH = size(0, 800, 1_400), 100
 RARE_SEEDS_MAX = 600
 RARE = (
@@ -33,14 +33,14 @@ RARE = (
 )
 
 
-def test_no_world_of_two_members_breaks_a_rule() -> None:
+def test_default_two_member_seeds_violate_no_rule() -> None:
     faults = sum((Counter(holding(seed, PAIR).faults) for seed in USUAL_SEEDS), Counter())
     assert faults["went alone"] > len(USUAL_SEEDS) // 5 and faults["returned"] > len(USUAL_SEEDS) // 10, faults
 
 
 @only_long
 @pytest.mark.parametrize("offset", range(0, FURTHER_WORLDS, BATCH))
-def test_further_worlds_of_two_members_hold(offset: int) -> None:
+def test_additional_two_member_seeds_violate_no_rule(offset: int) -> None:
     for seed in range(SEED + offset, SEED + offset + BATCH):
         holding(seed, SLOW if seed % 3 == 0 else PAIR)
 
@@ -55,7 +55,7 @@ def stopped(node: str, operation: tuple[int, int] = (2, 1)) -> PeerCheck:
 
 
 def a_former_answer_of_a_process_that_restarted() -> None:
-    """T3: n2 only has an answer of n1's former process, whose end is proven. The next one has asked, and leads."""
+    """T3: n2 has a reply only from n1's former process, which is proven dead. The new process has polled and leads."""
     stage = paired()
     stage.node("n1").crash()
     stage.node("n1").start()
@@ -76,8 +76,8 @@ def a_former_answer_of_a_process_that_restarted() -> None:
     stage.power_off("n2", "n1")
 
 
-def a_late_question_of_a_former_process() -> None:
-    """T3: n2 has an answer of n1's former process only. The next one asks, and then an old question arrives."""
+def late_poll_from_a_former_process() -> None:
+    """T3: n2 has a reply only from n1's former process. The new process polls, and then an old poll arrives."""
     stage = paired()
     while not stage.is_in_flight("n1", "n2", Poll):
         stage.drop()
@@ -98,7 +98,7 @@ def a_late_question_of_a_former_process() -> None:
 
 
 def a_late_answer_to_a_former_process() -> None:
-    """T1: n1 had answered n2's former process, and has written alone since. Then n1 dies."""
+    """T1: n2 receives n1's reply to its former process, although n1 has written alone since. Then n1 dies."""
     stage = paired()
     while not stage.is_in_flight("n2", "n1", Poll):
         stage.tick("n2")
@@ -122,7 +122,7 @@ def a_late_answer_to_a_former_process() -> None:
 
 
 def node_that_returns_lacks_what_was_written() -> None:
-    """T1: n1 answered its question, but with a newer list. Then n1 dies."""
+    """T1: n1 replies to the returning n2, but with a newer membership. Then n1 dies."""
     stage = paired()
     stage.power_off("n2", "n1")
     stage.propose("n1", b"alone")
@@ -137,7 +137,7 @@ def node_that_returns_lacks_what_was_written() -> None:
 
 
 def pacemaker_stopped_in_maintenance_mode() -> None:
-    """T2: the node left the cluster, and food goes on there."""
+    """T2: n1 has left Pacemaker's cluster, but food keeps running there."""
     stage = paired()
     for _ in range(20):
         stage.node("n2").running.pair.on_peer_check(
@@ -149,14 +149,14 @@ def pacemaker_stopped_in_maintenance_mode() -> None:
 
 
 def another_node_was_stopped() -> None:
-    """T2: Corosync knows a third node, which is no member. A look at that one says nothing of n2."""
+    """T2: Corosync has a third node that is not a member. A peer check of that node proves nothing about n2."""
     stage = paired()
     stage.node("n1").running.pair.on_peer_check(stopped("n3"), stage.now)
     stage.run(3_000, "n1")
 
 
 def disk_restored_from_the_time_alone() -> None:
-    """T5: its list names nobody else, and n2 has gone on since."""
+    """T5: n1's restored disk lists it as the sole member, but n2 has continued alone since."""
     stage = paired()
     stage.power_off("n2", "n1")
     image = stage.node("n1").disk.copy()
@@ -174,15 +174,15 @@ def disk_restored_from_the_time_alone() -> None:
 
 
 def links_cut_after_a_return() -> None:
-    """T7: n2 returned, and its list is committed. From then on its end has to be proven again."""
+    """T7: n2 has rejoined, and that membership is committed. From then on its termination must be proven again."""
     stage = paired()
     stage.power_off("n2", "n1")
     stage.power_on("n2", "n1")
     stage.run(3_000, "n1")
 
 
-def the_list_of_the_return_is_taken_back() -> None:
-    """T1: n2 has that list, and n1 never hears so. n1 goes on alone again, and dies."""
+def rejoin_is_reverted() -> None:
+    """T1: n2 has the membership with which it rejoins, but its Ack is lost. n1 continues alone again, and dies."""
     stage = paired()
     stage.power_off("n2", "n1")
     stage.start("n2")
@@ -205,7 +205,7 @@ def the_list_of_the_return_is_taken_back() -> None:
 
 
 def an_older_stop_is_shown_late() -> None:
-    """T2: food was stopped on n1, and a new process has spoken before n2 sees that stop in Pacemaker."""
+    """T2: food was stopped on n1, and n2 hears from the new process before it sees that stop in Pacemaker."""
     stage = bootstrapped(2)
     stage.restart("n1")
     stage.promote("n1")
@@ -218,7 +218,7 @@ def an_older_stop_is_shown_late() -> None:
 
 
 def one_of_two_is_removed_while_it_is_cut_off() -> None:
-    """T6: the list without n2 has a majority of its own. But n2 may rightly go on alone after n1's end."""
+    """T6: n1 alone is a majority of the new membership, but must not commit: n2 may continue alone if n1 dies."""
     stage = paired()
     assert stage.change("n1", "n1.1") is None
     stage.drop()
@@ -227,7 +227,7 @@ def one_of_two_is_removed_while_it_is_cut_off() -> None:
     assert stage.write_status(b"new") is None
 
 
-# --- False reports. No Lie excuses what follows from them here ---
+# --- False reports. No FalseFencing excuses their consequences here ---
 
 
 def assert_n2_waits(stage: ScriptedSimulation) -> None:
@@ -241,7 +241,7 @@ def assert_n2_waits(stage: ScriptedSimulation) -> None:
 
 
 def a_cut_after_a_refuted_report() -> None:
-    """T8: n2 answers after it was reported as fenced. Later its links are cut, and that report is still shown."""
+    """T8: n2 replies after it was reported as fenced. Later its links are cut while that report is still shown."""
     stage = paired()
     reported(stage, "n1", "n2", 7)
     stage.run(500)
@@ -261,7 +261,7 @@ def a_refuted_report_returns_into_a_cleaned_history() -> None:
 
 
 def another_store_answers_once_from_that_node() -> None:
-    """T8: somebody has tried food with another data directory on a clone of n2's machine. n2 answers afterwards."""
+    """T8: n1 gets one reply from another store on a clone of n2's machine. The real n2 replies afterwards."""
     stage = paired()
     n1 = stage.node("n1")
     answer = n1.running.peers.known["n2.1"].reply._replace(round=n1.running.peers.poll(stage.now + 1))
@@ -270,8 +270,8 @@ def another_store_answers_once_from_that_node() -> None:
     stage.run(1_500, "n1")
 
 
-def resumed_and_answered_before_the_other_one_dies() -> None:
-    """T10: n2's clocks stood still with it. It gets one answer of n1, and nothing of what n1 wrote."""
+def resumed_and_answered_before_the_peer_dies() -> None:
+    """T10: n2's clocks were frozen with it. It gets one poll reply from n1, but none of n1's writes."""
     stage = left_behind()
     stage.tick("n2", ms=300)
     stage.deliver_next("n2", "n1", Poll)
@@ -280,8 +280,8 @@ def resumed_and_answered_before_the_other_one_dies() -> None:
     assert_n2_waits(stage)
 
 
-def answered_before_the_other_one_acts_on_its_proof() -> None:
-    """T10: n1 holds a false proof when it answers n2. Then it goes on alone, and dies."""
+def answered_before_the_peer_acts_on_its_proof() -> None:
+    """T10: n1 holds a false proof when it replies to n2. It could then continue alone and die, so n2 must unpair."""
     stage = paired()
     stage.run(1_000, "n1")
     stage.demote("n1")
@@ -294,16 +294,16 @@ def answered_before_the_other_one_acts_on_its_proof() -> None:
     assert stage.node("n2").running.pair.paired_peer() is None
 
 
-def resumed_after_the_other_one_has_died() -> None:
-    """T9: n2's clocks ran on."""
+def resumed_after_the_peer_has_died() -> None:
+    """T9: n2 resumes after n1 has died. Its clocks kept running, so it learns of the pause."""
     stage = left_behind()
     stage.node("n1").crash()
     stage.node("n2").hear_of_pause(stage.node("n2").incarnation, 5.0)
     assert_n2_waits(stage)
 
 
-def resumed_after_the_other_one_was_stopped() -> None:
-    """T9: n1's last message waits in n2's socket, and is read before the guardian has told of the pause."""
+def resumed_after_the_peer_was_stopped() -> None:
+    """T9: n1 was stopped. n2 reads its socket before the guardian reports the pause, so n1 must send no goodbye."""
     stage = left_behind()
     stage.drop()
     stage.node("n1").stop()
@@ -315,7 +315,7 @@ def resumed_after_the_other_one_was_stopped() -> None:
 
 
 def an_old_stop_is_pushed() -> None:
-    """T2: n2 has booted since, and Pacemaker has begun anew to number its calls there."""
+    """T2: an old stop is pushed. Its call ID is higher, because call IDs were reset when n2 rebooted."""
     stage = paired()
     stage.run(1_000, "n1")
     stage.node("n1").running.pair.on_peer_check(stopped("n2", (0, 99)), stage.now)
@@ -323,7 +323,7 @@ def an_old_stop_is_pushed() -> None:
 
 
 def an_old_fencing_is_pushed() -> None:
-    """T2: the status section is of the time when n2 was fenced, and Corosync has lost n2 just now."""
+    """T2: the status section dates from when n2 was fenced, and Corosync has just lost n2."""
     stage = paired()
     stage.power_off("n2", "n1")
     stage.power_on("n2", "n1")
@@ -331,15 +331,15 @@ def an_old_fencing_is_pushed() -> None:
     stage.run(1_500, "n1")
 
 
-def test_a_node_that_is_frozen_with_its_clocks_is_beyond_any_rule() -> None:
-    """To n2 this is exactly as if n1 had just died. The pages say so."""
+def test_node_frozen_with_its_clocks_cannot_detect_its_eviction() -> None:
+    """For n2 this is indistinguishable from n1 having just died. The handbook documents this limitation."""
     stage = left_behind()
     stage.node("n1").crash()
     with pytest.raises(BeyondAnyRule):
         assert_n2_waits(stage)
 
 
-# --- Slow looks, and proofs that need no silence ---
+# --- Slow peer checks, and proofs that need no silence period ---
 
 
 def fenced(stage: ScriptedSimulation, name: str) -> PeerCheck:
@@ -347,7 +347,7 @@ def fenced(stage: ScriptedSimulation, name: str) -> PeerCheck:
 
 
 def an_answer_while_a_false_report_is_on_its_way() -> None:
-    """T12: the look has seen a false report. Before it arrives, n2 answers, and then its links are cut."""
+    """T12: a peer check has seen a false report. Before its result arrives, n2 replies, and then its links are cut."""
     stage = paired()
     pair = stage.node("n1").running.pair
     look = fenced(stage, "n2")._replace(began=pair.moment(stage.now))
@@ -357,8 +357,8 @@ def an_answer_while_a_false_report_is_on_its_way() -> None:
     stage.run(500, "n1")
 
 
-def a_fencing_during_a_look() -> None:
-    """T12: n2 answers after the look has begun, and is then fenced. That answer is slow, too."""
+def fencing_during_a_peer_check() -> None:
+    """T12: n2 replies after a peer check has begun, and is then fenced. That reply is delayed too."""
     stage = paired()
     pair = stage.node("n1").running.pair
     began = pair.moment(stage.now)
@@ -382,8 +382,8 @@ def restarted_alone() -> ScriptedSimulation:
     return stage
 
 
-def a_promote_during_a_look() -> None:
-    """T5: the look has found no food on n2, but that was before the promote."""
+def promote_during_a_peer_check() -> None:
+    """T5: a peer check found food absent on n2, but it began before the promote."""
     stage = restarted_alone()
     pair = stage.node("n1").running.pair
     look = fenced(stage, "n2")._replace(began=pair.moment(stage.now))
@@ -395,7 +395,7 @@ def a_promote_during_a_look() -> None:
 
 
 def a_survivor_restarts_beside_slow_tools() -> None:
-    """T5: each look takes 24 s. It keeps its score, and its promote waits for the next look."""
+    """T5: each peer check takes 24 s. The survivor keeps its score, and its promote waits for the next check."""
     stage = restarted_alone()
     replica, scores = stage.node("n1").running, set()
     for looks in range(3):
@@ -411,7 +411,7 @@ def a_survivor_restarts_beside_slow_tools() -> None:
 
 
 def a_false_report_while_foods_link_is_up() -> None:
-    """T13: only Corosync is cut, and the fence agent lies. The look arrives between two questions."""
+    """T13: only Corosync is cut, and the fencing report is false. The peer check arrives between two polls."""
     stage = paired()
     reported(stage, "n1", "n2", 7)
     stage.tick("n1")
@@ -419,7 +419,7 @@ def a_false_report_while_foods_link_is_up() -> None:
 
 
 def a_death_that_is_shown_beside_the_next_process() -> None:
-    """T2: n2's guardian has noted a death, and the next daemon has not deleted that yet. Then the links are cut."""
+    """T2: n2's guardian has recorded a death, and the next daemon has not cleared it yet. Then the links are cut."""
     stage = paired()
     former = ProcessId("n2.1", stage.node("n2").disk.starts)
     stage.restart("n2")
@@ -431,7 +431,7 @@ def a_death_that_is_shown_beside_the_next_process() -> None:
 
 
 @pytest.mark.parametrize("word", ["last message", "ended", "former"])
-def test_after_the_own_word_of_its_end_no_silence_is_awaited(word: str) -> None:
+def test_survivor_continues_at_once_if_peer_reports_its_own_exit(word: str) -> None:
     stage = paired()
     process = ProcessId("n2.1", stage.node("n2").disk.starts)
     if word == "last message":
@@ -448,11 +448,11 @@ def test_after_the_own_word_of_its_end_no_silence_is_awaited(word: str) -> None:
 SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (
     (node_that_returns_lacks_what_was_written, "alone_without_a_pair"),
     (node_that_returns_lacks_what_was_written, "paired_under_different_lists"),
-    (the_list_of_the_return_is_taken_back, "paired_under_an_uncommitted_list"),
+    (rejoin_is_reverted, "paired_under_an_uncommitted_list"),
     (an_older_stop_is_shown_late, "an_end_without_a_beginning"),
     (one_of_two_is_removed_while_it_is_cut_off, "the_former_two_are_not_asked"),
     (a_former_answer_of_a_process_that_restarted, "a_later_process_is_not_noticed"),
-    (a_late_question_of_a_former_process, "a_late_question_counts_as_the_latest"),
+    (late_poll_from_a_former_process, "a_late_question_counts_as_the_latest"),
     (a_late_answer_to_a_former_process, "answers_to_a_former_process_count"),
     (pacemaker_stopped_in_maintenance_mode, "a_node_that_left_counts_as_fenced"),
     (another_node_was_stopped, "the_end_of_another_node_counts"),
@@ -462,17 +462,17 @@ SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (
     (a_cut_after_a_refuted_report, "a_refuted_report_proves_again"),
     (a_refuted_report_returns_into_a_cleaned_history, "a_cleaned_history_forgets_what_was_refuted"),
     (another_store_answers_once_from_that_node, "a_store_that_answers_stays_replaced"),
-    (resumed_and_answered_before_the_other_one_dies, "who_was_left_behind_is_not_told"),
-    (answered_before_the_other_one_acts_on_its_proof, "an_unused_proof_is_not_told"),
-    (resumed_after_the_other_one_has_died, "a_pause_is_not_noticed"),
-    (resumed_after_the_other_one_has_died, "an_answer_from_before_the_pause_pairs_again"),
-    (resumed_after_the_other_one_was_stopped, "last_words_to_who_was_left_behind"),
+    (resumed_and_answered_before_the_peer_dies, "who_was_left_behind_is_not_told"),
+    (answered_before_the_peer_acts_on_its_proof, "an_unused_proof_is_not_told"),
+    (resumed_after_the_peer_has_died, "a_pause_is_not_noticed"),
+    (resumed_after_the_peer_has_died, "an_answer_from_before_the_pause_pairs_again"),
+    (resumed_after_the_peer_was_stopped, "last_words_to_who_was_left_behind"),
     (an_old_stop_is_pushed, "a_greater_call_is_a_later_operation"),
     (an_old_fencing_is_pushed, "any_fencing_counts"),
     (both_have_written_alone, "who_wrote_alone_follows_the_other_one"),
     (an_answer_while_a_false_report_is_on_its_way, "a_look_is_dated_by_its_end"),
-    (a_fencing_during_a_look, "a_look_is_dated_by_its_beginning"),
-    (a_promote_during_a_look, "an_absence_is_dated_by_its_arrival"),
+    (fencing_during_a_peer_check, "a_look_is_dated_by_its_beginning"),
+    (promote_during_a_peer_check, "an_absence_is_dated_by_its_arrival"),
     (a_survivor_restarts_beside_slow_tools, "a_slow_look_is_always_too_old"),
     (a_false_report_while_foods_link_is_up, "every_proof_skips_the_silence"),
     (a_death_that_is_shown_beside_the_next_process, "a_former_death_counts_for_the_next_process"),
@@ -481,7 +481,7 @@ SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (
 
 @pytest.mark.parametrize(("script", "defect"), SCRIPTS, ids=[defect for _, defect in SCRIPTS])
 @pytest.mark.quick
-def test_the_rule_is_needed(script: Callable[[], None], defect: str) -> None:
+def test_scenario_passes_with_its_rule_and_fails_without(script: Callable[[], None], defect: str) -> None:
     script()
     with DEFECTS[defect](), pytest.raises(AssertionError):
         script()

@@ -1,4 +1,4 @@
-"""What happened in a world, line by line, and a selection that explains how a rule broke."""
+"""The trace of a simulation run, and a selection of the lines that explain a violation."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from food.core.messages import (
 )
 
 LINES_MAX = 500_000
-USEFUL_MS = 3_000  # before the end, in which events of all nodes are selected
+USEFUL_MS = 3_000  # events of all nodes are selected from this final period
 USEFUL_LINES = 60
 
 
 class Line(NamedTuple):
     at_ms: int
-    who: str  # "" for the world
+    who: str  # "" for the simulation itself
     text: str
     to: str = ""
     message: Message | None = None
@@ -56,14 +56,14 @@ class Trace:
         return [str(line) for line in self._lines]
 
     def useful(self, node: str, index: int | None) -> list[str]:
-        """The last lines that concern the rule, which broke at `node`, and at entry `index` if it concerns one."""
+        """Return the last lines relevant to a violation at `node`, and at entry `index` if there is one."""
         end_ms = self._lines[-1].at_ms if self._lines else 0
         kept = [line for line in self._lines if _concerns(line, node, index, end_ms - USEFUL_MS)]
         return [str(line) for line in kept[-USEFUL_LINES:]]
 
 
 def _short(value: object) -> str:
-    """A message on one line: epochs as number/candidate, positions as index@number, and entries by their kind."""
+    """Format a message on one line: epochs as number/candidate, positions as index@number, entries with their kind."""
     match value:
         case Epoch(number, candidate):
             return f"{number}/{candidate}"
@@ -81,7 +81,7 @@ def _short(value: object) -> str:
 
 
 def _concerns(line: Line, node: str, index: int | None, since_ms: int) -> bool:
-    """Everything that carried the entry; and, of the last seconds, events of all nodes and messages of that one."""
+    """Return whether a line carried the entry, is a recent event, or is a recent message from or to `node`."""
     match line.message:
         case None:
             return line.at_ms >= since_ms

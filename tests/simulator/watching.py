@@ -1,7 +1,7 @@
-"""One long world in which many watchers are told of many changes, through many failovers, snapshots and compactions.
+"""A long run in which many watchers receive many events, through failovers, snapshots and compactions.
 
-Invariants compares each answer with what has changed since the revision that the watcher named. In the end each
-watcher's count must be the number of changes since it began: so no answer was left out or taken twice.
+`Invariants` compares each reply with the changes since the revision that the watcher named. At the end, each watcher's
+count must equal the number of changes since it began, which shows that no reply was skipped or counted twice.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from simulator.profiles import Profile
 WRITERS, WATCHERS = 16, 200
 HABITS = Habits(step_ms=50)
 KEYS = [b"%02d" % number for number in range(24)]
-CHANGES_MAX = 6  # of one revision
+CHANGES_MAX = 6  # per revision
 WATCHED: list[list[bytes | None]] = [[b"", None], [b"", None], [b"05", b"20"], [b"07", b"07\0"]]
-KEPT_REVISIONS = 5_000  # a compaction forgets what is older
+KEPT_REVISIONS = 5_000  # a compaction discards older revisions
 COMPACTS = 0.001  # share of the writers' commands
-REFUSED_MAX = 10  # answers that the changes are gone, until a watcher gives up and begins anew
-MOVES = 0.1  # how often a watcher asks another node than before, which may be behind it
+REFUSED_MAX = 10  # "compacted" replies before a watcher starts over
+MOVES = 0.1  # probability that a watcher switches to another node, which may be behind it
 WATCHING = Profile(
     "watching", (3,), hostile=0.05, stale=0.02, manage_ms=400, faults_ms=(1_000, 3_000), strike=0.5, wipes=0.02
 )
-# Backups that were away get a snapshot, and watches that are behind get several answers.
+# With these limits, returning backups need a snapshot, and lagging watches need several replies.
 DENSE = LARGE | {
     (replica_state, "KEEP_ENTRIES"): 300,
     (replica_state, "COMPACT_ENTRIES_MAX"): 400,
@@ -40,7 +40,7 @@ DENSE = LARGE | {
 
 
 class Writer(Client):
-    """Changes several keys at once, and compacts now and then."""
+    """A client that changes several keys at once, and occasionally compacts."""
 
     def __init__(self, clients: Writers, number: int) -> None:
         super().__init__(clients, number, HABITS)
@@ -72,14 +72,14 @@ class Writer(Client):
 
 
 class Follower(Watcher):
-    """Counts what it is told. If the changes are gone at one node, it asks another one."""
+    """A watcher that counts its events. If one node reports them as compacted, it tries another."""
 
     def __init__(self, world: Watching, number: int) -> None:
         super().__init__(world, number)
         self.writers = world.writers
         self.keys = WATCHED[number % len(WATCHED)]
         self.events = self.refused = self.gaps = 0
-        self._before = 0  # events that it should have been told until it last began anew
+        self._before = 0  # events that it should have received before it last started over
         self._since = 0
 
     def go_on(self) -> None:
@@ -106,7 +106,7 @@ class Follower(Watcher):
             self._since = self.resume[1]
 
     def due(self) -> int:
-        """How many events it should have been told."""
+        """Return how many events this watcher should have received."""
         if self.resume is None:
             return self._before
         first, end = self.keys
@@ -154,7 +154,7 @@ class Writers(Work):
 
 
 class Watching(Long):
-    """Tells its watchers at least this many events."""
+    """A run that continues until its watchers have received at least `events` events."""
 
     def __init__(
         self, seed: int, events: int, promotions: int, progress: Callable[[int, int], None] = lambda _, __: None

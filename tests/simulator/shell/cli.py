@@ -1,4 +1,4 @@
-"""The cluster's tools, as the guardian calls them: on a CIB in memory, and in virtual time."""
+"""Fakes of the CLI tools that the guardian runs, working on an in-memory CIB in virtual time."""
 
 import re
 import signal
@@ -27,7 +27,7 @@ class NodeState:
     attributes: dict = field(default_factory=dict)
     default_score: str = ""
     role: str = "stopped"  # or "backup", "promoted"
-    failed: int = 0  # how often it was told of the present failure
+    failed: int = 0  # how often the current failure was reported to Pacemaker
     lost: bool = False
     fenced: bool = False
     fencings: int = 0
@@ -42,7 +42,7 @@ class NodeState:
 
 
 def answer(cib, own, argv):
-    """Does what the command line says. Returns (exit status, output)."""
+    """Apply a command line to the CIB, and return (exit status, output)."""
     words = dict(zip(argv, [*argv[1:], ""], strict=True))
     node = cib[words.get("-N", own)]
     match argv[0]:
@@ -90,7 +90,7 @@ def _node_state(cib, name):
 
 
 class VirtualCliProcess(CliProcess):
-    """It does its work at some moment while it runs, so what it prints may be old."""
+    """A fake subprocess that takes effect at a random moment while it runs, so its output may be stale."""
 
     def __init__(self, world, node, argv, now, limit_s):
         self.name, self.limit_s, self.deadline, self.status = argv[0], limit_s, now + limit_s, None
@@ -103,7 +103,7 @@ class VirtualCliProcess(CliProcess):
         self._killed = False
 
     def wait_status(self, now):
-        """None while it runs."""
+        """Return the wait status, or None while the process is running."""
         if self._killed:
             return signal.SIGKILL
         if self._result is None and now >= self._acts_at:

@@ -1,4 +1,4 @@
-"""food on one node. The guardian's turn, its tool runner and the daemon's orders are the real ones."""
+"""food on one node, with the real guardian loop iteration, CLI runner and daemon requests."""
 
 import json
 from unittest.mock import patch
@@ -15,7 +15,7 @@ from simulator.shell.cli import VirtualCliProcess
 
 
 class Nothing:
-    """Stands in for files, processes and sockets: every call does nothing, and every attribute is false."""
+    """A null object for files, processes and sockets: every call does nothing, and every attribute is false."""
 
     def __getattr__(self, name):
         return self
@@ -31,7 +31,7 @@ NOTHING = Nothing()
 
 
 class Files(Nothing):
-    moving = False  # while it is there, the agent hides a primary's death
+    moving = False  # while this file exists, the agent hides a primary's death
 
     def write_moving(self, now):
         self.moving = True
@@ -95,7 +95,7 @@ class Instance(Guardian):
             self.recover("killed", self.world.now)
 
     def ask(self, action):
-        """As the agent. Returns a function that gives the exit status once it is known."""
+        """Send an action as the agent does. Return a function that returns the exit status, or None until known."""
         replies = []
         request = {"v": 1, "action": action, "timeout_ms": int(1000 * self.world.timeout_s)}
         self.daemon.requests.handle(pack(request), replies.append, self.node.now)
@@ -103,7 +103,7 @@ class Instance(Guardian):
 
 
 class Daemon:
-    """As its guardian sees it."""
+    """The daemon, as its guardian sees it."""
 
     pid = 0
 

@@ -1,6 +1,6 @@
-"""What Pacemaker does with a promotable clone: one action at a time, the most pressing one first.
+"""A model of how Pacemaker manages a promotable clone: one action at a time, the most urgent one first.
 
-tests/scores checks the scores against the real scheduler, which is too slow for thousands of worlds.
+tests/scores checks the scores against the real scheduler, which is too slow for thousands of runs.
 """
 
 from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, OCF_SUCCESS
@@ -11,12 +11,12 @@ MONITOR_S = 10.0
 
 
 class Pacemaker:
-    """Its actions are generators that yield while they wait."""
+    """A simulated Pacemaker whose actions are generators that yield while they wait."""
 
     def __init__(self, world):
         self._world, self._cib = world, world.cib
         self.standby = set()
-        self.failures = []  # of actions
+        self.failures = []  # failed actions
         self.idle = self.busy_elsewhere = False
         self._monitor_at = dict.fromkeys(world.cib, 0.0)
         self._steps = self._run()

@@ -1,11 +1,13 @@
-"""One world of two or three nodes: the tools' speed and the faults follow from a seed. Beside the core's invariants:
+"""One run of two or three nodes, whose seed determines the faults and the speed of the CLI tools.
 
-1. Once the faults end, writes go on by themselves. The tools stay as slow as they are.
-2. While writes do not go on, `foodctl check` is CRITICAL within 30 s, and names a cause.
+In addition to the core's invariants, it checks that:
+
+1. Once the faults end, writes resume without intervention, although slow tools stay slow.
+2. While writes are stalled, `foodctl check` is CRITICAL within 30 s, and names a cause.
 3. After "Failover: ready", the loss of a node is survived.
-4. No action fails without a fault, and slow tools are none.
+4. No action fails without a fault, and slow tools do not count as a fault.
 5. The deletion of a dead daemon's score begins at once, whatever hangs. A stop leaves no score if the tools work.
-6. Apart from its troubles, which the check gets, a food-state says only that all is well.
+6. Apart from its health conditions, which the check also receives, food-state contains only routine status.
 """
 
 import re
@@ -23,9 +25,9 @@ from simulator.shell.instance import NOTHING
 from simulator.shell.pacemaker import Pacemaker
 
 TURN_MS = 100
-SLOWER_S = (0, 0, 0, 0, 1, 2.7, 4, 4, 12)  # than usual
+SLOWER_S = (0, 0, 0, 0, 1, 2.7, 4, 4, 12)  # extra time that a slow tool takes
 TOLD_WITHIN_S = 30
-HEALS_WITHIN_S, HEALS_WITHIN_TOOLS = 60, 20  # and the time of so many tools
+HEALS_WITHIN_S, HEALS_WITHIN_TOOLS = 60, 20  # the bound is the seconds plus the time of this many tool calls
 LARGE = 2_000
 NO_CAUSE = re.compile(r"nobody is primary(; n\d: (in sync|catching up))*")
 ROUTINE = re.compile(r"(\w+, epoch \d+(, in sync|, catching up|, (\d) of \3 in sync)?)?[,; ]*")
@@ -41,7 +43,7 @@ class Links(ScriptedSimulation):
 
 
 class Sockets:
-    """As far as the status needs them."""
+    """A stub of the daemon's sockets, with only what the status report needs."""
 
     endpoint, keys, recent_refusals, client_endpoint = "", None, (), NOTHING
     authenticator = property(lambda self: self)
@@ -130,7 +132,7 @@ class ShellSimulation:
         yield
 
     def _tools_break(self, name):
-        """Perhaps while something else happens."""
+        """Make some CLI tools fail or hang for a while, possibly during a kill or restart."""
         self.harmed, dice = True, self.dice
         for node in dice.choice(([name], self.names)):
             self.tool_faults |= {(node, tool): dice.choice(("fails", "hangs")) for tool in dice.sample(cli.NAMES, 3)}
@@ -148,7 +150,7 @@ class ShellSimulation:
         yield from self._standby(*self.names)
 
     def _narrow(self, _):
-        """The primary's large packets are lost. Two of three go on without it."""
+        """Drop the primary's large packets. With three nodes, the other two must continue without it."""
         yield from self._until("the faults before", self._is_whole)
         self.harmed, primary = True, self._primary()
         self.stage.narrow = {primary}
@@ -160,7 +162,7 @@ class ShellSimulation:
         self.stage.narrow = frozenset()
 
     def _lose(self, name):
-        """And the survivor of two leads again after its own restart."""
+        """Power off a node and require that writes resume, sometimes also after the survivor of two restarts."""
         self.note(name, "FAULT power loss")
         self.stage.node(name).crash()
         del self.instances[name]
@@ -195,7 +197,7 @@ class ShellSimulation:
         return self.now - self._written_at <= 1
 
     def _is_whole(self):
-        """By food's own word: OK includes "Failover: ready"."""
+        """Return whether writes succeed, Pacemaker is idle, and the check is OK, which implies "Failover: ready"."""
         return self._writes() and self.pacemaker.idle and self._check().level == OK
 
     def _write(self):
@@ -208,7 +210,7 @@ class ShellSimulation:
         self.check_food_states()
         if self.now - self._told_at > TOLD_WITHIN_S / 2:
             health = self._check()
-            # To point at Pacemaker names the cause only while that is busy with another action.
+            # A hint at Pacemaker counts as a cause only while Pacemaker is busy with another action.
             text = health.text if self.pacemaker.busy_elsewhere else health.text.removesuffix(f"; {NO_PROMOTION_HINT}")
             if health.level == CRITICAL and not NO_CAUSE.fullmatch(text):
                 self._told_at = self.now
@@ -229,7 +231,7 @@ class ShellSimulation:
 
 
 def play(seed):
-    """Returns the world. If it breaks a rule, the error has its story."""
+    """Run a seed and return the simulation. If it violates a rule, the error includes its log."""
     world = ShellSimulation(seed)
     try:
         return world.run()
