@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""How restore, backup and catch-up grow with the store, and what writers feel meanwhile. Real daemons on loopback.
+"""Measures how restore, backup and catch-up scale with the store, and their effect on writers. Uses real daemons.
 
 tests/bench/bulk.py [--keys N,N] [--value-bytes N] [--clients N] [--rate N]
 
@@ -30,8 +30,8 @@ from food.foodctl.backups.file import BackupHeader, Writer
 from food.foodctl.backups.save import check
 
 PORT = 19_970
-WRITTEN_KEYS = 1_000  # by the clients, again and again
-SETTLE_S = 1.5  # the daemons go on saving for a second after a step
+WRITTEN_KEYS = 1_000  # the clients overwrite these repeatedly
+SETTLE_S = 1.5  # the daemons keep saving for a second after a step
 POLL_S, PATIENCE_S = 0.1, 900.0
 PIECE_KEYS = 1_000
 
@@ -46,7 +46,7 @@ def make_backup(path: Path, keys: int, value_bytes: int) -> None:
 
 
 def steps(cluster: Cluster, keys: int, value_bytes: int) -> Iterator[tuple[str, Callable[[], None]]]:
-    """Each is checked when the next one is asked for, so that checking is not measured."""
+    """Yield (name, function) for each step. Check a step only when the next is requested, so that is not timed."""
     given, saved, wiped = cluster.directory / "given", cluster.directory / "saved", cluster["n3"]
 
     def foodctl(*words: str | Path) -> None:
@@ -74,7 +74,7 @@ def steps(cluster: Cluster, keys: int, value_bytes: int) -> Iterator[tuple[str, 
 
 
 def measure(keys: int, options: argparse.Namespace) -> dict[str, float]:
-    """Prints a line for each step, and returns their seconds."""
+    """Run all steps, print a line for each, and return their durations in seconds."""
     took = {}
     with Cluster(3, PORT, log_level="error") as cluster:
         cluster.promote("n1", 60)

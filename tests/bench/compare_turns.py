@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""What a write costs in several versions of food, in turn: tests/bench/compare_turns.py CHECKOUT CHECKOUT ...
+"""Compares the CPU cost of a write between versions of food: tests/bench/compare_turns.py CHECKOUT CHECKOUT ...
 
 Each version runs its own turn_cost.py in a process of its own. They take turns of a few milliseconds, so a processor
 whose speed changes is as fast for one as for the other. Prints each version's processor time for a write on the
 primary and on a backup as a ratio to the first version's: the median of all rounds. With `:users` after a checkout,
-users are on there.
+authentication is enabled there.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ import sys
 import tempfile
 from pathlib import Path
 
-WRITES = (64, 500)  # in a turn
+WRITES = (64, 500)  # per loop iteration
 A_ROUND = 1_000  # writes
 ROUNDS = 150
 
 
 def measure(given: Path) -> None:
-    """Answers each line, a number of writes for each turn, with what the primary and the backups spent."""
+    """Read a batch size from each input line, run a round, and print the CPU time of the primary and a backup."""
     checkout, _, users = str(given).partition(":")
     bench = runpy.run_path(str(Path(checkout) / "tests/bench/turn_cost.py"))
     gc.freeze()

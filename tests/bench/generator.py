@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""A load for food without keys, or for etcd's gRPC, at the least cost that Python allows.
+"""Generates load for food without encryption, or for etcd's gRPC, with as little CPU time as Python allows.
 
     tests/bench/generator.py plaintext|grpc HOST:PORT,… [--clients N,…] [--seconds S] [--reads]
 
 Every client has a connection (spread over the endpoints), one request outstanding, and one key that it overwrites, as
-in `foodctl bench`, whose JSON it prints. A request is one send and, as a rule, one recv on a raw socket. Any answer but
-the one expected ends the run: a server that fails is not measured.
+in `foodctl bench`, whose JSON it prints. A request is one send and, as a rule, one recv on a raw socket. An unexpected
+response aborts the run, so that a failing server is not measured.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ FILES_SPARE = 64
 
 PACK = msgpack.Packer().pack
 REQUEST_ID = 1  # always the same: a client has one request outstanding
-FOOD_DONE = PACK([REQUEST_ID, 0, None])[:-1]  # how every reply begins whose status is 0
+FOOD_DONE = PACK([REQUEST_ID, 0, None])[:-1]  # the prefix of every reply with status 0
 ZMTP_GREETING = b"\xff%b\x7f\3\0%b" % (bytes(8), b"NULL".ljust(52, b"\0"))  # version 3.0, no keys, a client
 ZMTP_READY = b"\4\x1c\5READY\x0bSocket-Type\0\0\0\6DEALER"
 ZMTP_PING = b"\4\7\4PING\0\0"
@@ -51,12 +51,15 @@ WINDOW = (2**30).to_bytes(4)  # how much the server may send in one connection
 
 
 class Refused(Exception):
-    """The server answered something else than it should."""
+    """The server sent an unexpected response."""
 
 
 class Request(NamedTuple):
-    """What a client asks again and again: its frames, one for each time, and what says whether the bytes received so
-    far are the whole answer. That raises Refused for any answer but the right one."""
+    """A request that a client repeats.
+
+    `frames` yields the bytes for each repetition. `answered` returns whether the bytes received so far are a complete
+    response, and raises Refused for a wrong one.
+    """
 
     frames: Iterator[bytes]
     answered: Callable[[bytes], bool]
@@ -72,7 +75,7 @@ def _holds(body: bytes | None, expected: bytes) -> bool:
 
 
 def grpc(connection: socket.socket, key: bytes, value: bytes) -> tuple[Request, Request]:
-    """etcd's own protocol. Each request is a stream of its own, with the next odd number, and has a deadline."""
+    """Set up a gRPC connection to etcd's API. Each request has its own stream and a deadline."""
     connection.sendall(HTTP2_PREFACE + _http2(SETTINGS, 0, 0, b"") + _http2(WINDOW_UPDATE, 0, 0, WINDOW))
     with connection.makefile("rb") as stream:
         stream.read(int.from_bytes(stream.read(9)[:3]))  # the server's settings
@@ -87,7 +90,7 @@ def grpc(connection: socket.socket, key: bytes, value: bytes) -> tuple[Request, 
 
 
 def _field(number: int, value: bytes) -> bytes:
-    """Of a protobuf message."""
+    """Encode a length-delimited protobuf field."""
     return (
         bytes([number << 3 | 2, *([len(value)] if len(value) < 128 else [len(value) & 127 | 128, len(value) >> 7])])
         + value
@@ -105,7 +108,7 @@ def _http2(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 def answer_by_grpc(data: bytes) -> bytes | None:
-    """What the server answered, once the stream has ended. An error has no message."""
+    """Return the response message, or None until the stream has ended. Raise Refused if there is no message."""
     at, message, ended = 0, b"", False
     while at + 9 <= len(data):
         body, kind, flags = at + 9, data[at + 3], data[at + 4]
@@ -121,7 +124,7 @@ def answer_by_grpc(data: bytes) -> bytes | None:
 
 
 def food(connection: socket.socket, key: bytes, value: bytes) -> tuple[Request, Request]:
-    """msgpack over ZeroMQ's ZMTP 3, without keys. Writes are numbered within a session, so each is another frame."""
+    """Open a food session: msgpack over unencrypted ZMTP 3. Writes are numbered, so each needs a new frame."""
     session = _open_session(connection)
     writes = (_food_write(session, number, number - 1, "put", key, value) for number in count(1))
     read = _zmtp(PACK([REQUEST_ID, "r", ["get", key]]))
@@ -145,7 +148,7 @@ def _open_session(connection: socket.socket) -> int:
 
 
 def _read_frame(stream: BinaryIO) -> bytes:
-    """A short one."""
+    """Read one short ZMTP frame."""
     head = stream.read(2)
     if len(head) < 2:
         raise Refused("the connection was closed before a session was open")
@@ -157,14 +160,14 @@ def _food_write(*command: object) -> bytes:
 
 
 def _zmtp(body: bytes) -> bytes:
-    """A message of one frame."""
+    """Encode a ZMTP message of one frame."""
     size = len(body)
     return (b"\0%c" % size if size < 256 else b"\2" + size.to_bytes(8)) + body
 
 
 def _food_result(data: bytes) -> bytes | None:
-    """What follows the status, packed, once the message is whole."""
-    data = data.replace(ZMTP_PING, b"")  # needs no answer: whatever a client sends shows that it lives
+    """Return the packed result that follows the status, or None while the reply is incomplete."""
+    data = data.replace(ZMTP_PING, b"")  # needs no reply: anything that a client sends shows that it is alive
     body = 9 if data.startswith(b"\2") else 2
     if len(data) < body or len(data) != body + int.from_bytes(data[1:body]):
         return None
@@ -189,7 +192,7 @@ class Client:
 
 
 class Load:
-    """One number of clients. The clock starts once every client has had its first answer, to a write of its key."""
+    """A run with a fixed number of clients. Timing starts once every client has written its key."""
 
     def __init__(self, reads: bool) -> None:
         self.reads = reads
@@ -230,7 +233,7 @@ class Load:
         return figures
 
     def _measure(self, end: float, took: array[float]) -> float:
-        """Answers come, the next requests go. The time at the end."""
+        """Send each client's next request as soon as its response arrives, until `end`. Return the finish time."""
         clients, poll, monotonic = self.clients, self.epoll.poll, time.monotonic
         now, heard = monotonic(), monotonic()
         while now < end:
@@ -254,7 +257,7 @@ class Load:
         return now
 
     def _collect(self, first: bool) -> None:
-        """One answer of each client, without another request."""
+        """Receive one response for each client, without sending another request."""
         waiting = set(self.clients)
         deadline = time.monotonic() + ANSWER_TIMEOUT_S
         while waiting:

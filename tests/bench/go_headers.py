@@ -1,4 +1,4 @@
-"""The headers of a gRPC call as etcd's client for Go encodes them (HPACK, RFC 7541), at little cost for the load.
+"""Cheaply encodes the headers of a gRPC call as etcd's Go client does (HPACK, RFC 7541).
 
 Go's encoder adds every header to the connection's table, also the deadline, which differs from call to call. So the
 indexes of the others rise with each call, until they are pushed out of the table and sent again. No two blocks in a row
@@ -14,7 +14,7 @@ from hpack.huffman import HuffmanEncoder
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 
 TABLE_BYTES, ENTRY_BYTES = 4096, 32
-FIRST_INDEX = 62  # the static table's come before
+FIRST_INDEX = 62  # lower indexes belong to the static table
 STATIC_NAMES = {b":authority": 1, b":path": 4, b"content-type": 31, b"user-agent": 58}
 POST_HTTP = b"\x83\x86"
 BEFORE_DEADLINE = (
@@ -30,7 +30,7 @@ Header = tuple[bytes, bytes]
 
 
 class GoHeaders:
-    """Of one connection."""
+    """The HPACK encoder of one connection."""
 
     def __init__(self) -> None:
         self._calls = self._added = self._bytes = 0
@@ -67,7 +67,7 @@ class GoHeaders:
 
 @cache
 def _integer(flags: int, prefix: int, number: int) -> bytes:
-    """Below `prefix` + 128, which all here are."""
+    """Encode an HPACK integer. It must be below `prefix` + 128, as all here are."""
     return bytes([flags | number] if number < prefix else [flags | prefix, number - prefix])
 
 

@@ -1,4 +1,4 @@
-"""As much of gRPC and protobuf as the benchmarks need to ask etcd and food's gateway alike.
+"""A minimal gRPC and protobuf client, with which the benchmarks call both etcd and food's gateway.
 
 It shares no code with the gateway, and decodes no more of an answer than it is asked to, so it takes little of the
 processors that it shares with the servers.
@@ -24,11 +24,11 @@ DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6
 END_STREAM = ACK = 1
 END_HEADERS = INITIAL_WINDOW_SIZE = 4
 HEAD_BYTES, FRAME_BYTES_MAX, DEFAULT_WINDOW = 9, 16_384, 65_535
-WINDOW = 1 << 30  # ours: more than any one answer
+WINDOW = 1 << 30  # our receive window: larger than any single response
 
 
 def encode(*fields: tuple[int, int | bytes]) -> bytes:
-    """A protobuf message of (field number, value)."""
+    """Encode (field number, value) pairs as a protobuf message."""
     return b"".join(
         _varint(number << 3 | 2) + _varint(len(value)) + value
         if isinstance(value, bytes)
@@ -46,7 +46,7 @@ def _varint(number: int) -> bytes:
 
 
 def decode(message: bytes) -> dict[int, list[Any]]:
-    """The values of each field number. etcd's messages have only integers and bytes."""
+    """Decode a message into lists of values by field number. etcd's messages have only integers and bytes."""
     found: dict[int, list[Any]] = {}
     at = 0
     while at < len(message):
@@ -68,7 +68,7 @@ def _read_varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 class Connection:
-    """Raises BenchError when the server refuses a call."""
+    """A gRPC connection. Its methods raise BenchError when the server rejects a call."""
 
     def __init__(self, endpoint: str):
         host, _, port = endpoint.rpartition(":")
@@ -94,7 +94,7 @@ class Connection:
         return answer
 
     def calls(self, path: str, requests: Iterable[bytes], at_once: int = 1) -> list[bytes]:
-        """The answers, in the order of their arrival."""
+        """Make the calls, up to `at_once` at a time. Return the responses in the order of their arrival."""
         requests, sent = iter(requests), 0
         answers: list[bytes] = []
         while True:
@@ -114,11 +114,11 @@ class Connection:
         return stream
 
     def send(self, stream: int, message: bytes, last: bool = True) -> None:
-        """It leaves with the next `receive`."""
+        """Queue a message. The next `receive` sends it."""
         self._unsent.append((stream, b"\0" + len(message).to_bytes(4) + message, last))
 
     def receive(self) -> list[bytes]:
-        """Waits for some bytes, and returns the messages that they complete."""
+        """Send what is queued, wait for data, and return the messages that it completes."""
         self._flush()
         more = self.socket.recv(1 << 20)
         if not more:

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The processor time that Kubernetes' control plane costs its store: food, and etcd 3.5, one after the other.
+"""Measures the CPU time that Kubernetes' control plane costs its store: food, then etcd 3.5.
 
 Each store has one member, and TLS with client certificates. food's time is its daemon's and its gateway's. An API
 server, a controller manager and a scheduler run on it, all on loopback.
@@ -32,7 +32,7 @@ ADDRESS = "127.0.0.1"
 ADVERTISED = "192.0.2.1"  # only stored: Kubernetes refuses a loopback address there
 PROGRESS_S = 5  # as kubeadm sets it for its own etcd
 START_S = 240.0
-SETTLE_S = 10.0  # the controllers go on making their first objects after the one that is waited for
+SETTLE_S = 10.0  # the controllers keep creating their initial objects after the awaited one
 VALUE_BYTES = 2_000
 PAGE = 500
 BAR = 2.0
@@ -145,7 +145,7 @@ class Run:
 
 
 def processor_s(pid: int) -> float:
-    """Of all its threads. This is the clock that clock_getcpuclockid(3) names; /proc counts in steps of 10 ms."""
+    """Return a process's CPU time, from the clock of clock_getcpuclockid(3). /proc counts in steps of 10 ms."""
     return time.clock_gettime(~pid << 3 | 2)
 
 

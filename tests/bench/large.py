@@ -1,4 +1,4 @@
-"""Large requests and maintenance: the same steps for food and for etcd, by gRPC. A part of tests/bench/figures.
+"""Measures large requests and maintenance by gRPC, identically for food and etcd. A part of tests/bench/figures.
 
 Every answer is checked, because a server that leaves something out would be measured as fast.
 """
@@ -25,7 +25,7 @@ VALUE_BYTES, MISSED_VALUE_BYTES, LARGE_VALUE_BYTES = 100, 1_000, 100_000
 PUTS_PER_TXN, PAGE_KEYS = 100, 500
 PAGES, WRITES = 10, 50  # in one round
 WATCH_CONNECTIONS, WATCH_STREAMS = 10, 10  # the streams are those of one connection
-SETTLE_S = 1.5  # both systems go on saving for up to a second after the last write
+SETTLE_S = 1.5  # both systems keep saving for up to a second after the last write
 PATIENCE_S, POLL_S = 240.0, 0.05
 NOISE = random.Random(1).randbytes(LARGE_VALUE_BYTES).hex().encode()
 
@@ -45,7 +45,7 @@ class Plan:
 
 
 def measure(plan: Plan, directory: Path, tell: Callable[[str], object]) -> dict[str, Any]:
-    """`samples`: by system and step, a figure for each round."""
+    """Run all steps for both systems. In the result, `samples` has a value per round, by system and step."""
     samples: dict[str, dict[str, list[float]]] = {}
     for name, kind in SYSTEMS.items():
         found = samples[name] = {}
@@ -89,7 +89,7 @@ def steps(kind: type[Maintained], plan: Plan, directory: Path) -> Iterator[tuple
 
 
 class Store:
-    """A system as its clients see it. Methods that end in `_ms` return processor time of all its servers."""
+    """A client's view of a system. Methods that end in `_ms` return the CPU time of all its servers."""
 
     def __init__(self, system: Maintained):
         self._system = system
@@ -123,7 +123,7 @@ class Store:
         return spent
 
     def page_ms(self, keys: int) -> float:
-        """Pages from all over a list that began before the latest writes."""
+        """Return the CPU time per page, for pages across a listing at a revision before the latest writes."""
         revision = self._revision()
         self._grpc.calls(PUT, (self._put(key_of(number * keys // WRITES), VALUE_BYTES) for number in range(WRITES)))
         time.sleep(SETTLE_S)
@@ -141,7 +141,7 @@ class Store:
         requests = [self._put(b"/large/%d" % number, LARGE_VALUE_BYTES) for number in range(WRITES)]
         before = self._processor_ms()
         self._grpc.calls(PUT, requests)
-        # What is saved later belongs to the puts; what the servers take in as long a time of rest does not.
+        # Include the delayed saving of the puts, and subtract what the servers use in an equally long idle period.
         time.sleep(SETTLE_S)
         saved = self._processor_ms()
         time.sleep(SETTLE_S)
@@ -166,7 +166,7 @@ class Store:
         time.sleep(SETTLE_S)
 
     def write_ms(self, keys: list[bytes], watchers: list[Connection], events_each: int) -> float:
-        """Each key is written once the watchers have all events of the one before."""
+        """Return the CPU time per write. Each write waits until the watchers have all events of the previous one."""
         by_socket = {watcher.socket: watcher for watcher in watchers}
         before = self._processor_ms()
         for key in keys:
@@ -178,7 +178,7 @@ class Store:
         return (self._processor_ms() - before) / len(keys)
 
     def follower_back_s(self) -> float:
-        """Starts the follower. Returns the time until it has every write, and its port for clients answers."""
+        """Start the follower. Return the seconds until it has every write and its client port responds."""
         revision, began = self._revision(), time.monotonic()
         self._system.start_follower()
         while not self._system.follower_serves(revision):
@@ -196,7 +196,7 @@ class Store:
         return found
 
     def _processor_ms(self) -> float:
-        """From each process's own clock (clock_getcpuclockid), since /proc rounds to 10 ms."""
+        """Return the servers' total CPU time. Use each process's own clock, because /proc rounds to 10 ms."""
         return sum(time.clock_gettime(~pid << 3 | 2) for pid in self._system.pids()) * 1000
 
 
@@ -209,7 +209,7 @@ def _range(first: int, end: int, *more: tuple[int, int]) -> bytes:
 
 
 def _fields(responses: list[bytes], number: int) -> int:
-    """How often these responses of watches have that field."""
+    """Count the occurrences of a field in these watch responses. Raise BenchError if a watch was cancelled."""
     decoded = [decode(response) for response in responses]
     if cancelled := [fields for fields in decoded if CANCELED in fields]:
         raise BenchError(f"a watch was cancelled: {cancelled[0]}")

@@ -1,4 +1,4 @@
-"""The systems of systems.py with what an operator does to them: backup, restore, and the restart of one member.
+"""Extends the systems of systems.py with backup, restore, and the restart of one member.
 
 With `backup_file`, a system starts from that backup. "The follower" is always the same member, and never the leader.
 """

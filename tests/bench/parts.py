@@ -1,4 +1,4 @@
-"""The parts of tests/bench/figures and their sizes. Each runs in a process of its own:
+"""Defines the parts of tests/bench/figures and their sizes. Each runs in its own process:
 
     python -m bench.parts PART|CHECKOUT full|short DIRECTORY
 
@@ -62,7 +62,7 @@ def _write_gaps(part: str, short: bool, directory: Path) -> dict[str, Any]:
 
 
 def _recommended(part: str, short: bool, directory: Path) -> dict[str, Any]:
-    from bench import recommended  # as above
+    from bench import recommended  # imported late, because it needs pyzmq
 
     setup = part.removeprefix("recommended-")
     losses, floor_losses, rounds = (1, 1, 1) if short else (POWER_LOSSES, FLOOR_POWER_LOSSES, ROUNDS)
@@ -80,7 +80,7 @@ def _etcd_pauses(short: bool, directory: Path) -> dict[str, Any]:
 
 def compare(checkout: str, short: bool, directory: Path) -> dict[str, Any]:
     """Measure moves and kills on two nodes with the food of this checkout, and with that of another."""
-    from bench import recommended  # as above
+    from bench import recommended  # imported late, because it needs pyzmq
 
     rounds = 1 if short else COMPARED_ROUNDS
     plans = (recommended.Plan("two-nodes", 0, 0, rounds, one) for one in (str(ROOT), checkout))
@@ -98,7 +98,7 @@ def _small(short: bool, directory: Path) -> dict[str, Any]:
 
 
 def _large(short: bool, directory: Path) -> dict[str, Any]:
-    from bench import large  # as above
+    from bench import large  # imported late, like the other parts
 
     plan = large.Plan(1_000, 20, 100, 1) if short else large.Plan(100_000, 1_000, 10_000, 3)
     return large.measure(plan, directory, print)

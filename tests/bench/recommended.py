@@ -105,7 +105,7 @@ class Run(Cluster):
         return self.lab.run(node, ["foodctl", *arguments], check=False).stdout
 
     def _record_gap(self, samples: Samples, event: str, load: Load, began: float) -> None:
-        """Call this once another node is promoted."""
+        """Record the write gap of the event that started at `began`. Call this once another node is promoted."""
         time.sleep(QUIET_S)  # reading the history takes processor time from the clients
         wait_served(self, load)
         gap_ms = round(write_gap_ms(load.history(), began, before_s=0.1, after_s=time.monotonic() - began - 0.1))
@@ -126,7 +126,9 @@ class Run(Cluster):
     # --- Moves and kills ---
 
     def moves_and_kills(self, load: Load) -> None:
-        """Alternate the settings, because the machine's speed drifts. The last ones are the recommended ones."""
+        """Measure moves and kills, alternating the settings because the machine's speed drifts. End with the tuned
+        ones.
+        """
         for _ in range(self.plan.rounds):
             for samples in (self.untuned_ms, self.food_ms):
                 self._tune(samples is self.food_ms)

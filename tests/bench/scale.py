@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""What size does to a start and to memory: the figures of deploy/handbook/size.md. Real daemons on loopback.
+"""Measures start time and memory use of large stores, for deploy/handbook/size.md. Uses real daemons on loopback.
 
 tests/bench/scale.py [start|memory …] [--keys N] [--value-bytes N] [--clients N]
 
 start     kill and start a daemon that holds --keys keys of --value-bytes: how long until it answers
 memory    write --keys keys through the primary: resident memory of each daemon
 
-Every stage bounds its time by --patience-s. "still" is the longest time that a daemon went without a beat; its
+Every stage bounds its time by --patience-s. "still" is the longest time that a daemon had no heartbeat; its
 watchdog waits 1,500 ms.
 """
 
@@ -45,7 +45,7 @@ SHOWN_EVERY_S = 5.0
 
 
 class Stillness:
-    """The longest time between two beats of a daemon's loop."""
+    """Tracks the longest stall of a daemon: the time between two heartbeats of its loop."""
 
     def __init__(self, node: Node):
         self.longest_ms = 0.0
@@ -64,7 +64,7 @@ class Stillness:
 
 
 class Writers:
-    """Clients in a thread, one write outstanding each. Together they try `rate` writes a second, or all they can."""
+    """Clients in a thread, with one write in flight each. `rate` limits their total writes per second, if set."""
 
     def __init__(self, cluster: Cluster, clients: int, requests: Iterator[Request], rate: float = 0):
         self._pool = ClientPool(cluster.endpoints, clients)
@@ -109,7 +109,7 @@ class Writers:
             self._submit(client, now)
 
     def end(self) -> None:
-        """No new write; those under way are awaited."""
+        """Stop issuing writes, and wait for those in flight."""
         self._ended = True
         self.join()
 
@@ -119,7 +119,7 @@ class Writers:
             tell(len(self.at))
 
     def sorted_s(self, begin: float, end: float) -> list[float]:
-        """How long each write took that ended in this time."""
+        """Return the sorted latencies of the writes that finished between `begin` and `end`."""
         return sorted(t for at, t in zip(self.at, self.took, strict=False) if begin <= at < end)
 
 
@@ -128,7 +128,7 @@ def percentile_ms(took: Sequence[float], part: float) -> float:
 
 
 def puts(count: int, keys: int, value_bytes: int, first: int = 0) -> Iterator[Request]:
-    """Each with a value of its own, over `keys` keys."""
+    """Yield `count` put requests with distinct values, cycling through `keys` keys."""
     for number in range(first, first + count):
         yield Request("w", "put", (key_of(number % keys), value_of(number, value_bytes)))
 
@@ -161,7 +161,7 @@ def say(text: str) -> None:
 
 
 def fill_disks(cluster: Cluster, keys: int, value_bytes: int, nodes: Sequence[str]) -> None:
-    """Puts a state of many keys on the stopped nodes' disks, as a snapshot above all that they hold would."""
+    """Fill the stopped nodes' stores with many keys, by installing a snapshot beyond the end of their logs."""
     began = time.monotonic()
     for name in nodes:
         node = cluster[name]

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Calls a second of food's gateway beside etcd 3.5, in the way that Go's clients call: many at once on one connection.
+"""Compares calls per second of food's gateway and etcd 3.5, with many concurrent calls on one connection, as in Go.
 
 Prints the table of tests/bench/README.md. etcd is taken from PATH. The systems take turns in each round.
 """
@@ -51,7 +51,7 @@ SETUPS = {
 
 
 class Load:
-    """One connection. Each of its calls has a key of its own, and is repeated as soon as it is answered."""
+    """Concurrent calls on one connection. Each has its own key, and is repeated as soon as it completes."""
 
     def __init__(self, connection, calls, value_bytes):
         self._connection, self._value = connection, os.urandom(value_bytes)
@@ -74,7 +74,7 @@ class Load:
         return b"\x0a%c%b%b" % (len(compare), compare, self._branches[key])
 
     def run(self, kind, seconds):
-        """Returns the calls a second."""
+        """Run calls of this kind for `seconds`, and return the calls per second."""
         due, under_way, out, done, began = [*self._keys], {}, [], 0, time.monotonic()
         while due or under_way:
             while due and self._window > len(self._value) + 200:
@@ -93,7 +93,7 @@ class Load:
         return done / (time.monotonic() - began)
 
     def _receive(self, under_way, out):
-        """Yields the keys whose calls have ended."""
+        """Receive data, and yield the keys whose calls have completed."""
         if not (more := self._connection.recv(1 << 18)):
             raise systems.BenchError("the server has closed the connection")
         data, at = self._rest + more, 0
@@ -120,7 +120,7 @@ class Load:
 
 
 def _revision(answer):
-    """The varint of the third field of the header, which follows gRPC's prefix."""
+    """Return a response's revision as a varint: field 3 of the header, which follows gRPC's prefix."""
     at = 7
     while True:
         tag, begin = answer[at], at + 1
@@ -136,7 +136,7 @@ class Etcd(systems.EtcdGrpc):
         issue(files, address)
         argv = ["etcd", *self._identity(number), "--logger=zap", "--log-level=error", "--client-cert-auth"]
         argv += [f"--cert-file={files}/node.pem", f"--key-file={files}/node.key", f"--trusted-ca-file={files}/ca.pem"]
-        grpc = f"http://{address}:{self.port + 2},https://{address}:{TLS_PORT}"  # alone at its ports, TLS is fastest
+        grpc = f"http://{address}:{self.port + 2},https://{address}:{TLS_PORT}"  # TLS is fastest on a port without HTTP
         argv += [
             f"--listen-client-urls={grpc}",
             f"--listen-client-http-urls={client}",
@@ -147,7 +147,7 @@ class Etcd(systems.EtcdGrpc):
 
 @contextlib.contextmanager
 def etcd(setup, directory):
-    """Yields the address, the port, and the directory of the certificates."""
+    """Start an etcd cluster. Yield the address, the port, and the directory of the certificates."""
     systems.SIZE = setup.members
     with Etcd(directory) as it:
         address = it.addresses[it.addresses.index(it._target().partition(":")[0]) - (not setup.at_primary)]

@@ -1,7 +1,7 @@
-"""food, also behind its gateway, and etcd as the bench runs them: three servers on loopback, ended by pid.
+"""Starts the benchmarked systems, each as three servers on loopback: food, food behind its gateway, and etcd.
 
 `with EtcdGrpc(directory) as system:` returns when it serves; `system.load(...)` is the command line of its generator.
-Servers die with this process, whatever ends it.
+Servers die with this process, however it terminates.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ START_TIMEOUT_S = 20.0
 END_TIMEOUT_S = 10.0
 ASK_TIMEOUT_S = 2.0
 POLL_S = 0.02
-PORTS = range(20_000, 30_000, 10)  # below those that the kernel gives away by itself
+PORTS = range(20_000, 30_000, 10)  # below the kernel's ephemeral ports
 PORTS_TRIED_MAX = 50
 
 
 class BenchError(Exception):
-    """Something that the bench needs did not work: names it, and the remedy."""
+    """A benchmark or one of its prerequisites failed. The message names the cause and the remedy."""
 
 
 class System:
-    """`addresses` are this system's own part of loopback; `port` and the two after it are free on all of them."""
+    """A system under test. It has its own loopback `addresses`, on which `port` and the next two are free."""
 
     name = ""
     protocol = ""  # of generator.py
@@ -68,7 +68,7 @@ class System:
         raise NotImplementedError
 
     def _target(self) -> str:
-        """Whom the clients connect to."""
+        """Return the endpoint that the clients connect to."""
         raise NotImplementedError
 
     def _spawn(self, name: str, argv: Sequence[str]) -> None:
@@ -98,7 +98,7 @@ class System:
 
 
 class Plaintext(System):
-    """The daemons as tests run them, without Pacemaker; and without keys, so that raw sockets can load them."""
+    """food's daemons without Pacemaker and without encryption, so that raw sockets can load them."""
 
     name = protocol = "plaintext"
     subnet = 1
@@ -122,7 +122,7 @@ class Plaintext(System):
 
 
 class Food(Plaintext):
-    """The same with keys, as it is deployed. The load is `foodctl bench`, since raw sockets speak no CURVE."""
+    """food with encryption, as it is deployed. The load is `foodctl bench`, because raw sockets lack CURVE."""
 
     name = "food"
     plaintext = False
@@ -134,7 +134,7 @@ class Food(Plaintext):
 
 
 class GatewayGrpc(Plaintext):
-    """Clients of etcd at the gateway beside the primary. The daemons have keys, as they are deployed."""
+    """food's gateway on the primary's node, called by gRPC. The daemons use encryption, as they are deployed."""
 
     name, protocol = "gateway-grpc", "grpc"
     plaintext = False
@@ -156,7 +156,7 @@ class GatewayGrpc(Plaintext):
 
 
 class EtcdGrpc(System):
-    """Defaults but for names, places and less log. All clients are at the leader, the fastest place for them."""
+    """etcd with default settings, except for names, paths and log level. Clients use the leader, which is fastest."""
 
     name, protocol = "etcd-grpc", "grpc"
     subnet = 2
@@ -177,7 +177,7 @@ class EtcdGrpc(System):
         self._spawn(f"e{number}", [*argv, "--listen-peer-urls", self._peer(number)])
 
     def _identity(self, number: int) -> list[str]:
-        """The options that a member and the restore of its data directory have in common."""
+        """Return the options that a member and the restore of its data directory have in common."""
         cluster = ",".join(f"e{other}={self._peer(other)}" for other in range(SIZE))
         argv = ["--name", f"e{number}", "--data-dir", str(self.directory / f"e{number}")]
         return [*argv, "--initial-cluster", cluster, "--initial-advertise-peer-urls", self._peer(number)]
@@ -190,7 +190,7 @@ class EtcdGrpc(System):
         return f"{leader}:{self.port}"
 
     def _leaders(self) -> set[str]:
-        """Addresses of those that are leader; empty unless all three agree on one."""
+        """Return the leader's address as a set, which is empty unless all members agree on the leader."""
         states = {address: self._status(address) for address in self.addresses}
         leaders = {state.get("leader", "0") for state in states.values()}
         if len(leaders) != 1:
@@ -211,7 +211,7 @@ SYSTEMS: dict[str, type[System]] = {system.name: system for system in (Food, Pla
 
 
 def free_ports(addresses: Sequence[str], count: int = 3) -> int:
-    """The first of `count` ports in a row that nobody listens on, on any of the addresses."""
+    """Return the first of `count` consecutive ports that are free on all of the addresses."""
     for port in random.sample(PORTS, PORTS_TRIED_MAX):
         with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
             for address in addresses:

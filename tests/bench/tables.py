@@ -1,4 +1,4 @@
-"""Turns the raw results of tests/bench/figures into the tables of the pages, and into a plot. Figures in, text out."""
+"""Renders the raw results of tests/bench/figures as the pages' tables and a plot. Does no I/O."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ EVENTS = {
     "fence_race": "all links are cut, and each node tries to fence the other",
     "all_off": "all nodes lose power and boot again",
 }
-# With three nodes: so many ms above Pacemaker alone, or in all where it has no such event.
+# Goals for three nodes, in ms above Pacemaker alone, or in total for events that have no such baseline.
 GOALS_MS = {"move": 200, "kill": 200, "stop": 2_500, "links_cut": 2_500, "power_off": 1_500, "all_off": 2_000}
 
 SETUPS = {  # by part
@@ -61,7 +61,7 @@ STEPS = {  # of large.py; the plan fills the braces
 
 
 def filled(page: str, text: str, results: Results) -> str:
-    """The text of one of PAGES, with what stands between its markers written anew."""
+    """Return the text of one of PAGES with the blocks between its markers regenerated."""
     for name in PAGES[page]:
         begin = f"<!-- figures: {name} -->"
         found = list(re.finditer(rf"^{begin}\n((?:(?!<!-- figures: ).*\n)*?){END}$", text, re.M))
@@ -83,7 +83,7 @@ def block(name: str, results: Results) -> str:
 
 
 def machine(results: Results) -> str:
-    """Parts that were measured on different machines, or with different versions, say so."""
+    """Describe the hardware and software, separately for parts that were measured on different ones."""
     lines = []
     for topic, describe in (("Hardware", _hardware), ("Software", lambda result: result["software"])):
         groups = _grouped(results, describe)
@@ -180,13 +180,13 @@ def _stages(result: Result) -> list[tuple[str, int]]:
 
 
 def _of(result: Result, system: str, kind: str, clients: int, name: str = "per_second") -> list[float]:
-    """One figure of each round, in their order."""
+    """Return the field `name` of each round's row, in the order of the rounds."""
     rows = [row for row in result["rows"] if (row["system"], row["kind"], row["clients"]) == (system, kind, clients)]
     return [row[name] for row in sorted(rows, key=lambda row: row["round"])]
 
 
 def _ratios(result: Result, system: str, kind: str, clients: int) -> list[float]:
-    """To etcd, pair by pair within a round, because the machine's speed drifts."""
+    """Return the ratios to etcd. Each is taken within one round, because the machine's speed drifts."""
     pairs = zip(_of(result, system, kind, clients), _of(result, PEER, kind, clients), strict=True)
     return [ours / theirs for ours, theirs in pairs]
 
@@ -196,7 +196,7 @@ def _beside_etcd(result: Result, system: str, kind: str, clients: int) -> float:
 
 
 def small_picture(result: Result) -> str:
-    """SVG."""
+    """Plot the throughput ratios to etcd as SVG."""
     panels = []
     for kind in result["plan"]["kinds"]:
         groups = []
@@ -265,12 +265,12 @@ def _headline_pauses(results: Results) -> str:
 
 
 def number(value: float) -> str:
-    """Two digits at least, and never an exponent."""
+    """Format a number with at least two significant digits, and without an exponent."""
     return f"{value:,.{0 if value >= 9.95 else 1 if value >= 0.995 else 2 if value >= 0.0995 else 3}f}"
 
 
 def ratio(value: float) -> str:
-    """Near 1, the second decimal says who is ahead."""
+    """Format a ratio. Near 1 it gets two decimals, which show who is ahead."""
     return f"{value:.2f}" if 0.1 <= value < 2 else number(value)
 
 

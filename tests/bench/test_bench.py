@@ -1,4 +1,4 @@
-"""The benchmarks' loads: that they ask as real clients do, and count only the right answers. And the timeline."""
+"""Tests the failover timeline, and that the load generators act like real clients and count only correct responses."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_each_call_by_grpc_has_another_deadline_that_enters_the_table() -> None:
     assert min(sizes) < 20 and len(decoder.header_table.dynamic_entries) > 70
 
 
-def test_an_answer_by_grpc_is_a_message_and_then_the_end_of_the_stream() -> None:
+def test_grpc_response_needs_a_message_and_the_end_of_the_stream() -> None:
     def frame(kind: int, flags: int, payload: bytes) -> bytes:
         return len(payload).to_bytes(3) + bytes([kind, flags, 0, 0, 0, 1]) + payload
 
@@ -48,7 +48,7 @@ def test_an_answer_by_grpc_is_a_message_and_then_the_end_of_the_stream() -> None
 
 @contextlib.contextmanager
 def answering_zeromq(answer: Callable[[str, Any], list[Any]]) -> Iterator[str]:
-    """ZeroMQ's own socket, which replies with status and result as `answer(kind, body)` says. Yields its endpoint."""
+    """Run a real ZeroMQ server that replies with `answer(kind, body)`. Yield its endpoint."""
     ended = threading.Event()
     with zmq.Context() as context, context.socket(zmq.ROUTER) as server:
         server.setsockopt(zmq.LINGER, 0)
@@ -108,7 +108,7 @@ def test_food_load_numbers_the_writes_of_a_session(value_bytes: int, capsys: pyt
 
 @only_long
 @pytest.mark.parametrize("refused", ["open", "put", "get"])
-def test_a_refusal_of_food_ends_the_load_with_its_words(refused: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_food_error_stops_the_load_and_is_printed(refused: str, capsys: pytest.CaptureFixture[str]) -> None:
     def answer(kind: str, body: Any) -> list[Any]:
         op = body[0] if kind == "r" else msgpack.unpackb(body)[3]
         if op == refused:

@@ -1,4 +1,4 @@
-"""tests/bench/figures: the tables that it makes of raw results, and what it does when a part fails."""
+"""Tests the tables that tests/bench/figures renders from raw results, and its handling of a failed part."""
 
 import json
 import runpy
@@ -25,7 +25,7 @@ def gaps(nodes):
 
 
 def rates():
-    """The ratio of food's median to etcd's would be 1.5; the median of the rounds' ratios is 2."""
+    """Return throughput rows whose ratio of medians is 1.5, while the median of the rounds' ratios is 2."""
     speeds = {"food": (100, 300, 150), "gateway-grpc": (25, 50, 200), "plaintext": (1500,) * 3}
     rows = [
         {
@@ -72,7 +72,7 @@ def empty(page):
     return "".join(f"prose\n<!-- figures: {name} -->\n{tables.END}\n" for name in tables.PAGES[page])
 
 
-def test_write_gaps_stand_beside_pacemaker_and_their_goal():
+def test_write_gaps_are_compared_with_pacemaker_and_their_goal():
     assert tables.block("three-nodes", RESULTS).splitlines()[2:6] == [
         "| `move`: an operator moves the primary | 3 | 250 (190 to 300) | 125 (100 to 140) | 2.0 |"
         " Pacemaker + 200: met |",
@@ -83,7 +83,7 @@ def test_write_gaps_stand_beside_pacemaker_and_their_goal():
     assert "goal" not in tables.block("two-nodes", RESULTS)
 
 
-def test_the_recommended_setups_stand_beside_pacemaker_etcd_and_the_doctor():
+def test_recommended_setups_are_compared_with_pacemaker_etcd_and_the_doctor():
     rows = tables.block("recommended", RESULTS).splitlines()
     assert rows[2] == "| an operator moves the primary: two nodes | 3 | 150 (140 to 190) | 110 | 90 | 20 |  |"
     assert rows[6].endswith("loses power: two nodes | 4 | 9,300 (8,300 to 10,300) |  | 8,250 | 1,500 | 9,100 |")
@@ -148,7 +148,7 @@ def test_wrong_markers_are_refused(text):
 
 @pytest.mark.parametrize("part", [part for part in parts.PARTS if (ROOT / f"tests/bench/results/{part}.json").exists()])
 def test_the_pages_show_the_saved_results(part):
-    """If not: tests/bench/figures --write."""
+    """If this fails, run tests/bench/figures --write."""
     saved = {one: ROOT / f"tests/bench/results/{one}.json" for one in parts.PARTS}
     results = {one: json.loads(file.read_text()) for one, file in saved.items() if file.exists()}
     assert not results[part]["short"]
@@ -157,7 +157,7 @@ def test_the_pages_show_the_saved_results(part):
 
 
 def test_the_picture_shows_the_saved_results():
-    """If not: tests/bench/figures --write."""
+    """If this fails, run tests/bench/figures --write."""
     saved = ROOT / "tests/bench/results"
     result = json.loads((saved / "small.json").read_text())
     assert (saved / "throughput.svg").read_text() == tables.small_picture(result)
@@ -168,13 +168,13 @@ def test_the_picture_shows_the_saved_results():
 
 @pytest.fixture
 def command():
-    """The globals of the script, which has no name to import it by."""
+    """Provide the globals of the script, which cannot be imported by name."""
     return runpy.run_path(str(ROOT / "tests/bench/figures"))["main"].__globals__
 
 
 @pytest.fixture
 def run(command, tmp_path):
-    """Runs the command into tmp_path, with parts that measure nothing. Returns the exit code and the parts that ran."""
+    """Provide a function that runs the command with fake parts, and returns the exit code and the parts that ran."""
     for page in tables.PAGES:
         (tmp_path / page).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / page).write_text(empty(page))

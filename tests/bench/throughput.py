@@ -1,6 +1,6 @@
-"""Writes and reads a second of food beside etcd, three servers each on one disk. A part of tests/bench/figures.
+"""Measures writes and reads per second of food and etcd, three servers each on one disk, for tests/bench/figures.
 
-In each round the systems run one after another, never two at once, in an order that turns from round to round.
+In each round the systems run one after another, never two at once, in an order that rotates from round to round.
 Everything is on loopback, so the load and all servers share the processors.
 """
 
@@ -22,7 +22,7 @@ from typing import Any
 from bench.systems import ROOT, SYSTEMS, BenchError, System
 
 KINDS = ("writes", "reads")
-STAGE_EXTRA_S = 90.0  # a stage that takes so much longer than its seconds hangs
+STAGE_EXTRA_S = 90.0  # a stage that overruns by this much is considered hung
 FSYNC_PROBES = 200
 
 
@@ -65,14 +65,14 @@ def measure(plan: Plan, tell: Callable[[str], object]) -> list[Row]:
 
 
 def turned(those: Sequence[Any], by: int) -> Sequence[Any]:
-    """The systems in another order each round, so that none is always first."""
+    """Rotate a sequence by `by` places, so that no system is always measured first."""
     by %= len(those)
     return [*those[by:], *those[:by]]
 
 
 @contextlib.contextmanager
 def system(name: str, parent: Path) -> Iterator[System]:
-    """Started on an empty directory, which is gone afterwards."""
+    """Start a system in a temporary directory, and yield it."""
     with (
         tempfile.TemporaryDirectory(prefix="food-bench-", dir=parent) as directory,
         SYSTEMS[name](Path(directory)) as it,
@@ -138,7 +138,7 @@ def file_system(directory: Path) -> str:
 
 
 def fsync_ms(directory: Path) -> float:
-    """The median of appending 4 KiB and syncing them."""
+    """Return the median time of appending 4 KiB and syncing it."""
     times = []
     with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
         for _ in range(FSYNC_PROBES):

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""One failover, drawn from the logs of Pacemaker and food on all nodes, and from what a client sees.
+"""Prints the timeline of one failover, from the logs of Pacemaker and food on all nodes and from a client's history.
 
     tests/bench/timeline.py [move | kill]
 
@@ -28,7 +28,7 @@ from support import load
 BEFORE_S, AFTER_S = 0.3, 0.1
 WATCH_S = 5.0
 WARM_UP_S = 2.0  # the search for the gap begins a second before the event, and all writers must have begun by then
-# What Pacemaker plans, orders, and gets back from the agent.
+# Log lines of Pacemaker's transitions, action requests and action results.
 PACEMAKER = re.compile(
     r"^(\w{3} \d\d [\d:.]+) \S+ pacemaker-\w+ .*?"
     r"((?:Transition \d+ aborted|Calculated transition|Initiating|Requesting local execution|Result of) .*)"
@@ -57,7 +57,7 @@ def food_lines(lab: Lab, node: str) -> Iterator[Line]:
 
 
 def draw(lab: Lab, last: float, first: float) -> None:
-    """Prints all from the last acknowledgement by the old primary to the first one by the new one."""
+    """Print all events from the old primary's last acknowledgement to the new primary's first."""
     lines = [Line(last, "a client", "last acknowledgement"), Line(first, "a client", "first acknowledgement")]
     for node in lab.nodes:
         lines += [*pacemaker_lines(lab, node), *food_lines(lab, node)]

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""What a write costs in the daemons' own code, without sockets: tests/bench/turn_cost.py [KEYS [PROFILE]]
+"""Measures the CPU cost of a write in the daemons' code, without sockets: tests/bench/turn_cost.py [KEYS [PROFILE]]
 
-Three replicas in this process hand each other encoded frames and save to real stores, with 1, 64 and 500 writes a
-turn. Prints microseconds of processor time a write, median of rounds: of the primary, and of one backup. PROFILE: a
-file for cProfile's figures.
+Three replicas in this process hand each other encoded frames and save to real stores, with 1, 64 and 500 writes per
+loop iteration. Prints the median CPU time per write in microseconds, for the primary and for one backup. PROFILE is a
+file for cProfile's output.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ from food.daemon.storage.store import Store
 from food.daemon.ticks import TICK_MS
 from food.shared.codec import pack, unpack
 
-TURNS = {1: 4_000, 64: 200, 500: 40}  # writes a turn: turns a round
+TURNS = {1: 4_000, 64: 200, 500: 40}  # iterations per round, by writes per iteration
 ROUNDS = 5
-FILL = 5_000  # writes a turn while the keys are made
+FILL = 5_000  # writes per iteration while the keys are created
 NODES = ("n1", "n2", "n3")
 
 
 class Node:
-    """A replica, its store, and what would be its sockets."""
+    """A replica with its store, and lists in place of sockets."""
 
     def __init__(self, directory: Path, name: str):
         directory.mkdir()
@@ -107,7 +107,7 @@ class Trio:
             self.deliver()
 
     def turn_users_on(self) -> None:
-        """From now on a user writes, whose role has ten ranges."""
+        """Enable authentication, and send later writes as a user whose role has ten key ranges."""
         replica = self.primary.replica
         replica._raise_log_version(replica.primary, demanded=True)
         while replica.local.state.log_version < LOG_VERSION:
@@ -119,7 +119,7 @@ class Trio:
         self.primary.caller = Caller.of(NODE, "app")
 
     def deliver(self, requests: list[bytes] | None = None) -> None:
-        """A turn of every node, and another until all that was asked is answered."""
+        """Run loop iterations on all nodes until every request has its reply."""
         wanted = self.primary.answered + len(requests or ())
         self.now_ms += 1
         while True:
@@ -140,7 +140,7 @@ class Trio:
                 return
 
     def write(self, turns: int, writes: int, keys: int, first: int = 0) -> None:
-        """Every write has a new number. Consecutive writes go to keys that are far apart."""
+        """Run `turns` batches of `writes` puts. Each has a new number, and consecutive ones go to distant keys."""
         for turn in range(turns):
             numbers = range(first + turn * writes, first + (turn + 1) * writes)
             bodies = [pack([0, 0, 0, "put", b"%08d" % (number * 7919 % keys), bytes(100)]) for number in numbers]

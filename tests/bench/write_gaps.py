@@ -1,4 +1,4 @@
-"""The demonstration's events, repeated, beside Pacemaker alone in the same lab. A part of tests/bench/figures."""
+"""Measures the write gaps of the demo's events, and Pacemaker alone in the same lab. A part of tests/bench/figures."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Plan:
 
 
 def measure(plan: Plan, directory: Path) -> dict[str, Any]:
-    """`food_ms` and `pacemaker_ms`: by event, a figure for each time. `picture` is SVG."""
+    """Run the events. `food_ms` and `pacemaker_ms` in the result hold the samples by event, and `picture` is SVG."""
     with Lab(f"figures{os.getpid()}", plan.nodes, token_ms=plan.token_ms, install=True) as lab:
         run = demo.Demo(lab, directory, plan.watch_s)
         baselines.create(lab, FLOOR)

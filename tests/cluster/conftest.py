@@ -1,4 +1,4 @@
-"""The clusters that tests share, healthy before and after each; and the figures that some measure for a page.
+"""Provides the shared clusters, healthy before and after each test, and collects the measurements that tests report.
 
 FOOD_LAB=NAME uses a running lab of three nodes (deploy/lab --name NAME up --install), for people who work on a test.
 """
@@ -18,7 +18,7 @@ from lab import Lab, LabError
 from support.long import RELEASE, SEED, size
 
 FIGURES: list[str] = []
-SHARE = 3  # of a test's long cases, --long takes one in so many
+SHARE = 3  # --long runs one in this many of a test's long cases
 
 
 @pytest.fixture(scope="session")
@@ -28,7 +28,7 @@ def figures() -> Callable[..., None]:
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three nodes with fencing and food, and the clone, created as the handbook says."""
+    """Provide three nodes with fencing and a food clone, created as the handbook says."""
     directory = tmp_path_factory.mktemp("loads")
     running = os.environ.get("FOOD_LAB")
     if running:
@@ -47,9 +47,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="session")
 def two_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Two nodes with fencing, food and two links between them.
+    """Provide two nodes with fencing, food and two links between them.
 
-    A guardian that does not run for a token's time takes its node for paused, so a busy machine needs a longer token
+    A guardian that does not run for a token's time considers its node paused, so a busy machine needs a longer token
     than the one with which --release measures Patroni's figures.
     """
     with Lab("two-nodes-tests", 2, token_ms=size(1000, 1000, 500), install=True, links=2) as lab:
@@ -61,7 +61,7 @@ def two_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def readable_path() -> Iterator[Path]:
-    """pytest's directories are root's alone."""
+    """Provide a temporary directory that every user can read. Only root can read pytest's."""
     with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as name:
         Path(name).chmod(0o755)
         yield Path(name)
@@ -69,7 +69,7 @@ def readable_path() -> Iterator[Path]:
 
 @pytest.fixture
 def settled(cluster: Cluster) -> Iterator[Cluster]:
-    """The cluster with one primary, all others in sync, and Pacemaker idle. After the test it must be so again."""
+    """Provide the cluster with one primary, all others in sync and Pacemaker idle. Repair it after the test."""
     if not all(map(cluster.lab.on, cluster.lab.nodes)):  # one failed test must not make all later ones fail
         cluster.repair()
     cluster.settle()
@@ -88,7 +88,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
 
 
 def left_for_other_seeds(items: list[pytest.Item]) -> Iterator[pytest.Item]:
-    """The cases of one test repeat a kind of fault, and each takes half a minute. So they take turns, by the seed."""
+    """Yield the long cases that this seed skips.
+
+    The cases of one test repeat a kind of fault, and each takes half a minute, so the seed selects a share of them.
+    """
     cases: dict[str, list[pytest.Item]] = {}
     for item in items:
         marks = {mark.name for mark in item.iter_markers()}

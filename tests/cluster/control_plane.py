@@ -1,7 +1,7 @@
-"""Kubernetes' control plane on the lab's two nodes, set up by the commands of deploy/handbook/kubernetes.md.
+"""Runs Kubernetes' control plane on the lab's two nodes, set up by the commands of deploy/handbook/kubernetes.md.
 
 There is no kubelet. `ControlPlane.run_manifests` starts and stops the programs in its place, and restarts none that has
-ended by itself. kubeadm runs inside the nodes, which have their own /etc and no route to anywhere else.
+exited by itself. kubeadm runs inside the nodes, which have their own /etc and no route to anywhere else.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ LOG_LINES_SHOWN = 15
 
 
 def steps(heading: str) -> list[list[tuple[str, str]]]:
-    """The code blocks of one of the page's sections, each as its nodes and commands."""
+    """Return the code blocks of a section of the page, each as a list of (node, command)."""
     section = PAGE.read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     blocks = re.findall(r"```\n(.*?)```", section, re.S)
     assert blocks, f"the page has no commands under {heading!r}"
@@ -75,7 +75,7 @@ class ControlPlane:
     # --- The operator ---
 
     def home(self, node: str) -> Path:
-        """The directory in which the operator types."""
+        """Return the operator's working directory on a node."""
         return self.cluster.directory / node
 
     def _copy_recipes(self, node: str) -> None:
@@ -99,14 +99,14 @@ class ControlPlane:
             self.type(node, command)
 
     def _shell(self, node: str, command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        # kubeadm finds no other program: its preflight would run modprobe, and the kernel is the machine's.
+        # Hide other programs from kubeadm: its preflight would run modprobe, and the kernel is the host's.
         others = [Path(found).parent for name in ("etcd", "etcdctl") if (found := shutil.which(name))]
         path = [self.programs, *([] if command.startswith("kubeadm") else [*others, ENVIRONMENT["PATH"]])]
         line = f"cd {self.home(node)}; export HOME=$PWD PATH={':'.join(map(str, path))}; {command}"
         return self.lab.run(node, ["sh", "-ec", line], check=check, timeout_s=PATIENCE_S)
 
     def generate(self, *phases: str, config: str = "kubeadm.yaml") -> None:
-        """The files that `kubeadm init` writes on the first node, and `kubeadm join` on the second one."""
+        """Generate the files that `kubeadm init` writes on the first node, and `kubeadm join` on the second."""
         first, second = self.nodes
         self.type(first, f"kubeadm init phase certs all --config {config}")
         shared = f"{AUTHORITIES} $(cd {CONFIG}/pki; ls etcd/ca.* 2>/dev/null)"
@@ -119,19 +119,19 @@ class ControlPlane:
         self.apis = self.apis or self._connect()
 
     def etcdctl(self, node: str, words: str) -> Any:
-        """With the options of the page's backup."""
+        """Run etcdctl with the options of the page's backup command, and return its parsed JSON."""
         options = steps("Backup")[0][0][1].partition(" snapshot save")[0]
         return json.loads(self._shell(node, f"{options} --command-timeout=60s -w json {words}").stdout)
 
     def stored(self, node: str, prefix: str) -> dict[str, int]:
-        """Each key's mod_revision, from food itself: a list from an API server comes out of its cache."""
+        """Return each key's mod_revision, read from food because an API server would answer from its cache."""
         found = self.etcdctl(node, f"get --prefix --keys-only {prefix}").get("kvs", ())
         return {b64decode(kv["key"]).decode().removeprefix(prefix): kv["mod_revision"] for kv in found}
 
     # --- Clients ---
 
     def _enter_client(self) -> None:
-        """Moves this thread into the network of the clients' host. The sockets that it makes stay there."""
+        """Move this thread into the client host's network namespace. The sockets that it creates stay there."""
         with open(f"/proc/{self.lab.status()['client']}/ns/net") as namespace:
             if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
                 raise OSError(os.strerror(ctypes.get_errno()))
@@ -151,7 +151,7 @@ class ControlPlane:
         }
 
     def leaders(self, node: str) -> set[str]:
-        """The nodes whose scheduler or controller manager leads, as this node's API server says."""
+        """Return the nodes of the leading scheduler and controller manager, according to this node's API server."""
         held = {
             one["metadata"]["name"]: one["spec"].get("holderIdentity", "")
             for one in self.apis[node].get(LEASES)["items"]
@@ -159,8 +159,11 @@ class ControlPlane:
         return {held.get(name, "").partition("_")[0] for name in ELECTED}
 
     def refilled_caches(self, node: str) -> dict[str, int]:
-        """The caches that this API server has filled more than once, as it does if food cancels a watch. That of a
-        custom resource is first filled when somebody asks for it. ServiceAccounts count two from the start."""
+        """Return the watch caches that this API server has initialized more than once, with their counts.
+
+        That happens if food cancels a watch. A custom resource's cache is initialized on first use. ServiceAccounts
+        count two from the start.
+        """
         page = self.apis[node].text("GET", "/metrics")
         found = re.findall(r"^apiserver_watch_cache_initializations_total(\S+) (\d+)$", page, re.M)
         # Every five to ten minutes, it also compares them with the store.
@@ -168,16 +171,18 @@ class ControlPlane:
         assert len(found) > 40, "does the metric have another name?"
         return {labels: int(count) for labels, count in found if int(count) > 1}
 
-    # --- In the kubelet's place ---
+    # --- Replacement for the kubelet ---
 
     def container(self, node: str, name: str) -> Any:
-        """As the manifest describes it."""
+        """Return the container specification from a program's manifest."""
         printed = self._shell(node, f"kubectl label --local -f {MANIFESTS}/{name}.yaml read=yes -o json").stdout
         return json.loads(printed)["spec"]["containers"][0]
 
     def run_manifests(self, *nodes: str, names: tuple[str, ...] = SERVERS) -> None:
-        """Stops what has no manifest any more, and starts the rest. The first node's programs become the leaders,
-        unless there are some."""
+        """Stop the programs whose manifest was removed, and start the missing ones.
+
+        The first node's programs become the leaders, unless there are leaders already.
+        """
         nodes = nodes or tuple(self.nodes)
         wanted = [(node, name) for node in nodes for name in (*SERVERS, "etcd") if self._has_manifest(node, name)]
         for key in [key for key in self.processes if key[0] in nodes and key not in wanted]:
@@ -212,7 +217,7 @@ class ControlPlane:
             self._stop(key)
 
     def assert_running(self) -> None:
-        """A kubelet would have had to restart what has ended."""
+        """Assert that no program has exited, which would need a restart by the kubelet."""
         ended = [key for key, process in self.processes.items() if process.poll() is not None]
         assert not ended, "\n".join([f"ended: {ended}", *self.last_words(ended)])
 

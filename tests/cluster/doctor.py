@@ -1,4 +1,4 @@
-"""`foodctl doctor` on a lab's node."""
+"""Runs `foodctl doctor` on a lab node and parses its output."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ def pause_terms(cluster: Cluster) -> dict[str, dict[str, float]]:
 
 
 def assert_silent(cluster: Cluster) -> None:
-    """food-state follows a change only after a while, and the doctor tells its troubles."""
+    """Assert that the doctor reports nothing on any running node.
+
+    Wait for old health conditions to clear first, because food-state is updated with a delay.
+    """
     for node in cluster.on():
         cluster.wait(lambda node=node: all(one.name != "trouble" for one in findings(cluster, node=node)), "no trouble")
         done = cluster.lab.run(node, ["foodctl", "doctor"], check=False, timeout_s=DOCTOR_S)

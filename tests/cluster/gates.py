@@ -1,6 +1,6 @@
-"""Holds an action of the agent, or one of Pacemaker's tools, at a gate, so that a command meets it for certain.
+"""Blocks an agent action or a Pacemaker CLI tool at a gate, so that a test's command is sure to overlap with it.
 
-A gate only makes it slower. "stop.in" is before the agent runs, "stop.out" before Pacemaker hears of the result.
+A gate only adds a delay. "stop.in" is before the agent runs, "stop.out" before Pacemaker hears of the result.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ WRAP = "cp -p $0 $1 && cat >$0.new && chmod 755 $0.new && mv $0.new $0"
 
 
 class Gates:
-    """Make it before the clone. The gates of `tools` have the tool's name."""
+    """Gates around the agent and `tools`. Create them before the clone. A tool's gates are named after it."""
 
     def __init__(self, cluster: Cluster, *tools: str) -> None:
         self._cluster = cluster

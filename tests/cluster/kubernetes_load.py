@@ -13,15 +13,15 @@ from typing import Any, NamedTuple
 
 from support.kubernetes_api import NO_ANSWER, Api, Refused, named, versions
 
-EVERY_S = 0.25  # a writer begins another object, whether or not its earlier writes have ended
-OBJECTS_MAX = 200  # that a writer has under way
+EVERY_S = 0.25  # a writer starts another object, whether or not its earlier writes have finished
+OBJECTS_MAX = 200  # in flight per writer
 RETRY_S = 0.5
 GONE = 410
 ABSENT = "absent"
 
 
 class Write(NamedTuple):
-    """Times are the wall clock's, as in Pacemaker's log."""
+    """One write request. Times are wall-clock times, as in Pacemaker's log."""
 
     began: float
     ended: float
@@ -30,7 +30,7 @@ class Write(NamedTuple):
 
 @contextlib.contextmanager
 def repeated(step: Callable[[], object], every_s: float, interrupt: Callable[[], object] = bool) -> Iterator[None]:
-    """Runs `step` again and again in a thread while the body runs. What it raises is raised at the end."""
+    """Run `step` repeatedly in a thread while the body runs. Re-raise its exception at the end."""
     ended = threading.Event()
 
     def repeat() -> None:
@@ -55,13 +55,13 @@ class Writer:
 
     def __init__(self, name: str, api: Api, path: str):
         self.writes: list[Write] = []
-        self.allowed: dict[str, set[str]] = {}  # by object: its acknowledged state, and that of a write that failed
+        self.allowed: dict[str, set[str]] = {}  # by object: its acknowledged state, and that of a failed write
         self._api, self._path = api, path
         self._names = (f"{name}-{number}" for number in itertools.count())
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        """All writes have ended afterwards."""
+        """Write while the body runs, and wait for all writes to finish afterwards."""
         begun: list[Future[None]] = []
         with (
             ThreadPoolExecutor(OBJECTS_MAX) as pool,
@@ -91,7 +91,7 @@ class Writer:
         return sorted(write.ended for write in self.writes if write.acknowledged and write.ended >= since)
 
     def wrong(self, objects: list[Any]) -> dict[str, str]:
-        """The objects whose state is not what was acknowledged."""
+        """Return the objects whose state contradicts the acknowledged writes."""
         found = {one["metadata"]["name"]: one.get("data", {}).get("state") for one in objects}
         return {
             name: state for name, allowed in self.allowed.items() if (state := found.get(name, ABSENT)) not in allowed
@@ -99,7 +99,7 @@ class Writer:
 
 
 class Watcher:
-    """Keeps a picture as Kubernetes' informers do: it lists once, and again only if its watch is told "gone"."""
+    """Caches objects like a Kubernetes informer: it lists once, and again only after "410 Gone"."""
 
     def __init__(self, api: Api, path: str):
         self.picture: dict[str, int] = {}  # each object's resourceVersion
@@ -149,7 +149,7 @@ class Watcher:
 
 @contextlib.contextmanager
 def stays_live(api: Api, probe: Any) -> Iterator[None]:
-    """Fails if a kubelet would have restarted the API server. `probe` is the livenessProbe of its manifest."""
+    """Assert that a kubelet would not restart the API server during the body. `probe` is its livenessProbe."""
     results: list[str] = []
     with repeated(lambda: results.append("." if api.has(probe["httpGet"]["path"]) else "x"), probe["periodSeconds"]):
         yield

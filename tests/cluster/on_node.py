@@ -1,4 +1,4 @@
-"""What tests do on a node, and foodctl cannot. They run this file there as a program: `on_node.py COMMAND WORD…`."""
+"""Operations that tests need on a node and foodctl lacks. Tests run it there as `on_node.py COMMAND ARGUMENT…`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def wait_for_the_test() -> None:
 
 
 def change(number: str, op: str, node: str, store: str) -> None:
-    """Asks for a change of members, which is expected to wait.
+    """Request a membership change, which is expected to block.
 
     The primary refuses a change 1.5 s after a link was cut, and foodctl may need longer than that to start.
     """
@@ -46,8 +46,8 @@ def change(number: str, op: str, node: str, store: str) -> None:
 
 
 def flood(count: str) -> None:
-    """`count` clients each write a value of the largest size, all at once. The writes are expected to wait."""
-    retry.LARGE_BYTES = sys.maxsize  # as clients of 0.2.0, they do not ask for room: most would get none
+    """Let `count` clients each write a value of the maximum size at once. The writes are expected to block."""
+    retry.LARGE_BYTES = sys.maxsize  # like 0.2.0 clients, do not reserve capacity first: most would get none
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(int(count)) as threads:
         clients = [stack.enter_context(Client(timeout_s=FLOOD_S)) for _ in range(int(count))]
         for client in clients:
@@ -58,7 +58,10 @@ def flood(count: str) -> None:
 
 
 def ask(endpoint: str, resource: str, cluster: str, node: str, store: str, start: str) -> None:
-    """Sends the question of another node's process to a daemon. TCP could deliver one late, but not on command."""
+    """Send a daemon a poll in the name of another node's process.
+
+    TCP can deliver a poll late, but a test cannot make it do so.
+    """
     secret, source = read_secret(None)
     key = derive(secret, resource, source).node
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:

@@ -1,6 +1,6 @@
-"""The cluster under test: what an operator does and sees, loads that are checked, and times from Pacemaker's log.
+"""Drives the cluster under test: operator commands, status queries, checked loads, and Pacemaker's log.
 
-No test fails because of how long something took: limits only end a wait for what never comes.
+No test fails because of how long something took: timeouts only detect a hang.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ AGENT = "/usr/lib/ocf/resource.d/food/food"
 PACEMAKER_LOG = "/var/log/pacemaker/pacemaker.log"
 FOOD_LOG = f"/var/log/food/{RESOURCE}.log"
 FIRST_ACKS = 20
-RATE = 10  # requests of each client in a second; at 50, a cluster takes half a processor
+RATE = 10  # requests per client and second; at 50, a cluster takes half a core
 WAIT_S = 120.0  # Pacemaker itself may wait for an action's timeout and a cluster-delay of 60 s
 LOAD_S_MAX = 7 * 24 * 3600  # the test ends its load, and a soak may take many hours
 LOAD_END_S = 240.0
@@ -37,7 +37,7 @@ _STAMP = re.compile(
 
 
 class Action(NamedTuple):
-    """An action that Pacemaker ordered: when (wall clock, seconds), and on which node."""
+    """An action that Pacemaker requested: when (wall clock, seconds), and on which node."""
 
     at: float
     node: str
@@ -72,9 +72,9 @@ class Load:
         return load.read_history(self.path)[0]
 
     def acknowledged(self, since: float = 0.0, until: float = math.inf) -> int:
-        """Writes that began and were acknowledged between two times (monotonic seconds), up to 100 ms ago.
+        """Count the writes that began and were acknowledged between two monotonic times, up to 100 ms ago.
 
-        Those that were under way at `since` do not count: a busy machine may deliver an old answer at any time.
+        Writes in flight at `since` do not count: a busy machine may deliver an old reply at any time.
         """
         writes = self.history().writes
         return sum(write.outcome == "ack" and since <= write.start and write.end < until for write in writes)
@@ -128,9 +128,9 @@ class Cluster(Operator):
         rate: int = RATE,
         at: str = "",
     ) -> Iterator[Load]:
-        """Exactly-once writes and linearizable reads while the body runs, which begins after the first of them.
+        """Run exactly-once writes and linearizable reads during the body, which starts after the first writes.
 
-        `at`: the only address that the clients are given.
+        If `at` is set, it is the only address that the clients are given.
         """
         Cluster.loads += 1
         name = f"load{Cluster.loads}-{os.getpid()}"  # an earlier test session may have used the other names
@@ -155,7 +155,7 @@ class Cluster(Operator):
 
     @contextlib.contextmanager
     def by_hand(self, name: str, port: int) -> Iterator[dict[str, str]]:
-        """Starts a second food on all nodes without Pacemaker. Yields the environment for its agent."""
+        """Start a second food instance on all nodes without Pacemaker. Yield the environment for its agent."""
         env = {"OCF_RESOURCE_INSTANCE": name, "OCF_RESKEY_port": str(port), "OCF_ROOT": "/usr/lib/ocf"}
         try:
             for node in self.lab.nodes:
@@ -167,7 +167,7 @@ class Cluster(Operator):
 
     @contextlib.contextmanager
     def one_action_at_a_time(self) -> Iterator[None]:
-        """As Pacemaker works in a cluster of two or three while any node is busy."""
+        """Limit Pacemaker to one action at a time, as in a cluster of two or three while any node is busy."""
         option = ["crm_attribute", "--type", "crm_config", "--name", "batch-limit"]
         self.operator(*option, "--update", "1")
         try:
@@ -177,7 +177,7 @@ class Cluster(Operator):
 
     @contextlib.contextmanager
     def rarely_monitored(self) -> Iterator[None]:
-        """Pacemaker monitors the clone only every ten hours. So what it learns meanwhile, food has told it."""
+        """Monitor the clone only every ten hours, so that Pacemaker learns of failures only from food's reports."""
 
         def set_intervals(unit: str) -> None:
             for number in (10, 11):
@@ -203,37 +203,37 @@ class Cluster(Operator):
         return int(text) if re.fullmatch(r"-?\d+", text) else None
 
     def status(self, node: str) -> dict[str, Any]:
-        """The status that the node's daemon gives."""
+        """Return the status that the node's daemon reports, or {} if it does not respond."""
         done = self.lab.run(node, ["foodctl", "--id", self.resource, "--output", "json", "status"], check=False)
         answers = json.loads(done.stdout or "{}").get("answers", {})
         found: dict[str, Any] = next((a for a in answers.values() if a and a["node"] == node), {})
         return found
 
     def runs(self, node: str) -> bool:
-        """Whether a guardian runs there."""
+        """Return whether a guardian runs on the node."""
         lock = f"/run/food/{self.resource}/guardian.lock"
         return self.lab.run(node, ["flock", "--nonblock", "--shared", lock, "true"], check=False).returncode == 1
 
     def runs_with(self, node: str, parameter: str) -> str:
-        """The value on the guardian's command line; "" if it has none, or does not run."""
+        """Return a parameter's value on the guardian's command line, or "" if there is none."""
         script = f"read pid rest </run/food/{self.resource}/guardian.lock; cat /proc/$pid/cmdline"
         line = self.lab.run(node, ["sh", "-c", script], check=False).stdout
         return line.partition(f"\0--{parameter.replace('_', '-')}\0")[2].partition("\0")[0]
 
     def pending(self) -> list[str]:
-        """The actions that the CIB shows as under way."""
+        """Return the actions that the CIB shows as pending."""
         argv = ["cibadmin", "--query", "--xpath", "//node_state[@join='member']//lrm_rsc_op[@rc-code='193']"]
         return re.findall(r'operation_key="(\w+)"', self.lab.run(self.on()[0], argv, check=False).stdout)
 
     def empty_store(self) -> None:
-        """Removes the keys and leases that earlier tests on this cluster have left."""
+        """Remove the keys and leases that earlier tests on this cluster have left."""
         self.operator("foodctl", "del", "", "--prefix")
         for lease in self.operator("foodctl", "lease", "list").split():
             self.lab.run(self.on()[0], ["foodctl", "lease", "revoke", lease], check=False)  # it may have just expired
         assert not self.operator("foodctl", "lease", "list")
 
     def assert_converged(self) -> str:
-        """All nodes must have the same log, revision and state hash. Returns them as text."""
+        """Wait until all nodes have the same log position, revision and state hash. Return these as text."""
         seen: list[tuple[Any, ...]] = []
 
         def equal() -> bool:
@@ -250,7 +250,7 @@ class Cluster(Operator):
         return int(self.status(node)["epoch"][0])
 
     def reasons(self) -> list[str]:
-        """Prints the failures that crm_mon shows. Each must have an exit reason."""
+        """Print and return the failures that crm_mon shows. Assert that each has an exit reason."""
         found = self.failures()
         for failure in found:
             self.say(f"crm_mon: {failure.operation} on {failure.node}: {failure.status}: {failure.reason}")
@@ -258,7 +258,10 @@ class Cluster(Operator):
         return [f"{failure.node}: {failure.reason}" for failure in found]
 
     def assert_died(self, node: str, *why: str) -> None:
-        """crm_mon shows the failure with its reason. If food reported it, Pacemaker has words of its own."""
+        """Assert that crm_mon shows a failure on the node with one of these reasons.
+
+        If food reported the failure itself, Pacemaker's fixed text is accepted too.
+        """
         shown = [reason for reason in self.reasons() if reason.startswith(node)]
         assert any(text in reason for reason in shown for text in (*why, REPORTED)), shown
 
@@ -268,15 +271,15 @@ class Cluster(Operator):
         self.lab.wait(predicate, timeout_s, what)
 
     def wait_state(self, node: str, words: str) -> None:
-        """Waits until the node's food-state contains these words."""
+        """Wait until the node's food-state contains these words."""
         self.wait(lambda: words in self.states().get(node, ""), f"{words!r} in the state of {node}")
 
     def wait_alone(self, node: str) -> None:
-        """Waits until `node` of two goes on without the other one."""
+        """Wait until `node` continues alone, without its peer."""
         self.wait_state(node, ": on one disk only")
 
     def wait_primary_not(self, *nodes: str) -> str:
-        """Waits until another node is promoted, and returns it."""
+        """Wait until a node other than `nodes` is promoted, and return it."""
 
         found = ""
 
@@ -290,7 +293,7 @@ class Cluster(Operator):
         return found
 
     def wait_restarted(self, node: str, pid: int) -> int:
-        """Waits until the node's daemon is another process than `pid`, and returns its process id."""
+        """Wait until the node runs a daemon other than `pid`, and return its process ID."""
 
         def new() -> int | None:
             with contextlib.suppress(LabError):
@@ -303,7 +306,7 @@ class Cluster(Operator):
         return self.daemon(node)
 
     def repair(self) -> None:
-        """Undoes whatever a test has left: cuts, nodes that are off, resources that are not managed."""
+        """Restore a healthy cluster: heal cut links, start the nodes that are off, and clean up failures."""
         self.lab.heal()
         off = [node for node in self.lab.nodes if not self.lab.on(node)]
         if off and len(off) < len(self.lab.nodes) and self.lab.settings.fencing:
@@ -318,7 +321,10 @@ class Cluster(Operator):
             self.settle()
 
     def _clean_up(self) -> bool:
-        """crm_resource waits for a node's answer, which a busy Pacemaker may never give."""
+        """Run a cleanup, and return whether no failure is left.
+
+        Errors are ignored: crm_resource waits for a reply that a busy Pacemaker may never send.
+        """
         with contextlib.suppress(LabError):
             self.lab.run(self.on()[0], ["crm_resource", "--cleanup"])
         return not self.failures()
@@ -326,12 +332,12 @@ class Cluster(Operator):
     # --- Pacemaker's log ---
 
     def mark(self) -> dict[str, int]:
-        """The present end of every node's Pacemaker log, for `actions`."""
+        """Return the current size of every node's Pacemaker log, for `actions`."""
         paths = {node: self.lab.path(node, PACEMAKER_LOG) for node in self.lab.nodes}
         return {node: path.stat().st_size if path.exists() else 0 for node, path in paths.items()}
 
     def actions(self, mark: dict[str, int], *names: str) -> list[Action]:
-        """The actions of the clone that Pacemaker has ordered since the mark, oldest first."""
+        """Return the clone's actions that Pacemaker has requested since the mark, oldest first."""
         found = []
         year = datetime.datetime.now().year
         for node, offset in mark.items():
@@ -345,13 +351,13 @@ class Cluster(Operator):
         return sorted(found)
 
     def throttled(self) -> bool:
-        """Whether Pacemaker has recently run fewer actions at once because a node was busy. It logs that every 30 s."""
+        """Return whether Pacemaker has recently throttled actions because of high load. It logs that every 30 s."""
         paths = [self.lab.path(node, PACEMAKER_LOG) for node in self.lab.nodes]
         lately = [line for path in paths for line in path.read_text(errors="replace").splitlines()[-THROTTLE_LINES:]]
         return any("High CPU load detected" in line for line in lately)
 
     def picture(self) -> Iterator[str]:
-        """For the report of a failed test: crm_mon's output, and the end of every node's logs."""
+        """Yield crm_mon's output and the end of every node's logs, for the report of a failed test."""
         on = self.on()
         yield self.lab.run(on[0], ["crm_mon", "-A1"], check=False).stdout if on else "all nodes are off"
         for node in self.lab.nodes:
@@ -365,7 +371,7 @@ class Cluster(Operator):
 
 
 def assert_clean(*loads: Load) -> Verdict:
-    """No write was lost or applied twice, no read was stale, and there were writes and reads."""
+    """Assert that there were writes and reads, that no write was lost or duplicated, and that no read was stale."""
     verdict = judge(*loads)
     print(verdict)
     assert (verdict.lost, verdict.duplicated, verdict.stale) == (0, 0, 0), verdict.problems

@@ -1,4 +1,4 @@
-"""Turns a cluster's clone into one with external=true: each node has a systemd that runs the installed unit."""
+"""Converts a cluster's clone to external=true. Each node then has a systemd that runs the installed unit."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ HOME = units.lives_in("/run/systemd-of-food", "/usr/local/lib/systemd/system")
 
 
 class Units:
-    """One unit on any nodes."""
+    """Controls one systemd unit on any of the lab's nodes."""
 
     def __init__(self, lab: Lab, unit: str = UNIT) -> None:
         self.lab, self._unit = lab, unit
@@ -51,7 +51,7 @@ class Units:
 
 @contextlib.contextmanager
 def started_outside(cluster: Cluster) -> Iterator[Units]:
-    """Deletes the clone, starts the units on its data, and creates it again with external=true. Undone at the end."""
+    """Delete the clone, start the units on its data, and recreate it with external=true. Undo that on exit."""
 
     def guardians(node: str) -> list[int]:
         return cluster.lab.pids_of(node, "local/bin/food")

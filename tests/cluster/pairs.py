@@ -1,4 +1,4 @@
-"""What the tests of two members share, whether the cluster has two nodes or a third one that does not vote."""
+"""Helpers for tests with two members, with or without a third node that does not vote."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from cluster import on_node
 from cluster.operations import FOOD_LOG, Cluster, Load
 from lab import packages
 
-WAITS_S = 4.0  # many looks at Pacemaker fit into it
+WAITS_S = 4.0  # long enough for many peer checks
 LEADS = "role: candidate -> primary"  # in food's log
 
 
 def times_logged(cluster: Cluster, node: str, words: str) -> int:
-    """How often food's log on this node has these words. The node may be off."""
+    """Return how often these words occur in food's log on this node. The node may be off."""
     return cluster.lab.path(node, FOOD_LOG).read_text().count(words)
 
 
@@ -25,7 +25,7 @@ def other(cluster: Cluster, node: str) -> str:
 
 
 def victim_and_survivor(cluster: Cluster, role: str) -> tuple[str, str]:
-    """The node with this role, and the other one."""
+    """Return the node with this role, and its peer."""
     victim = cluster.primary() if role == "primary" else cluster.backups()[0]
     return victim, other(cluster, victim)
 
@@ -36,7 +36,7 @@ def wait_served(cluster: Cluster, load: Load) -> None:
 
 
 def assert_writes_wait(cluster: Cluster, load: Load, why: str = "") -> None:
-    """Nothing is acknowledged, and the primary's state says why."""
+    """Assert that no write is acknowledged and, if `why` is given, that a node's state contains it."""
     since = time.monotonic()
     time.sleep(WAITS_S)
     if why:
@@ -46,7 +46,7 @@ def assert_writes_wait(cluster: Cluster, load: Load, why: str = "") -> None:
 
 @contextlib.contextmanager
 def right_after(cluster: Cluster, node: str, *words: str) -> Iterator[None]:
-    """A command of on_node.py connects before the body, and sends its requests right after it."""
+    """Start an on_node.py command that connects before the body, and sends its requests right after it."""
     argv = [packages.PYTHON, on_node.__file__, *words]
     with cluster.lab.popen(node, argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as command:
         assert command.stdout and command.stdout.readline() == "ready\n"

@@ -79,7 +79,7 @@ class Ansible:
         return Run(done.returncode == 0, changed, done.stdout)
 
     def _write_ssh(self, unreachable: str) -> None:
-        """Write a stand-in for ssh that enters the lab's nodes, and nothing else."""
+        """Write a fake ssh that can enter only the lab's nodes."""
         shell = ["env", "-i", f"PATH={SUDO_PATH}", "LANG=C.UTF-8", "HOME=/run", "sh", "-c"]
         lines = ["#!/bin/sh", "shift $(($# - 2))", "host=$1", f"if {unreachable}; then exit 255; fi", "case $host in"]
         lines += [f'{node}) exec {shlex.join(self._lab.argv(node, shell))} "$2" ;;' for node in self._lab.nodes]

@@ -1,6 +1,6 @@
-"""Reads the commands that an operator types out of deploy/recipes, so that the tests run what is written there.
+"""Reads the commands in deploy/recipes, so that the tests run exactly what is written there.
 
-Also says whether the cluster is as a recipe promises.
+Also checks that the cluster is in the state that a recipe promises.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ SETUPS = ("two-nodes", "quorum-device", "three-nodes")
 
 
 def shell(name: str) -> list[str]:
-    """The commands of a shell recipe, with the addresses of the lab's network."""
+    """Return the commands of a shell recipe, with the addresses of the lab's network."""
     lines = (RECIPES / name).read_text().replace(VIP_WRITTEN, VIP).splitlines()
     return [line for line in lines if line and not line.startswith("#")]
 
 
 def crmsh(name: str, directory: Path) -> list[str]:
-    """The commands at the top of a crmsh recipe. Writes the file that they load, with the lab's addresses."""
+    """Return the commands at the top of a crmsh recipe. Write the file that they load, with the lab's addresses."""
     text = (RECIPES / name).read_text().replace(VIP_WRITTEN, VIP)
     copy = directory / name
     copy.write_text(text)
@@ -73,7 +73,7 @@ def assert_sane(cluster: Cluster) -> None:
 
 
 def vip_holders(cluster: Cluster) -> list[str]:
-    """The nodes that have the address."""
+    """Return the nodes that have the virtual IP."""
     argv = ["ip", "-o", "-4", "addr", "show", "to", VIP]
     return [node for node in cluster.on() if cluster.lab.run(node, argv).stdout]
 
@@ -88,15 +88,17 @@ def wait_vip(cluster: Cluster) -> None:
 
 
 def wait_heard_everywhere(cluster: Cluster) -> None:
-    """Waits until all nodes listen on the address. That can take until the next monitor, because Pacemaker can lose the
-    reload when the recipe's next command makes it replan."""
+    """Wait until all nodes listen on the virtual IP.
+
+    That can take until the next monitor: Pacemaker can lose the reload when the recipe's next command makes it replan.
+    """
     argv = ["ss", "-ltnH", "src", f"{VIP}:{cluster.client_port}"]
     cluster.wait(lambda: all(cluster.lab.run(node, argv).stdout for node in cluster.on()), "every node's listening")
 
 
 @contextlib.contextmanager
 def only_the_vip(lab: Lab) -> Iterator[None]:
-    """The client's host cannot reach the nodes' own addresses, as if a firewall were between them."""
+    """Block TCP from the client host to the nodes' own addresses, as a firewall would."""
     nodes = ", ".join(lab.address(node) for node in lab.nodes)
     chain = f"chain output {{ type filter hook output priority 0; ip daddr {{ {nodes} }} meta l4proto tcp drop; }}"
     lab.run(layout.CLIENT, ["nft", "-f", "-"], input=f"table inet vip_only {{\n{chain}\n}}\n")

@@ -21,7 +21,7 @@ from collections.abc import Callable
 AGENT = "/usr/lib/ocf/resource.d/food/food"
 OK, NOT_RUNNING, PROMOTED = 0, 7, 8
 BUDGET_S = 30.0
-ALONE_S = 60.0  # a daemon whose guardian has died has long ended by then
+ALONE_S = 60.0  # a daemon whose guardian has died has long exited by then
 MISSED_MAX = 20  # kills in a row that were too early or too late
 ACTIONS = ("start", "promote", "demote", "stop")
 VICTIMS = (("guardian",), ("daemon",), ("guardian", "daemon"))
@@ -75,7 +75,10 @@ class Rounds:
         return [pid for pid in found if lock in open_files(pid)]
 
     def kill(self, victim: tuple[str, ...]) -> int:
-        """A guardian that is killed alone has a successor, which is listed after it."""
+        """Kill the victims, and return how many were killed.
+
+        If only the guardian is the victim, spare its crash reporter, which is listed after it.
+        """
         guardians = self.guardians() if "daemon" in victim else self.guardians()[:1]
         pids = (guardians if "guardian" in victim else []) + (self.daemons() if "daemon" in victim else [])
         for pid in pids:
@@ -145,7 +148,7 @@ class Rounds:
         self.call("monitor", OK)
 
     def rehearse(self) -> None:
-        """Measures how long each action takes without a kill, to choose the moments of the kills."""
+        """Measure how long each action takes without a kill, to choose the moments of the kills."""
         self.call("stop", OK)
         for action in ACTIONS:
             began = time.monotonic()

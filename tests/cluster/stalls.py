@@ -1,4 +1,4 @@
-"""Daemons that stand still at the same moment."""
+"""Helpers for pausing several daemons at the same moment."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SPARED = "no other node could go on without it"  # in food's log
 
 @contextlib.contextmanager
 def daemon_signaller(cluster: Cluster, node: str) -> Iterator[Callable[[signal.Signals], None]]:
-    """Yields a function that signals the node's daemon at once. To enter a node takes long on a busy machine."""
+    """Yield a function that signals the node's daemon immediately. Entering a node is slow on a busy machine."""
     script = f"echo ready; while read number; do kill -$number {cluster.daemon(node)}; done"
     pipe = subprocess.PIPE
     with cluster.lab.popen(node, ["sh", "-c", script], stdin=pipe, stdout=pipe, text=True) as shell:

@@ -1,4 +1,4 @@
-"""The handbook's way back after all disks are lost: a new cluster, and a backup that was made under load; the timer."""
+"""Tests the handbook's recovery from the loss of all disks with a backup taken under load, and the backup timer."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
 
 
 @only_long
-def test_the_timer_goes_on_through_a_failover_and_reports_each_failure(settled: Cluster) -> None:
-    """The installed units under a real systemd. Only their schedule is another."""
+def test_backup_timer_survives_a_failover_and_reports_each_failure(settled: Cluster) -> None:
+    """The installed units run under a real systemd, with a shorter schedule."""
     lab, node, old = settled.lab, settled.backups()[0], settled.primary()
     timer, directory, home = "food-backup@food.timer", "/var/backups/food", HOME["XDG_RUNTIME_DIR"]
     often = "[Timer]\\nOnCalendar=\\nOnActiveSec=1\\nOnUnitInactiveSec=2\\nAccuracySec=0.1\\nRandomizedDelaySec=0"

@@ -1,4 +1,4 @@
-"""No everyday command makes things worse: each kind at its worst moment, on two nodes.
+"""Tests that everyday commands do no harm, each at its worst moment, on two nodes.
 
 The commands are Pacemaker's own tools, which pcs calls. test_impatient.py has random moments.
 """
@@ -33,7 +33,7 @@ UNDO = "//rsc_location | //nvpair[@name='standby' or @name='is-managed']"
 
 @pytest.fixture(scope="module")
 def gated(tmp_path_factory) -> Iterator[tuple[Cluster, Gates]]:
-    # Under load, Pacemaker would run nothing beside an action that is held.
+    # Raise load-threshold: under load, Pacemaker would run nothing beside an action that is blocked at a gate.
     with Lab("commands", 2, token_ms=3000, install=True, properties={"load-threshold": "100000%"}) as lab:
         cluster = Cluster(lab)
         cluster.directory = tmp_path_factory.mktemp("commands")
@@ -101,15 +101,15 @@ def assert_applied(pair, value):
 
 
 def assert_wait_returns(pair):
-    """Only Pacemaker 2.1.7 to 3.0.1 would wait for what is pending."""
+    """Check that `crm_resource --wait` returns. Only Pacemaker 2.1.7 to 3.0.1 waits for pending actions itself."""
     pair.wait(lambda: not pair.pending(), "the end of what is pending")
     pair.operator("crm_resource", "--wait")
 
 
-# --- One node returns, and the other one is taken out ---
+# --- One node returns while its peer is stopped ---
 
 
-def test_a_demote_first_takes_a_returning_node_back_in(pair, gates, load):
+def test_demote_first_lets_a_returning_node_rejoin(pair, gates, load):
     """The backup comes back from standby. The primary's standby takes effect when that start has ended."""
     primary, backup = roles(pair)
     standby(pair, backup)
@@ -126,8 +126,8 @@ def test_a_demote_first_takes_a_returning_node_back_in(pair, gates, load):
     assert not pair.failures()
 
 
-def test_a_dead_backups_restart_does_not_hold_writes(pair, gates, load):
-    """Pacemaker begins to start it again before the primary has looked, and that start takes long."""
+def test_restart_of_a_dead_backup_does_not_block_writes(pair, gates, load):
+    """Pacemaker begins a slow restart of the backup before the primary's peer check has run."""
     primary, backup = roles(pair)
     gates.close(primary, "stonith_admin.in")
     gates.close(backup, "start.in")
@@ -142,7 +142,7 @@ def test_a_dead_backups_restart_does_not_hold_writes(pair, gates, load):
 
 @pytest.mark.parametrize("before", ["nothing", "a move"])
 def test_a_change_of_a_parameter_is_no_failed_action(pair, before):
-    """Pacemaker leaves out an instance whose last action was a demote."""
+    """Pacemaker skips the restart of an instance whose last action was a demote."""
     if before == "a move":
         pair.operator("pcs", "resource", "move", CLONE, "--promoted")
         pair.settle()
@@ -175,11 +175,11 @@ def test_an_unmanaged_instance_keeps_its_parameters_until_it_is_managed(pair, ga
     assert_applied(pair, value)
 
 
-# --- Deaths, and what they leave in Pacemaker ---
+# --- Crashes, and what they leave in Pacemaker ---
 
 
 def test_wait_returns_after_a_dead_primary_was_put_into_standby(pair, gates):
-    """Its monitor after the demote fails at its first run, and never runs again."""
+    """The monitor after the demote fails at its first run, and never runs again."""
     primary, _ = roles(pair)
     gates.close(primary, "stop.in")
     kill(pair, primary)
@@ -206,7 +206,7 @@ def test_a_death_that_a_monitor_has_found_is_not_reported_again(pair, gates):
 
 
 def test_a_failure_that_is_reported_just_after_a_refresh_restarts_food_once(pair):
-    """Neither in a loop, nor again at the next election, when the controller writes down what it remembers."""
+    """It must not restart in a loop, nor at the next DC election, when the controller records its history."""
     dc = coordinator(pair.lab.crm_mon()).get("name")
     node, timeline = other(pair, dc), Timeline(pair.lab)
     pid = pair.daemon(node)
@@ -227,7 +227,7 @@ def test_a_failure_that_is_reported_just_after_a_refresh_restarts_food_once(pair
 
 
 def test_a_start_lifts_a_ban_that_only_attrd_knows(pair):
-    """As a crash of the controller leaves it (controller-crash)."""
+    """A controller crash leaves such a fail count behind (see controller-crash)."""
     _, backup = roles(pair)
     name = f"fail-count-{RESOURCE}#start_0"
     count = ["attrd_updater", "-N", backup, "-n", name]

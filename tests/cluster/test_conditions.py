@@ -1,4 +1,4 @@
-"""Everyday troubles of two nodes: a constraint that was left behind, stalls, a full /run, and commands by hand."""
+"""Tests everyday problems on two nodes: a leftover constraint, stalls, a full /run, and manual commands."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def lab_of_two(tmp_path_factory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def loaded(lab_of_two):
-    """(the cluster, its load, the primary, the backup). After the test both nodes must have equal data."""
+    """Provide (cluster, load, primary, backup). After the test, both nodes must have equal data."""
     cluster = lab_of_two
     cluster.repair()
     with cluster.load() as load:
@@ -62,7 +62,7 @@ def wait_for_floors(cluster):
 
 
 def wait_for_reason(cluster, node, words):
-    """The exit reason of a failed action; or, beside a failure that food reported itself, an attribute."""
+    """Wait until crm_mon shows these words in an exit reason, or in the attribute of a self-reported failure."""
 
     def shown():
         reasons = [failure.reason for failure in cluster.failures() if failure.node == node]
@@ -123,7 +123,7 @@ def test_a_restart_does_not_change_the_configuration(loaded):
 # --- Stalls ---
 
 
-def test_both_daemons_stand_still(loaded):
+def test_neither_daemon_is_killed_if_both_stall(loaded):
     cluster, load, primary, backup = loaded
     pids, mark = daemons(cluster), cluster.mark()
     with daemon_signaller(cluster, primary) as first, daemon_signaller(cluster, backup) as second:
@@ -139,7 +139,7 @@ def test_both_daemons_stand_still(loaded):
 
 
 @pytest.mark.parametrize("role", ["primary", "backup"])
-def test_one_daemon_stands_still(loaded, role):
+def test_single_stalled_daemon_is_restarted(loaded, role):
     cluster, _, primary, backup = loaded
     node, other = (primary, backup) if role == "primary" else (backup, primary)
     pid, kept = cluster.daemon(node), cluster.daemon(other)
@@ -153,7 +153,7 @@ def test_one_daemon_stands_still(loaded, role):
     wait_for_reason(cluster, node, "stalled")
 
 
-def test_the_primary_stands_still_in_maintenance_mode(loaded):
+def test_stalled_primary_is_spared_in_maintenance_mode(loaded):
     """Pacemaker would neither promote the other node nor start food again."""
     cluster, load, primary, _ = loaded
     pids, spared = daemons(cluster), times_logged(cluster, primary, SPARED)
@@ -176,7 +176,7 @@ def test_the_primary_stands_still_in_maintenance_mode(loaded):
 
 @contextlib.contextmanager
 def run_is_full(cluster, node):
-    """A writer takes every block that becomes free, as a log that runs wild does."""
+    """Keep /run full with a writer that takes every free block, like a runaway log."""
     cluster.lab.run(node, ["mount", "-o", "remount,size=8m", "/run"])
     script = "while :; do cat /dev/zero >>/run/filler 2>/dev/null; sleep 0.05; done"
     with cluster.lab.popen(node, ["sh", "-c", script]) as filler:
@@ -233,14 +233,14 @@ def test_debug_start_leaves_a_running_primary_alone(loaded):
     assert (daemons(cluster), cluster.epoch(primary), times_logged(cluster, primary, "demote ordered")) == before
 
 
-def test_debug_demote_is_logged_as_ordered_by_hand(loaded):
+def test_debug_demote_is_logged_as_manual(loaded):
     cluster, load, primary, _ = loaded
     cluster.operator("pcs", "resource", "debug-demote", RESOURCE, "--force", node=primary)
     assert times_logged(cluster, primary, "demote ordered by hand, not by the cluster") == 1
     wait_served(cluster, load)
 
 
-def test_debug_stop_is_not_taken_for_a_kill(loaded):
+def test_debug_stop_is_not_reported_as_a_kill(loaded):
     cluster, _, _, backup = loaded
     cluster.operator("pcs", "resource", "debug-stop", RESOURCE, node=backup)
     wait_for_reason(cluster, backup, "it was stopped, but not by the cluster")

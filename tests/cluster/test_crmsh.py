@@ -16,7 +16,7 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture
 def by_crmsh(tmp_path: Path) -> Iterator[Cluster]:
-    """A cluster of its own, set up without pcs."""
+    """Provide a separate cluster that was set up without pcs."""
     with Lab("crmsh-tests", 3, install=True) as lab:
         cluster = Cluster(lab)
         cluster.directory = tmp_path

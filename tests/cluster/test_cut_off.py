@@ -31,7 +31,7 @@ def unfenced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_an_old_primary_that_nobody_fenced(unfenced: Cluster, policy: str) -> None:
+def test_unfenced_old_primary_serves_neither_writes_nor_linearizable_reads(unfenced: Cluster, policy: str) -> None:
     cluster = unfenced
     cluster.operator("pcs", "property", "set", f"no-quorum-policy={policy}")
     cluster.settle()

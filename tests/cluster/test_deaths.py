@@ -1,4 +1,4 @@
-"""food's and Pacemaker's daemons die or hang: the role moves if it must, and the node recovers by itself."""
+"""Tests that when a daemon of food or Pacemaker dies or hangs, the role moves if it must and the node recovers."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ REPORTED, REPORTED_AGAIN_S = "failure reported to Pacemaker", 12.0
 
 
 def undisturbed(cluster: Cluster, primary: str) -> tuple[str, int, int]:
-    """What stays the same while nothing happens to the primary."""
+    """Return the values that stay the same as long as the primary is undisturbed."""
     return cluster.primary(), cluster.daemon(primary), cluster.epoch(primary)
 
 
-# A killed daemon is its guardian's business. A killed guardian takes its daemon along, and has a successor.
+# The guardian reports a killed daemon. A killed guardian takes its daemon along; the crash reporter reports it.
 PARTS = {"daemon": "killed by signal 9", "guardian": "its guardian was killed"}
 
 
@@ -44,7 +44,7 @@ def test_the_primary_is_killed(settled: Cluster, part: str) -> None:
 @only_long
 @pytest.mark.parametrize("part", PARTS)
 def test_a_throttled_pacemaker_promotes_before_it_restarts_the_dead_primary(settled: Cluster, part: str) -> None:
-    """It may run the demoted node's monitor before the promote. That depends on the nodes' order: try each."""
+    """Pacemaker may run the demoted node's monitor before the promote, depending on node order, so try each node."""
     with settled.one_action_at_a_time(), settled.load() as load:
         for old in settled.hosts:
             settled.operator("foodctl", "switchover", old)
@@ -63,7 +63,7 @@ def test_a_throttled_pacemaker_promotes_before_it_restarts_the_dead_primary(sett
 
 @only_long
 @pytest.mark.parametrize(("part", "signal"), [("daemon", "KILL"), ("guardian", "KILL"), ("daemon", "STOP")])
-def test_a_backup_is_killed_or_stands_still(settled: Cluster, part: str, signal: str) -> None:
+def test_killed_or_stalled_backup_is_restarted(settled: Cluster, part: str, signal: str) -> None:
     """Pacemaker restarts it without a monitor's help, and the primary is not affected."""
     primary, backup = settled.primary(), settled.backups()[0]
     before, pid = undisturbed(settled, primary), settled.daemon(backup)
@@ -78,7 +78,7 @@ def test_a_backup_is_killed_or_stands_still(settled: Cluster, part: str, signal:
     assert_clean(load)
 
 
-def test_the_primary_stands_still(settled: Cluster) -> None:
+def test_stalled_primary_is_replaced(settled: Cluster) -> None:
     old, pid = settled.primary(), settled.daemon(settled.primary())
     with settled.load() as load:
         settled.operator("kill", "-STOP", str(pid), node=old)
@@ -92,7 +92,7 @@ def test_the_primary_stands_still(settled: Cluster) -> None:
 
 @pytest.fixture
 def often_monitored(settled: Cluster) -> Iterator[Cluster]:
-    """Monitors so often that one is always running when the primary hangs."""
+    """Monitor so often that a monitor is always running when the primary hangs."""
 
     def interval(text: str) -> None:
         words = ["op", "monitor", "role=Promoted", f"interval={text}", "timeout=20s"]
@@ -147,9 +147,11 @@ def test_pacemaker_forgets_a_failure_before_it_acts_on_it(settled: Cluster) -> N
 
 
 def back_to_health(cluster: Cluster, node: str) -> None:
-    """A controller that dies can cost more than its own restart. Pacemaker fences the node if it plans before the new
-    one has joined ("peer process is no longer available"): the node must be switched on again. Or it has sent the old
-    one an action, and waits for the answer as long as the action's timeout and cluster-delay say: 70 s."""
+    """Wait for a healthy cluster after a Pacemaker daemon died, and start the node again if it was fenced.
+
+    Pacemaker fences the node if it plans before the new controller has joined ("peer process is no longer available").
+    If it has sent the old one an action, it waits for the action's timeout plus cluster-delay: 70 s.
+    """
     what = "a healthy cluster, or a fenced node"
     cluster.wait(lambda: not cluster.lab.on(node) or cluster.healthy(), what, PACEMAKER_WAITS_S)
     if not cluster.lab.on(node):
@@ -161,7 +163,7 @@ def back_to_health(cluster: Cluster, node: str) -> None:
 
 @only_long
 @pytest.mark.parametrize("of_pacemaker", ["pacemaker-attrd", "pacemaker-controld"])
-def test_a_daemon_of_pacemakers_is_killed(settled: Cluster, of_pacemaker: str) -> None:
+def test_scores_are_restored_after_a_pacemaker_daemon_is_killed(settled: Cluster, of_pacemaker: str) -> None:
     """The scores are lost with it. food's guardian sets them again, and the role does not stay away."""
     primary, pid = settled.primary(), settled.lab.pid_of(settled.primary(), of_pacemaker)
     with settled.load() as load:

@@ -1,4 +1,4 @@
-"""deploy/demo, the README's first command."""
+"""Tests deploy/demo, the README's first command."""
 
 import json
 import subprocess
@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.cluster, only_release]
 
 
 @pytest.mark.parametrize("nodes", [3, 2])
-def test_it_plays_all_its_events_and_loses_nothing(tmp_path, nodes):
+def test_demo_plays_all_events_and_loses_nothing(tmp_path, nodes):
     report, plot = tmp_path / "demo.json", tmp_path / "demo.svg"
     options = ["--name=tests", f"--nodes={nodes}", "--watch=10", f"--report={report}", f"--plot={plot}"]
     subprocess.run([ROOT / "deploy/demo", *options], check=True)

@@ -1,4 +1,4 @@
-"""`foodctl doctor` in a cluster of two nodes: it is silent on the recipes, and its commands mend what it finds."""
+"""Tests `foodctl doctor` on two nodes: it accepts the recipes, and its commands fix what it finds."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ PATIENT_S = 180.0
 
 
 def the_finding(cluster: Cluster, expected: str, node: str = "n1") -> Finding:
-    """Beside it, food-state may tell of what follows from the fault."""
+    """Wait until `expected` is the doctor's only finding, and return it.
+
+    Health conditions from food-state are ignored, because they may follow from the same fault.
+    """
     found: list[Finding] = []
 
     def shown() -> bool:
@@ -81,7 +84,7 @@ def by_recipes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @only_long
 @pytest.mark.parametrize("name", [name for name, case in CASES.items() if case.live])
-def test_the_printed_command_mends_the_cluster(by_recipes: Cluster, name: str) -> None:
+def test_printed_command_fixes_the_cluster(by_recipes: Cluster, name: str) -> None:
     cluster, saved = by_recipes, by_recipes.operator("cibadmin", "--query", "--scope", "configuration")
     try:
         cluster.operator("sh", "-ec", CASES[name].typed)
@@ -189,7 +192,7 @@ def test_different_keys(by_recipes: Cluster) -> None:
 
 @only_long
 def test_a_secret_that_was_changed_on_all_nodes(by_recipes: Cluster) -> None:
-    """The second time, key_file is set already. Each node's command is run once."""
+    """In the second round, key_file is already set. The command printed on each node is run once."""
     cluster = by_recipes
     for node in cluster.hosts:
         primary, backup, secret = cluster.primary(), cluster.backups()[0], os.urandom(64).hex()
@@ -256,7 +259,7 @@ def test_a_certificate_near_its_end(by_recipes: Cluster, tmp_path: Path) -> None
 
 
 def change_corosync(cluster: Cluster, *command: str) -> None:
-    """Runs a command on both nodes, and boots them again: the lab has no pcsd, by which pcs would do that."""
+    """Run a command on both nodes, and reboot them. pcs would use pcsd for that, which the lab lacks."""
     for node in cluster.hosts:
         cluster.operator(*command, node=node)
     cluster.lab.shut_down(*cluster.hosts, timeout_s=PATIENT_S)
@@ -288,7 +291,7 @@ def test_the_quorum_of_two_nodes(by_recipes: Cluster, edit: str, expected: str) 
 
 @contextlib.contextmanager
 def quorum_server(lab: Lab) -> Iterator[None]:
-    """On the client's host, and without TLS, for which pcs would hand out certificates through pcsd."""
+    """Run qnetd on the client host. TLS is off, because pcs distributes its certificates through pcsd."""
     argv = ["sh", "-c", f"mkdir -p /run/corosync-qnetd; exec corosync-qnetd -f -s off -l {layout.CLIENT_ADDRESS}"]
     with lab.popen_client(argv, stderr=subprocess.DEVNULL) as server:
         try:
@@ -298,13 +301,13 @@ def quorum_server(lab: Lab) -> Iterator[None]:
 
 
 def start_quorum_device(cluster: Cluster, node: str) -> None:
-    """As its unit does."""
+    """Start corosync-qdevice as its systemd unit does."""
     cluster.operator("sh", "-c", "mkdir -p /run/corosync-qdevice; corosync-qdevice", node=node)
 
 
 @only_long
 def test_two_nodes_with_a_quorum_device(by_recipes: Cluster) -> None:
-    """Comes last, because the device stays. The doctor's command for sbd without a disk adds it."""
+    """This test comes last, because the device stays. The doctor's command for diskless sbd adds it."""
     cluster, lab = by_recipes, by_recipes.lab
     has_watchdog = ("crm_attribute", "--name=have-watchdog", "--update=true")  # as Pacemaker sets it if sbd runs
     cluster.operator(*has_watchdog)

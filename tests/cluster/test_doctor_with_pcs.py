@@ -1,5 +1,6 @@
-"""pcs makes the configurations that the doctor's quick tests read, and the doctor's commands mend them: those for
-pcs, and those for a node without it.
+"""Checks with real pcs the configurations that the doctor's unit tests read, and the commands that fix them.
+
+Both the commands for pcs and those for a node without it are covered.
 
 pcs works on a file here, so no fence agent is run for more than its metadata.
 """
@@ -44,7 +45,7 @@ class Files:
         self.after_recipes: dict[int, str] = {}
 
     def run(self, cib: str, commands: str) -> str:
-        """Returns the CIB after the commands."""
+        """Run the commands on a CIB, and return the resulting CIB."""
         path = self.directory / "cib.xml"
         path.write_text(cib)
         steps = [f"cp {path} $CIB_file", *filter(None, re.split(r"; (?!do)", commands)), f"cp $CIB_file {path}"]
@@ -77,7 +78,7 @@ def examined(cib: str, nodes: int, has_pcs: bool = True) -> list[Finding]:
 
 
 def record(name: str, cib: str) -> None:
-    """One line for each case."""
+    """Save a case's configuration in RECORDED, which has one line per case."""
     known = {case.get("name"): case for case in (ElementTree.parse(RECORDED).getroot() if RECORDED.exists() else ())}
     known[name] = ElementTree.Element("case", name=name)
     ElementTree.SubElement(known[name], "cib").extend(ElementTree.fromstring(cib).findall("configuration"))
@@ -88,7 +89,7 @@ def record(name: str, cib: str) -> None:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_the_printed_commands_mend_what_pcs_has_made(files: Files, name: str) -> None:
+def test_printed_commands_fix_configurations_made_by_pcs(files: Files, name: str) -> None:
     cib, case = files.make(name), CASES[name]
     found = examined(cib, case.nodes)
     assert ", ".join(f"{one.level} {one.name}" for one in found) == case.found
@@ -104,7 +105,7 @@ def assert_mended(files: Files, cib: str, nodes: int, has_pcs: bool) -> None:
     found = examined(cib, nodes, has_pcs)
     for _ in range(ROUNDS_MAX):
         assert has_pcs or not [one for one in found if "pcs " in one.line()]
-        # What mends the watchdog changes corosync.conf: see test_doctor.py.
+        # The fix for the watchdog changes corosync.conf: see test_doctor.py.
         left = [one for one in found if one.level != NOTE and one.name != "watchdog-only"]
         if not left:
             return
@@ -139,7 +140,7 @@ def test_the_table_of_fence_agents_agrees_with_their_metadata() -> None:
     """An agent that can turn on and off but not reboot works on a switch or a disk, not on the node."""
     cycling, fabric = set(), set()
     for path in Path("/usr/sbin").glob("fence_*"):
-        if path.name not in ("fence_ack_manual", "fence_legacy"):  # which have none
+        if path.name not in ("fence_ack_manual", "fence_legacy"):  # these have no metadata
             metadata = ElementTree.fromstring(subprocess.check_output([path, "-o", "metadata"]))
             if metadata.find(".//parameter[@name='method']/content[@default='cycle']") is not None:
                 cycling.add(path.name)

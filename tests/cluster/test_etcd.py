@@ -1,4 +1,4 @@
-"""Clients of etcd on a real cluster: every node has a gateway, which outlives failovers and is started again."""
+"""Tests etcd clients on a real cluster: every node has a gateway, which outlives failovers and is restarted."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ETCD = {"ETCDCTL_API": "3"}
 
 @pytest.fixture
 def served(settled: Cluster) -> Iterator[Cluster]:
-    """The cluster with gateways, on loopback."""
+    """Provide the cluster with a gateway on every node's loopback."""
     settled.operator("pcs", "resource", "update", RESOURCE, f"etcd_port={PORT}", "etcd_local=group")
     settled.settle()
     for node in settled.hosts:
@@ -68,7 +68,7 @@ def test_etcdctl_watches_and_writes_while_the_primarys_node_dies(served: Cluster
 
 @only_long
 def test_a_node_that_is_cut_off_sends_its_clients_elsewhere(settled: Cluster, figures) -> None:
-    """Only food's links are cut, so Pacemaker ends nothing. A busy machine needs longer leases than --release has."""
+    """Only food's links are cut, so Pacemaker stops nothing. A busy machine needs longer leases than --release uses."""
     lab, ttl_s = settled.lab, size(0, 30, 10)
     settled.operator("pcs", "resource", "update", RESOURCE, f"etcd_port={PORT}", "plaintext=insecure-no-keys")
     with contextlib.ExitStack() as stack:
@@ -148,7 +148,7 @@ def test_an_indented_authority_admits_its_clients_until_it_is_removed(settled: C
 
 
 @only_long
-def test_a_gateway_that_stands_still_is_started_again_and_disturbs_nobody(served: Cluster) -> None:
+def test_stalled_gateway_is_restarted_without_disturbing_the_daemon(served: Cluster) -> None:
     node = served.primary()
     before = served.lab.pid_of(node, GATEWAY), served.daemon(node)
     served.lab.signal(node, GATEWAY, "STOP")
@@ -160,7 +160,7 @@ def test_a_gateway_that_stands_still_is_started_again_and_disturbs_nobody(served
 
 
 @only_long
-def test_watches_and_a_mirror_go_on_while_all_nodes_restart(served: Cluster) -> None:
+def test_watches_and_a_mirror_continue_while_all_nodes_restart(served: Cluster) -> None:
     first, lab = served.hosts[0], served.lab
 
     def start(argv: list[str], **streams: Any) -> Any:

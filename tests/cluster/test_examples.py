@@ -1,4 +1,4 @@
-"""The pages' example programs go on while the primary moves, dies and loses its power: they see no error."""
+"""Tests that the pages' example programs see no error while the primary moves, dies and loses power."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_the_callers_see_no_error(settled: Cluster) -> None:
     def leads() -> bool:
         return "cron/leader" in settled.operator("foodctl", "list", "cron/")
 
-    # The end of its lease takes a revision. During the next test's load, that would look like a duplicated write.
+    # The lease's expiry takes a revision. During the next test's load, that would look like a duplicated write.
     assert leads()
     settled.wait(lambda: not leads(), "the end of the killed program's lease")
     found = numbers()

@@ -1,4 +1,4 @@
-"""food says beforehand that a failover would not work, and afterwards that Pacemaker promotes nobody."""
+"""Tests that food warns when a failover would not work, and reports when Pacemaker promotes nobody."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def wait_ready(cluster: Cluster) -> None:
 
 
 def wait_warned(cluster: Cluster, lost: list[str], why: str) -> None:
-    """The loss of just these nodes would stop writes, for a reason with these words."""
+    """Wait until exactly the nodes in `lost` have a failover blocker, with `why` in its reason."""
 
     def warned() -> bool:
         obstacles = json.loads(status(cluster, "--output", "json"))["failover"]["obstacles"]
@@ -74,7 +74,7 @@ def option(cluster: Cluster, name: str, value: str, usual: str) -> Iterator[None
 
 @contextlib.contextmanager
 def banned(cluster: Cluster, *nodes: str) -> Iterator[None]:
-    """As a move of the role leaves it behind."""
+    """Ban the nodes from the Promoted role, like the constraint that a move leaves behind."""
     try:
         for node in nodes:
             cluster.operator("crm_resource", "--ban", "--promoted", "--resource", CLONE, "--node", node)
@@ -133,7 +133,7 @@ def test_a_process_that_pacemaker_never_showed_is_a_warning_until_it_is_shown(pa
 
 
 @only_long
-def test_one_of_two_says_that_it_is_not_promoted_once_the_other_one_is_fenced(pair: Cluster) -> None:
+def test_survivor_reports_missing_promotion_once_its_peer_is_fenced(pair: Cluster) -> None:
     primary, (backup,) = pair.primary(), pair.backups()
     with pair.load() as load:
         with banned(pair, backup):
@@ -156,7 +156,7 @@ def test_one_of_two_says_that_it_is_not_promoted_once_the_other_one_is_fenced(pa
 
 
 @only_long
-def test_three_nodes_say_so_beforehand_and_afterwards_but_not_while_a_fencing_is_awaited() -> None:
+def test_three_nodes_report_a_blocked_failover_except_while_fencing_is_pending() -> None:
     with Lab("failover-ready", 3, install=True) as lab:
         cluster = Cluster(lab)
         cluster.create()

@@ -1,4 +1,4 @@
-"""Two nodes as real installations have them: fence agents that lie or report late, suspended machines, pushed files.
+"""Tests two nodes with false or late fencing reports, suspended machines, and outdated CIBs that are pushed.
 
 No false report may cost an acknowledged write, and no true one may be missed. Each test has a cluster of its own,
 because most leave Pacemaker with wrong beliefs. With FOOD_RECOMMENDED=yes, all have the recommended settings.
@@ -27,7 +27,7 @@ ONLY_A_FALSE_REPORT = re.compile(
 PACEMAKER = "^(pacemakerd|/usr/lib(exec)?/pacemaker/)"
 FOOD = "/usr/bin/python3 .*(bin/food|food.daemon)"
 EVERYTHING = f"^(corosync|pacemakerd|/usr/lib(exec)?/pacemaker/|{FOOD})"
-# With /run/fence-answer it ends with that status and touches nothing. While /run/fence-hold is there, it does not end.
+# With /run/fence-answer, the agent exits with that status and fences nothing. It blocks while /run/fence-hold exists.
 FENCE_AGENT = """#!/bin/sh
 [ $# = 0 ] || exec /run/fence_real "$@"
 given=$(cat)
@@ -63,7 +63,7 @@ def token_ms():
 
 @pytest.fixture
 def bare(tmp_path, token_ms):
-    """Two nodes whose fence agent can be made to lie, without food."""
+    """Provide two nodes without a food resource, whose fence agent can be made to report falsely."""
     with Lab(f"proof-{os.getpid()}", 2, token_ms=token_ms, install=True) as lab:
         cluster = Cluster(lab)
         cluster.directory = tmp_path
@@ -99,7 +99,7 @@ def program(cluster, node, path, text):
 
 
 def wait_ready(cluster):
-    """Until each could go on without the other. A false report is the only thing that the check may still warn of."""
+    """Wait until either node could continue alone. The check may still warn of a false fencing report."""
 
     def ready():
         done = cluster.lab.run(cluster.on()[0], ["foodctl", "check"], check=False)
@@ -109,7 +109,7 @@ def wait_ready(cluster):
 
 
 def wait_says(cluster, node, words):
-    """Asks the node itself: the other one may be frozen, or without Pacemaker."""
+    """Wait for these words in the node's state. Query the node itself: its peer may be frozen or lack Pacemaker."""
     cluster.wait(lambda: words in cluster.states(node).get(node, ""), f"{words!r} in the state of {node}")
 
 
@@ -127,7 +127,7 @@ def gone_alone(cluster):
     return sum(times_logged(cluster, node, ALONE) for node in cluster.hosts)
 
 
-# --- A machine is suspended, and its fence agent takes it for off ---
+# --- A machine is suspended, and its fence agent reports it as off ---
 
 
 def freeze(cluster, victim, survivor):
@@ -163,7 +163,7 @@ def unable_to_fence(cluster, node):
 
 
 def partition_again(cluster, load, misled):
-    """The node that got the false report loses its network, also to the fence device, and is fenced for real."""
+    """Cut the node that got the false report off from its peer and fence device, so that it is really fenced."""
     before = times_logged(cluster, misled, ALONE)
     sh(cluster, misled, "echo 1 >/run/fence-answer")
     cluster.lab.cut(misled)
@@ -175,7 +175,7 @@ def partition_again(cluster, load, misled):
 @only_long
 @each_role
 def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
-    """Its process has to restart. Afterwards nothing of that report lets the other one write alone."""
+    """The resumed process must restart. Afterwards the old report must not let the peer write alone."""
     cluster = pair
     victim, survivor = victim_and_survivor(cluster, role)
     frozen = cluster.daemon(victim)
@@ -197,7 +197,7 @@ def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
 @only_long
 @one_role_first
 def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
-    """So the report comes when food runs again. Corosync wakes last: its return may erase the report unseen."""
+    """The report arrives while food runs again. Corosync resumes last, because its return may erase the report."""
     cluster = pair
     victim, survivor = victim_and_survivor(cluster, role)
     with cluster.load() as load:
@@ -211,7 +211,8 @@ def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
         with unable_to_fence(cluster, victim):
             resume(cluster, victim)
             wait_served(cluster, load)
-            if not cluster.lab.pids_of(victim, "^pacemakerd"):  # it ends if it is back in time to hear of its fencing
+            # It exits if it is back in time to learn of its own fencing.
+            if not cluster.lab.pids_of(victim, "^pacemakerd"):
                 cluster.lab.kill(victim)
                 sh(cluster, survivor, "rm /run/fence-answer")
                 wait_served(cluster, load)
@@ -223,7 +224,7 @@ def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
 
 @pytest.mark.parametrize("role", ["backup", pytest.param("primary", marks=only_long)])
 def test_a_frozen_node_is_resumed_after_the_other_one_has_died(pair, role):
-    """It fences the other one for real, and still must not go on: it lacks what that one wrote alone."""
+    """The resumed node really fences its peer, but must not continue: it lacks what the peer wrote alone."""
     cluster, lab = pair, pair.lab
     victim, survivor = victim_and_survivor(cluster, role)
     with cluster.load() as load:
@@ -332,7 +333,7 @@ def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
         lab.signal(victim, PACEMAKER, "KILL")
         if role == "backup":
             wait_says(cluster, survivor, f"proves nothing: make sure it is off, then pcs stonith confirm {victim}")
-        else:  # Pacemaker promotes the other one, in vain
+        else:  # Pacemaker tries to promote the peer, which fails
             cluster.wait(lambda: times_logged(cluster, survivor, "(asking); its fencing proves nothing"), "the reason")
         assert_writes_wait(cluster, load)
         assert not gone_alone(cluster)
@@ -348,7 +349,7 @@ def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
 
 @only_long
 def test_both_stop_after_a_fence_agent_has_lied_to_both(pair):
-    """No rule prevents this split. But neither store overwrites the other, and the operator can save both."""
+    """No rule prevents this split brain. But neither store overwrites the other, and the operator can save both."""
     cluster, lab = pair, pair.lab
     for node in lab.nodes:
         sh(cluster, node, "echo 0 >/run/fence-answer")
@@ -380,7 +381,7 @@ def test_both_stop_after_a_fence_agent_has_lied_to_both(pair):
 @only_long
 @one_role_first
 def test_the_fenced_nodes_corosync_is_back_before_the_report(pair, role):
-    """As with sbd, whose SBD_DELAY_START holds back only Pacemaker."""
+    """This happens with sbd, whose SBD_DELAY_START delays only Pacemaker."""
     cluster, lab = pair, pair.lab
     victim, survivor = victim_and_survivor(cluster, role)
     program(cluster, victim, "/usr/local/sbin/pacemakerd", HELD_PACEMAKER)
@@ -401,7 +402,7 @@ def test_the_fenced_nodes_corosync_is_back_before_the_report(pair, role):
 
 @only_long
 @one_role_first
-def test_a_fencing_is_confirmed_in_other_capitals(pair, role):
+def test_fencing_is_confirmed_with_the_node_name_in_upper_case(pair, role):
     cluster = pair
     victim, survivor = victim_and_survivor(cluster, role)
     with cluster.load() as load:
@@ -437,7 +438,7 @@ def test_a_status_section_of_two_mebibytes_for_each_node(bare, role):
 
 @only_long
 def test_a_node_dies_while_its_food_runs_without_pacemaker(bare):
-    """With external=true. Pacemaker fences no node that has left in order, so food names the command."""
+    """With external=true. Pacemaker does not fence a node that left cleanly, so food names the command."""
     cluster, lab = bare, bare.lab
     for node in lab.nodes:
         sh(cluster, node, f"setsid food --id {RESOURCE} --external true >/dev/null 2>&1 </dev/null &")

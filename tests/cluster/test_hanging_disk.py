@@ -1,4 +1,4 @@
-"""A disk that hangs instead of failing: no signal ends the daemon that waits for it. The role moves all the same."""
+"""Tests that the role moves when a disk hangs, although no signal can terminate the daemon that waits for it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ OK, PROMOTED = 0, 8  # the agent's exit codes
 
 @pytest.fixture(params=[2, 3])
 def on_a_disk_of_its_own(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Two or three nodes. The first one has a file system that can be frozen."""
+    """Provide two or three nodes. The first has a file system that can be frozen."""
     image = tmp_path / "disk"
     image.touch()
     subprocess.run(["truncate", "--size=600M", image], check=True)
@@ -49,7 +49,7 @@ def on_a_disk_of_its_own(tmp_path: Path, request: pytest.FixtureRequest) -> Iter
 
 @contextlib.contextmanager
 def frozen(cluster: Cluster, node: str) -> Iterator[None]:
-    """The disk hangs. It is freed through a file that stays open even if the node is fenced."""
+    """Freeze the node's disk. Thaw it through a descriptor that stays open even if the node is fenced."""
     init = layout.read_pid(cluster.lab.directory / "hosts" / node / "pid")
     disk = os.open(f"/proc/{init}/root{DATA}", os.O_RDONLY)
     try:
@@ -73,7 +73,7 @@ def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluste
         cluster.operator("pcs", "property", "set", "batch-limit=1")
     mark = cluster.mark()
     with cluster.load() as load, frozen(cluster, node):
-        if busy:  # Pacemaker demotes only after a monitor that is under way, and recovers first if that one fails
+        if busy:  # Pacemaker demotes only after a running monitor, and recovers first if that one fails
             assert cluster.lab.run(node, [AGENT, "monitor"], env=MONITOR, check=False).returncode in (OK, PROMOTED)
         cluster.wait_primary_not(node)
         # Once the role has moved, food reports the failure, and Pacemaker begins to recover the node.

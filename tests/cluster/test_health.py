@@ -1,4 +1,4 @@
-"""Troubles that Pacemaker does not notice: either writes go on, or every tool says why not."""
+"""Tests problems that Pacemaker does not notice: either writes continue, or every tool reports why not."""
 
 import contextlib
 
@@ -43,7 +43,7 @@ def wait_checked(cluster, node, level, words):
 
 
 def wait_told(cluster, node, level, words):
-    """By all that operators and their monitoring ask."""
+    """Wait until check, status, the doctor, the metrics and crm_mon all show these words."""
     wait_checked(cluster, node, level, words)
     for script in "foodctl status", "foodctl doctor", f"curl -s {METRICS}/metrics | grep ^food_trouble", "crm_mon -A1":
         cluster.wait(lambda script=script: words in shell(cluster, node, script), f"{words!r} from {script}")
@@ -51,7 +51,7 @@ def wait_told(cluster, node, level, words):
 
 @contextlib.contextmanager
 def large_packets_lost(cluster, source):
-    """Of TCP only: Corosync finds a path's MTU by itself."""
+    """Drop large TCP packets from `source`. Corosync is spared, because it discovers the path MTU by itself."""
     lab = cluster.lab
     rule = f"iifname eth0 ip saddr {lab.address(source)} meta l4proto tcp meta length > 1400 drop"
     table = f"table inet mtu {{ chain arriving {{ type filter hook input priority 0; {rule}; }}; }}"
@@ -59,7 +59,7 @@ def large_packets_lost(cluster, source):
     for node in lab.nodes:
         lab.run(node, ["nft", table])
     try:
-        # Its condition fails only once it is in the log. So it takes no revision, and the load can count its own.
+        # This put's condition fails only once it is in the log, so it takes no revision that would confuse the load.
         shell(cluster, source, f"foodctl --timeout 1 put --if-revision 1 large {'x' * 6000}")
         yield
     finally:
@@ -80,7 +80,7 @@ def test_a_wrong_mtu_between_two_is_critical(two):
     assert two.primary() == primary and not two.failures()
 
 
-def test_two_of_three_go_on_without_a_primary_whose_large_packets_are_lost(settled):
+def test_two_of_three_continue_without_a_primary_whose_large_packets_are_lost(settled):
     old = settled.primary()
     with settled.load() as load, large_packets_lost(settled, old):
         settled.wait_primary_not(old)
@@ -101,7 +101,7 @@ def test_two_of_three_go_on_without_a_primary_whose_large_packets_are_lost(settl
     ],
     ids=["the secret is gone", "inodes"],
 )
-def test_a_backups_trouble_is_told_at_the_primary(two, harm, mend, words):
+def test_health_condition_of_a_backup_is_reported_at_the_primary(two, harm, mend, words):
     backup, primary = victim_and_survivor(two, "backup")
     two.operator("sh", "-c", harm, node=backup)
     try:

@@ -34,7 +34,7 @@ def test_an_impatient_operator_makes_nothing_worse(tmp_path: Path, nodes: int, r
     assert not violated, f"timelines: {tmp_path}"
 
 
-def test_a_round_is_known_from_seed_and_number_and_every_kind_occurs() -> None:
+def test_rounds_are_deterministic_and_cover_every_kind() -> None:
     rounds = [plan.plan(7, number) for number in range(200)]
     assert rounds[40] == plan.plan(7, 40) != plan.plan(8, 40)
     words = "cleanup", "refresh", "restart", "disable", "standby", "maintenance", "unmanage", "move", "ban", "delete"

@@ -30,7 +30,7 @@ def test_an_import_is_finished_after_a_failover(tmp_path):
         with lab.popen(here, ["foodctl", "restore", FILE]) as first:
             try:
                 cluster.wait(lambda: cluster.status(here).get("import", {}).get("keys"), "the import's first keys", 120)
-                first.send_signal(signal.SIGSTOP)  # or it might end before the power does
+                first.send_signal(signal.SIGSTOP)  # otherwise it might finish before the power loss
                 assert cluster.status(here)["import"]["keys"] < KEYS
                 lab.kill(old)
                 cluster.wait_primary_not(old)

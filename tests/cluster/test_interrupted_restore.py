@@ -1,4 +1,4 @@
-"""A killed restore from another machine: its grant to the shared key outlasts a failover, and ends with --give-up."""
+"""Tests that a killed remote restore's grant to the shared key outlasts a failover, and is revoked by --give-up."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ sys.exit(main(sys.argv[1:]))
 
 
 @only_long
-def test_the_shared_key_loses_the_role_root_when_a_restore_is_given_up(settled: Cluster) -> None:
+def test_shared_key_loses_the_root_role_when_a_restore_is_aborted(settled: Cluster) -> None:
     lab, node = settled.lab, settled.primary()
     endpoints = ",".join(f"{lab.address(name)}:{settled.client_port}" for name in settled.hosts)
     env = {**settled.client_env(settled.directory), "FOOD_ENDPOINTS": endpoints, "PYTHONPATH": str(ROOT)}

@@ -23,7 +23,10 @@ def ipv6_of(node: str) -> str:
 
 
 def boot_with_names(lab: Lab, totem: str, first: str) -> None:
-    """`totem`: more lines for that section. `first`: the family that the resolver names first."""
+    """Reboot the nodes with host names as ring addresses.
+
+    `totem` holds extra lines for that section. `first` is the address family that the resolver returns first.
+    """
     hosts = "".join(f"{ipv6_of(node)} ring-{node}\n{lab.address(node)} ring-{node}\n" for node in lab.nodes)
     conf = lab.run("n1", ["cat", layout.COROSYNC_CONF]).stdout.replace("totem {\n", f"totem {{\n{totem}")
     for node in lab.nodes:
@@ -57,7 +60,7 @@ def addresses_of_food(lab: Lab, node: str) -> list[str]:
     [pytest.param("  ip_version: ipv4\n", "ipv6", marks=only_release), ("", "ipv4")],
     ids=["ipv4", "default"],
 )
-def test_an_upgrade_moves_food_to_corosyncs_family_and_parts_nobody(totem: str, first: str, tmp_path: Path) -> None:
+def test_upgrade_adopts_corosyncs_ip_version_without_a_split(totem: str, first: str, tmp_path: Path) -> None:
     archive = ["git", "-c", f"safe.directory={ROOT}", "archive", RELEASE]
     subprocess.run(["tar", "-x", "-C", tmp_path], input=subprocess.check_output(archive, cwd=ROOT), check=True)
     with Lab("ip-version", 2, token_ms=3000, install=True) as lab:

@@ -25,7 +25,10 @@ def keys_of(cluster: Cluster) -> set[str]:
 
 
 def start_afresh(cluster: Cluster, parameter: str) -> None:
-    """Where an earlier test's failure was cleaned up, Pacemaker sometimes restarts food instead of reloading it."""
+    """Set a parameter while the clone is stopped, and refresh the resource's history.
+
+    After the cleanup of an earlier test's failure, Pacemaker sometimes restarts food instead of reloading it.
+    """
     cluster.operator("pcs", "resource", "disable", CLONE, "--wait")
     cluster.operator("pcs", "resource", "update", RESOURCE, parameter)
     cluster.operator("crm_resource", "--refresh", "--resource", RESOURCE)
@@ -35,7 +38,7 @@ def start_afresh(cluster: Cluster, parameter: str) -> None:
 
 @only_long
 def test_keys_change_under_load_without_a_change_of_role(settled: Cluster, figures) -> None:
-    """On a busy machine the nodes reload further apart than the usual isolation_ms."""
+    """On a busy machine, the nodes reload further apart than the default isolation_ms."""
     lab = settled.lab
     start_afresh(settled, "isolation_ms=60000")
     for node in lab.nodes:

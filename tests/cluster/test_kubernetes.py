@@ -50,7 +50,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def plane(pair: Cluster) -> Iterator[ControlPlane]:
-    """After the page's steps for food."""
+    """Provide the control plane after the page's setup steps for food."""
     with contextlib.closing(ControlPlane(pair)) as found:
         for step in steps("Set up")[:-1]:
             found.follow(step)
@@ -60,7 +60,7 @@ def plane(pair: Cluster) -> Iterator[ControlPlane]:
 
 @pytest.fixture
 def running(plane: ControlPlane) -> ControlPlane:
-    """After its steps for Kubernetes, too."""
+    """Provide the control plane with Kubernetes set up and running."""
     plane.cluster.repair()
     if not plane.apis:
         assert steps("Set up")[-1] == [("n1", "kubeadm init --config kubeadm.yaml --upload-certs")]
@@ -70,13 +70,13 @@ def running(plane: ControlPlane) -> ControlPlane:
 
 
 def namespace(plane: ControlPlane, name: str) -> str:
-    """Makes one, and returns the path of its ConfigMaps."""
+    """Create a namespace, and return the path of its ConfigMaps."""
     plane.apis["n1"].call("POST", "/api/v1/namespaces", named(name))
     return collection("configmaps", name)
 
 
 def wait_seen(plane: ControlPlane, watchers: dict[str, Watcher], path: str, prefix: str) -> None:
-    """Each watcher's picture must become equal to a fresh list from its API server, and to food's keys."""
+    """Wait until each watcher's cache equals a fresh list from its API server, and food's keys."""
     for node, watcher in watchers.items():
 
         def equal(node: str = node, watcher: Watcher = watcher) -> bool:
@@ -99,8 +99,10 @@ def watched(plane: ControlPlane, path: str) -> Iterator[dict[str, Watcher]]:
 
 @contextlib.contextmanager
 def no_watch_is_cancelled(plane: ControlPlane, watchers: dict[str, Watcher]) -> Iterator[None]:
-    """Neither these nodes' API servers nor their watchers may have to list again. A watcher's stream may end, and
-    be resumed: an API server drops a watcher that cannot keep up with a burst of events."""
+    """Assert that neither these nodes' API servers nor their watchers have to list again during the body.
+
+    A stream may end and be resumed: an API server drops a watcher that cannot keep up with a burst of events.
+    """
 
     def counts() -> dict[str, object]:
         return {node: (watcher.lists, plane.refilled_caches(node)) for node, watcher in watchers.items()}
@@ -112,7 +114,7 @@ def no_watch_is_cancelled(plane: ControlPlane, watchers: dict[str, Watcher]) -> 
 
 @contextlib.contextmanager
 def waiter_gets_its_turn(plane: ControlPlane, node: str) -> Iterator[None]:
-    """A client waits in etcd's service Lock on this node meanwhile, and is told afterwards that it holds the lock."""
+    """Let a client wait in etcd's Lock service on this node during the body. Assert that it gets the lock later."""
     holder, waiter = (plane.etcdctl(node, "lease grant 3600")["ID"] for _ in range(2))
     plane.etcdctl(node, f"put --lease={holder:x} q/{holder:x} first")
     files = "/etc/food/kubernetes"
@@ -129,7 +131,7 @@ def waiter_gets_its_turn(plane: ControlPlane, node: str) -> Iterator[None]:
 
 
 def assert_schedules(plane: ControlPlane, name: str) -> float:
-    """A new Deployment must get its Pods, and each of them a node. Returns how long that took."""
+    """Create a Deployment, and wait until its Pods are scheduled. Return how many seconds that took."""
     api, room = plane.apis[VIP], {"cpu": "2", "memory": "4Gi", "pods": "100"}
     # The node has no kubelet, so it is tainted as not ready.
     pod = {"containers": [{"name": "c", "image": "none"}], "tolerations": [{"operator": "Exists"}]}
@@ -141,7 +143,10 @@ def assert_schedules(plane: ControlPlane, name: str) -> float:
     }
 
     def scheduled() -> bool:
-        """An API server has a connection for each resource, and each finds out by itself that a node is lost."""
+        """Create what is missing, and return whether all Pods are scheduled.
+
+        Errors are retried: an API server has a connection per resource, and each detects a lost node separately.
+        """
         time.sleep(0.5)
         with contextlib.suppress(Refused, *NO_ANSWER):
             for path, one in wanted.items():
@@ -160,7 +165,7 @@ def assert_schedules(plane: ControlPlane, name: str) -> float:
 
 
 def test_kubeadm_accepts_food(plane: ControlPlane) -> None:
-    """Other checks fail, since the node has no kubelet. So kubeadm ends before it would pull images."""
+    """Other checks fail, because the node has no kubelet, so kubeadm exits before it would pull images."""
     said = plane.type("n1", "kubeadm init phase preflight --config kubeadm.yaml -v=1", check=False)
     said = said.stdout + said.stderr
     assert "validating the external etcd version" in said and "[ERROR KubeletVersion]" in said, said
@@ -249,7 +254,7 @@ def test_a_restart_of_food_cancels_no_watch(running: ControlPlane) -> None:
                 running.wait(lambda: running.apis[node].has(f"/api/v1/{resource}"), f"a list of {resource}")  # noqa: B023  # called at once
 
 
-# --- Ten events ---
+# --- Ten disruptions ---
 
 # What happens; whether to the node of the leading scheduler and controller manager; whether food's primary is there.
 EVENTS = (
@@ -267,7 +272,7 @@ EVENTS = (
 
 
 class Events:
-    """Each one returns when the cluster is whole again."""
+    """The disruptions that the control plane must survive, one method for each."""
 
     def __init__(self, plane: ControlPlane, writers: dict[str, Writer], figures):
         self._plane, self._cluster, self._writers, self._figures = plane, plane.cluster, writers, figures
@@ -298,7 +303,7 @@ class Events:
         self._plane.wait(lambda: {*lab.pids_of(node, pattern)} - {pid}, "another gateway")
 
     def standby(self, node: str) -> None:
-        """The node's API server must go on with the other node's food."""
+        """Put the node in standby. Its API server must keep working through the other node's food."""
         self._cluster.operator("pcs", "node", "standby", node)
         self._cluster.wait_alone(self._plane.other(node))
         self.wait_served()
@@ -379,7 +384,7 @@ def test_nothing_is_lost_or_restarted_in_ten_events(running: ControlPlane, figur
 
 
 def everything(plane: ControlPlane, node: str) -> dict[tuple[str, ...], object]:
-    """All objects of the kinds that nobody changes unless asked to."""
+    """Return all objects of the kinds that do not change by themselves."""
     paths = [f"/api/v1/{name}" for name in ("configmaps", "secrets", "serviceaccounts", "namespaces", "services")]
     paths += ["/apis/apps/v1/deployments", "/apis/rbac.authorization.k8s.io/v1/roles", collection("events", "kept")]
     return {
@@ -411,7 +416,7 @@ def lose_all_stores(plane: ControlPlane) -> None:
 
 
 def test_a_snapshot_brings_every_object_back_after_all_disks_are_lost(running: ControlPlane) -> None:
-    """The watchers stand for kubelets, which live through it: they must notice that the newest objects are gone."""
+    """The watchers represent kubelets, which keep running: they must notice that the newest objects are gone."""
     plane, path = running, make_objects(running)
     stop, restore, start = steps("Restore after all disks are lost")
     for made in (f"{path}/kube-root-ca.crt", collection("serviceaccounts", "kept") + "/default"):
@@ -436,7 +441,7 @@ def test_a_snapshot_brings_every_object_back_after_all_disks_are_lost(running: C
 
 
 def start_stacked_etcd(plane: ControlPlane) -> None:
-    """As kubeadm runs it, but with the etcd in PATH, which may not know the options in kubeadm's manifest."""
+    """Start etcd as kubeadm does, but from PATH. That etcd may not know the options in kubeadm's manifest."""
     peers = {node: f"http://{plane.lab.address(node)}:2380" for node in plane.nodes}
     pki, url = f"{CONFIG}/pki/etcd", "https://127.0.0.1:2379"
     for node, peer in peers.items():

@@ -1,4 +1,4 @@
-"""The lab itself, with a real cluster: its faults are as real as other tests assume, and nothing is left afterwards."""
+"""Tests the lab itself: its faults are as real as other tests assume, and it leaves nothing behind."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_a_cut_of_food_leaves_corosync_and_the_client_alone(lab: Lab) -> None:
 
 
 def test_a_power_off_is_silent(lab: Lab) -> None:
-    """The peers' connections to the node do not end, they just carry no more packets."""
+    """The peers' connections to the node are not closed; they just carry no more packets."""
     server = lab.popen("n1", ["python3", "-c", "import socket; socket.create_server(('', 9999)).accept()[0].recv(1)"])
     lab.wait(lambda: "9999" in lab.run("n1", ["ss", "-tln"]).stdout, what="the server")
     watch = (
@@ -114,7 +114,7 @@ def test_a_name_in_use_is_refused_and_the_owner_unharmed(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("sent", [signal.SIGINT, signal.SIGKILL])
-def test_nothing_remains_of_a_lab_whose_owner_ends(sent: signal.Signals) -> None:
+def test_nothing_remains_of_a_lab_whose_owner_exits(sent: signal.Signals) -> None:
     path = str(layout.PACKAGE.parent)
     argv = [sys.executable, "-c", OWNER]
     with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env={"PYTHONPATH": path}) as owner:

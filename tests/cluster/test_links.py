@@ -12,7 +12,7 @@ from support.marks import only_long, only_release
 pytestmark = pytest.mark.cluster
 
 CUT_S = 4.0  # more than twice the isolation limit of 1.5 s
-CALM_S = 5.0  # by then, a role that goes to and fro would have moved again
+CALM_S = 5.0  # by then, a flapping role would have moved again
 
 
 @pytest.mark.parametrize(

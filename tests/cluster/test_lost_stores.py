@@ -1,4 +1,4 @@
-"""The data directories of both nodes vanish: no empty cluster, and the commands in food-state bring all keys back."""
+"""Tests the loss of both data directories: no empty cluster forms, and the commands in food-state restore all keys."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NO_HISTORY = "can no longer be watched here"
 
 
 def commands(cluster: Cluster) -> list[str]:
-    """Waits until every node refuses a founding, and returns what they say is to be typed."""
+    """Wait until every node refuses to bootstrap, and return the recovery commands in food-state."""
     for node in cluster.hosts:
         cluster.wait_state(node, f"no node has data, but {node} {WAITS}")
         assert WAITS in cluster.lab.path(node, FOOD_LOG).read_text()
@@ -58,7 +58,7 @@ def test_both_data_directories_are_renamed_and_moved_back(two_nodes: Cluster) ->
         cluster.lab.run(node, ["rmdir", OLD])  # the page has named every file
 
 
-def test_one_emptied_node_is_filled_again_and_never_told_to_found(two_nodes: Cluster) -> None:
+def test_one_emptied_node_is_refilled_and_never_advised_to_bootstrap(two_nodes: Cluster) -> None:
     cluster = two_nodes
     noted(cluster)
     (backup,) = cluster.backups()
@@ -72,7 +72,7 @@ def test_one_emptied_node_is_filled_again_and_never_told_to_found(two_nodes: Clu
     assert times_logged(cluster, backup, "member bootstrap") == told
 
 
-def test_a_resource_that_is_created_again_without_its_data_is_founded_by_command(two_nodes: Cluster) -> None:
+def test_resource_recreated_without_its_data_is_bootstrapped_by_command(two_nodes: Cluster) -> None:
     cluster = two_nodes
     noted(cluster)
     cluster.operator("foodctl", "put", "lamp", "on")

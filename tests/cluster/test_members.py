@@ -37,7 +37,7 @@ def create(cluster: Cluster) -> None:
 
 
 def wait_for_members(cluster: Cluster, *nodes: str) -> None:
-    """Waits until exactly these nodes vote, one of them is primary, and the others are in sync."""
+    """Wait until exactly these nodes vote, one of them is primary, and the others are in sync."""
 
     def so() -> bool:
         states = cluster.states()
@@ -54,13 +54,13 @@ def ends(state: str) -> str:
 
 
 def state_says(cluster: Cluster, node: str, words: str) -> None:
-    """Waits until the node attribute food-state, which crm_mon -A1 shows, names the remedy."""
+    """Wait until the node attribute food-state contains these words, and print it."""
     cluster.wait(lambda: words in cluster.states().get(node, ""), f"{words!r} in the state of {node}")
     cluster.say(f"{node}: {cluster.states()[node]}")
 
 
 def without_errors(load: Load) -> None:
-    """Every write must have been acknowledged, and the verdict must be clean."""
+    """Assert that every write was acknowledged, and that the verdict is clean."""
     assert_clean(load)
     assert {write.outcome for write in load.history().writes} == {"ack"}
 
@@ -92,7 +92,7 @@ def test_a_disk_is_lost_and_replaced(settled: Cluster) -> None:
 
 @only_long
 def test_a_majority_is_lost_for_good(tmp_path: Path) -> None:
-    """The handbook's way out: quorum for the node that is left, a backup of what it has, and `member survive`."""
+    """Follow the handbook: force quorum on the remaining node, back up its store, and run `member survive`."""
     with Lab("majority-lost", 3, install=True) as lab:
         cluster = Cluster(lab)
         cluster.directory = tmp_path
@@ -149,7 +149,7 @@ def test_a_node_is_added_and_one_is_removed(growing: Cluster) -> None:
 
 
 @only_long
-def test_three_of_four_found_by_command_and_the_fourth_is_added(growing: Cluster) -> None:
+def test_three_of_four_bootstrap_by_command_and_the_fourth_is_added(growing: Cluster) -> None:
     """n4 is in Corosync's list but has never run. The first start would wait for it; the operator does not want to."""
     lab = growing.lab
     lab.list_nodes("n1", "n2", "n3", "n4")

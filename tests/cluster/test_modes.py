@@ -22,13 +22,13 @@ RESTART = "PCMK_logfacility=none setsid pacemakerd </dev/null >/dev/null 2>&1 &"
 
 
 def undisturbed(cluster: Cluster) -> tuple[object, ...]:
-    """The primary, its epoch, and every daemon's process id."""
+    """Return the primary, its epoch, and every daemon's process ID."""
     primary = cluster.primary()
     return primary, cluster.epoch(primary), [cluster.daemon(node) for node in cluster.hosts]
 
 
 def assert_sane(cluster: Cluster) -> None:
-    """crm_verify must find nothing, and crm_mon must show the primary and no failure."""
+    """Assert that crm_verify finds nothing, and that crm_mon shows the primary and no failure."""
     done = cluster.lab.run(cluster.on()[0], ["crm_verify", "--live-check", "-V"], check=False)
     assert (done.returncode, done.stdout + done.stderr) == (0, ""), done.stdout + done.stderr
     text = cluster.lab.run(cluster.on()[0], ["crm_mon", "-1"]).stdout
@@ -38,7 +38,7 @@ def assert_sane(cluster: Cluster) -> None:
 
 @pytest.fixture
 def managed(settled: Cluster) -> Iterator[Cluster]:
-    """Whatever the test did, the clone is managed again and has no ban afterwards."""
+    """Provide the cluster. After the test, make the clone managed again and remove its bans."""
     yield settled
     node = settled.on()[0]
     for argv in (

@@ -1,4 +1,4 @@
-"""food started outside Pacemaker (external=true), on three nodes. On two nodes: test_two_nodes.py."""
+"""Tests food started outside Pacemaker (external=true) on three nodes. test_two_nodes.py covers two nodes."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from support.marks import only_long
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-PARTS = {  # what crm_mon says then; food may run again before a monitor misses it
+PARTS = {  # crm_mon's possible reasons; food may run again before a monitor misses it
     "daemon": ("killed by signal 9",),
-    # A monitor comes before, while or after the successor clears up.
+    # A monitor may run before, during or after the crash reporter's cleanup.
     "guardian": ("its guardian has exited too", "no reason yet", "has exited: see its journal"),
 }
 
@@ -30,7 +30,7 @@ def daemons(cluster: Cluster) -> list[int]:
     return [cluster.daemon(node) for node in cluster.lab.nodes]
 
 
-def test_the_daemons_of_a_disabled_clone_go_on_and_are_adopted_again(systemd: Units, settled: Cluster) -> None:
+def test_daemons_of_a_disabled_clone_keep_running_and_are_adopted_again(systemd: Units, settled: Cluster) -> None:
     before = daemons(settled)
     key, value = "outside", str(time.monotonic())
     # Before the load, which checks that nobody else changes anything.
@@ -49,7 +49,7 @@ def test_the_daemons_of_a_disabled_clone_go_on_and_are_adopted_again(systemd: Un
     assert_clean(load)
 
 
-def test_a_released_backup_goes_on_replicating(systemd: Units, settled: Cluster) -> None:
+def test_released_backup_keeps_replicating(systemd: Units, settled: Cluster) -> None:
     """The primary still counts it as in sync, but Pacemaker cannot promote it."""
     backup, before = settled.backups()[0], daemons(settled)
     with settled.load() as load:
@@ -71,8 +71,10 @@ def test_a_released_backup_goes_on_replicating(systemd: Units, settled: Cluster)
 @pytest.mark.parametrize("throttled", [False, True], ids=["idle", "throttled"])
 @pytest.mark.parametrize("part", PARTS)
 def test_the_external_primary_is_killed(systemd: Units, settled: Cluster, part: str, throttled: bool) -> None:
-    """A killed guardian's successor makes way for the unit's next guardian, so nobody holds the failure back. Then a
-    throttled Pacemaker may first start food there again, and choose that node like any other that is in sync."""
+    """The role moves, unless a throttled Pacemaker first restarts food on that node and chooses it again.
+
+    That can happen because the crash reporter yields to the unit's next guardian, so nothing delays the failure.
+    """
     old, pid = settled.primary(), settled.daemon(settled.primary())
     with settled.one_action_at_a_time() if throttled else nullcontext(), settled.load() as load:
         mark = settled.mark()
@@ -123,7 +125,7 @@ def test_the_node_of_an_external_primary_loses_its_power(systemd: Units, settled
     assert_clean(load)
 
 
-def test_without_its_unit_a_start_names_it(systemd: Units, settled: Cluster) -> None:
+def test_failed_start_names_the_stopped_unit(systemd: Units, settled: Cluster) -> None:
     """The unit is stopped while the resource runs: the role moves, and the failure says what to do."""
     old = settled.primary()
     with settled.load() as load:

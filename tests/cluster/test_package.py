@@ -28,7 +28,7 @@ PROMPT = "n1# "
 
 @only_long
 def test_a_running_cluster_changes_to_the_package_to_a_newer_one_and_back(tmp_path: Path) -> None:
-    older, newer = build(tmp_path), build(tmp_path)  # the version has the second of the build
+    older, newer = build(tmp_path), build(tmp_path)  # the version contains the build time in seconds
     old, new = (package.name.split("_")[1] for package in (older, newer))
     with Lab("package-tests", 3, install=True) as lab:
         cluster = Cluster(lab)
@@ -99,14 +99,14 @@ class Reader:
         return self.cluster.lab.run(host, argv, timeout_s=COMMAND_S).stdout
 
     def here(self, text: str) -> str:
-        """The text with this cluster's primary in place of n2, which is the primary on the pages."""
+        """Swap this cluster's primary with n2, which is the primary on the pages."""
         primary = self.cluster.primary()
         names = {"n2": primary, primary: "n2"}
         return re.sub(r"\bn\d\b", lambda found: names.get(found[0], found[0]), text)
 
 
 def general(line: str) -> str:
-    """Without ids, numbers, and spaces at the end."""
+    """Normalize a line: replace IDs and numbers with 0, and strip trailing spaces."""
     return re.sub(r"\b([0-9a-f]{8,}|\d+)\b", "0", line).rstrip()
 
 
@@ -123,7 +123,7 @@ def test_the_pages_lead_from_no_food_to_the_first_write(tmp_path: Path) -> None:
 
 @only_long
 def test_after_pip_install_any_user_runs_food_dev(readable_path: Path) -> None:
-    """As food/client/README.md says. It needs no cluster, but the network."""
+    """Follow food/client/README.md. This needs no cluster, but network access."""
     source, venv, home = (readable_path / part for part in ("source", "venv", "home"))
     copy_source(source)
     subprocess.run(["/usr/bin/python3", "-m", "venv", venv], check=True)

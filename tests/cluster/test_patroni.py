@@ -1,4 +1,4 @@
-"""Patroni keeps PostgreSQL available on two nodes. food is in etcd's place, with users on, as the handbook says.
+"""Tests Patroni on two nodes with food in place of etcd and authentication enabled, as the handbook says.
 
 A transaction counts as committed once psql has said so. None of them may be missing after a failover. The release run
 does the same with a real etcd, to compare the times. A leader must also outlast the loss of the other node.
@@ -35,7 +35,7 @@ pytestmark = pytest.mark.cluster
 PAGE = ROOT / "deploy" / "handbook" / "patroni.md"
 MOVES = ROOT / "deploy" / "handbook" / "etcd.md"
 CONFIG, DATA = "/etc/patroni/config.yml", "/var/lib/postgresql"
-DISK = "/var/cache"  # the node's own, while DATA is the machine's
+DISK = "/var/cache"  # private to the node, while DATA is shared with the host
 SUPERUSER = {"PGPASSWORD": "SECRET", "PGUSER": "postgres", "PGCONNECT_TIMEOUT": "3"}
 # Debian's /usr/bin/psql is a Perl script that takes five times as long to start as the program which it calls.
 SUPERUSER["PATH"] = ":".join([*map(str, Path("/usr/lib/postgresql").glob("*/bin")), "/usr/bin", "/bin"])
@@ -55,7 +55,7 @@ INSTALL_FENCE_AGENT = """cat >/run/fence_slow; chmod 755 /run/fence_slow
 cp /usr/sbin/fence_lab /run/fence_real; mount --bind /run/fence_slow /usr/sbin/fence_lab"""
 RENEWED = "the leader with the lock"  # Patroni logs this after each renewal of the leader's lease
 UNDO = "auth disable", "user grant-role shared root", "user delete patroni", "role delete patroni", "del / --prefix"
-# Inserts every other number from $1 on, and writes down what was committed, and when. After an error it goes on.
+# Inserts every other number from $1 on, and prints each committed one with its time. It continues after an error.
 WRITER = """for ((i = $1; ; i += 2)); do
     psql -qc "INSERT INTO t VALUES ($i)" && echo $i $EPOCHREALTIME
     sleep 0.05
@@ -68,7 +68,7 @@ class Postgres:
     store = "food"
 
     def __init__(self, cluster: Cluster, timeouts: dict[str, int] = DEFAULT_TIMEOUTS):
-        """`timeouts` replace the page's, which would add half a minute to each failover of PostgreSQL."""
+        """Override the page's timeouts with `timeouts`: the page's would add half a minute to each failover."""
         self.cluster, self.lab, self.timeouts = cluster, cluster.lab, timeouts
         self.disk = f"{DISK}/postgresql-{time.time_ns()}"  # each test begins without a database
         addresses = ",".join(map(self.lab.address, cluster.hosts))
@@ -99,10 +99,10 @@ class Postgres:
             self.cluster.operator("foodctl", *words.split())
 
     def lead_store(self, node: str) -> None:
-        """Moves the store's leader to the node. The fixture has seen to it that food's primary is there."""
+        """Move the store's leader to the node. For food, the fixture has already put the primary there."""
 
     def fill_store(self) -> None:
-        """Leaves the store above its quota, which pcs sets in the running daemons."""
+        """Put the store above its quota, which pcs sets in the running daemons."""
         cluster = self.cluster
         daemons = [*map(cluster.daemon, cluster.hosts)]
         self.lab.run(cluster.primary(), ["foodctl", "put", "ballast", "-"], input="x" * 1_100_000)
@@ -127,7 +127,7 @@ class Postgres:
         self.lab.run(node, ["sh", "-c", f"mkdir -p /etc/patroni; cat >{CONFIG}"], input=text)
 
     def start(self, node: str) -> None:
-        """What systemd does at a node's start."""
+        """Start Patroni as systemd does when the node boots."""
         prepare = f"mkdir -p {self.disk} && chown postgres: {self.disk} && mount --bind {self.disk} {DATA}"
         self.lab.run(node, ["sh", "-c", f"{prepare}; install -d -o postgres /run/postgresql"])
         as_postgres = ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups"]
@@ -140,13 +140,13 @@ class Postgres:
         return self.cluster.directory / f"patroni-{node}-{Path(self.disk).name}.log"
 
     def page(self, node: str, path: str) -> Any:
-        """One of Patroni's own pages, which show the keys as its watch has told them. None without an answer."""
+        """Return the JSON of a Patroni REST endpoint, or None. It shows the keys as Patroni's watch has seen them."""
         url = f"http://{self.lab.address(node)}:8008/{path}"
         done = self.lab.run(layout.CLIENT, ["curl", "--silent", "--max-time", "3", url], check=False)
         return json.loads(done.stdout) if done.stdout.startswith("{") else None
 
     def stop(self) -> None:
-        """PostgreSQL ends with its Patroni."""
+        """Stop every Patroni, and with it PostgreSQL."""
         for process in self.processes:
             process.terminate()
         for process in self.processes:
@@ -165,7 +165,7 @@ class Postgres:
         return next((name for name, role in self.roles().items() if role == "leader, running"), "")
 
     def wait_in_sync(self) -> str:
-        """Waits for a leader and a synchronous standby. Returns the leader."""
+        """Wait for a leader and a synchronous standby. Return the leader."""
 
         def in_sync() -> bool:
             roles = sorted(self.roles().values())
@@ -179,11 +179,11 @@ class Postgres:
         return done.stdout
 
     def standbys(self) -> dict[str, str]:
-        """Whether each node that is on is a standby: t or f."""
+        """Return, for each running node, whether it is a standby: "t" or "f"."""
         return {node: self.standby(node) for node in self.cluster.on()}
 
     def standby(self, node: str) -> str:
-        """The same for one node; empty if it does not answer."""
+        """Return "t" if the node is a standby, "f" if it is not, and "" if it does not respond."""
         env = {**SUPERUSER, "PGHOST": self.lab.address(node)}
         # Without `timeout`, psql would wait for a node that loses its power just now.
         argv = ["timeout", "5", "psql", "-Atc", "SELECT pg_is_in_recovery()", "postgres"]
@@ -191,7 +191,7 @@ class Postgres:
 
     @contextmanager
     def never_two_primaries(self) -> Iterator[None]:
-        """Asks both nodes as long as the body runs."""
+        """Poll both nodes during the body, and assert that they were never both primary."""
         first, second = self.cluster.hosts
         ended, rounds, found = threading.Event(), 0, 0
 
@@ -213,7 +213,7 @@ class Postgres:
 
 
 class PostgresWithEtcd(Postgres):
-    """The same with etcd. The client's host is the third machine that it needs."""
+    """PostgreSQL under Patroni with etcd as its store. The client host runs etcd's third member."""
 
     store = "etcd"
     etcd_command: Sequence[str] = "etcd", "--data-dir", f"{DISK}/etcd"
@@ -228,7 +228,10 @@ class PostgresWithEtcd(Postgres):
         self.etcd = {host: self.start_etcd(host) for host in self.addresses}
 
         def knows_its_version() -> bool:
-            """At first etcd calls itself 3.0, and Patroni would use an API that it has no more."""
+            """Return whether etcd reports its real version.
+
+            At first it says 3.0, and Patroni would use a removed API.
+            """
             url = f"http://{layout.CLIENT_ADDRESS}:2379/version"
             found = self.lab.run(layout.CLIENT, ["curl", "--silent", url], check=False).stdout
             return bool(re.search(r'"etcdserver":"(\d+\.\d+)\..*"etcdcluster":"\1\.', found))
@@ -236,7 +239,7 @@ class PostgresWithEtcd(Postgres):
         self.cluster.wait(knows_its_version, "three members of etcd")
 
     def clean_up(self) -> None:
-        """food was not used."""
+        """Do nothing: food was not used."""
 
     def start_etcd(self, host: str) -> subprocess.Popen[Any]:
         peers = {name: f"http://{address}:2380" for name, address in self.addresses.items()}
@@ -256,10 +259,10 @@ class PostgresWithEtcd(Postgres):
         self.lab.run(layout.CLIENT, [*etcdctl, "move-leader", found[1]])
 
     def fill_store(self) -> None:
-        """A full etcd takes no lease."""
+        """Do nothing: a full etcd grants no lease."""
 
     def assert_full(self) -> None:
-        """See `fill_store`."""
+        """Do nothing: etcd's store is never filled."""
 
     def configure(self, node: str) -> None:
         super().configure(node)
@@ -278,7 +281,7 @@ class PostgresWithEtcd(Postgres):
 
 
 class Moving(PostgresWithEtcd):
-    """Begins with etcd, and follows the page about moving. The client's host is its n3.
+    """Starts with etcd, and follows the handbook's page on migration. The client host is the page's n3.
 
     The lab has no systemd, so `systemctl` is done here as Debian's units would do it.
     """
@@ -295,7 +298,8 @@ class Moving(PostgresWithEtcd):
     def prepare(self) -> None:
         self.cluster.empty_store()  # as the page begins
         for host in self.addresses:
-            for path, owner in (("/var/lib/etcd", "etcd"), ("/var/backups", "root")):  # else they are the machine's
+            # Otherwise they are shared with the host.
+            for path, owner in (("/var/lib/etcd", "etcd"), ("/var/backups", "root")):
                 own = f"{self.disk}-{host}-{owner}"
                 self.lab.run(host, ["sh", "-c", f"install -d -o {owner} {own} && mount --bind {own} {path}"])
         self.patronis: dict[str, subprocess.Popen[Any]] = {}
@@ -311,7 +315,7 @@ class Moving(PostgresWithEtcd):
         self.cluster.operator("foodctl", "del", "/service/", "--prefix")
 
     def follow(self, heading: str) -> None:
-        """Does all that a section of the page prints."""
+        """Run all commands in a section of the page."""
         section = MOVES.read_text().partition(f"## {heading}\n")[2].partition("\n## ")[0]
         hosts = {"n1": ["n1"], "db": self.cluster.hosts, "etcd": [*self.addresses]}
         variables = dict.fromkeys(self.addresses, "")
@@ -336,7 +340,7 @@ class Moving(PostgresWithEtcd):
                         self.lab.run(host, ["sh", "-ec", variables[host] + self.here(command)], timeout_s=BOOTSTRAP_S)
 
     def here(self, text: str) -> str:
-        """With the lab's names and addresses."""
+        """Replace the page's names and addresses with the lab's."""
         addresses = [*self.addresses.values()]
         text = re.sub(r"10\.0\.0\.(\d)", lambda found: addresses[int(found[1]) - 1], text)
         return text.replace("n3=", f"{layout.CLIENT}=")
@@ -484,7 +488,7 @@ def test_patroni_keeps_its_leader_through_a_failover_of_food_and_keeps_its_token
     assert postgres.wait_in_sync() == leader and postgres.page(leader, "patroni")["timeline"] == 1
     assert not re.search(r"(?i)demot|failed to update leader lock|Invalid auth token", log.read_text())
 
-    # Without its watch, Patroni shows no keys rather than old ones. It then finds the change that it was not told.
+    # Without its watch, Patroni shows no keys rather than old ones. Later it finds the change that it missed.
     cluster.operator("foodctl", "user", "revoke-role", "patroni", "patroni")
     configure(3)
     for node in cluster.hosts:
@@ -495,7 +499,7 @@ def test_patroni_keeps_its_leader_through_a_failover_of_food_and_keeps_its_token
 
 
 def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
-    """The store's leader loses its power, too. The next one gives Patroni's lease its full time again.
+    """The store's leader loses power too. Its replacement gives Patroni's lease its full TTL again.
 
     food's store is full by then.
     """
@@ -507,11 +511,11 @@ def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
     writers, judged = [], 0
 
     def commits() -> list[list[str]]:
-        """The number and the time of each."""
+        """Return the number and the time of each commit."""
         return [line.split() for line in committed.read_text().splitlines()]
 
     def pause_ms() -> int:
-        """Waits for one more commit. Returns the longest time between two since the last call."""
+        """Wait for one more commit. Return the longest time between two commits since the last call."""
         nonlocal judged
         before = len(commits())
         cluster.wait(lambda: len(commits()) > before, "a committed transaction", FAILOVER_S)
@@ -555,7 +559,7 @@ def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
 @only_long
 @pytest.mark.parametrize("postgres", [Moving], ids=["page"], indirect=True)
 def test_patroni_moves_from_etcd_to_food_and_back(postgres: Moving, figures: Any) -> None:
-    """One connection writes from the first step to the last, and ends at its first error."""
+    """One connection writes from the first step to the last, and would stop at its first error."""
     cluster, lab = postgres.cluster, postgres.lab
     leader = postgres.wait_in_sync()
     postgres.sql("CREATE TABLE t (at timestamptz)")
@@ -564,7 +568,7 @@ def test_patroni_moves_from_etcd_to_food_and_back(postgres: Moving, figures: Any
         return [lab.run(node, ["head", "-3", f"{DATA}/main/postmaster.pid"]).stdout for node in cluster.hosts]
 
     def goes_on(mark: int) -> None:
-        """Patroni is in charge again, reads and writes its new store, and has touched nothing."""
+        """Check that Patroni is in charge again, uses its new store, and has not restarted PostgreSQL."""
         edit = ["patronictl", "-c", CONFIG, "edit-config", "--force", "--set", f"mark={mark}"]
         lab.run("n2", edit, timeout_s=FAILOVER_S)
         for node in cluster.hosts:
@@ -584,7 +588,7 @@ def test_patroni_moves_from_etcd_to_food_and_back(postgres: Moving, figures: Any
     goes_on(1)
     assert cluster.operator("foodctl", "get", "/service/main/leader") == leader
     assert all(process.poll() is not None for process in postgres.etcd.values())
-    for node in cluster.hosts:  # a job of cron from etcd's time, against a gateway that its guardian has started
+    for node in cluster.hosts:  # an old etcd cron job, against a gateway that its guardian has started
         save = "ETCDCTL_API=3 etcdctl snapshot save /var/backups/cron.db && foodctl check-backup /var/backups/cron.db"
         lab.run(node, ["sh", "-c", save], timeout_s=FAILOVER_S)
     postgres.follow("From food to etcd")

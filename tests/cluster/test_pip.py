@@ -1,4 +1,4 @@
-"""A node from nothing but pip: a virtual environment outside the checkout, `food install`, and a real cluster."""
+"""Tests installing nodes with pip alone: a virtual environment outside the checkout, `food install`, and a cluster."""
 
 import shutil
 import tarfile

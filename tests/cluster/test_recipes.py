@@ -17,7 +17,7 @@ VIP_RESOURCE = "food-vip"
 
 @pytest.fixture
 def without_vip(settled: Cluster) -> Iterator[Cluster]:
-    """There is no virtual IP before and after the test."""
+    """Provide the cluster, and remove the virtual IP after the test."""
     yield settled
     node = settled.on()[0]
     settled.lab.run(node, ["pcs", "resource", "delete", VIP_RESOURCE], check=False, timeout_s=90)

@@ -1,4 +1,4 @@
-"""What operators do: move the role, standby, disable, cleanup, new parameters, and wrong ones."""
+"""Tests what operators do: move the role, standby, disable, cleanup, and valid and invalid parameter changes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NEVER_MS = "600000"  # their greatest value
 
 
 def instances(cluster: Cluster) -> dict[str, str]:
-    """(node, role) of every running instance."""
+    """Return the role of every running instance, by node."""
     tree = cluster.lab.crm_mon(cluster.on()[0])
     found = {}
     for resource in tree.iter("resource") if tree is not None else ():
@@ -115,14 +115,14 @@ def test_new_parameters_reach_every_instance(settled: Cluster) -> None:
 
 
 def same_lives(cluster: Cluster) -> tuple[str, int, list[int]]:
-    """What a reload must not change: the primary, its epoch, and every process."""
+    """Return what a reload must not change: the primary, its epoch, and every process ID."""
     primary = cluster.primary()
     pids = [pid(node) for node in cluster.lab.nodes for pid in (cluster.guardian, cluster.daemon)]
     return primary, cluster.epoch(primary), pids
 
 
 def reload(cluster: Cluster, **parameters: str) -> None:
-    """`pcs resource update`. Waits until every guardian has the new value. "" unsets the parameter."""
+    """Run `pcs resource update`, and wait until every guardian has the new values. "" unsets a parameter."""
     logs = {node: cluster.lab.path(node, FOOD_LOG) for node in cluster.lab.nodes}
     ends = {node: path.stat().st_size for node, path in logs.items()}
     cluster.operator("pcs", "resource", "update", RESOURCE, *(f"{name}={value}" for name, value in parameters.items()))
@@ -136,13 +136,13 @@ def reload(cluster: Cluster, **parameters: str) -> None:
 
 
 def monitor_if_degraded(cluster: Cluster, node: str) -> int:
-    """The monitor's status, with an agent that passes 190 and 191 on: so it shows the daemon's value of `degraded`."""
+    """Return the monitor's exit code. The agent passes 190 and 191 on, so it reveals the daemon's `degraded`."""
     env = {"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_RESKEY_degraded": "true"}
     return cluster.lab.run(node, [AGENT, "monitor"], env=env, check=False).returncode
 
 
 @only_long
-def test_a_running_instance_takes_over_what_needs_no_restart(settled: Cluster) -> None:
+def test_reloadable_parameters_take_effect_without_a_restart(settled: Cluster) -> None:
     """Each reloadable parameter takes effect, and loses it again, without a change of role, epoch or process."""
     before, backup, primary = same_lives(settled), settled.backups()[0], settled.primary()
     pid = str(settled.daemon(backup))
@@ -150,7 +150,7 @@ def test_a_running_instance_takes_over_what_needs_no_restart(settled: Cluster) -
     notify |= {"OCF_RESKEY_CRM_meta_notify_operation": "start", "OCF_RESKEY_CRM_meta_notify_start_uname": "nowhere"}
 
     def notified() -> int:
-        """Notifies the daemon on `backup`. Returns how often it has logged that, which it does at level debug."""
+        """Notify the daemon on `backup`. Return how often it has logged that, which it does at level debug."""
         settled.lab.run(backup, [AGENT, "notify"], env=notify)
         time.sleep(0.5)
         return settled.lab.path(backup, FOOD_LOG).read_text().count("notify: post-start of nowhere")
@@ -189,7 +189,7 @@ def test_a_running_instance_takes_over_what_needs_no_restart(settled: Cluster) -
 
 @pytest.fixture
 def restored(settled: Cluster) -> Any:
-    """Whatever the test did, the parameter `port` has its old value afterwards."""
+    """Provide the cluster, and reset the parameter `port` after the test."""
     yield settled
     settled.lab.run(settled.on()[0], ["pcs", "resource", "update", RESOURCE, "port=9999", "--force"])
     settled.lab.run(settled.on()[0], ["pcs", "resource", "enable", CLONE])
@@ -204,7 +204,7 @@ def test_a_wrong_parameter_gets_no_node_fenced(restored: Cluster) -> None:
     words = "port is 'abc': must be a whole number from 1 to 65533"
 
     def named() -> bool:
-        """Whether crm_mon shows the reason for every node. Pacemaker may try another promote before that."""
+        """Return whether crm_mon shows the reason for every node. Pacemaker may try another promote before that."""
         return {f.node for f in restored.failures() if words in f.reason} == set(restored.lab.nodes)
 
     boots = restored.lab.status()["nodes"]

@@ -29,7 +29,7 @@ PATTERNS = {"guardian": f"local/bin/food --id {RESOURCE}", "daemon": "food.daemo
 
 
 def runs(cluster: Cluster, node: str, part: str, count: int) -> bool:
-    """Now and then a guardian has another child for a moment."""
+    """Return whether `count` such processes run. Callers retry: a guardian may briefly have another child."""
     return len(cluster.lab.pids_of(node, PATTERNS[part])) == count
 
 
@@ -69,7 +69,7 @@ def test_a_kill_at_any_instant_of_a_move(settled: Cluster) -> None:
         )
         settled.reasons()
         for each in settled.lab.nodes:
-            for part, count in (("guardian", 2), ("daemon", 1)):  # the second guardian is the successor
+            for part, count in (("guardian", 2), ("daemon", 1)):  # the second guardian process is the crash reporter
                 settled.wait(partial(runs, settled, each, part, count), f"{count} {part} on {each}")
         assert_clean(load)
         settled.repair()

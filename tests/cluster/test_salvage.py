@@ -23,7 +23,7 @@ sys.exit(main())
 
 
 def steps() -> list[tuple[bool, str]]:
-    """Each command, and whether it is for every node."""
+    """Return (whether it runs on every node, command) for each of the page's commands."""
     text = PAGE.read_text().partition("**Rebuild the cluster without some keys**")[2].partition("\n## ")[0]
     text = text.replace("/var/tmp/", "/var/lib/food/")  # the nodes of a lab share the former
     numbered = re.split(r"\n\d\. ", text)[1:]

@@ -26,7 +26,7 @@ def raised(nodes: int, directory: Path) -> Iterator[Lab]:
 
 
 def most_may_die(cluster: Cluster) -> None:
-    """As many nodes as possible without losing the majority lose their power at once, the primary among them."""
+    """Power off the largest possible minority at once, including the primary, and check that nothing is lost."""
     size = len(cluster.hosts)
     spare = (size - 1) // 2
     with cluster.load() as load:
@@ -48,7 +48,7 @@ def most_may_die(cluster: Cluster) -> None:
 
 
 def instances(cluster: Cluster) -> list[str]:
-    """The nodes that have an instance."""
+    """Return the nodes that have an instance."""
     tree = cluster.lab.crm_mon(cluster.on()[0])
     found = tree.iter("resource") if tree is not None else ()
     return sorted(
@@ -57,7 +57,7 @@ def instances(cluster: Cluster) -> list[str]:
 
 
 def fewer_than_nodes(lab: Lab) -> Cluster:
-    """With clone-max below the number of nodes, the operator has to name the members before the first start."""
+    """Create a clone with fewer instances than nodes, bootstrap it by naming the members, and test a failover."""
     cluster = Cluster(lab, resource=FEW, client_port=FEW_PORT + 2)
     argv = ["ocf:food:food", f"port={FEW_PORT}", "promotable", f"clone-max={INSTANCES}"]
     cluster.operator("pcs", "resource", "create", FEW, *argv)
@@ -84,7 +84,7 @@ def fewer_than_nodes(lab: Lab) -> Cluster:
 
 
 def a_spare_takes_part(cluster: Cluster) -> None:
-    """A member's node is lost. Pacemaker starts an instance on another one, which votes after foodctl member add."""
+    """Put a member's node in standby, and let the spare instance replace it with `foodctl member add`."""
     gone = cluster.backups()[0]
     left = [node for node in cluster.hosts if node != gone]
     with cluster.load(nodes=left) as load:

@@ -1,4 +1,4 @@
-"""Each of the cluster's tools works, but takes seconds more, as on a machine that swaps."""
+"""Tests food with cluster CLI tools that work but take seconds longer, as on a machine that swaps."""
 
 import pytest
 from cluster.operations import CLONE, RESOURCE, WAIT_S, Cluster
@@ -9,7 +9,7 @@ from support.marks import only_long, only_release
 pytestmark = [pytest.mark.cluster, only_long]
 
 TOOLS = "crm_master crm_attribute attrd_updater crm_resource crm_mon cibadmin stonith_admin corosync-cmapctl"
-# Only for what Pacemaker has started, and not again for what a tool calls.
+# The delay applies only to processes that Pacemaker has started, and not again to what a tool calls.
 WRAPPER = """#!/bin/sh
 [ -z "$PCMK_service" ] || {{ touch /run/slowed; sleep {}; }}
 PCMK_service= exec "/usr/sbin/${{0##*/}}" "$@"

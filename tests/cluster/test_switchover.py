@@ -58,7 +58,7 @@ def test_the_role_moves_where_it_may_and_the_constraints_stay_as_they_were(settl
 
 
 @only_long
-def test_one_that_is_killed_leaves_no_constraint(settled):
+def test_killed_switchover_leaves_no_constraint(settled):
     before, target = constraints(settled), settled.backups()[0]
     exists = "cibadmin --query --scope constraints | grep -q switchover"
     script = f"setsid foodctl switchover {target} >/dev/null & until {exists}; do kill -0 $!; done; kill -KILL -$!"

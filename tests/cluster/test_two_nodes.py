@@ -1,4 +1,4 @@
-"""Two nodes with fencing: either one goes on alone once the other one has ended for certain, and never before.
+"""Tests two nodes with fencing: either continues alone once its peer has provably terminated, and never before.
 
 Every test begins and ends with both nodes in sync. The random form is `tests/cluster/soak --nodes 2`.
 """
@@ -64,14 +64,14 @@ def loaded(two_nodes: Cluster) -> Iterator[tuple[Cluster, Load]]:
 
 
 def maintenance_mode(cluster: Cluster, value: str, node: str | None = None) -> None:
-    """Not with pcs, which takes seconds to start on a busy machine."""
+    """Set maintenance-mode with crm_attribute, because pcs takes seconds to start on a busy machine."""
     cluster.operator("crm_attribute", "--type=crm_config", "--name=maintenance-mode", f"--update={value}", node=node)
 
 
 # --- One node dies ---
 
 
-def test_either_node_goes_on_alone(loaded: tuple[Cluster, Load]) -> None:
+def test_either_node_continues_alone(loaded: tuple[Cluster, Load]) -> None:
     """Each in turn loses its power, and becomes a member again by itself once it is back."""
     cluster, load = loaded
     for role in ("primary", "backup"):
@@ -90,7 +90,7 @@ def test_either_node_goes_on_alone(loaded: tuple[Cluster, Load]) -> None:
 @only_long
 @pytest.mark.parametrize("role", ["primary", "backup"])
 @pytest.mark.parametrize("how", ["standby", "shutdown", "kill", "kill the guardian"])
-def test_a_node_goes_in_order_or_its_daemon_dies(loaded: tuple[Cluster, Load], role: str, how: str) -> None:
+def test_writes_survive_a_clean_stop_or_a_kill(loaded: tuple[Cluster, Load], role: str, how: str) -> None:
     cluster, load = loaded
     victim, left = victim_and_survivor(cluster, role)
     if how.startswith("kill"):
@@ -105,7 +105,7 @@ def test_a_node_goes_in_order_or_its_daemon_dies(loaded: tuple[Cluster, Load], r
     else:
         cluster.operator("pcs", "node", "standby", victim)
         cluster.wait_alone(left)
-        # The survivor's food starts again, and leads with its list of one: the other one's was stopped in order.
+        # The survivor's food restarts, and leads as the sole voter, because its peer was stopped cleanly.
         cluster.operator("kill", "-KILL", str(cluster.daemon(left)), node=left)
         wait_served(cluster, load)
         cluster.operator("pcs", "node", "unstandby", victim)
@@ -131,7 +131,7 @@ def test_the_primary_is_alone_until_the_backups_killed_daemon_is_back(loaded: tu
 
 @only_long
 def test_the_backups_node_is_restarted_in_maintenance_mode(loaded: tuple[Cluster, Load]) -> None:
-    """Pacemaker neither fences it nor starts anything there. But it looks for food on the node, and finds none."""
+    """Pacemaker neither fences the node nor starts anything there. But it probes for food, and finds none."""
     cluster, load = loaded
     backup, primary = victim_and_survivor(cluster, "backup")
     maintenance_mode(cluster, "true")
@@ -146,12 +146,12 @@ def test_the_backups_node_is_restarted_in_maintenance_mode(loaded: tuple[Cluster
         maintenance_mode(cluster, "false")
 
 
-# --- The proof of the other one's end comes late, or never ---
+# --- The proof of the peer's termination comes late, or never ---
 
 
 @contextlib.contextmanager
 def without_proof(cluster: Cluster, node: str) -> Iterator[None]:
-    """Food on this node cannot read the fencing history, so every look at Pacemaker fails."""
+    """Make the fencing history unreadable on this node, so that every peer check fails."""
     tool = "/usr/sbin/stonith_admin"
     cluster.lab.run(node, ["mount", "--bind", "/bin/false", tool])
     try:
@@ -161,7 +161,7 @@ def without_proof(cluster: Cluster, node: str) -> Iterator[None]:
 
 
 @only_long
-def test_the_proof_comes_seconds_after_the_promote_order(loaded: tuple[Cluster, Load]) -> None:
+def test_proof_arrives_seconds_after_the_promote_action_begins(loaded: tuple[Cluster, Load]) -> None:
     """The promote waits for it, and does not fail."""
     cluster, load = loaded
     primary, backup = victim_and_survivor(cluster, "primary")
@@ -176,7 +176,7 @@ def test_the_proof_comes_seconds_after_the_promote_order(loaded: tuple[Cluster, 
 
 
 def compacted_up_to(cluster: Cluster, node: str, scratch: Path) -> int:
-    """The last entry that the node's log has dropped. The daemon locks its database, so this reads a copy."""
+    """Return the last index compacted out of the node's log. Read a copy: the daemon locks its database."""
     for name in ("food.db", "food.db-wal"):
         shutil.copy(cluster.lab.path(node, f"{DATA}/{name}"), scratch)
     with contextlib.closing(sqlite3.connect(scratch / "food.db")) as database:
@@ -187,7 +187,7 @@ def compacted_up_to(cluster: Cluster, node: str, scratch: Path) -> int:
 
 @only_long
 def test_the_log_is_compacted_past_the_backups_last_answer(two_nodes: Cluster, tmp_path: Path) -> None:
-    """Writes that wait for the proof push every committed entry out of the log. The primary still goes on alone."""
+    """Writes that wait for the proof push every committed entry out of the log. The primary still continues alone."""
     cluster = two_nodes
     cluster.settle()
     backup, primary = victim_and_survivor(cluster, "backup")
@@ -222,10 +222,10 @@ def test_the_backup_is_back_at_once_with_an_empty_store(loaded: tuple[Cluster, L
 
 
 @only_long
-def test_a_question_of_the_former_primary_arrives_late(loaded: tuple[Cluster, Load]) -> None:
-    """The backup has proof of the primary's end, and then a question of the next process there, but no answer yet.
+def test_late_poll_from_the_former_primary_does_not_let_the_backup_lead(loaded: tuple[Cluster, Load]) -> None:
+    """The backup has proof of the primary's termination, and then a poll from the next process there, but no reply.
 
-    A late question of the former process must not make it forget the next one, and go on alone.
+    A late poll from the former process must not make it forget the new one and continue alone.
     """
     cluster, load = loaded
     primary, backup = victim_and_survivor(cluster, "primary")
@@ -280,7 +280,10 @@ def test_fencing_is_disabled(loaded: tuple[Cluster, Load], role: str) -> None:
     victim, left = victim_and_survivor(cluster, role)
 
     def says_why() -> bool:
-        """If Pacemaker promotes a backup before its score is gone, the promote fails, and food starts again."""
+        """Return whether the state or an exit reason names the cause.
+
+        If Pacemaker promotes a backup before its score is gone, the promote fails, and food restarts.
+        """
         exit_reasons = cluster.reasons() if role == "primary" else []
         return any("fencing is disabled" in said for said in (cluster.states().get(left, ""), *exit_reasons))
 
@@ -301,7 +304,7 @@ def test_fencing_is_disabled(loaded: tuple[Cluster, Load], role: str) -> None:
 
 @only_long
 def test_either_link_fails(two_nodes: Cluster) -> None:
-    """Corosync goes on over the other one, so nobody is fenced. food has to change over, and its clients on a node."""
+    """Corosync uses the other link, so nobody is fenced. food and its local clients have to switch links."""
     cluster = two_nodes
     cluster.settle()
     backup, pids = cluster.backups()[0], [cluster.daemon(node) for node in cluster.hosts]
@@ -330,7 +333,7 @@ def test_only_foods_links_are_cut(loaded: tuple[Cluster, Load]) -> None:
 
 @contextlib.contextmanager
 def pacemaker_stopped(cluster: Cluster, node: str) -> Iterator[None]:
-    """In maintenance mode, in which food goes on without it. Links that are cut meanwhile are healed at the end."""
+    """Stop Pacemaker on a node in maintenance mode, so that food keeps running. Heal cut links on exit."""
     maintenance_mode(cluster, "true")
     try:
         cluster.lab.signal(node, "^pacemakerd", "TERM")
@@ -360,7 +363,7 @@ def store_attribute(node: str) -> list[str]:
 
 
 def names_a_process(cluster: Cluster, node: str) -> bool:
-    """Whether the other node's Pacemaker shows which process of food runs on this one."""
+    """Return whether the peer's Pacemaker shows which food process runs on this node."""
     done = cluster.lab.run(other(cluster, node), [*store_attribute(node), "--query"], check=False)
     assert done.returncode in (0, NO_SUCH_OBJECT), done.stderr
     return ", start " in done.stdout
@@ -390,7 +393,7 @@ def test_pacemaker_is_stopped_under_a_running_food(loaded: tuple[Cluster, Load],
 
 
 def boot_beside_a_primary_that_was_fenced(cluster: Cluster) -> tuple[str, str]:
-    """Returns the node that has booted and the primary, as soon as Pacemaker begins to start food on the former.
+    """Fence both nodes in turn. Return (booted node, primary) once Pacemaker begins to start food on the former.
 
     Its fencing history is empty until the primary's controller sends it, five seconds after the node has joined.
     """
@@ -412,7 +415,9 @@ def knows_of_fencing(cluster: Cluster, node: str, fenced: str) -> bool:
 
 
 def an_old_fencing_arrives_late(cluster: Cluster, load: Load) -> bool:
-    """So late that it could seem to have ended the primary, which still runs. Pacemaker even orders a promote.
+    """Deliver an old fencing record so late that it seems to concern the running primary.
+
+    Pacemaker even requests a promote.
 
     The primary's controller is suspended until the node is in sync, so that it has seen the primary's process first.
     """
@@ -433,7 +438,10 @@ def an_old_fencing_arrives_late(cluster: Cluster, load: Load) -> bool:
 
 
 def pacemaker_stops_on_the_primary(cluster: Cluster, load: Load) -> bool:
-    """So soon that the other node's fencing history is still empty. Food's links are cut once that one is a member."""
+    """Stop Pacemaker on the primary while the peer's fencing history is empty.
+
+    Cut food's links once the peer is in sync.
+    """
     booted, primary = boot_beside_a_primary_that_was_fenced(cluster)
     with pacemaker_stopped(cluster, primary):
         # On a busy machine the history comes first. No other node is left to send it again.
@@ -449,7 +457,7 @@ def pacemaker_stops_on_the_primary(cluster: Cluster, load: Load) -> bool:
 @only_long
 @pytest.mark.parametrize("schedule", [an_old_fencing_arrives_late, pacemaker_stops_on_the_primary])
 def test_a_node_has_just_booted(loaded: tuple[Cluster, Load], schedule: Callable[[Cluster, Load], bool]) -> None:
-    """A schedule returns whether it came before the fencing history. On a slow machine it may need another try."""
+    """A schedule returns whether it ran before the fencing history arrived. A slow machine may need another try."""
     cluster, load = loaded
     for _ in range(TRIES):
         in_time = schedule(cluster, load)
@@ -477,7 +485,7 @@ def test_food_was_started_by_hand(loaded: tuple[Cluster, Load]) -> None:
         cluster.wait_alone(primary)
         cluster.operator("pcs", "resource", "unmanage", CLONE)
         cluster.lab.run(backup, [AGENT, "start"], env=BY_HAND)
-        cluster.wait_state(primary, "2 of 2 in sync")  # until then it is rightly alone
+        cluster.wait_state(primary, "2 of 2 in sync")  # until then it is correct to run alone
         cluster.wait_state(backup, "in sync")
         cluster.lab.cut(backup, links="food")
         cluster.wait_state(backup, f"{primary} is silent")
@@ -558,7 +566,7 @@ def test_the_primary_wins_the_fence_race(loaded: tuple[Cluster, Load]) -> None:
         if found.nodes == 2
     ],
 )
-def test_the_same_again_and_again(two_nodes: Cluster, kind: str) -> None:
+def test_repeated_two_node_faults_lose_nothing(two_nodes: Cluster, kind: str) -> None:
     """Afterwards both nodes are in sync by themselves. Long: tests/cluster/soak --nodes 2 --only KIND --rounds N"""
     report = Soak(two_nodes, SEED, [kind]).run(rounds=ROUNDS)
     print(text(report))
@@ -566,8 +574,8 @@ def test_the_same_again_and_again(two_nodes: Cluster, kind: str) -> None:
 
 
 @only_long
-def test_the_stale_one_returns_first(loaded: tuple[Cluster, Load]) -> None:
-    """It waits and says for whom, and shows its old data only to those who ask for it."""
+def test_stale_node_that_returns_first_waits_for_its_peer(loaded: tuple[Cluster, Load]) -> None:
+    """The stale node names the peer that it waits for, and serves its old data only with --stale."""
     cluster, load = loaded
     survivor = cluster.primary()
     stale = other(cluster, survivor)
@@ -586,7 +594,7 @@ def test_the_stale_one_returns_first(loaded: tuple[Cluster, Load]) -> None:
 
 @only_long
 def test_both_are_shut_down_and_the_former_primary_returns_first(loaded: tuple[Cluster, Load]) -> None:
-    """It went first, so it lacks what the other one wrote alone. It waits and says for whom."""
+    """It stopped first, so it lacks what its peer wrote alone. It waits, and names that peer."""
     cluster, load = loaded
     first, last = victim_and_survivor(cluster, "primary")
     cluster.lab.shut_down(first)
@@ -600,8 +608,8 @@ def test_both_are_shut_down_and_the_former_primary_returns_first(loaded: tuple[C
 
 
 @only_long
-def test_both_are_shot_in_a_partition(loaded: tuple[Cluster, Load]) -> None:
-    """Neither one wrote alone. But the one that returns first cannot know that, so it waits for the other one."""
+def test_both_nodes_lose_power_during_a_partition(loaded: tuple[Cluster, Load]) -> None:
+    """Neither wrote alone. But the node that returns first cannot know that, so it waits for its peer."""
     cluster, load = loaded
     primary, backup = victim_and_survivor(cluster, "primary")
     for node in cluster.hosts:  # Neither one wins the race. The mount ends with the node's power.
@@ -619,7 +627,7 @@ def test_both_are_shot_in_a_partition(loaded: tuple[Cluster, Load]) -> None:
 
 
 def holds_for_unclean(cluster: Cluster, node: str, lost: str) -> bool:
-    """Whether Pacemaker on `node` wants to fence the other one."""
+    """Return whether Pacemaker on `node` considers `lost` unclean, and so wants to fence it."""
     return lost in named(cluster.lab.crm_mon(node), unclean="true")
 
 
@@ -629,10 +637,10 @@ def holds_for_unclean(cluster: Cluster, node: str, lost: str) -> bool:
     [(0, False), pytest.param(1.5, False, marks=only_release), (5, False), (5, True)],
     ids=["0 s", "1.5 s", "5 s", "5 s, links cut"],
 )
-def test_the_survivor_dies_just_after_the_other_food_began(
+def test_survivor_dies_just_after_food_starts_on_its_peer(
     loaded: tuple[Cluster, Load], delay_s: float, cut: bool
 ) -> None:
-    """The returning node goes on with every write if it was taken in by then. Else it waits and says for whom.
+    """The returning node continues with every write if it has rejoined by then. Otherwise it waits for its peer.
 
     Five seconds usually suffice for that, but not with food's links cut.
     """
@@ -656,7 +664,7 @@ def test_the_survivor_dies_just_after_the_other_food_began(
     cluster.lab.wait_fenced(survivor)
     time.sleep(WAITS_S)  # until then the state may be one of before the death
     alone, waits = f"ALONE ({survivor} fenced)", f"no answer from {survivor}, which may have written alone"
-    # A member that had not seen the survivor's process in Pacemaker yet cannot prove its end.
+    # A member that had not yet seen the survivor's process in Pacemaker cannot prove its termination.
     outcomes = [alone, waits, f"writes wait: {survivor} is silent"] if taken_in else [waits]
     cluster.wait(lambda: any(one in cluster.states().get(returning, "") for one in outcomes), f"one of {outcomes}")
     state = cluster.states()[returning]
@@ -670,7 +678,7 @@ def test_the_survivor_dies_just_after_the_other_food_began(
 
 @only_long
 @pytest.mark.parametrize("what", ["daemon", "pacemaker", "power", "disk"])
-def test_the_one_that_is_alone_fails(loaded: tuple[Cluster, Load], what: str) -> None:
+def test_node_fails_while_it_runs_alone(loaded: tuple[Cluster, Load], what: str) -> None:
     cluster, load = loaded
     survivor = cluster.primary()
     away = other(cluster, survivor)
@@ -689,16 +697,16 @@ def test_the_one_that_is_alone_fails(loaded: tuple[Cluster, Load], what: str) ->
         cluster.lab.kill(survivor)
         faults.start_without_quorum(survivor)
         cluster.wait_alone(survivor)
-    else:  # The other one's new disk is taken in without a command.
+    else:  # The peer's new store rejoins without a command.
         shutil.rmtree(cluster.lab.path(away, DATA))
     wait_served(cluster, load)
 
 
-# --- A member command beside a cut link ---
+# --- Member commands while a link is cut ---
 
 
 def remove(cluster: Cluster, node: str, away: str) -> str:
-    """What a removal says that must not succeed."""
+    """Run a member removal that must fail, and return its output."""
     done = cluster.lab.run(node, ["foodctl", "--timeout", "3", "member", "remove", away], check=False)
     assert done.returncode, done.stdout
     return done.stdout + done.stderr
@@ -706,9 +714,9 @@ def remove(cluster: Cluster, node: str, away: str) -> str:
 
 @only_long
 def test_a_member_is_removed_while_it_is_cut_off(loaded: tuple[Cluster, Load]) -> None:
-    """The removal waits for it. When the primary then dies, the other one goes on with every acknowledged write.
+    """The removal blocks. When the primary then dies, the backup continues with every acknowledged write.
 
-    The backup is Pacemaker's coordinator, which would fence nobody while a promote on its own node is under way.
+    The backup is Pacemaker's coordinator, which would fence nobody while a promote on its own node is pending.
     """
     cluster, load = loaded
     dc = coordinator(cluster.lab.crm_mon(cluster.primary()))
@@ -721,7 +729,7 @@ def test_a_member_is_removed_while_it_is_cut_off(loaded: tuple[Cluster, Load]) -
     cluster.lab.cut(primary, links="food")
     text = remove(cluster, primary, backup)
     cluster.say(text)
-    # On a slow machine the primary misses the other one before the command arrives, and refuses it.
+    # On a slow machine, the primary notices the silent peer before the command arrives, and refuses it.
     texts = "still may, or never will; run the same command again", f"{backup} is silent, not known to be down"
     assert any(one in text for one in texts), text
     assert_writes_wait(cluster, load, f"writes wait: {backup} is silent")

@@ -1,6 +1,6 @@
-"""Two members and a third node that does not vote: changes of the member list beside cut links and deaths.
+"""Tests membership changes during cut links and crashes, with two members and a third node that does not vote.
 
-Either of the two may go on alone after the other one's end. So a change needs both, even if it has a majority without.
+Either member may continue alone once its peer has terminated. So a change needs both, even with a majority otherwise.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def three_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def scene(three_nodes: Cluster) -> Iterator[Scene]:
-    """After the test all three nodes become members, and must have equal data."""
+    """Provide two voters and a learner under load. Afterwards all three become members, and must have equal data."""
     cluster, faults = three_nodes, Faults(three_nodes)
     faults.operator_helps = False
     cluster.repair()
@@ -59,7 +59,7 @@ def scene(three_nodes: Cluster) -> Iterator[Scene]:
 
 
 def voters(cluster: Cluster, node: str) -> set[str]:
-    """The members in the newest list that this node has."""
+    """Return the voters in this node's newest membership."""
     return {member["node"] for member in cluster.status(node)["members"] if member["voting"]}
 
 
@@ -68,7 +68,7 @@ def pending(cluster: Cluster, node: str) -> bool:
 
 
 def begin_change(scene: Scene, op: str, *cut_off: str) -> None:
-    """Cuts these nodes off. Before the primary misses them, it is asked to add the learner or remove the backup."""
+    """Cut these nodes off and, before the primary notices, ask it to add the learner or remove the backup."""
     cluster, load, primary, backup, learner = scene
     node = learner if op == "add" else backup
     number, store = cluster.status(primary)["self"]["member_list"], cluster.status(node)["self"]["store"]
@@ -80,8 +80,8 @@ def begin_change(scene: Scene, op: str, *cut_off: str) -> None:
 
 
 @pytest.mark.parametrize("learner_has_it", [True, False], ids=["the learner has the list", "only the primary has it"])
-def test_the_primary_dies_while_it_adds_a_member_beside_a_cut_link(scene: Scene, learner_has_it: bool) -> None:
-    """The backup goes on alone, and dies, too. The other two are a majority of the new list, but must not lead."""
+def test_primary_dies_while_it_adds_a_member_with_a_link_cut(scene: Scene, learner_has_it: bool) -> None:
+    """The backup continues alone and dies too. The others are a majority of the new membership, but must not lead."""
     cluster, load, primary, backup, learner = scene
     begin_change(scene, "add", *([backup] if learner_has_it else [backup, learner]))
     assert (learner in voters(cluster, learner)) == learner_has_it
@@ -100,8 +100,8 @@ def test_the_primary_dies_while_it_adds_a_member_beside_a_cut_link(scene: Scene,
 
 
 @pytest.mark.parametrize("op", ["add", "remove"])
-def test_the_primary_restarts_during_a_change_beside_a_cut_link(scene: Scene, op: str) -> None:
-    """The backup goes on alone, with every acknowledged write. The restarted daemon has the new list, and waits."""
+def test_primary_restarts_during_a_membership_change_with_a_link_cut(scene: Scene, op: str) -> None:
+    """The backup continues alone with every acknowledged write. The restarted daemon has the change, and waits."""
     cluster, load, primary, backup, _ = scene
     begin_change(scene, op, backup)
     pid, led = cluster.daemon(primary), times_logged(cluster, primary, LEADS)
@@ -114,7 +114,7 @@ def test_the_primary_restarts_during_a_change_beside_a_cut_link(scene: Scene, op
 
 
 @pytest.mark.parametrize("op", ["add", "remove"])
-def test_a_change_under_way_is_committed_once_the_backup_is_fenced(scene: Scene, op: str) -> None:
+def test_pending_change_is_committed_once_the_backup_is_fenced(scene: Scene, op: str) -> None:
     cluster, load, primary, backup, learner = scene
     begin_change(scene, op, backup)
     cluster.lab.kill(backup)

@@ -33,7 +33,7 @@ def by_package(tree, directory):
 
 
 def by_pip(tree, directory):
-    """Upgrades the environment, if there is one. All nodes share it."""
+    """Install or upgrade the shared virtual environment. Return the command that installs a node from it."""
     venv = wheel.environment(wheel.SYSTEM_PYTHON, directory / "venv", "--upgrade", f"{tree}[etcd]")
     return [f"{venv}/bin/food", "install"]
 
@@ -43,7 +43,7 @@ def by_script(tree, _):
 
 
 class EtcdClients:
-    """Count at one node after the other, by gRPC and by JSON."""
+    """Clients that increment a counter through each node's gateway in turn, by gRPC and by JSON."""
 
     def __init__(self, cluster):
         self.cluster, self.count, self.watches = cluster, 0, {}
@@ -100,7 +100,7 @@ class EtcdClients:
 
     @contextlib.contextmanager
     def sparing(self, node):
-        """For the time in which its gateway restarts."""
+        """Send no requests to the node during the body, in which its gateway restarts."""
         with self._asking:
             self._spared.add(node)
         yield
@@ -178,7 +178,7 @@ def test_no_request_fails(readable_path, release, old_way, new_way):
         primary, (first_call, untouched) = cluster.primary(), cluster.backups()
         clients.without_grpc.add(first_call)
         daemons, gateways = processes(r"food\.daemon"), processes(GATEWAY)
-        files_move = (old_way, new_way) == (by_script, by_package)  # the package then ends the gateway
+        files_move = (old_way, new_way) == (by_script, by_package)  # the package then terminates the gateway
         with cluster.load("--shared", writers=2, readers=1) as load, clients.counting(watched_at=(primary, untouched)):
             command = new_way(wheel.copy_source(directory / "new"), directory)
             for node in lab.nodes:

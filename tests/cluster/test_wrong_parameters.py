@@ -1,4 +1,4 @@
-"""Mistakes that Pacemaker accepts in silence: food-state says what is wrong, and the cluster survives a power loss."""
+"""Tests mistakes that Pacemaker silently accepts: food-state names them, and the cluster survives a power loss."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_what_is_wrong_on_all_nodes_survives_their_power_loss(settled: Cluster) 
 
 
 @only_long
-def test_a_clone_that_is_not_promotable_is_mended_by_the_command_in_food_state(settled: Cluster) -> None:
+def test_command_in_food_state_fixes_a_clone_that_is_not_promotable(settled: Cluster) -> None:
     plain = Cluster(settled.lab, resource=PLAIN, client_port=PLAIN_PORT + 2)
     plain.operator("pcs", "resource", "create", PLAIN, "ocf:food:food", f"port={PLAIN_PORT}", "clone")
     try:

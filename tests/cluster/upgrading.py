@@ -1,4 +1,4 @@
-"""The steps of the handbook's page on upgrades, typed as it shows them."""
+"""Runs the steps of the handbook's page on upgrades, exactly as it shows them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ INSTALL_S = 300.0
 
 
 def upgrade_command(beginning: str, name: str = "", to: object = "") -> list[str]:
-    """The command that begins so on the page, with `to` in place of the page's `name`."""
+    """Return the page's command that starts with `beginning`, with `name` replaced by `to`."""
     page = (ROOT / "deploy/handbook/upgrading.md").read_text()
     found = re.search(f"`({re.escape(beginning)}[^`]*)`", page)
     assert found, f"the handbook has no {beginning}"

@@ -40,7 +40,7 @@ def cluster(
 
 @pytest.fixture
 def figure(request: pytest.FixtureRequest) -> Callable[[str, float, str], None]:
-    """Times are reported, not judged: they depend on the emulator."""
+    """Provide a function that reports a time. Times are not judged, because they depend on the emulator."""
     return lambda what, value, unit="s": FIGURES.append(f"{request.node.name}: {what}: {value:.1f} {unit}")
 
 

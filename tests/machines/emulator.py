@@ -1,4 +1,4 @@
-"""One emulated machine: its power, its journal and its shell."""
+"""Controls one emulated machine: its power, its journal and its shell."""
 
 from __future__ import annotations
 
@@ -25,13 +25,15 @@ KERNEL_OPTIONS = "console=ttyS0 quiet nokaslr norandmaps mitigations=off cryptom
 
 
 class Line(NamedTuple):
-    at: float  # the monotonic clock outside
+    at: float  # the host's monotonic clock
     node: str
     text: str
 
 
 class Machine:
-    """`enter` is the command line that runs a program in the machines' network, and ends it with this process.
+    """One QEMU machine.
+
+    `enter` is the command prefix that runs a program in the machines' network, and terminates it with this process.
 
     Every line of the journal and of the kernel goes to `lines` and to NODE.log, and so do the emulator's events.
     """
@@ -47,7 +49,7 @@ class Machine:
         self._runs = True
 
     def launch(self, root_disk: Path, file_system: str, memory_mib: int, shared_disk: Path) -> None:
-        """A reset loses the machine's page cache, and nothing that it has handed to a disk."""
+        """Create the disks and start QEMU. A reset loses the page cache, but nothing that was written to a disk."""
         stem, number = self._stem, self._number
         image.run("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", root_disk, f"{stem}.root")
         image.run("truncate", f"--size={STORE_SIZE}", f"{stem}.store")
@@ -93,7 +95,7 @@ class Machine:
             Path(f"{self._stem}.{disk}").unlink()
 
     def order(self, *commands: str) -> Any:
-        """Commands of QEMU's monitor. Returns the last one's result."""
+        """Send commands to QEMU's monitor, and return the last one's result."""
         for command in commands:
             self._monitor.sendall(json.dumps({"execute": command}).encode())
             answer = self._answers.get(timeout=HANG_TIMEOUT_S)
@@ -103,7 +105,7 @@ class Machine:
 
     @property
     def answers(self) -> bool:
-        """Whether `shell` would work now. One login serves all commands: a new one costs the machine a second."""
+        """Return whether `shell` would work now. All commands share one login, because a new one takes a second."""
         with self._login_lock:
             if self._runs and self._listens and (self._login is None or self._login.poll() is not None):
                 options = "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "KexAlgorithms=curve25519-sha256"
@@ -112,7 +114,7 @@ class Machine:
             return self._runs and self._listens and Path(f"{self._stem}.ssh").exists()
 
     def shell(self, argv: Sequence[str]) -> list[str]:
-        """The command line that runs `argv` there. It fails at once while the machine does not answer."""
+        """Return the command line that runs `argv` on the machine. It fails at once if the machine is unreachable."""
         return [*self._ssh("ProxyCommand=false"), self._account, shlex.join(argv)]
 
     @property
@@ -124,7 +126,7 @@ class Machine:
         return ["ssh", "-F/dev/null", *(f"-o{option}" for option in options)]
 
     def _log_out(self) -> None:
-        """A dead machine closes no connection, so commands would hang."""
+        """Close the ssh connection. A dead machine does not close it, so commands would hang."""
         with self._login_lock:
             self._listens = False
             if self._login:

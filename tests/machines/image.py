@@ -1,4 +1,4 @@
-"""The machines' kernel and root disk: Debian 13 from its packages, with food's own. Built outside the emulator; cached.
+"""Builds and caches the machines' kernel and root disk outside the emulator: Debian 13 with food's package.
 
 Remove CACHE to get Debian's newer packages.
 """
@@ -44,7 +44,7 @@ def inside(root: Path, *argv: str) -> str:
 
 
 def cached(kind: str, sources: Iterable[bytes], build: Callable[[Path], None]) -> Path:
-    """The directory that `build` fills. It takes the place of those of its kind that had other sources."""
+    """Return the cache directory for these sources, calling `build` if it is missing. Remove outdated ones."""
     found = CACHE / f"{kind}.{hashlib.sha256(b'-'.join(sources)).hexdigest()[:12]}"
     if not found.exists():
         print(f"machines: building {found}", flush=True)
@@ -62,7 +62,7 @@ def contents(*paths: str) -> list[bytes]:
 
 
 def debian() -> Path:
-    """Has `root`, a tree without food and without a kernel, and `kernel`, the files of that package."""
+    """Return a directory with `root`, a tree without food or a kernel, and `kernel`, the unpacked kernel package."""
     wanted = (*SYSTEM, *CLUSTER, *HARDENING, *packages.FOOD)
 
     def build(directory: Path) -> None:
@@ -83,7 +83,7 @@ def debian() -> Path:
 
 
 def boot_files() -> Path:
-    """Has `vmlinuz`, `initrd`, and `key` for ssh."""
+    """Return a directory with `vmlinuz`, `initrd`, and the ssh key `key`."""
     base = debian()
 
     def build(directory: Path) -> None:
@@ -104,7 +104,7 @@ def boot_files() -> Path:
 
 
 def package(commit: str = "") -> Path:
-    """food's package, of this checkout or of a commit."""
+    """Return food's Debian package, built from this checkout or from a commit."""
 
     def build(directory: Path) -> None:
         if not commit:
@@ -119,7 +119,7 @@ def package(commit: str = "") -> Path:
 
 
 def root_disk(commit: str = "") -> Path:
-    """With that package installed, and no cluster set up."""
+    """Return a root disk image with food's package installed, and no cluster set up."""
     base, key, deb = debian(), (boot_files() / "key.pub").read_text(), package(commit)
 
     def build(directory: Path) -> None:
@@ -145,7 +145,7 @@ def root_disk(commit: str = "") -> Path:
 
 
 def shorten_the_boot(root: Path) -> None:
-    """Every program that starts costs seconds. The cluster's services are enabled when it is set up."""
+    """Disable unneeded services, each of which costs seconds. The cluster's are enabled when it is set up."""
     for top in ("etc/systemd/system", "usr/lib/systemd/system"):
         for target in ("sysinit", "sockets", "timers", "getty", "multi-user"):
             for wanted in (root / top / f"{target}.target.wants").glob("*"):

@@ -11,7 +11,10 @@ VALUE = "written alone"
 
 
 def outlive(cluster: Machines, paused: str, other: str) -> float:
-    """The other one writes alone and dies. The paused one is resumed, and fences it. Returns when it was resumed."""
+    """Pause a node, let its peer write alone and die, then resume the node and wait until it fences the peer.
+
+    Return the time at which it was resumed.
+    """
     room, began = cluster.lab, time.monotonic()
     cluster.operator("foodctl", "put", "pause", "before")
     room.machines[paused].order("stop")

@@ -1,4 +1,4 @@
-"""What all cases on machines do: write while something happens, and judge the writes and the journals afterwards."""
+"""Shared steps of the tests on machines: write during an event, then check the writes and the journals."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ class Machines(Cluster):
         self.directory = room.directory
 
     def roles(self) -> tuple[str, str]:
-        """The primary, and the other server."""
+        """Return the primary and the other server."""
         primary = self.primary()
         return primary, "n2" if primary == "n1" else "n1"
 
     def node_as(self, role: str) -> tuple[str, str]:
-        """The server that is `primary` or `backup`, and the other one."""
+        """Return the server with this role, "primary" or "backup", and its peer."""
         primary, backup = self.roles()
         return (primary, backup) if role == "primary" else (backup, primary)
 
     @contextlib.contextmanager
     def writing(self, *options: str, writers: int = 2, rate: int = 2) -> Iterator[Load]:
-        """Afterwards the cluster must become whole by itself, take writes, and have all that it acknowledged."""
+        """Run a load during the body. Then check that the cluster recovers, accepts writes and has lost none."""
         with self.load("--timeout=900", *options, writers=writers, readers=1, rate=rate) as load:
             yield load
             self.wait_whole()
@@ -46,12 +46,12 @@ class Machines(Cluster):
         assert_clean(load)
 
     def wait_written(self, load: Load, since: float) -> float:
-        """Returns when the first write was acknowledged that had begun by then or later."""
+        """Wait for an acknowledged write that began after `since`. Return the first acknowledgement time after it."""
         self.wait(lambda: load.acknowledged(since), "an acknowledged write")
         return min(write.end for write in load.history().writes if write.outcome == "ack" and write.end > since)
 
     def wait_whole(self) -> None:
-        """Also until either node could be lost: the next case may do that at once."""
+        """Wait until all nodes are in sync and ready for a failover, which the next test may cause at once."""
         self.lab.wait_booted(*self.hosts)
         self.wait(lambda: len(self.on()) == len(self.hosts) and self.healthy(), "all in sync")
         self.wait(lambda: not self.lab.run("n1", ["foodctl", "check"], check=False).returncode, "a silent check")
@@ -60,7 +60,7 @@ class Machines(Cluster):
         self.wait_whole()
 
     def assert_doctor_silent(self, node: str) -> None:
-        """On one node only, since it takes half a minute here."""
+        """Assert that the doctor reports nothing. It runs on one node only, because it takes half a minute here."""
         done = self.lab.run(node, ["foodctl", "doctor", "--timeout=60"], check=False, timeout_s=DOCTOR_S)
         said = done.stdout + done.stderr
         assert (done.returncode, said) == (0, ""), said

@@ -13,14 +13,14 @@ from machines.vm_lab import VmLab
 
 RELEASE = "5bac40c"
 SHARED_DISK = "/dev/vdc"
-# Corosync's default is 3 s and sbd's 5 s. An emulator that shares its processor can stand still for that long.
+# Corosync's default is 3 s and sbd's 5 s. An emulator that shares its processor can stall for that long.
 TOKEN_MS, WATCHDOG_S = 5_000, 15
-# Three emulators share two processors, and a daemon may wait for its turn longer than the default of 1.5 s.
+# Three emulators share two processors, so a daemon may wait for the CPU longer than the default of 1.5 s.
 CROWDED = "isolation_ms=10000 watchdog_ms=30000"
 
 
 def start_cluster(room: VmLab, *services: str) -> None:
-    """`pcs cluster setup` would hand these files out through pcsd, which takes minutes to start here."""
+    """Set up and start the cluster. Copy the files directly, because pcsd takes minutes to start here."""
     conf, nodes = "/etc/corosync/corosync.conf", [f"{node} addr={room.address(node)}" for node in room.nodes]
     setup = f"pcs cluster setup machines {' '.join(nodes)} totem token={TOKEN_MS} --corosync_conf {conf} --overwrite"
     text, key = room.sh("n1", f"{setup} >&2; cat {conf}"), os.urandom(128).hex()

@@ -18,10 +18,10 @@ SUM = "awk '{sum += $1} END {print sum}'"
 
 
 def shut_down(cluster, verb, *nodes):
-    """Returns when the last one has gone."""
+    """Run `systemctl VERB` on the nodes. Return the time at which the last one has powered off or reset."""
     began = time.monotonic()
     for node in nodes:
-        cluster.lab.run(node, ["systemctl", verb], check=False)  # ssh may end first
+        cluster.lab.run(node, ["systemctl", verb], check=False)  # the ssh connection may close first
     return max(cluster.lab.wait_for_journal(GONE, began, node).at for node in nodes)
 
 
@@ -49,7 +49,7 @@ def test_one_is_shut_down(cluster, figure, verb, role):
     with cluster.writing() as load:
         began = time.monotonic()
         gone = shut_down(cluster, verb, node)
-        if role == "primary":  # Pacemaker lets a node go once it is stopped there, and promotes meanwhile
+        if role == "primary":  # Pacemaker lets a node leave once food is stopped there, and promotes meanwhile
             assert cluster.lab.wait_for_journal("role: primary -> backup", began, node).at < gone
             leads = cluster.lab.wait_for_journal("role: candidate -> primary", began, other).at
             figure("the other one leads before it has gone", gone - leads)
@@ -69,7 +69,7 @@ def test_both_reboot(cluster):
 
 
 def test_both_are_switched_off_and_only_one_starts(cluster):
-    """By the steps of two-nodes.md for a node that cannot be started."""
+    """Follow the steps of two-nodes.md for a node that cannot be started."""
     last, first = cluster.roles()
     with cluster.writing() as load:
         cluster.wait_written(load, shut_down(cluster, "poweroff", first))
@@ -120,7 +120,7 @@ def test_a_paused_machine_does_not_serve_without_the_others_writes(cluster, role
 
 @pytest.mark.parametrize("victim", ["daemon", "corosync"])
 def test_the_oom_killer_strikes_on_the_primary(cluster, victim):
-    """It takes the largest process. With a small store, that is Corosync."""
+    """The OOM killer takes the largest process. With a small store, that is Corosync."""
     primary, _ = cluster.roles()
     pid = cluster.daemon(primary) if victim == "daemon" else cluster.lab.pid_of(primary, "^/usr/sbin/corosync")
     with cluster.writing():
@@ -149,7 +149,7 @@ def test_a_disk_fills_up(cluster, node):
 
 
 def test_the_store_turns_read_only(cluster):
-    """As ext4 does at an error. The other node goes on, and a reboot mends the file system."""
+    """ext4 remounts read-only after an error. The peer continues alone, and a reboot repairs the file system."""
     with cluster.writing() as load:
         began = time.monotonic()
         cluster.lab.sh("n1", f"mount -o remount,errors=remount-ro {STORE}; echo 1 >/sys/fs/ext4/vdb/trigger_fs_error")
@@ -180,7 +180,7 @@ def tool_s(cluster, node):
 
 def test_a_processor_under_full_load_runs_the_tools_too(cluster, figure):
     primary, _ = cluster.roles()
-    # Else the tools that this test starts would have a share of their own, which the guardian's do not have.
+    # Otherwise the tools that this test starts would get their own CPU share, which the guardian's do not.
     cluster.lab.sh(primary, "echo 0 >/proc/sys/kernel/sched_autogroup_enabled")
     idle_s = tool_s(cluster, primary)
     with cluster.writing(writers=32, rate=0) as load:
@@ -195,7 +195,7 @@ def test_a_processor_under_full_load_runs_the_tools_too(cluster, figure):
     assert cluster.primary() == primary
 
 
-def test_a_daemon_that_waits_for_its_peer_is_calm(cluster, figure):
+def test_daemon_that_waits_for_its_peer_uses_little_cpu(cluster, figure):
     def share(node):
         times = f"cut -d' ' -f1 /proc/uptime; cat /proc/{cluster.daemon(node)}/task/*/schedstat | {SUM}"
         began, used, ended, later = map(float, cluster.lab.sh(node, f"{times}; sleep 10; {times}").split())

@@ -1,4 +1,4 @@
-"""The case of the paused machine has teeth: the last release, which did not read the hardware clock, loses a write."""
+"""Shows that the paused-machine test can fail: a release that did not read the hardware clock loses a write."""
 
 import functools
 

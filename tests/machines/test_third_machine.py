@@ -12,7 +12,7 @@ MISSED = 100  # writes
 RATE_S = 10
 
 
-def test_a_third_that_stands_still_holds_up_no_write(cluster, figure):
+def test_stalled_third_node_delays_no_write(cluster, figure):
     def rate():
         began = time.monotonic()
         time.sleep(RATE_S)

@@ -101,7 +101,7 @@ class VmLab(Lab):
                 self.machines[node].order(command)
 
     def partition(self, *nodes: str, isolated: str = "on") -> None:
-        """These nodes lose sight of each other. They still reach the clients and the hypervisor."""
+        """Cut the links between these nodes. They still reach the clients and the hypervisor."""
         for node in nodes:
             image.run(*self._enter, "bridge", "link", "set", "dev", node, "isolated", isolated)
 
@@ -111,7 +111,7 @@ class VmLab(Lab):
     # --- Waiting ---
 
     def wait(self, predicate: Callable[[], object], timeout_s: float = 120.0, what: str = "the condition") -> None:
-        """Rests between its looks: a call of crm_mon takes the machine's only processor for most of a second."""
+        """Wait for a condition, sleeping between polls: crm_mon takes the machine's only CPU for most of a second."""
 
         def look() -> bool:
             began = time.monotonic()

@@ -1,9 +1,9 @@
-"""An impatient operator: everyday commands at random moments, also just after a daemon or guardian was killed.
+"""Simulates an impatient operator: everyday commands at random moments, also just after a process was killed.
 
 plan.py         what a round consists of, from the seed and its number alone
-rounds.py       types it on a real cluster
+rounds.py       runs it on a real cluster
 oracle.py       what must hold meanwhile and afterwards
-timeline.py     the logs of a round, in one order
+timeline.py     the logs of a round, merged by time
 
 Every other round stages an outage instead:
 

@@ -1,4 +1,4 @@
-"""The machines during an outage: their power, disks and names. This is the truth that food's diagnosis is judged by."""
+"""Tracks the machines' power, disks and names during an outage: the ground truth for food's diagnosis."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def configure_fencing(lab: Lab) -> None:
 
 
 class Machines:
-    """Nodes are given by the lab's names, which a rename does not change."""
+    """The state of all machines. Nodes are identified by their lab names, which a rename does not change."""
 
     def __init__(self, lab: Lab, timeline: Timeline) -> None:
         self.lab, self.timeline = lab, timeline

@@ -1,6 +1,6 @@
-"""What must hold while an operator types, and after the commands are undone. Each method raises Violated.
+"""Checks the invariants of a round, during and after the operator's commands. Each check raises Violated.
 
-Limits only end the wait for what does not come, and allow for a busy machine (`eventually`).
+Timeouts only detect a hang, and allow for a busy machine (`eventually`).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ NO_MAJORITY = r"Result of promote operation for \S+ on (\w+): .*isolated: no ans
 
 
 class Violated(Exception):
-    """`kind` names the rule."""
+    """An invariant was violated. `kind` names it."""
 
     def __init__(self, kind: str, text: str) -> None:
         super().__init__(f"{kind}: {text}")
@@ -34,7 +34,10 @@ class Violated(Exception):
 
 
 class Oracle:
-    """For one round. Without a load, the resource is ocf:pacemaker:Stateful, which has no writes and no check."""
+    """The checks for one round.
+
+    Without a load, the resource is ocf:pacemaker:Stateful, which has no writes and no `foodctl check`.
+    """
 
     def __init__(self, cluster: Cluster, load: Load | None, timeline: Timeline) -> None:
         self.cluster, self.lab, self.load, self.timeline = cluster, cluster.lab, load, timeline
@@ -67,14 +70,14 @@ class Oracle:
         self.wait("silent", "a write, or CRITICAL with a cause", told, TOLD_WITHIN_S)
 
     def writes_go_on(self) -> None:
-        """By themselves: nobody helps."""
+        """Wait until writes resume without an operator's help."""
         self.writes_go_on_or_check_says_why()
         since = time.monotonic()
         if load := self.load:
             self.wait("stopped", "an acknowledged write", lambda: load.acknowledged(since))
 
     def all_are_back(self) -> None:
-        """With the parameter that was set last."""
+        """Wait until one node is primary and all are in sync, running with the latest parameter value."""
 
         def back() -> bool:
             if self.load is None:
@@ -111,7 +114,10 @@ class Oracle:
             raise Violated("failed", f"{failed}; {self.cluster.failures()}")
 
     def wait_returns(self) -> None:
-        """Only Pacemaker 2.1.7 to 3.0.1 would wait for what is pending, so that is looked up, too."""
+        """Check that `crm_resource --wait` returns.
+
+        Only Pacemaker 2.1.7 to 3.0.1 waits for pending actions, so check those separately.
+        """
         self.wait("wait", "the end of what is pending", lambda: not self.cluster.pending())
         argv = ["crm_resource", "--wait", f"--timeout={WAIT_S:.0f}"]
         if self.lab.run(self.cluster.on()[0], argv, check=False, timeout_s=2 * WAIT_S).returncode:
@@ -125,7 +131,7 @@ class Oracle:
             self.wait("unready", "Failover: ready", ready)
 
     def controller_crashed(self) -> bool:
-        """Pacemaker's own fault, which tests/cluster/controller-crash shows without food."""
+        """Return whether Pacemaker's controller crashed. tests/cluster/controller-crash shows that without food."""
         return bool(self.timeline.found(CRASHED))
 
 

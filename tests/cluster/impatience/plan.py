@@ -1,4 +1,4 @@
-"""What a round consists of. Pure: the seed and the round's number decide everything.
+"""Plans a round of everyday commands. Pure: the seed and the round's number decide everything.
 
 A round undoes each of its commands, but never ends with a cleanup that is meant to help. In commands, {P} is the node
 that is primary when the round begins, and {B} a backup.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from typing import NamedTuple
 
-# Steps that are no command of a shell:
+# Steps that are not shell commands:
 SHUT_DOWN, BOOT, CREATE = "shut down", "boot", "create"
 LOOK = "look"  # the operator waits until Pacemaker is idle, and asks `foodctl check` if writes wait
 
@@ -50,14 +50,14 @@ TWICE, INTERRUPTED, UNDONE_AT_ONCE, LOOKED_AT, FAULTY, LOSES_A_NODE = 0.2, 0.12,
 
 
 class Step(NamedTuple):
-    pause_s: float  # before it
+    pause_s: float  # before the command
     command: str
     interrupt_s: float = 0.0  # Ctrl-C after this time, if any
 
 
 class Fault(NamedTuple):
     step: int
-    ahead_s: float  # so long before that step's command; below 0, after it has begun
+    ahead_s: float  # seconds before that step's command; if negative, after it has begun
     node: str
     part: str
 
@@ -87,7 +87,8 @@ def plan(seed: int, number: int) -> Round:
             continue
         for command in commands:
             if undo:
-                command = command.removesuffix(WAIT)  # it may wait for what an earlier command forbids
+                # Otherwise it might wait for something that an earlier command prevents.
+                command = command.removesuffix(WAIT)
             typed = command.startswith(("pcs", "crm"))
             interrupt_s = round(dice.uniform(0.3, 4), 2) if typed and dice.random() < INTERRUPTED else 0.0
             steps += [Step(_pause_s(dice), command, interrupt_s)] * (1 + (typed and dice.random() < TWICE))
@@ -104,7 +105,7 @@ def plan(seed: int, number: int) -> Round:
 
 
 def _commands(kind: str, dice: random.Random) -> tuple[str, ...]:
-    """What is typed, and last what undoes it."""
+    """Return the commands of one kind. The last item undoes them, or is empty."""
     node, value, wait = dice.choice(["{P}", "{B}"]), dice.randrange(100, 200), dice.choice(["", "", WAIT])
     whole_cluster = "pcs property set maintenance-mode=true", "pcs property set maintenance-mode=false"
     rolling = f"pcs node standby {{B}}{WAIT}", f"pcs node unstandby {{B}}{WAIT}", "pcs node standby {P}"

@@ -1,4 +1,4 @@
-"""Plays rounds on a real cluster, and brings it back after one that went wrong."""
+"""Plays rounds on a real cluster, and recovers the cluster between them."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Outcome(NamedTuple):
 def operator(
     name: str, nodes: int, directory: Path, *, stateful: bool = False, tell: Callable[[str], object] = print
 ) -> Iterator[ImpatientOperator]:
-    """With a cluster of its own. Histories and timelines go to `directory`."""
+    """Start a cluster, and yield an operator for it. Histories and timelines go to `directory`."""
     with Lab(name, nodes, token_ms=TOKEN_MS, install=not stateful, tell=lambda _: None) as lab:
         cluster = Cluster(lab, tell=lambda _: None)
         cluster.directory = directory
@@ -96,7 +96,7 @@ class ImpatientOperator:
                     self._play(played, oracle)
             except LabError as error:
                 if not isinstance(played, Outage):
-                    oracle.nobody_is_fenced()  # most often it was a command on such a node
+                    oracle.nobody_is_fenced()  # the usual cause is a command on a fenced node
                 raise Violated("lab", str(error)) from None
         except Violated as error:
             violated = error
@@ -159,9 +159,12 @@ class ImpatientOperator:
             self._type(on[number % len(on)], step, oracle.timeline)
 
     def _type(self, node: str, step: plan.Step, timeline: Timeline) -> None:
-        """A command may fail, for example because an earlier one has deleted the resource. It must not hang."""
+        """Run a step's command on a node.
+
+        It may fail, for example because an earlier one has deleted the resource, but it must not hang.
+        """
         command = self._create if step.command == plan.CREATE else step.command
-        if self.stateful:  # the same file under another name, and a parameter that can be reloaded
+        if self.stateful:  # Stateful's equivalents: another spelling of its state file, and a reloadable parameter
             command = re.sub(rf"{plan.HARD}=(\d+)", lambda found: f"state={_state_file(int(found[1]))}", command)
             command = command.replace(plan.SOFT, "notify_delay")
         if step.interrupt_s:
@@ -195,7 +198,7 @@ class ImpatientOperator:
         oracle.all_are_back()
 
     def _recover(self) -> None:
-        """To a healthy cluster without failures. This may help, as no round does."""
+        """Restore a healthy cluster without failed actions. Unlike a round, this may run a cleanup to help."""
         oracle = Oracle(self.cluster, None, Timeline(self.lab))
         if off := [node for node in self.lab.nodes if not self.lab.on(node)]:
             if len(off) == 1:

@@ -1,4 +1,4 @@
-"""What Pacemaker and food have logged on all nodes since a mark, and what the operator did, in one order."""
+"""Merges the logs of Pacemaker and food on all nodes with the operator's actions, in chronological order."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FOOD_LINE = re.compile(r"(\S+) food\[\d+\] (.*)")
 
 
 class Timeline:
-    """Begins when it is made."""
+    """The events since this object was created."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
@@ -40,7 +40,7 @@ class Timeline:
             return file.read().decode(errors="replace").splitlines()
 
     def found(self, pattern: str) -> set[str]:
-        """The pattern's group, wherever Pacemaker has logged it."""
+        """Return the matches of the pattern's groups in all nodes' Pacemaker logs."""
         return {one for node in self._lab.nodes for one in re.findall(pattern, "\n".join(self.lines(node)))}
 
     def __str__(self) -> str:

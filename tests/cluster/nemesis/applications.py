@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Applications beside the load of a soak: one watches every key, and a few take turns with a lock.
+"""Applications that run beside a soak's load: one watches every key, and a few compete for a lock.
 
     tests/cluster/nemesis/applications.py ENDPOINTS FILE
 
-Whoever has the lock writes its token to one key with `only_if=term`, and goes on until a write is refused. FILE tells,
-one JSON array a line, what they were told. SIGTERM ends them. `judge` then compares the file with the load's history.
+The lock holder repeatedly writes its token to one key with `only_if=term`. FILE records what the applications observe,
+one JSON array per line. SIGTERM stops them. `judge` then compares the file with the load's history.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from food import Compacted, FoodError, aio
 
 CONTENDERS = 4
 TTL_S = 3.0
-WRITES, PAUSE_S = 20, 0.05  # under one term
+WRITES, PAUSE_S = 20, 0.05  # per lock term
 LAST_S = 60.0  # for the watch to reach the last event
 LOCK, FENCED, END = "applications/lock", "applications/fenced", "applications/end"
 SHOWN_MAX = 10
@@ -37,10 +37,10 @@ Changes = dict[str, str | None]  # value by key, None if it was deleted
 
 @dataclass
 class Told:
-    """What the applications were told. `wrong`: events missing, repeated, out of order or torn."""
+    """Statistics of what the applications observed. `wrong` counts missing, repeated, reordered or torn events."""
 
     events: int = 0
-    began_anew: int = 0  # because changes were gone: they count as neither missing nor told
+    began_anew: int = 0  # watch restarts after a compaction; the skipped changes do not count as missing
     wrong: int = 0
     terms: int = 0  # holders of the lock
     fell: int = 0  # writes with a smaller token than an earlier one
@@ -57,7 +57,10 @@ class Told:
 
 
 def judge(rows: Iterable[list[Any]], acknowledged: Iterable[tuple[int, Changes]]) -> Told:
-    """`acknowledged`: what the load changed, and at which revision. It never writes a value twice to one key."""
+    """Check the applications' records against the load's acknowledged changes.
+
+    `acknowledged` holds (revision, changes). The load never writes the same value twice to one key.
+    """
     told, changes, at = Told(), dict[int, Changes](), 0
     spans: list[list[int]] = []  # nothing between the two revisions may be missing
     tokens: dict[int, int] = {}  # by revision
@@ -124,7 +127,7 @@ class Applications:
             try:
                 if gone:
                     begin = (await food.changes()).revision
-                    if begin <= after:  # this node knows less than the one before
+                    if begin <= after:  # this node lags behind the previous one
                         await asyncio.sleep(PAUSE_S)
                         continue
                     after, gone = begin, False

@@ -1,7 +1,7 @@
-"""How each kind of fault is caused and ended. A fault that is not possible at the moment raises LabError.
+"""Injects and ends each kind of fault. A fault that is not possible at the moment raises LabError.
 
 `Faults` has a generator for each of plan.KINDS: it causes the fault, yields while it lasts, and ends it. Commands that
-an operator has to undo (standby, a ban) are noted in `owed` before they run, until the opposite command has succeeded.
+an operator has to undo (standby, a ban) are kept in `_owed` before they run, until the opposite command has succeeded.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ AGENT_WITHIN_S = 8.0  # after the beginning of a move: its last action has begun
 AGENT_RUNS_MS = 60.0
 PACEMAKER_ENDS_S = 60.0
 RECOVER_S = 150.0
-ALONE_S_MAX = 3.0  # one of two nodes writes alone for so long
+ALONE_S_MAX = 3.0  # how long one of two nodes writes alone
 TROUBLE_S = 6.0  # by then, most faults have ended by themselves
 CLEANUP_EVERY_S = 15.0  # a failed start bans a node until a cleanup
-STUCK_S = 40.0  # a node that has been on but not online for so long is switched off and on, as an operator would do
+STUCK_S = 40.0  # a node that is on but not online for this long is power-cycled, as an operator would do
 CLEANED_UP, OFF_AND_ON = "cleaned up", "stayed offline: switched off and on"
 PACEMAKER = "pacemaker(d|-based|-fenced|-execd|-attrd|-schedulerd|-controld)( |$)"
 PACEMAKER_START = "PCMK_logfacility=none setsid pacemakerd </dev/null >/dev/null 2>&1 &"
 LIE = "5000"  # higher than a primary's score
 DISK, FILLER, RESERVED_PART = "/var/lib/food", "/var/lib/food/filler", 8
 AS_DAEMON = ("setpriv", "--reuid=food", "--regid=food", "--clear-groups")  # root may lack CAP_SYS_RESOURCE
-FILE_BYTES = "1"  # the greatest length of the daemon's files: every write to its store fails
+FILE_BYTES = "1"  # file size limit for the daemon: every write to its store fails
 
 Fault = Iterator[None]
 Begin = Callable[[str, random.Random], Fault]
@@ -61,7 +61,7 @@ class Faults:
         self._offline_since: dict[str, float] = {}
 
     def begin(self, fault: plan.Fault) -> Fault:
-        """Causes the fault. `next` on the returned generator ends it. LabError: it was not possible."""
+        """Inject a fault, and return a generator whose next step ends it. Raise LabError if that is not possible."""
         dice = fault.dice()
         node = self._victim(fault.victim, dice)
         self.notes.append(f"{fault.words} on {node}")
@@ -88,7 +88,7 @@ class Faults:
         yield
 
     def score(self, node: str, dice: random.Random) -> Fault:
-        """Pacemaker gets a wrong score, so that it promotes this node. No data may be lost, whoever is promoted."""
+        """Set a false score, so that Pacemaker promotes this node. No data may be lost, whoever is promoted."""
         self._command("crm_attribute", f"--promotion={RESOURCE}", "-N", node, "-l", "reboot", "-v", LIE)
         yield
 
@@ -135,7 +135,7 @@ class Faults:
         yield from self._still(node, self.cluster.guardian(node))
 
     def disk_error(self, node: str, dice: random.Random) -> Fault:
-        """Writes suddenly fail, as on a broken disk, although the file system reports free space."""
+        """Make the daemon's writes fail, as on a broken disk, although the file system reports free space."""
         limit = [*AS_DAEMON, "prlimit", "--pid", str(self.cluster.daemon(node))]
         self.lab.run(node, [*limit, f"--fsize={FILE_BYTES}:"])
         yield
@@ -143,7 +143,7 @@ class Faults:
             self.lab.run(node, [*limit, "--fsize=unlimited:"], check=False)
 
     def disk_full(self, node: str, dice: random.Random) -> Fault:
-        """Fills the disk completely, or so far that food refuses writes by itself."""
+        """Fill the disk completely, or far enough that food refuses writes by itself."""
         found = self.lab.run(node, ["df", "--block-size=1M", "--output=avail", DISK]).stdout.split()
         left = dice.choice((0, self.lab.settings.disk_mib // RESERVED_PART // 2))
         self.notes.append(f"{left} MiB left")
@@ -202,22 +202,25 @@ class Faults:
         yield
 
     def disk_lost(self, node: str, dice: random.Random) -> Fault:
-        """All other nodes must be in order, because only they hold what was acknowledged."""
+        """Destroy a node's data directory.
+
+        All other nodes must be healthy, because only they hold the acknowledged writes.
+        """
         self.lab.kill(node)
         self.lab.wait_fenced(node)
         shutil.rmtree(self.lab.path(node, f"/var/lib/food/{RESOURCE}"))
         self.lab.start(node)
         yield
         if len(self.lab.nodes) == 2:
-            return  # the other node went on alone, and takes the new disk in by itself
+            return  # the peer continued alone, and lets the new store rejoin by itself
         wanted = f"foodctl member replace {node}"
         self.cluster.wait(lambda: wanted in self.cluster.states().get(node, ""), f"{wanted!r} in its state", 90)
         self._command("foodctl", "--id", RESOURCE, "member", "replace", node)
 
-    # --- Two nodes, of which one went on alone ---
+    # --- Two nodes, one of which continues alone ---
 
     def fence_race(self, node: str, dice: random.Random) -> Fault:
-        """They lose sight of each other. One of them is fenced, or both; only one may acknowledge writes meanwhile."""
+        """Partition the two nodes. One or both are fenced, and only one may acknowledge writes meanwhile."""
         led = {one: self._times_led(one) for one in self.lab.nodes}
         self.lab.cut(node)
         self.cluster.wait(lambda: len(self.cluster.on()) < 2, "the fencing")
@@ -229,7 +232,7 @@ class Faults:
         yield
 
     def stale_first(self, node: str, dice: random.Random) -> Fault:
-        """Only `node` has what it wrote alone. The other one returns first, and has to wait for it."""
+        """Let `node` write alone and lose power. Its stale peer returns first, and has to wait for it."""
         stale = self._others(node)[0]
         self.lab.kill(stale)
         self.cluster.wait_alone(node)
@@ -240,7 +243,7 @@ class Faults:
         yield
 
     def shut_down(self, node: str, dice: random.Random) -> Fault:
-        """`node` goes first. The one that returns first leads only if it was the last to go."""
+        """Shut down `node`, then its peer, and start one of them. It may lead only if it was shut down last."""
         last = self._others(node)[0]
         self.lab.shut_down(node)
         self.cluster.wait_alone(last)
@@ -256,7 +259,7 @@ class Faults:
         yield
 
     def dies_at_return(self, node: str, dice: random.Random) -> Fault:
-        """The other node dies and returns. `node` dies before that one is a member again, or just after."""
+        """Power-cycle the peer, and power off `node` shortly before or after the peer has rejoined."""
         returning = self._others(node)[0]
         self.lab.kill(returning)
         self.cluster.wait_alone(node)
@@ -271,15 +274,15 @@ class Faults:
         yield
 
     def _times_led(self, node: str) -> int:
-        """How often food on this node has begun to acknowledge writes, by a promotion or alone."""
+        """Return how often food on this node has started to acknowledge writes, after a promotion or alone."""
         return self._times(node, "role: candidate -> primary") + self._times(node, "going on ALONE")
 
     def _times(self, node: str, event: str) -> int:
-        """How often food's log on this node has this line."""
+        """Return how often `event` occurs in food's log on this node."""
         return self.lab.path(node, FOOD_LOG).read_text().count(event)
 
     def start_without_quorum(self, node: str) -> None:
-        """Starts one of two nodes that are off, and tells its Pacemaker that the other one is off."""
+        """Start one of two powered-off nodes, and tell its Pacemaker that the peer is off."""
         self.lab.start(node)
         self.cluster.wait(lambda: coordinator(self.lab.crm_mon(node)) is not None, f"Pacemaker on {node}")
         self._command("pcs", "quorum", "unblock", "--force", node=node)
@@ -287,7 +290,7 @@ class Faults:
     # --- Recovery ---
 
     def recover(self, until: Callable[[], bool] | None = None, what: str = "the cluster to be healthy") -> None:
-        """Undoes everything that is left of the faults, and waits until the cluster is healthy, or until `until()`."""
+        """Undo the remaining faults, and wait until the cluster is healthy, or until `until()` is true."""
         until = until or self.cluster.healthy
         self.lab.heal()
         self._offline_since.clear()
@@ -302,7 +305,7 @@ class Faults:
         self.cluster.wait(recovered, what, RECOVER_S)
 
     def _put_right(self, in_trouble: bool) -> bool:
-        """Does what an operator would do now. Returns whether there is nothing left to do."""
+        """Take the recovery steps that an operator would take now. Return whether nothing is left to do."""
         on = self.cluster.on()
         off = [node for node in self.lab.nodes if node not in on]
         view = self._view(on) if off or in_trouble else None
@@ -324,14 +327,17 @@ class Faults:
         return True
 
     def _may_have_quorum(self, on: Sequence[str]) -> bool:
-        """One of two nodes keeps its quorum when the other one dies, but does not get it by itself after a start."""
+        """Return whether the running nodes may have quorum.
+
+        One of two nodes keeps its quorum when the peer dies, but does not gain it alone after a boot.
+        """
         if len(self.lab.nodes) == 2 and on:
             dc = coordinator(self.lab.crm_mon(on[0]))
             return dc is None or dc.get("with_quorum") != "false"
         return len(on) * 2 > len(self.lab.nodes)
 
     def _view(self, on: Sequence[str]) -> ElementTree.Element | None:
-        """crm_mon's output on a node with quorum, because others have no news of the nodes that they lost."""
+        """Return crm_mon's output from a node with quorum. Other nodes have outdated information on lost peers."""
         for node in on:
             tree = self.lab.crm_mon(node)
             dc = coordinator(tree)
@@ -352,7 +358,7 @@ class Faults:
     # --- Helpers ---
 
     def _victim(self, role: str, dice: random.Random) -> str:
-        """The node with this role, or any node if the role is unknown at the moment."""
+        """Return a node with this role, or any running node if the primary is unknown at the moment."""
         on = self.cluster.on()
         if not on:
             raise LabError("every node is off")
@@ -370,7 +376,7 @@ class Faults:
         self.lab.run(node or self._joined_node(), argv, timeout_s=COMMAND_S)
 
     def _joined_node(self) -> str:
-        """A node on which Pacemaker runs and has joined the cluster; one with quorum, if there is any.
+        """Return a node whose Pacemaker has joined the cluster, preferably one with quorum.
 
         A node that has just booted still has its old configuration. A command succeeds there, but its change is lost.
         """
@@ -404,7 +410,7 @@ class Faults:
 
     @contextlib.contextmanager
     def _moving(self, node: str, target: str) -> Iterator[None]:
-        """Moves the role with pcs while the body runs. No constraint is left, however that ends."""
+        """Move the role with pcs while the body runs. If pcs fails, clear its constraint."""
         end = Order(("pcs", "resource", "clear", CLONE))
         self._owed.append(end)
         argv = ["pcs", "resource", "move", CLONE, target, "--promoted"]
@@ -438,7 +444,7 @@ class Faults:
         self.lab.heal(node)
 
     def _start_pacemaker(self, node: str) -> None:
-        """Starts Pacemaker on the node, unless the node was fenced meanwhile and starts it by itself."""
+        """Start Pacemaker once the old one has exited, unless the node was fenced meanwhile."""
 
         def ended() -> bool:
             return not self.lab.on(node) or not self.lab.pids_of(node, "^pacemakerd")
@@ -449,12 +455,12 @@ class Faults:
 
 
 def coordinator(view: ElementTree.Element | None) -> ElementTree.Element | None:
-    """The coordinator of this part of the cluster, once there is one."""
+    """Return the DC of this partition from crm_mon's output, or None if there is none yet."""
     dc = view.find("summary/current_dc") if view is not None else None
     return dc if dc is not None and dc.get("present") == "true" else None
 
 
 def named(view: ElementTree.Element | None, **attributes: str) -> list[str]:
-    """The names of the nodes that crm_mon shows with these attributes."""
+    """Return the names of the nodes that crm_mon shows with these attributes."""
     nodes = view.findall("nodes/node") if view is not None else []
     return [node.get("name") or "" for node in nodes if attributes.items() <= node.attrib.items()]

@@ -1,4 +1,4 @@
-"""Which faults come in which round: a pure function of the seed and the round's number.
+"""Plans the faults of each round, as a pure function of the seed and the round's number.
 
 A fault names its victim by role, because nobody knows in advance which node will have it. The same seed gives the same
 faults at the same intervals; what Pacemaker and food do in between can differ.
@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 PRIMARY, BACKUP = "primary", "backup"
 TWO_AT_ONCE, THREE_AT_ONCE = 0.3, 0.06  # share of the rounds
-HASTY = 0.25  # share of the rounds after which the next begins at once, when writes are acknowledged again
+HASTY = 0.25  # share of the rounds after which the next begins as soon as writes resume
 APART_S_MAX = 1.5  # between the beginnings of two faults
 DIRECTIONS = ("both", "in", "out")
 ACTIONS = ("promote", "demote", "notify")  # of a move: the agent is killed while it carries out one of them
@@ -73,14 +73,14 @@ KINDS = {
 
 
 def possible(kind: str, small_disk: bool, nodes: int) -> bool:
-    """Whether a cluster of this size, with small disks or without, can have this fault."""
+    """Return whether this kind of fault applies to a cluster of this size, with or without small disks."""
     found = KINDS[kind]
     return (small_disk or not found.small_disk) and found.nodes in (0, nodes)
 
 
 @dataclass(frozen=True)
 class Fault:
-    """It begins `after_s` after the round does, and lasts at least `hold_s`. `dice` makes its own random choices."""
+    """A planned fault. It starts `after_s` into the round, and lasts at least `hold_s`."""
 
     kind: str
     victim: str
@@ -104,7 +104,7 @@ class Round:
 
 
 def plan(seed: int, number: int, kinds: tuple[str, ...] = tuple(KINDS)) -> Round:
-    """The faults of one round, of these kinds."""
+    """Return the plan of one round, with faults of these kinds."""
     dice = random.Random(f"{seed}/{number}")
     first = _fault(dice, kinds, 0.0)
     chance = dice.random()

@@ -1,4 +1,4 @@
-"""Rounds of faults on a cluster under load, until there have been enough failovers; then the verdict.
+"""Runs rounds of faults on a cluster under load until there were enough failovers, then checks the history.
 
 A failover is counted when food logs "role: candidate -> primary" on a node. A round's write gap is the longest time
 between two acknowledgements to one writer, from the round's first fault to its end.
@@ -28,7 +28,7 @@ WRITERS, WRITES_A_SECOND = 8, 20
 READERS = 2
 CONTENDERS, CALLS_A_SECOND, KEYS = 200, 1.0, 32
 BEFORE_S = 0.2  # gaps begin here at the earliest
-ROUNDS_MAX = 3  # for each failover: with more, the faults do not have the intended effect
+ROUNDS_MAX = 3  # per failover: with more, the faults do not have the intended effect
 ROUNDS_SPARE = 20
 APPLICATIONS_END_S = 120.0
 SERVES_WITHIN_S = 0.3  # the load writes its history every 100 ms
@@ -37,7 +37,7 @@ _PROMOTED = re.compile(r"role: candidate -> primary in epoch (\d+)")
 
 
 class Tail:
-    """The lines that were added to a file since the last call. An incomplete line is left for the next one."""
+    """Reads the lines added to a file since the last call. An incomplete line is left for the next call."""
 
     def __init__(self, path: Path, end: bool = False):
         self.path = path
@@ -68,14 +68,14 @@ class Gaps:
         self._longest = (self._begin, self._begin)
 
     def end(self, at: float) -> tuple[float, float]:
-        """(beginning, end) of the longest gap since `begin`. A writer that still waits has a gap until now."""
+        """Return (start, end) of the longest gap since `begin`. A writer that still waits has a gap until `at`."""
         self._read()
         for last in self._last.values():
             self._gap(last, at)
         return self._longest
 
     def acknowledged(self) -> float:
-        """The time of the last acknowledgement."""
+        """Return the time of the last acknowledgement."""
         self._read()
         return max(self._last.values(), default=0.0)
 
@@ -157,7 +157,7 @@ class Soak:
         self._logs = [Tail(cluster.lab.path(node, FOOD_LOG), end=True) for node in cluster.hosts]
 
     def run(self, failovers: int = 0, first: int = 0, rounds: int = 0) -> Report:
-        """Ends after so many failovers. Or after so many `rounds`, each of which has to end well without an operator.
+        """Run until `failovers` have occurred, or run `rounds` rounds that must each recover without an operator.
 
         LabError: the cluster does not recover, or the faults cause no failovers.
         """
@@ -186,7 +186,7 @@ class Soak:
 
     @contextlib.contextmanager
     def _unthrottled(self) -> Iterator[None]:
-        """Lets Pacemaker run many actions at once. By default it runs only one on a machine as busy as this."""
+        """Let Pacemaker run many actions at once. By default it runs only one on a machine as busy as this."""
         option = ["crm_attribute", "--type", "crm_config", "--name", "load-threshold"]
         self.cluster.lab.run(self.cluster.on()[0], [*option, "--update", "3000%"])
         try:
@@ -197,7 +197,7 @@ class Soak:
 
     @contextlib.contextmanager
     def _applications(self) -> Iterator[Path]:
-        """Watches and locks beside the load. Yields the file in which they write what they were told."""
+        """Run the watch and lock applications. Yield the file in which they record what they observe."""
         cluster = self.cluster
         path = cluster.directory / "applications.jsonl"
         endpoints = ",".join(f"{cluster.lab.address(node)}:{cluster.client_port}" for node in cluster.hosts)
@@ -241,7 +241,7 @@ class Soak:
         )
 
     def _break(self, done: Done) -> None:
-        """Causes each fault at its time, and ends them in their order; those that wait for Pacemaker end last."""
+        """Inject each fault at its time, and end them in order. Those that wait for Pacemaker end last."""
         pending: list[tuple[bool, float, Fault]] = []
         for fault in done.round.faults:
             time.sleep(max(0.0, done.at + fault.after_s - time.monotonic()))
@@ -260,7 +260,7 @@ class Soak:
                 done.notes.append(f"not ended: {first_line(error)}")
 
     def _afterwards(self, hasty: bool, gaps: Gaps) -> None:
-        """Waits until a write succeeds that began after all faults ended, and usually until the cluster is healthy."""
+        """Wait for a successful write after the faults and, unless `hasty`, for a healthy cluster."""
         ended = time.monotonic()
 
         def serves() -> bool:
@@ -269,7 +269,7 @@ class Soak:
         self.faults.recover(serves, "the cluster to serve again" if hasty else "the cluster to be healthy")
 
     def _from_disk(self, number: int, gaps: Gaps) -> None:
-        """At the end, every node loses its power, so that the check sees what is on the disks."""
+        """Power-cycle all nodes, so that the final check sees what is on the disks."""
         self.faults.recover()
         fault = plan.Fault("all_off", plan.PRIMARY, 0.0, 0.0, 0)
         self._round(plan.Round(number, (fault,), False), gaps)
@@ -297,7 +297,7 @@ class Soak:
         report.state = self.cluster.assert_converged()
 
     def keep(self, directory: Path) -> None:
-        """Keeps the history and every node's logs for an investigation."""
+        """Copy the history and every node's logs to `directory` for an investigation."""
         directory.mkdir(parents=True, exist_ok=True)
         if self.history:
             shutil.copy(self.history, directory / "history.jsonl")
@@ -309,7 +309,7 @@ class Soak:
 
 
 def changed(history: load.History) -> Iterator[tuple[int, applications.Changes]]:
-    """What the load changed, by revision, as far as it was told."""
+    """Yield (revision, changes) for each acknowledged change of the load."""
     for write in history.writes:
         if write.outcome == "ack":
             yield write.revision, {write.key: write.value}
@@ -330,7 +330,7 @@ def count(number: int, what: str) -> str:
 
 
 def by_hand(rounds: Sequence[Done]) -> str:
-    """What needed an operator."""
+    """Summarize the faults and the interventions that an operator had to make."""
     planned, begun = sum(len(done.round.faults) for done in rounds), sum(done.begun for done in rounds)
     notes = Counter(note for done in rounds for note in done.notes)
     off_and_on = sum(number for note, number in notes.items() if note.endswith(OFF_AND_ON))
@@ -341,7 +341,7 @@ def by_hand(rounds: Sequence[Done]) -> str:
 
 
 def table(rounds: Sequence[Done]) -> list[str]:
-    """One row for each kind of fault, with the most failovers first."""
+    """Return one row for each kind of fault, with the most failovers first."""
     kinds: dict[str, list[Done]] = defaultdict(list)
     for done in rounds:
         kinds[done.kind].append(done)
@@ -361,7 +361,7 @@ def row(name: str, rounds: Sequence[Done]) -> str:
 
 
 def picture(path: Path, report: Report) -> str:
-    """Acknowledged writes over time, as SVG."""
+    """Plot the acknowledged writes over time as SVG."""
     marks = [
         plot.Mark("+".join(fault.kind for fault in done.round.faults), done.at, done.gap, "; ".join(done.notes))
         for done in report.rounds
@@ -377,7 +377,7 @@ def picture(path: Path, report: Report) -> str:
 
 
 def part(values: Sequence[float], share: float) -> float:
-    """The quantile: this share of the values is not above it."""
+    """Return the `share` quantile of sorted values."""
     return values[min(len(values) - 1, int(len(values) * share))]
 
 

@@ -40,7 +40,7 @@ def main() -> None:
             try:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:
-                continue  # it had already ended: wait for the next one
+                continue  # it has already exited: wait for the next one
             print("struck", flush=True)
             return
         time.sleep(LOOK_EVERY_S)

@@ -1,4 +1,4 @@
-"""The nemesis itself: plans depend only on the seed, every kind of fault occurs, gaps and failovers are counted."""
+"""Tests the nemesis: plans depend only on the seed, every kind of fault occurs, gaps and failovers are counted."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def rounds(number: int, seed: int = SEED) -> list[plan.Round]:
     return [plan.plan(seed, n) for n in range(number)]
 
 
-def test_a_round_is_known_from_seed_and_number() -> None:
+def test_round_is_determined_by_seed_and_number() -> None:
     assert rounds(50) == rounds(50)
     assert plan.plan(SEED, 40) == rounds(50)[40]
     assert rounds(50, SEED + 1) != rounds(50)
@@ -41,7 +41,7 @@ def test_every_kind_of_fault_occurs() -> None:
 
 
 def test_a_round_keeps_its_limits() -> None:
-    """A disk is lost only while all others are in order, because an acknowledged write may be on a bare majority."""
+    """Exclusive faults such as a lost disk occur alone, because a write may be on only a bare majority."""
     for wanted in rounds(2000):
         kinds = [fault.kind for fault in wanted.faults]
         if any(plan.KINDS[kind].alone for kind in kinds):
@@ -161,7 +161,7 @@ TOLD: list[list[Any]] = [
 CHANGED: list[tuple[int, dict[str, str | None]]] = [(3, {"k": "z"}), (5, {"k": "a:1"}), (6, {"k": "a:2", "l": "a:2"})]
 
 
-def test_what_applications_were_told_is_checked() -> None:
+def test_correct_application_records_are_accepted() -> None:
     told = judge(TOLD, CHANGED)
     assert told.clean and (told.events, told.terms) == (6, 1)
     assert judge([*TOLD, ["from", 20], ["event", "k", "a:3", 21]], CHANGED).clean, "what is gone is not missing"
@@ -179,5 +179,5 @@ def test_what_applications_were_told_is_checked() -> None:
         "no events": [],
     }.items(),
 )
-def test_applications_that_were_told_wrong(wrong: str, rows: list[list[Any]]) -> None:
+def test_wrong_application_records_are_rejected(wrong: str, rows: list[list[Any]]) -> None:
     assert not judge(rows, CHANGED).clean, wrong
