@@ -140,7 +140,7 @@ class Stage:
         client.submit(request, now, timeout_s)
 
     def _on_outcome(self, client: PooledClient, outcome: Outcome, now: float) -> None:
-        """Record a request's outcome and, while measuring, submit the client's next request."""
+        """Record a request's error or latency and, while measuring, submit the client's next request."""
         self.working -= 1
         if outcome.error:
             self.errors += 1

@@ -35,7 +35,11 @@ EVENTS, RCVMORE, READABLE, NOBLOCK = int(zmq.EVENTS), int(zmq.RCVMORE), int(zmq.
 
 
 class PooledConnection(Connection):
-    """A connection in the pool. If `client` is None, it carries only probes; only such connections report failures."""
+    """A connection from the client pool to one node.
+
+    It carries the requests of `client` or, if that is None, the probes that find the primary. Only a probe connection
+    monitors its socket to report why it cannot connect.
+    """
 
     def __init__(
         self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, keyring: Keyring, client: PooledClient | None
@@ -49,7 +53,10 @@ class PooledConnection(Connection):
 
 
 class PooledClient:
-    """One client. The pool calls `done` with each outcome, and `done` may submit the next request at once."""
+    """One of the many clients that a `ClientPool` drives, with its own session and connections.
+
+    The pool calls `done` with each request's reply or error, and `done` may submit the next request at once.
+    """
 
     def __init__(self, pool: ClientPool, number: int, done: Callable[[PooledClient, Outcome, float], None]):
         self.pool = pool
@@ -150,7 +157,7 @@ class ClientPool:
     # --- Internals ---
 
     def _tick(self, now: float) -> None:
-        """Expire or retry pending requests, and send due probes for the primary."""
+        """Time out or retry the clients' pending requests, and send the probes that are due to find the primary."""
         self._next_tick = now + TICK_S
         for client in self.clients:
             if client.requester.busy:
@@ -225,7 +232,7 @@ class ClientPool:
         return connection
 
     def _close_old(self, client: PooledClient, target: str) -> None:
-        """Close the client's oldest connections until two remain: to the target and to the previous primary."""
+        """Close all of the client's connections except the one to `target` and the most recently added other one."""
         while len(client.connections) > 2:
             self._close(client.connections.pop(next(e for e in client.connections if e != target)))
 

@@ -60,7 +60,7 @@ def collect() -> Iterator[tuple[str, str]]:
 
 
 def configuration_files() -> list[str]:
-    """Return the configuration files that the `config` parameter of any food resource names."""
+    """Return the paths in the `config` parameters of all food resources, or [] if those cannot be read."""
     try:
         clones = [on_command_line(name, clone) for name, clone in read_clones(PACEMAKER_CIB).items()]
         return sorted({clone["config"] for clone in clones if "config" in clone})
@@ -75,7 +75,7 @@ def versions() -> str:
 
 
 def output_of(command: str) -> str:
-    """Run a command and return its combined stdout and stderr, or the error if it cannot be run."""
+    """Run a command and return its combined stdout and stderr, or the error text if it cannot start or times out."""
     try:
         done = subprocess.run(
             command.split(),
@@ -91,7 +91,10 @@ def output_of(command: str) -> str:
 
 
 def last_lines(path: str) -> str:
-    """Return the last FILE_BYTES_MAX bytes of a file, without the lines that may contain a secret."""
+    """Return the last 2 MB of a file, without the lines that may contain a secret.
+
+    If the file cannot be read, return the error text.
+    """
     try:
         with open(path, "rb") as file:
             before = max(0, file.seek(0, os.SEEK_END) - FILE_BYTES_MAX)

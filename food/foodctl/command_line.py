@@ -548,7 +548,7 @@ def _add_member_parsers(member: argparse.ArgumentParser) -> None:
 
 
 def _duration(maximum: int, zero: bool = False) -> Callable[[str], float]:
-    """Return an argparse type for seconds up to `maximum`. The value 0 is accepted only with `zero`."""
+    """Return an argparse type for seconds up to `maximum`. It accepts 0 only if `zero` is true."""
 
     def seconds(text: str) -> float:
         try:
@@ -584,7 +584,10 @@ def _integer(maximum: int, minimum: int = 0) -> Callable[[str], int]:
 
 
 def _deferring_errors(parse: Callable[[str], int]) -> Callable[[str], int | argparse.ArgumentTypeError]:
-    """Make a parser return its error instead of raising it, for a command that must record its own failures."""
+    """Wrap an argparse type so that it returns its ArgumentTypeError as the option's value.
+
+    The command then runs despite the invalid value, so that a scheduled backup can report it to monitoring.
+    """
 
     def value_or_error(text: str) -> int | argparse.ArgumentTypeError:
         try:

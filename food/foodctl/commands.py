@@ -171,9 +171,10 @@ def do_list(options: argparse.Namespace) -> int:
 
 
 def _items(client: Client, where: dict[str, Any], limit: int | None, keys_only: bool) -> Iterator[Item]:
-    """Yield the selected keys, falling back to `Client.range` if the primary is too old for pagination.
+    """Yield up to `limit` keys in the range that `where` selects, with their values, fetching them page by page.
 
-    That can happen during an upgrade. The fallback works only if all keys fit into one reply.
+    During an upgrade, the primary may be too old for pagination. The keys are then fetched in one request, which works
+    only if they fit into one reply.
     """
     start, end = where["start"], where["end"]
     try:
@@ -295,9 +296,10 @@ def _has_explicit_endpoints(options: argparse.Namespace) -> bool:
 
 
 def _diagnosis(options: argparse.Namespace) -> Diagnosis | None:
-    """Return a Diagnosis of the local cluster, or None unless running as root on one of its nodes.
+    """Return a `Diagnosis`, which asks the local Pacemaker why food is down, or None if that is not possible.
 
-    Also return None if endpoints were specified, because they may belong to another cluster.
+    It needs root on a cluster node. The result is also None if endpoints were specified, because they may belong to
+    another cluster.
     """
     if _has_explicit_endpoints(options) or os.geteuid() != 0 or not os.path.exists(PACEMAKER_CIB):
         return None
@@ -427,7 +429,10 @@ def do_member_change(options: argparse.Namespace) -> int:
 
 
 def _warn_of_short_consensus() -> None:
-    """Warn if Corosync's `consensus` timeout is still the short one for two nodes. This needs root on a node."""
+    """Warn if Corosync's `consensus` timeout is too short for the current number of nodes.
+
+    The two-node setup shortens it, which must be undone for a third node. Without root on a node, nothing is checked.
+    """
     from xml.etree.ElementTree import ParseError
 
     from food.foodctl.doctor import consensus, gather  # a dozen modules, which other commands need not load

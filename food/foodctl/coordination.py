@@ -211,16 +211,21 @@ def _holder_name(options: argparse.Namespace) -> bytes:
 
 
 def _refuse_late_options(options: argparse.Namespace) -> None:
-    """Raise ValueError if an option follows the key.
+    """Raise ValueError if an option follows the key in `foodctl lock` or `foodctl elect`.
 
-    It would be run as the command, and only after the wait that it was meant to limit.
+    Everything after the key is the command to run. An option such as --wait would therefore be ignored while waiting
+    for the lock, and then be run as a program.
     """
     if options.command and options.command[0].startswith("-") and options.command[0] != "--":
         raise ValueError(f"{options.command[0]} would be run as the command: put options before the key")
 
 
 def _run(options: argparse.Namespace, term: Term, lease: Lease) -> int | None:
-    """Run the command while the lock is held. Return its exit code, or None if the lock was lost first."""
+    """Run the user's command during `term` (one holding of the lock), and return its exit code.
+
+    If the lock is lost or its lease is about to expire, stop the command and return None. Without a command, hold the
+    lock until Ctrl-C, and then return 0.
+    """
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     if not command:
         try:  # whoever reads this line may interrupt at once

@@ -53,7 +53,7 @@ def describe_os_error(error: OSError, subject: str) -> str:
 
 @contextmanager
 def explain_write_errors(path: str) -> Iterator[None]:
-    """Add the path and a remedy to errors from writing it, or from writing a temporary file named after it."""
+    """Add the path and a remedy to an OSError from writing `path`, or a temporary file named after it."""
     try:
         yield
     except OSError as error:
@@ -64,14 +64,14 @@ def explain_write_errors(path: str) -> Iterator[None]:
 
 
 class SpaceGuard:
-    """A free-space check for the file system of an open file or directory."""
+    """A check that writes to a file or directory leave enough free disk space for food's database."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._headroom_bytes = _headroom_bytes(descriptor)
 
     def require(self, size_bytes: int) -> None:
-        """Raise ENOSPC if writing that much would leave a store too little space."""
+        """Raise OSError (ENOSPC) if writing `size_bytes` would use disk space that is reserved for food's database."""
         if self._headroom_bytes:
             disk = os.fstatvfs(self._descriptor)
             if disk.f_bavail * disk.f_frsize - size_bytes < self._headroom_bytes:
@@ -91,12 +91,15 @@ class _GuardedFile(io.FileIO):
 
 
 def guarded_writer(descriptor: int) -> IO[bytes]:
-    """Wrap a descriptor in a file whose writes fail before they endanger a store. The file owns the descriptor."""
+    """Wrap a descriptor in a buffered binary file, which takes ownership of it.
+
+    A write raises OSError (ENOSPC) if it would use disk space that is reserved for food's database.
+    """
     return io.BufferedWriter(_GuardedFile(descriptor, "w"))
 
 
 def guarded_temporary_file() -> IO[bytes]:
-    """Create an unnamed file in TMPDIR whose writes fail before they endanger a store."""
+    """Create an unnamed file in TMPDIR whose writes fail before they use disk space reserved for food's database."""
     from tempfile import TemporaryFile  # takes 5 ms, which other commands need not spend
 
     with TemporaryFile(buffering=0) as file:
@@ -105,7 +108,10 @@ def guarded_temporary_file() -> IO[bytes]:
 
 @contextmanager
 def guarded_stdout() -> Iterator[IO[bytes]]:
-    """Yield binary standard output, which is guarded if it was redirected to a file."""
+    """Yield standard output as a binary file.
+
+    If it is redirected to a regular file, a write fails before it uses disk space that is reserved for food's database.
+    """
     with explain_write_errors("standard output"):
         if (descriptor := _stdout_file()) is None:
             yield sys.stdout.buffer
@@ -115,7 +121,10 @@ def guarded_stdout() -> Iterator[IO[bytes]]:
 
 
 def require_space(path: str | None, size_bytes: int) -> None:
-    """Raise OSError if a file of this size would endanger a store. None stands for standard output."""
+    """Raise OSError if writing `size_bytes` to `path` would use disk space that is reserved for food's database.
+
+    A `path` of None means standard output, which is checked only if it is a regular file.
+    """
     with explain_write_errors(path or "standard output"):
         if path is None:
             if (descriptor := _stdout_file()) is not None:
@@ -129,7 +138,7 @@ def require_space(path: str | None, size_bytes: int) -> None:
 
 
 def _stdout_file() -> int | None:
-    """Return the descriptor of standard output if that is a regular file."""
+    """Return the descriptor of standard output if that is a regular file, and otherwise None."""
     with suppress(AttributeError, OSError, ValueError):  # it is closed, or has no descriptor
         if stat.S_ISREG(os.fstat(descriptor := sys.stdout.fileno()).st_mode):
             return descriptor
@@ -137,10 +146,11 @@ def _stdout_file() -> int | None:
 
 
 def _headroom_bytes(descriptor: int) -> int:
-    """Return how much must stay free on a file's file system.
+    """Return how many bytes must stay free for food's database on the file system of an open file.
 
-    That is 0 only if all local stores are known to be elsewhere. An ordinary user or a container cannot see the stores,
-    but can fill their disk.
+    The result is 0 if all local data directories are known to be on other file systems, or if this one reports no size.
+    If no data directory is visible, space is still reserved: an ordinary user or a container cannot see them, but can
+    fill their disk.
     """
     target, stores = mount_of_descriptor(descriptor), _local_data_directories()
     neighbors = [
@@ -157,7 +167,7 @@ def _headroom_bytes(descriptor: int) -> int:
 
 
 def _local_data_directories() -> list[str]:
-    """Return the data directories of this machine's stores, or none if any of them cannot be determined."""
+    """Return the data directories of all food instances on this machine, or [] if any cannot be determined."""
     directories = glob.glob(f"{glob.escape(dev_run_dir())}/*/data")  # the link that `food dev` makes
     try:
         for record in glob.glob(STORE_LOCATION_FILE.format("*")):

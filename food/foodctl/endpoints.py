@@ -111,9 +111,10 @@ def read_addresses(path: str) -> list[str]:
 
 
 def for_clients(host: str, only_ipv6: bool) -> str:
-    """Return the host name, or its IPv6 address if that is where food listens.
+    """Return what a client must connect to for a Corosync node: its IPv6 address if food listens there, else `host`.
 
-    Clients prefer a name's IPv4 address, so they could not reach food by the name.
+    Clients prefer a name's IPv4 address, so they could not reach an IPv6 listener by its name. `only_ipv6` means that
+    corosync.conf sets `ip_version: ipv6`.
     """
     try:
         answers = [] if is_numeric_address(host) else socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)

@@ -83,7 +83,10 @@ def probe(connect: Callable[[], Client], *, everybody: bool = False) -> Health:
 
 
 def evaluate_status(status: Status) -> Health:
-    """Evaluate health from the nodes' status alone. Unlike `probe`, this does not prove that the primary serves."""
+    """Derive the cluster's Nagios level, explanation and performance data from the nodes' status replies.
+
+    No read is attempted, so the result does not prove that the primary serves requests.
+    """
     primary = status.primary
     if primary is None:
         return _without_primary(status)
@@ -141,7 +144,10 @@ def _certificates(status: Status, now: float) -> Health:
 
 
 def _without_primary(status: Status) -> Health:
-    """Explain why the status shows no primary: CRITICAL, or UNKNOWN if only connection failures are known."""
+    """Return the health of a cluster whose status shows no primary, with the reasons that the nodes report.
+
+    The level is CRITICAL, or UNKNOWN if no node answered and a connection failed with an error, such as a wrong key.
+    """
     if status.nodes:
         reasons = [f"{_name(node.node)}: {printable(node.why or '?')}" for node in status.nodes.values()]
         reported = "; ".join(reasons)

@@ -84,7 +84,10 @@ def argument_bytes(argument: str) -> bytes:
 
 
 def as_json(value: Any, levels: int = 8) -> Any:
-    """Convert a value from a server to JSON-compatible types, down to a depth of `levels`."""
+    """Convert a value from a server's reply to JSON-compatible types.
+
+    Bytes become display text. Containers that are nested deeper than `levels` become a shortened repr.
+    """
     if isinstance(value, dict) and levels:
         return {printable(name): as_json(part, levels - 1) for name, part in value.items()}
     if isinstance(value, list | tuple) and levels:

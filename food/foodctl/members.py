@@ -35,7 +35,7 @@ Warn = Callable[[str], None]  # shows progress
 
 
 class MembershipView(NamedTuple):
-    """The member list, as one node's status shows it."""
+    """The cluster's membership (voters, learners and absent nodes), as one node's status reports it."""
 
     number: int
     voting: dict[str, MemberStatus]  # by node: the store that votes
@@ -68,13 +68,13 @@ class ChangeStep(NamedTuple):
 
 
 class WaitStep(NamedTuple):
-    """A step that waits, with the reason to show to the operator."""
+    """A step of a `foodctl member` command that only waits, with the reason to show to the operator."""
 
     why: str
 
 
 class Done(NamedTuple):
-    """The final step: nothing is left to do."""
+    """The last step of a `foodctl member` command: nothing is left to change, and `text` tells the operator why."""
 
     text: str
 
@@ -183,14 +183,20 @@ def _no_primary(status: Status) -> str:
 
 
 def nodes_with_data(status: Status) -> list[str]:
-    """Return the running nodes that hold data, including those that only answer one of the queried nodes."""
+    """Return the sorted names of the running nodes that hold data.
+
+    These are the nodes that sent foodctl their status, and the peers that those nodes report as responsive.
+    """
     queried = (node.node or "?" for node in status.nodes.values() if node.member_list)
     peers = (one.node for node in status.nodes.values() for one in node.stores if one.answers and one.last)
     return sorted(map(printable, {*queried, *peers}))
 
 
 def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn: Warn) -> Members | Done:
-    """Run `member add`, `remove` or `replace` to completion, waiting between steps. Raise FoodError on failure."""
+    """Run `member add`, `remove` or `replace` to completion, waiting up to `wait_s` in total.
+
+    Return the new membership, or `Done` if nothing was left to change. Raise FoodError on failure.
+    """
     waiting, sure_at = Waiting(wait_s, warn), time.monotonic() + STATUS_SETTLE_S
     begun = False  # whether the membership may already have changed
     while True:
@@ -272,9 +278,10 @@ def bootstrap_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: 
 
 
 def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> MembershipView:
-    """Make the only node with data continue as a new cluster, and wait for its promotion.
+    """Force the only running node with data to continue as a one-member cluster, and wait for its promotion.
 
-    `sure` confirms that writes which this node lacks may be lost. Raises FoodError.
+    This is the recovery after all other disks are lost. `sure` confirms that writes which this node lacks may be lost.
+    Return the new membership, or raise FoodError.
     """
     waiting = Waiting(wait_s, warn)
     status = client.status()
@@ -315,7 +322,7 @@ def _request_bootstrap(client: Client, nodes: Sequence[str], endpoints: dict[str
 
 
 def _endpoints(status: Status) -> dict[str, str]:
-    """Return each node's endpoint: the one that just answered, or else the one that its peers report."""
+    """Map each node's name to its client endpoint: the one at which it answered, or else the one its peers report."""
     named = {member.node: member.endpoint for member in _members(status) if member.endpoint}
     return named | {node.node: endpoint for endpoint, node in status.nodes.items() if node.node}
 
@@ -366,7 +373,7 @@ class Waiting:
 
 
 def describe_fault_tolerance(members: Sequence[str]) -> str:
-    """Describe how many of these members a write needs."""
+    """Return a phrase for the operator that says how many of these members must store each write."""
     if len(members) == 1:
         return f"{members[0]} is alone: what is written is on one disk only"
     if len(members) == 2:

@@ -36,7 +36,11 @@ def is_external(parameters: Mapping[str, str]) -> bool:
 
 
 def on_command_line(resource: str, parameters: Mapping[str, str]) -> dict[str, str]:
-    """Return the parameters that the guardian is started with, omitting empty ones. May raise ValueError."""
+    """Return a resource's parameters merged with its extra command-line options, without empty values.
+
+    The options come from the `args` parameter or, with external=true, from the systemd unit, and take precedence. The
+    configuration file is not read. Raise ValueError if the options cannot be read or parsed.
+    """
     found = {name: value.strip() for name, value in parameters.items()}
     arguments = iter(shlex.split(read_options(resource) if is_external(found) else found.get("args", "")))
     for argument in arguments:

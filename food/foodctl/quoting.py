@@ -28,7 +28,10 @@ def split_arguments(text: str) -> list[str]:
 
 
 def _dropped_data(text: str) -> str:
-    """Describe a backslash or quotation marks that splitting would drop but are probably data, or return ""."""
+    """Describe the first backslash or quotation marks that shell-style splitting would remove from `text` by mistake.
+
+    Those are the ones that look like data, as in JSON or a Windows path. Return "" if there are none.
+    """
     tokens = [" ", *TOKEN.findall(text), " "]
     in_brackets = False
     for before, token, after in zip(tokens, tokens[1:], tokens[2:], strict=False):

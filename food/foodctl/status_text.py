@@ -74,7 +74,7 @@ def describe_history(promotions: Sequence[Promotion]) -> str:
 
 
 def describe_members(node: NodeStatus, view: MembershipView, has_primary: bool) -> str:
-    """Format the output of `foodctl member list`. `node` is the best-informed node's status."""
+    """Format the output of `foodctl member list` from the status of `node`, the best-informed node that answered."""
     if not view.number:
         return f"No member list: the cluster is not bootstrapped yet, according to {_name(node.node)}."
     source = "" if has_primary else f", according to {_name(node.node)}; nobody is primary"
@@ -111,9 +111,10 @@ def _headline(status: Status) -> str:
 
 
 def members_of(status: Status) -> list[MemberStatus]:
-    """Merge the nodes' reports into one row per store.
+    """Merge the nodes' status replies into the rows of the member table, one per node and data directory.
 
-    A node whose disk was replaced has two rows: the store that votes, and the one now in use.
+    A node whose disk was replaced has two rows: the lost data directory, which still counts as a voter, and the new
+    one.
     """
     best = status.best_informed
     rows = {(member.node, member.store): member for member in best.stores} if best else {}
@@ -136,7 +137,10 @@ def members_of(status: Status) -> list[MemberStatus]:
 
 
 def other_conditions(status: Status) -> list[str]:
-    """Return the nodes' health conditions as text, except those that the status shows in more detail elsewhere."""
+    """Return a "node: text" line for each health condition that has no section of its own in `foodctl status`.
+
+    Conditions about disk space, the quota, an import or lagging members are left out if such a section shows them.
+    """
     primary, queried = status.primary, {node.node for node in status.nodes.values()}
     known = {(node, Kind.SPACE) for node in queried}
     if primary:
@@ -162,7 +166,7 @@ def describe_failover_blockers(primary: NodeStatus) -> list[str]:
 
 
 def unfinished_import(node: NodeStatus | None) -> str:
-    """Describe an unfinished import of an etcd snapshot with its remedy, or return "" if there is none."""
+    """Describe an unfinished restore of an etcd snapshot with its remedy, or return "" if there is none."""
     if node is None or node.importing is None:
         return ""
     keys, announced = node.importing.keys, node.importing.announced
@@ -226,7 +230,7 @@ def _warnings(nodes: Iterable[NodeStatus]) -> list[str]:
 
 
 def _versions(nodes: Iterable[NodeStatus]) -> str:
-    """List the nodes by version if their versions differ, as during an upgrade, or return ""."""
+    """Return a sentence that lists the nodes by food version, or "" if they all run the same one."""
     running: dict[str, list[str]] = {}
     for node in nodes:
         running.setdefault(_name(node.version or "an older one"), []).append(_name(node.node))

@@ -86,9 +86,10 @@ def _resource(cib: Cib, name: str | None) -> Resource:
 
 
 def _has_moved(client: Client, resource: Resource, source: str, target: str) -> bool:
-    """Return whether the target is primary and the promotion scores agree.
+    """Return whether `target` has become the primary, and the CIB's promotion scores favor it over `source`.
 
-    A demoted node keeps its score for a moment, so removing the constraint earlier could move the role back.
+    A demoted node keeps its score for a moment, so removing the switchover's constraint earlier could move the role
+    back. Return False if the cluster cannot be queried.
     """
     try:
         primary = client.status(everybody=True).primary
@@ -105,7 +106,11 @@ def _has_moved(client: Client, resource: Resource, source: str, target: str) -> 
 
 
 def _target(facts: Facts, resource: Resource, primary: NodeStatus, named: str | None) -> str:
-    """Return the named node, or else the promotable member with the least lag. Raise Refused if there is none."""
+    """Return the node to promote: `named`, or else the eligible member with the least lag.
+
+    A node is eligible if it is in sync and a simulation shows that Pacemaker would keep it promoted. Raise Refused,
+    with the reasons, if the named node is not eligible, or if no member is.
+    """
     others = [one for one in primary.stores if (one.voting or one.away) and one.node != primary.node]
     chosen = [one for one in others if named is None or one.node.lower() == named.lower()]
     if not chosen:
@@ -134,7 +139,7 @@ def _why_unready(member: MemberStatus) -> str:
 
 
 def _why_unpromoted(facts: Facts, resource: Resource, primary: NodeStatus, node: str) -> str:
-    """Simulate the move, and return why Pacemaker would not keep the node promoted, or "" if it would."""
+    """Simulate a switchover to `node`, and return why Pacemaker would not promote it or keep it promoted, or ""."""
     with tempfile.TemporaryDirectory(prefix="foodctl-switchover-") as directory:
         scheduler = Scheduler(facts, directory)
         moves, stays = scheduler.move(resource, _preference(resource, node, SWITCHOVER_S), primary.node or "", node)
@@ -164,7 +169,10 @@ def _date(from_now_s: float) -> str:
 
 
 def _preference(resource: Resource, node: str, lifetime_s: float) -> Element:
-    """Build a location constraint that prefers `node` for promotion. It expires in case this machine dies."""
+    """Build a location constraint that prefers `node` for promotion.
+
+    Its rule expires after `lifetime_s`, in case this machine dies before it deletes the constraint.
+    """
     name = _name(resource)
     constraint = Element("rsc_location", id=name, rsc=resource.top)
     rule = SubElement(constraint, "rule", id=f"{name}-rule", role="Promoted", score="INFINITY")
@@ -178,7 +186,7 @@ def _reference(name: str) -> str:
 
 
 def _delete_leftover(cib: Cib, resource: Resource) -> None:
-    """Delete an expired switchover constraint. Raise Refused if one is still in effect."""
+    """Delete the expired location constraint of an earlier switchover. Raise Refused if it is still in effect."""
     name = _name(resource)
     found = cib.root.find(f"configuration/constraints//date_expression[@id='{name}-end']")
     if found is None:
@@ -190,7 +198,10 @@ def _delete_leftover(cib: Cib, resource: Resource) -> None:
 
 @contextmanager
 def _temporary_constraint(constraint: Element) -> Iterator[None]:
-    """Keep the constraint in the CIB during the block, through a helper process that outlives foodctl."""
+    """Keep the constraint in the CIB during the block.
+
+    A child process creates and deletes it, so that it is deleted even if foodctl is killed.
+    """
     name = constraint.get("id", "")
     # Pass these in the environment, so that `pkill -f switchover` does not match the helper process.
     texts = {"CONSTRAINT": ElementTree.tostring(constraint, "unicode"), "REFERENCE": _reference(name)}

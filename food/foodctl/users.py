@@ -50,7 +50,10 @@ Verb = Callable[..., argparse.ArgumentParser]
 
 
 def add_parsers(group: Callable[[str, str], Verb]) -> None:
-    """Add the `user`, `role` and `auth` parsers. `group` adds a command and returns its subcommand factory."""
+    """Add the argument parsers of `foodctl user`, `role` and `auth`.
+
+    `group(name, help)` adds one such command, and returns a function that adds a subcommand to it.
+    """
     verb = group("user", "Manages users. Permissions apply after `foodctl auth enable`.")
     verb("list", do_user_list, "Prints each user with its roles.")
     verb("show", do_user_show, "Shows a user's roles, keys and permissions.").add_argument("user")
@@ -109,7 +112,10 @@ def _change(options: argparse.Namespace, change: str, *args: Any) -> int:
 
 
 def _change_handler(change: str, *names: str) -> Callable[[argparse.Namespace], int]:
-    """Return a command handler that applies `change`, with the options in `names` as its arguments."""
+    """Return a command handler that sends the cluster one change to its users or roles, such as "add_role".
+
+    `names` lists the command-line options whose values are the change's arguments.
+    """
     return lambda options: _change(options, change, *(_name(getattr(options, name)) for name in names))
 
 
@@ -293,7 +299,7 @@ def _permission_fields(permission: Permission) -> dict[str, str]:
 
 
 def _range(options: argparse.Namespace) -> tuple[bytes, bytes]:
-    """Return the (key, range end) that a permission's options select, in etcd's encoding."""
+    """Return the (key, range end), in etcd's encoding, that KEY and --prefix, --to or --from-key select."""
     key = argument_bytes(options.key)
     if options.to == "" or not (key or options.prefix or options.from_key or options.to):
         raise ValueError("no key is empty: write '' --prefix for all keys")

@@ -10,7 +10,10 @@ from food.foodctl.messages import warn
 
 
 def warn_about_wildcards(options: argparse.Namespace) -> None:
-    """Warn of each prefix that contains `*`. It is no error, because keys may contain that character."""
+    """Warn of each key prefix on the command line that contains `*`, which is not a wildcard.
+
+    It is not an error, because keys may contain that character.
+    """
     for prefix in _prefixes(options):
         if "*" in prefix:
             literal, meant = (
@@ -24,7 +27,10 @@ def warn_about_wildcards(options: argparse.Namespace) -> None:
 
 
 def _prefixes(options: argparse.Namespace) -> list[str]:
-    """Return the values of --without, and the PREFIX argument or the KEY that --prefix makes one."""
+    """Return all key prefixes on the command line.
+
+    These are the values of --without, the PREFIX argument unless --exact is given, and the KEY argument with --prefix.
+    """
     prefixes: list[str] = [*getattr(options, "without", ())]
     match getattr(options, "prefix", None):
         case True:

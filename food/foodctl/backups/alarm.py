@@ -24,7 +24,7 @@ BACKUP_S_MAX = 3_600  # a run that has not ended by then counts as failed: it ma
 
 
 def local_clones() -> list[str]:
-    """Return the names of the clones that run on this node or are configured for it."""
+    """Return the names of the food resources that run on this node or are configured for it."""
     sockets = [path for root in (RUN_DIR, dev_run_dir()) for path in glob.glob(f"{glob.escape(root)}/*/client.sock")]
     running = {Path(path).parent.name for path in sockets if is_listening(path)}
     try:
@@ -35,7 +35,7 @@ def local_clones() -> list[str]:
 
 
 def _clone_to_back_up(options: argparse.Namespace, clones: list[str]) -> str | None:
-    """Return the name of the clone that the command addresses, or None if that is ambiguous."""
+    """Return the name of the food resource that the backup command addresses, or None if that is ambiguous."""
     if options.id:
         return str(options.id)
     endpoint = Path(options.endpoints or os.environ.get("FOOD_ENDPOINTS", ""))
@@ -47,7 +47,11 @@ def _clone_to_back_up(options: argparse.Namespace, clones: list[str]) -> str | N
 
 
 class Alarm:
-    """The writer of a clone's backup status file. Nothing is written without --overdue-h."""
+    """The reporter of a scheduled backup's outcome to monitoring.
+
+    It writes a status file with a warning and the time from which `foodctl check` and the metrics show that warning.
+    Nothing is written without --overdue-h.
+    """
 
     def __init__(self, options: argparse.Namespace) -> None:
         self._is_enabled = options.overdue_h is not None
@@ -56,7 +60,10 @@ class Alarm:
         self._unit = f"food-backup@{self.clone}"
 
     def begin(self) -> None:
-        """Arm the alarm for the case that this run is killed or hangs."""
+        """Schedule a monitoring warning for an hour from now, in case this backup is killed or hangs.
+
+        A warning that is due earlier is kept.
+        """
         if self.clone:
             deadline_s, before = time.time() + BACKUP_S_MAX, read_backup_status(BACKUP_STATUS_FILE.format(self.clone))
             if not before or before[1] > deadline_s:
@@ -64,7 +71,7 @@ class Alarm:
                 self._write(self.clone, text, deadline_s)
 
     def succeed(self, overdue_h: int) -> None:
-        """Clear the alarm until the next backup is overdue."""
+        """Record a successful backup: replace any monitoring warning with one that is due in `overdue_h` hours."""
         if self.clone:
             remedy = f"see systemctl status {self._unit}.timer; if none is wanted any more, remove"
             text = (
@@ -76,7 +83,10 @@ class Alarm:
             warn(f"foodctl check will not report on this schedule: {self._address_problem()}")
 
     def fail(self, problem: str) -> None:
-        """Raise the alarm now. `problem` continues the words "scheduled backup"."""
+        """Record a failed backup, so that `foodctl check` warns from now on.
+
+        `problem` completes a sentence that begins with "scheduled backup", for example "failed: disk full".
+        """
         if self._is_misaddressed():
             for clone in self._clones:
                 text = (

@@ -40,7 +40,7 @@ class ExpectedMounts:
                     )
 
     def record(self, directory: Path) -> None:
-        """Remember the mount point that holds the directory."""
+        """Persist the mount point of the backup directory, so that later backups notice if it is not mounted."""
         mount, recorded = mount_of_directory(directory), self._recorded()
         if not mount or mount.point in ("/", *recorded):
             return
@@ -68,7 +68,10 @@ class ExpectedMounts:
 
 @contextmanager
 def exclusive_lock(path: Path) -> Iterator[None]:
-    """Hold a lock file, and remove it afterwards. Raise Refused if another run holds it for LOCK_WAIT_S."""
+    """Hold an exclusive lock on a file during the block, and remove the file afterwards.
+
+    Wait up to an hour for another backup to release it, and then raise Refused.
+    """
     descriptor = _try_lock(path)
     if descriptor is None:
         warn(f"waiting for another backup into {path.parent}")
@@ -87,7 +90,10 @@ def exclusive_lock(path: Path) -> Iterator[None]:
 
 
 def _try_lock(path: Path) -> int | None:
-    """Return the descriptor that holds the lock, or None if another process has it."""
+    """Lock the file without waiting, and return its descriptor, or None if another process holds the lock.
+
+    If the file system does not support locks, warn and return the unlocked descriptor.
+    """
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

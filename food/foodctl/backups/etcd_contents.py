@@ -39,7 +39,10 @@ class ImportBlocker(NamedTuple):
 
 
 class Contents:
-    """The keys, leases and users to import from a snapshot. The import is possible if `blockers` is empty."""
+    """The keys, leases and users to import from an etcd snapshot.
+
+    `blockers` lists the reasons why food cannot import it, and is empty if it can.
+    """
 
     def __init__(self, snapshot: reader.Snapshot, without: Sequence[bytes], with_users: bool, need_hash: bool):
         """Analyze the snapshot, skipping keys with a prefix in `without`."""
@@ -69,7 +72,7 @@ class Contents:
         return self.bytes + KEY_BYTES * self.keys + LEASE_BYTES * len(self.leases)
 
     def rows(self) -> Iterator[Row]:
-        """Iterate over the rows that are not skipped. Raise InvalidSnapshot if the file is damaged."""
+        """Iterate over the snapshot's key-value rows that --without does not exclude. May raise InvalidSnapshot."""
         return (row for row in self.snapshot.rows() if not row[0].startswith(self._without))
 
     def _add_blocker(self, text: str, key: bytes | None = None) -> None:
@@ -94,7 +97,10 @@ class Contents:
         self._add_blocker(f"the key {display_text(key)} {why}: {LEAVE_OUT}", key)
 
     def _leases(self) -> list[tuple[int, int]]:
-        """Return (lease ID, TTL in ms) pairs, and record blockers. As in etcd, short TTLs are raised to the minimum."""
+        """Return the snapshot's leases as (ID, TTL in ms), and record each exceeded limit as a reason to refuse it.
+
+        As in etcd, short TTLs are raised to the minimum.
+        """
         leases = [(number, max(TTL_MS_MIN, ttl_s * 1000)) for number, ttl_s in sorted(self.snapshot.leases.items())]
         if len(leases) > LEASES_MAX:
             self._add_blocker(f"it has {len(leases):,} leases, the limit is {LEASES_MAX:,}: revoke some in etcd")
@@ -107,9 +113,10 @@ class Contents:
     # --- Users and roles ---
 
     def _embedded_users(self) -> Users | None:
-        """Return the user table that food embedded in the snapshot, with all passwords and keys, or None.
+        """Return food's own user table from a snapshot that food wrote, or None if it is absent or out of date.
 
-        etcd preserves that table even when its own users change, so it is used only if both still match.
+        That table has the passwords and client keys that etcd's format cannot hold. etcd preserves it even when its own
+        users change, so it is used only if it still matches the snapshot's etcd users and roles.
         """
         snapshot = self.snapshot
         with suppress(InvalidFrame, ProtocolError):
@@ -119,7 +126,11 @@ class Contents:
         return None
 
     def _users(self) -> Users:
-        """Convert etcd's users and roles. The built-in user keeps the root role, as after `foodctl auth enable`."""
+        """Convert the snapshot's etcd users and roles to food's user table, recording what cannot be imported.
+
+        food's built-in user, which stands for clients with the shared key, keeps the root role, as after `foodctl auth
+        enable`.
+        """
         snapshot = self.snapshot
         roles = {self._name("role", name): self._permissions(name, given) for name, given in snapshot.roles.items()}
         users = dict(NO_USERS.users)
@@ -153,9 +164,10 @@ class Contents:
         return text
 
     def _permissions(self, role: bytes, given: Sequence[auth.Permission]) -> list[Permission]:
-        """Convert a role's permissions, merging duplicates.
+        """Convert an etcd role's permissions to food's, merging those for the same key range.
 
-        Older etcd versions also store empty ranges, which are dropped, and an empty key, which sorts before all others.
+        Older etcd versions store two invalid forms. A range that contains no key is dropped. A range that starts at the
+        empty key is changed to start at the smallest valid key, a single zero byte.
         """
         kinds: dict[tuple[bytes, bytes], int] = {}
         for kind, key, end in given:

@@ -57,7 +57,7 @@ SHARED_IS_ROOT = (
 
 @contextmanager
 def _contents(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterator[tuple[Contents, float]]:
-    """Verify a snapshot, and yield its contents and creation time (the file's mtime if it records none)."""
+    """Verify an etcd snapshot, and yield what it would import and its creation time (else the file's mtime)."""
     if refusal := blake2b_error():
         raise Unavailable(refusal)
     with ExitStack() as stack:
@@ -158,9 +158,10 @@ def _require_importable(contents: Contents, name: str) -> None:
 
 
 def _remove_stale_marker(client: Client, contents: Contents) -> None:
-    """Revoke the marker leases of an unfinished restore if the cluster has no keys; they would block the import.
+    """Abort an unfinished restore of a food backup if it has left nothing but its marker leases.
 
-    They remain if a restore of food's own backup stopped before its first key, or if its keys were deleted.
+    These leases record that a restore is in progress, and would block the import, which needs an empty cluster. They
+    remain if that restore stopped before its first key, or if its keys were deleted.
     """
     with suppress(Refused):  # an import is in progress
         leases = {*client.leases()}
@@ -212,7 +213,10 @@ def _chunks(rows: Iterable[Row]) -> Iterator[list[Any]]:
 
 @contextmanager
 def _with_remedy(remedy: str) -> Iterator[None]:
-    """Add `remedy` to failures in the block, because they leave a cluster that serves no requests."""
+    """Add the text `remedy` to any error in the block, or print it on Ctrl-C.
+
+    An interrupted import leaves a cluster that serves no requests, so the operator must learn how to continue.
+    """
     try:
         yield
     except KeyboardInterrupt:

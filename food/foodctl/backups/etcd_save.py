@@ -58,7 +58,10 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
 
 
 def _fetch(client: Client, options: argparse.Namespace, tries: int = TRIES_MAX) -> tuple[Writer, Users]:
-    """Fetch an export into a snapshot writer, retrying if it is refused. Return the writer and the users."""
+    """Read all keys and leases at one revision into an etcd snapshot writer. Return the writer and the users.
+
+    If the cluster refuses the read, as after a failover, start again, up to `tries` attempts in total.
+    """
     try:
         with (
             open_export(client, options.stale, whole=True) as (export, users),

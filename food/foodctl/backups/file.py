@@ -70,7 +70,7 @@ def json_field(name: str, data: bytes) -> dict[str, str]:
 
 
 def _data(row: dict[str, str], name: str) -> bytes:
-    """Decode a field that `json_field` encoded."""
+    """Return the bytes of the field `name` in a parsed backup line, which holds them as text or as `<name>_base64`."""
     return row[name].encode() if name in row else base64.b64decode(row[f"{name}_base64"])
 
 
@@ -88,7 +88,10 @@ class Writer:
             self._write(_line({"users_base64": base64.b64encode(pack(users.for_loading())).decode()}))
 
     def add(self, rows: Sequence[Sequence[Any]]) -> None:
-        """Write (key, value, revision) rows. The output equals that of json.dumps, which is many times slower."""
+        """Write (key, value, revision) rows to the backup, one JSON object per line.
+
+        The lines are formatted by hand, because json.dumps gives the same output many times more slowly.
+        """
         parts = [*chain.from_iterable(rows)]
         if rows and (keys := _escaped(parts[::3])) and (values := _escaped(parts[1::3])):
             parts[::3], parts[1::3] = keys, values
@@ -103,7 +106,7 @@ class Writer:
         self._file.flush()
 
     def _field(self, name: str, data: bytes) -> str:
-        """Format a key or value as a JSON object member, in the encoding of `json_field`."""
+        """Format a key or value as a JSON member: `"name": "text"` if it is UTF-8, else `"name_base64": "..."`."""
         try:
             return f'"{name}": {self._quoted(data.decode())}'
         except UnicodeDecodeError:
@@ -115,7 +118,10 @@ class Writer:
 
 
 def _escaped(texts: list[bytes]) -> list[bytes] | None:
-    """Escape all texts for JSON strings at once. Return None unless they have only printable ASCII and newlines."""
+    """Escape a list of byte strings for use inside JSON strings, in one fast pass.
+
+    Return None if any of them contains a byte other than printable ASCII or a newline.
+    """
     joined = b"\0".join(texts)
     special = joined.translate(None, PLAIN)
     if len(special) < len(texts):  # only the separators are special
@@ -134,9 +140,9 @@ def _last_line(checksum: str) -> bytes:
 
 
 def _plain_pairs(lines: list[bytes]) -> list[Pair] | None:
-    """Parse key lines in one JSON call, which is three times as fast as one by one.
+    """Parse backup lines into (key, value) pairs in one JSON call, which is three times as fast as one by one.
 
-    Returns None if anything is unusual; the caller then parses each line separately.
+    Return None if any line is blank, malformed or over a size limit. The caller then parses each line separately.
     """
     try:
         rows = json.loads(b"".join([b"[", b"\n,".join(lines), b"]"]).decode())  # a string cannot span a newline
@@ -155,7 +161,8 @@ def _plain_pairs(lines: list[bytes]) -> list[Pair] | None:
 class Reader:
     """A streaming reader of a backup, starting at the file's current position.
 
-    Raises InvalidBackup if the file is damaged. Each line read is also written to `copy`, in normalized form.
+    Raises InvalidBackup if the file is damaged. Each non-blank line is also written to `copy`, stripped of surrounding
+    blanks, in UTF-8 and with an LF ending.
     """
 
     def __init__(self, file: IO[bytes], name: str, copy: IO[bytes] | None = None):
@@ -186,7 +193,7 @@ class Reader:
             raise self._damaged(f"line {self._number:,} comes after the checksum")
 
     def _pairs(self, lines: list[bytes]) -> list[Pair]:
-        """Parse the lines just read one by one, so that an error can name its line."""
+        """Parse the backup lines just read into (key, value) pairs, one by one, so that an error can name its line."""
         pairs = []
         for number, line in enumerate(lines, self._number - len(lines) + 1):
             if not line:
@@ -230,7 +237,7 @@ class Reader:
         raise self._no_backup()
 
     def _next(self) -> bytes:
-        """Return the next non-blank line in normalized form, or b"" at the end of the file."""
+        """Return the next non-blank line, without surrounding blanks and ending in LF, or b"" at end of file."""
         while lines := self._take(1):
             if lines[0]:
                 return lines[0] + b"\n"
@@ -253,7 +260,10 @@ class Reader:
         return lines
 
     def _split(self, file: IO[bytes]) -> Iterator[list[bytes]]:
-        """Yield the lines that each read completes. JSON values contain no raw CR or LF, so either one ends a line."""
+        """Read the file in blocks, and yield the list of lines that each block completes.
+
+        JSON values contain no raw CR or LF, so either one ends a line.
+        """
         begun, after_cr = bytearray(), False
         for chunk in self._as_utf8(file):
             rest = chunk.removeprefix(b"\n") if after_cr else chunk

@@ -11,7 +11,10 @@ BEGINNING_BYTES = 20
 
 
 def detect_format(file: IO[bytes]) -> tuple[IO[bytes], bool]:
-    """Return a stream to read instead of `file`, at the same position, and whether it is an etcd snapshot."""
+    """Peek at the file's first bytes, and return (stream, whether it is an etcd snapshot).
+
+    The caller must read from the returned stream, which still includes those bytes even if `file` is a pipe.
+    """
     beginning = file.read(BEGINNING_BYTES)
     if file.seekable():
         file.seek(-len(beginning), io.SEEK_CUR)

@@ -29,7 +29,10 @@ CLOSE_WAIT_S = 5.0
 
 
 class Restore:
-    """The writer of a backup's keys. Each round sends a few transactions at once and waits for all replies."""
+    """The writer of a backup's keys into a cluster, which never overwrites an existing key.
+
+    It works in rounds: each sends a few transactions at once and waits for all replies.
+    """
 
     def __init__(self, pool: ClientPool, reader: Reader, timeout_s: float, without: Sequence[bytes] = ()):
         """Prepare to restore the keys from `reader`, skipping those with a prefix in `without`."""
@@ -47,7 +50,7 @@ class Restore:
         self._check_at_s = 0.0
 
     def run(self) -> None:
-        """Write all keys. If a transaction fails, raise its error once the rest of its round has finished."""
+        """Write the backup's keys. If a transaction fails, wait for the others in flight, and then raise its error."""
         try:
             with Progress("restored", self._keys) as progress:
                 while batches := self._next_batches():
@@ -68,7 +71,10 @@ class Restore:
     # --- From the file ---
 
     def _next_batches(self) -> list[dict[bytes, bytes]]:
-        """Return the batches of the next round. No batch contains a key twice, even if the file does."""
+        """Take the next keys from the backup, and return them as one {key: value} batch per concurrent transaction.
+
+        No batch contains a key twice, even if the file does. The list is empty at the end of the file.
+        """
         batches, left = list[dict[bytes, bytes]](), self._throttle.bytes
         most = CAREFUL_KEYS if self._careful_rounds else BATCH_KEYS
         waiting = self._waiting
@@ -86,7 +92,7 @@ class Restore:
         return batches
 
     def _read_chunk(self) -> bool:
-        """Queue the next chunk of wanted keys from the file. Return False at the end of the file."""
+        """Queue the backup's next chunk of keys, except those that --without excludes. Return False at the end."""
         for chunk in self._chunks:
             wanted = [pair for pair in chunk if not pair[0].startswith(self._without)] if self._without else chunk
             self.skipped += len(chunk) - len(wanted)
@@ -98,7 +104,10 @@ class Restore:
     # --- To the cluster ---
 
     def _round(self, batches: list[dict[bytes, bytes]]) -> None:
-        """Send one transaction per batch, count the results, and update the throttle."""
+        """Send one transaction per batch of keys, wait for all replies, and count the keys that were written.
+
+        The time that this takes adjusts the size of the next batches, so that other clients are not slowed down.
+        """
         careful, self._careful_rounds = self._careful_rounds > 0, max(0, self._careful_rounds - 1)
         sent = dict(zip(self._clients, batches, strict=False))
         began_s = time.monotonic()
@@ -140,12 +149,15 @@ class Restore:
             self._requeue(batch)
 
     def _requeue(self, batch: dict[bytes, bytes]) -> None:
-        """Requeue a batch, and switch to one compare per key."""
+        """Queue a rejected batch of keys again, and make the next transactions test each key's absence separately.
+
+        Normally one compare tests a batch's whole key range, so a single existing key rejects the batch.
+        """
         self._waiting.extendleft(reversed(batch.items()))
         self._careful_rounds = CAREFUL_ROUNDS
 
     def _check_for_readers(self, now_s: float) -> None:
-        """Notify the throttle if other clients are reading. Only the primary's status shows that."""
+        """Slow the restore down if the read counter in the primary's status shows that other clients are active."""
         self._check_at_s = now_s + READER_CHECK_EVERY_S
         self._checker.submit(Request("i", "", ()), now_s, self._timeout_s)
         status = self._wait(1)[self._checker].value
@@ -164,7 +176,7 @@ class Restore:
 
 
 def _all_if_absent(batch: dict[bytes, bytes]) -> Request:
-    """Build a transaction that writes the batch only if no key exists from its first key to its last."""
+    """Build a transaction that writes the whole batch only if the cluster has no key in the batch's key range."""
     absent = ["created", "=", 0, min(batch), max(batch) + b"\0"]
     return Request("w", "txn", ([absent], [["put", key, value, 0] for key, value in batch.items()], []))
 

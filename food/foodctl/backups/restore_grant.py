@@ -36,7 +36,11 @@ def shared_is_root(users: Users) -> bool:
 
 
 def is_root_on_node(endpoints: Sequence[str], key_file: str | None, node_id: str | None) -> bool:
-    """Return whether the daemons treat this process as root whatever the users are, so that it needs no grant."""
+    """Return whether this process runs as root on a node, and so has full access whatever users are defined.
+
+    A restore then cannot lock itself out by loading the backup's users, and needs no temporary root role. With a key
+    file, the result is False.
+    """
     if key_file or os.environ.get("FOOD_KEY_FILE"):
         return False
     try:
@@ -48,9 +52,9 @@ def is_root_on_node(endpoints: Sequence[str], key_file: str | None, node_id: str
 
 
 def revoke(client: Client) -> bool:
-    """Revoke the role root from the shared key, and return whether it had the role.
+    """Revoke the root role from the built-in user of the clients' shared key, and return whether it was revoked.
 
-    In a cluster without users the shared key has the role by default, and keeps it.
+    In a cluster without other users or roles, that user has the role by default and keeps it.
     """
     present = client.users()
     if present.empty or not shared_is_root(present):

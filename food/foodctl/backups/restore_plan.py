@@ -42,9 +42,10 @@ class BackupOrigin(NamedTuple):
 
 
 def loads_users(saved: Users, present: Users, in_use: bool) -> bool:
-    """Return whether the file's users are loaded. Raises Refused.
+    """Return whether a restore should load the backup's users (`saved`) into a cluster that has `present`.
 
-    A cluster keeps users of its own. One that is in use gets none: it may have deleted them on purpose.
+    They are loaded only if the cluster has no users of its own and is not in use: one that is in use may have deleted
+    them on purpose. Raise Refused if keys that authentication protected would be left unprotected.
     """
     if saved.enabled and not present.enabled:
         if not present.empty:
@@ -55,7 +56,7 @@ def loads_users(saved: Users, present: Users, in_use: bool) -> bool:
 
 
 def fits(size: int, usage: Usage | None) -> bool:
-    """Return whether the store can grow by `size` bytes within its quota. A primary that reports none has none."""
+    """Return whether the store can grow by `size` bytes within its quota. A `usage` of None means no quota."""
     return usage is None or not size or usage.size + size <= usage.quota
 
 
@@ -70,14 +71,16 @@ def require_space(size: int, usage: Usage | None) -> None:
 
 
 def first_revision(saved: BackupOrigin, now_s: float, above: int) -> int:
-    """Return a starting revision above any that clients can have seen since the file was created.
+    """Return the revision at which a restored cluster starts: above any that a client can have seen.
 
-    That covers the original cluster, etcd, and other restores. The revision is derived from the clock, at WRITES_S_MAX
-    revisions per second, which no store keeps up with. A later restore therefore starts higher, whichever file it uses.
+    Clients may have seen revisions of the original cluster, of etcd, or of other restores. The result is derived from
+    the clock, at 100,000 revisions per second, which no store keeps up with. A later restore therefore starts higher,
+    whichever file it uses.
 
     Always adding a margin to the file's revision would break that: an older file could start higher than a newer one.
     So only a file that is ahead of the clock gets a margin. That happens if the clock is wrong, or if `member survive`
-    added three hours' worth of revisions soon after a restore. `above` covers all other cases.
+    added three hours' worth of revisions soon after a restore. For all other cases, the operator gives `above`, a
+    revision that the result must exceed.
     """
     by_clock = round(WRITES_S_MAX * (now_s - CLOCK_BEGINS_S))
     by_age = saved.revision + round(WRITES_S_MAX * max(0.0, now_s - saved.created_s - 1))  # a date has whole seconds

@@ -39,7 +39,7 @@ class Options(NamedTuple):
 
 
 class _Marks(NamedTuple):
-    """What an unfinished restore has left in the cluster, compared with the file that is restored now."""
+    """The marker leases that an unfinished restore left in the cluster, and whether it used the same backup file."""
 
     leases: list[int]
     mark_s: float | None  # the time to live of RESTORE_LEASE
@@ -48,7 +48,7 @@ class _Marks(NamedTuple):
 
 
 class _Steps(NamedTuple):
-    """What a restore does besides writing keys."""
+    """The plan for a restore apart from its keys: the users to load, the marker leases, and a temporary root role."""
 
     load: Users | None  # the table to load
     with_users: bool  # the cluster ends up with the file's users
@@ -63,7 +63,11 @@ def _digest(*parts: object) -> int:
 
 
 def _mark_s(header: BackupHeader, with_grant: bool) -> int:
-    """Return the mark's time to live. food 0.3.0 set the flag whenever the restore brought the file's users."""
+    """Return the TTL of the lease that marks a restore as unfinished. It is a hash that identifies the backup.
+
+    `with_grant` is part of the hash, and says that the restore temporarily gives the clients' shared key the root role.
+    food 0.3.0 set it whenever the restore loaded the backup's users.
+    """
     return MARK_S_MIN + _digest((*header, with_grant)) % (MARK_S_MAX - MARK_S_MIN)
 
 
@@ -85,10 +89,11 @@ def restoring(
     chunks: Callable[[], Iterable[Sequence[Pair]]],
     options: Options,
 ) -> Iterator[bool]:
-    """Begin or resume a restore, and finish it after the block has written the keys.
+    """Begin or resume a restore, let the block write the keys, and then mark the restore as finished.
 
-    Yields whether the cluster gets the file's users. `size` is that of the keys that `chunks` gives. A restore that
-    would break a promise of restore_plan.py raises Refused, and changes nothing.
+    Yields whether the cluster gets the backup's users (`saved`). `chunks` returns the keys to restore, and `size` is
+    the quota that they need. Raises Refused before any change if the cluster is unexpectedly not empty, if the keys do
+    not fit, or if the restore would leave keys unprotected or lock clients out.
     """
     keys, marks = client.count(), _read_marks(client, header)
     if keys and not (options.missing or marks.is_same_file):
@@ -138,7 +143,11 @@ def _read_marks(client: Client, header: BackupHeader) -> _Marks:
 
 
 def _plan_steps(client: Client, saved: Users, has_keys: bool, marks: _Marks, options: Options) -> _Steps:
-    """Decide what happens to the users and the marks. Only reads from the cluster. Raises Refused."""
+    """Decide whether a restore loads the backup's users, and whether it needs a temporary root role to do so.
+
+    Also decide whether it takes over the marker leases of an unfinished restore. Only reads from the cluster. Raises
+    Refused if keys that authentication protected would be left unprotected.
+    """
     users, present = NO_USERS if options.no_users else saved, client.users()
     never_had_keys = not has_keys and client.revision() <= 1
     in_use = has_keys
@@ -170,7 +179,11 @@ def _plan_steps(client: Client, saved: Users, has_keys: bool, marks: _Marks, opt
 
 
 def _load_users_and_mark(client: Client, header: BackupHeader, has_keys: bool, marks: _Marks, steps: _Steps) -> None:
-    """Record the grant, load the users, and create the mark, in this order."""
+    """Load the backup's users if `steps` says so, and then create the lease that marks the restore as unfinished.
+
+    If the users include a temporary root role for the clients' shared key, another lease records that first, so that
+    the role can be revoked after an interruption.
+    """
     mark_s, is_recorded = _mark_s(header, steps.has_grant), RESTORE_GRANT_LEASE in marks.leases
     if steps.has_grant and not is_recorded:
         client.grant(mark_s, number=RESTORE_GRANT_LEASE)
@@ -191,7 +204,10 @@ def _load_users_and_mark(client: Client, header: BackupHeader, has_keys: bool, m
 
 
 def _require_space(client: Client, size: int, chunks: Callable[[], Iterable[Sequence[Pair]]] | None) -> None:
-    """Raise Refused if the restore would exceed the quota. Existing keys are subtracted only if it would otherwise."""
+    """Raise Refused if restoring `size` bytes would exceed the cluster's quota.
+
+    If they do not fit at first, subtract the backup's keys (`chunks`) that the cluster already has, and check again.
+    """
     primary = client.status().primary
     usage = primary.usage if primary else None
     if chunks and not plan.fits(size, usage):
@@ -201,7 +217,7 @@ def _require_space(client: Client, size: int, chunks: Callable[[], Iterable[Sequ
 
 
 class _UsersRefused(Refused):
-    """The cluster cannot accept users at present, so nothing was loaded."""
+    """The cluster refused to load the backup's users, because it runs unencrypted or a member is too old."""
 
 
 def _load(client: Client, users: Users) -> None:
@@ -214,7 +230,11 @@ def _load(client: Client, users: Users) -> None:
 
 
 def _revoke_marks(client: Client, leases: set[int]) -> None:
-    """Revoke the leases, RESTORE_LEASE last: it identifies the file. The shared key needs no role for this."""
+    """Revoke the given leases, which mark a restore as unfinished.
+
+    The one that identifies the backup file goes last, so that an interrupted run can resume. Clients with the shared
+    key may revoke these leases without any role.
+    """
     for lease in sorted(leases, key=lambda lease: lease == RESTORE_LEASE):
         with suppress(LeaseLost):
             client.revoke(lease)
@@ -230,7 +250,11 @@ def _resumable(how_far: str, where: str = "") -> Iterator[None]:
 
 
 def abort_restore(client: Client) -> bool:
-    """End an unfinished restore and revoke its grant. Return whether there was one. Its keys and users stay."""
+    """Abandon an unfinished restore of a food backup, and return whether there was one.
+
+    Revoke its marker leases, and the root role that it temporarily gave the clients' shared key. The keys and users
+    that it has written stay.
+    """
     leases = {*client.leases()} & {*RESTORE_LEASES}
     if RESTORE_GRANT_LEASE in leases:
         if grant.revoke(client):

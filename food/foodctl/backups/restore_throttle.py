@@ -30,7 +30,11 @@ class RestoreThrottle:
 
     @property
     def bytes(self) -> int:
-        """The size of the next round, counting KEY_BYTES extra per key. The key that reaches it is the last."""
+        """The number of bytes that the restore may send in its next round of concurrent transactions.
+
+        Each key counts 2 KiB on top of its size, and the last key may exceed the limit. The value is 1 for a round that
+        measures the latency of a single key.
+        """
         return 1 if self._is_probe else int(self._bytes)
 
     @property
@@ -44,7 +48,7 @@ class RestoreThrottle:
         self._others_s = now_s
 
     def on_round(self, took_s: float, now_s: float) -> None:
-        """Record a round's duration, and adjust the size of the next rounds."""
+        """Record how long a round of restore transactions took, and resize later rounds to meet a target latency."""
         if self._is_probe:
             self._probes_s.append(took_s)
         elif self._probes_s:

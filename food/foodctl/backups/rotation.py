@@ -68,7 +68,10 @@ def do_rotating_backup(options: argparse.Namespace) -> int:
 
 
 def _validate(options: argparse.Namespace) -> None:
-    """Raise ValueError for wrong usage. The parser leaves this to us, so that it raises the alarm, too."""
+    """Raise ValueError if the options of `foodctl backup --keep` are invalid.
+
+    They are checked here and not by argparse, so that monitoring also reports wrong usage as a failed backup.
+    """
     for flag, value in (("--keep", options.keep), ("--overdue-h", options.overdue_h)):
         if isinstance(value, argparse.ArgumentTypeError):
             raise ValueError(f"argument {flag}: {value}")
@@ -81,7 +84,11 @@ def _validate(options: argparse.Namespace) -> None:
 def _add(
     options: argparse.Namespace, mounts: ExpectedMounts, rotate: bool
 ) -> tuple[BackupHeader, Path, int, list[Path]]:
-    """Add a backup. Return its header, its path, the number of deleted files, and the files spared for their size."""
+    """Save a verified backup in the directory and, if `rotate` is true, delete the old ones beyond --keep.
+
+    Return its header, its path, the number of deleted files, and the old files that were kept because they have more
+    than twice as many keys as the new one.
+    """
     directory = Path(options.file)
     try:
         if not directory.is_dir():  # its file system may not be mounted
@@ -146,7 +153,7 @@ def _name(series: str, header: BackupHeader) -> str:
 
 
 def _files(directory: Path, series: str, but: Path) -> list[tuple[Path, int]]:
-    """Return (path, key count) for the rotation's backups other than `but`, newest first.
+    """Return (path, key count) for the backups whose names begin with `series`, except `but`, newest first.
 
     They are ordered by revision, so the order holds even if the clock was set back.
     """

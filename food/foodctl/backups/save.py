@@ -37,13 +37,19 @@ def _require_hash() -> None:
 
 
 def save(client: Client, path: str, warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
-    """Save a backup to a new file. With `stale`, read from the only node that answers, without a primary."""
+    """Save a backup to a new file, and return its header.
+
+    With `stale`, no primary is needed: the keys are read from the one node that answers.
+    """
     with atomic_create(path) as file:
         return save_to(client, file, warn, stale, with_users)
 
 
 def save_to(client: Client, file: IO[bytes], warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
-    """Write a backup to a seekable file, restarting if the export is refused, as after a failover."""
+    """Write a backup to a seekable file, and return its header.
+
+    If the cluster refuses to continue, as after a failover, truncate the file and start again, up to three attempts.
+    """
     for _ in range(0 if stale else TRIES_MAX - 1):
         try:
             return _save(client, file, warn, stale, with_users)
@@ -58,9 +64,9 @@ def save_to(client: Client, file: IO[bytes], warn: Warn, stale: bool = False, wi
 
 @contextmanager
 def atomic_create(path: str) -> Iterator[IO[bytes]]:
-    """Create a file that gets its name only once it is complete: part of a backup must not look like one.
+    """Yield a new file that gets the name `path` only after the block succeeds, so that no partial backup has it.
 
-    Writes to it fail before they take the space that a store needs.
+    An existing file is never overwritten. Writes fail before they use disk space that is reserved for food's database.
     """
     _require_hash()
     if os.path.lexists(path):
@@ -109,9 +115,10 @@ def require_one_node(client: Client) -> None:
 
 @contextmanager
 def open_export(client: Client, stale: bool = False, whole: bool = False) -> Iterator[tuple[ChunkedExport, Users]]:
-    """Yield an export and the users, sending keepalives while the output is blocked.
+    """Yield an export (all keys at one revision, read in chunks) and the cluster's users.
 
-    For example, ssh may prompt for a password, or an upload may be retried.
+    A thread keeps the export from expiring while the caller's output is blocked, for example while ssh prompts for a
+    password. With `stale`, read from the one node that answers. With `whole`, include leases and their keys.
     """
     if stale:
         require_one_node(client)

@@ -1,4 +1,4 @@
-"""Explains why Pacemaker does not run or promote food. A daemon that is not running cannot report that itself.
+"""Explain why Pacemaker does not run or promote food. A daemon that is not running cannot report that itself.
 
 The doctor, `check`, `status`, `member` and `switchover` all use these conditions, so they name the same causes.
 """
@@ -21,7 +21,7 @@ WAITING_FOR_PEERS = (Code.ISOLATED, Code.PEER_NOT_SEEN, Code.PEER_MAY_BE_NEWER, 
 
 
 def of_outage(facts: Facts, food: FoodResource) -> list[Condition]:
-    """Return what keeps food from serving. Causes whose remedies can lose writes come last."""
+    """Return the reasons, as Pacemaker shows them, why food does not serve. Those with risky remedies come last."""
     cib, resource = facts.cib, food.resource
     if not instances.has_dc(cib):
         return [Code.PACEMAKER_STARTING()]
@@ -41,7 +41,11 @@ def of_outage(facts: Facts, food: FoodResource) -> list[Condition]:
 
 
 def _last_running_store(facts: Facts, food: FoodResource, others: list[Condition]) -> list[Condition]:
-    """Offer `member survive` if one node has data, waits for offline nodes, and nothing else is in the way."""
+    """Return a condition that suggests `foodctl member survive` (continue without the other nodes), or [].
+
+    It applies if exactly one running node has data, it waits for its peers, and the other causes of the outage
+    (`others`) are all offline nodes.
+    """
     if len(food.with_data) != 1 or {one.code for one in others} != {Code.NODE_OFFLINE}:
         return []
     (here,) = food.with_data
@@ -55,7 +59,7 @@ def _last_running_store(facts: Facts, food: FoodResource, others: list[Condition
 
 
 def of_silent_members(facts: Facts, food: FoodResource) -> list[Condition]:
-    """Return why Pacemaker does not run the members that do not answer a working primary."""
+    """Return the reasons, as Pacemaker shows them, why some members are down while the primary still serves."""
     if found := no_quorum(facts):
         return [found]
     return [cause for node in food.silent for cause in of_node(facts, food.resource, node)]
@@ -70,7 +74,10 @@ def against_any_move(facts: Facts, resource: Resource, primary: str) -> list[Con
 
 
 def no_quorum(facts: Facts) -> Condition | None:
-    """Return the condition for a partition without quorum. Unblocking works only with Corosync's `two_node`."""
+    """Return a health condition that describes the lost quorum and its remedy, or None unless quorum is lost.
+
+    `pcs quorum unblock` is suggested only with Corosync's `two_node`, because it works only there.
+    """
     if not instances.lacks_quorum(facts.cib):
         return None
     offline = [node for node in facts.nodes if not instances.is_online(facts.cib, node)]
@@ -85,7 +92,7 @@ def no_quorum(facts: Facts) -> Condition | None:
 
 
 def disabled(facts: Facts, resource: Resource) -> Condition | None:
-    """Return the condition for a clone that an operator has stopped on purpose."""
+    """Return a health condition if target-role or stop-all-resources disables the resource, and otherwise None."""
     if resource.is_disabled:
         setting = f"target-role={resource.option('target-role')}"
         command = facts.commands.unset_meta(resource, "target-role", "Promoted")
@@ -129,7 +136,7 @@ def of_node(facts: Facts, resource: Resource, node: str) -> list[Condition]:
 
 
 def failure(facts: Facts, resource: Resource, node: str) -> Condition | None:
-    """Return the failure that keeps the resource off the node until a cleanup."""
+    """Return a health condition for a failure that keeps the resource off the node until a cleanup, or None."""
     hard = instances.hard_failure(facts.cib, resource, node)
     if hard is None and not instances.reached_fail_limit(facts.cib, resource, node):
         return None

@@ -117,7 +117,7 @@ class Cib:
         return LEGACY_ROLES[role] if schema and tuple(map(int, schema.groups())) < NEW_ROLES_SCHEMA else role
 
     def option_name(self, name: str) -> str:
-        """Return a cluster option's Pacemaker 3.0.2 name if the CIB sets that one, and otherwise `name`."""
+        """Return the name that the CIB uses for a cluster option: its new `fencing-*` name if set, else `name`."""
         return NEW_NAMES[name] if NEW_NAMES.get(name) in self._options else name
 
     def option(self, name: str) -> str:
@@ -136,7 +136,7 @@ class Cib:
         return found | {one.option("remote-node") for one in self.resources if one.option("remote-node")}
 
     def named(self, name: str) -> set[str]:
-        """Return the resource IDs that an ID in a constraint refers to, expanding tags and templates."""
+        """Return an ID from a constraint, plus its resources' IDs if it names a tag or a template."""
         return {name, *self._referenced_ids.get(name, ())}
 
     def _resolved(self, element: Element) -> Element:

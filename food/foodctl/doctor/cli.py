@@ -1,4 +1,4 @@
-"""Runs the tools of Pacemaker and Corosync."""
+"""Run the tools of Pacemaker and Corosync."""
 
 from __future__ import annotations
 

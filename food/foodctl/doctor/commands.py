@@ -51,9 +51,9 @@ class Commands(NamedTuple):
     has_pcs: bool
 
     def only_pcs(self, *commands: str) -> str:
-        """Join commands that only pcs offers, or return "" if pcs is not installed.
+        """Join pcs commands with `&&`, or return "" if pcs is not installed.
 
-        The finding's remedy must then describe the change in words.
+        This is for changes that no other tool offers, so the doctor's advice must also describe the change in words.
         """
         return join_commands(*commands) if self.has_pcs else ""
 

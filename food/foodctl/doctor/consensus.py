@@ -17,7 +17,7 @@ DEFAULT_TOKEN_MS = 3_000  # the shortest token for which the recipe is meant
 
 
 class Totem(NamedTuple):
-    """The timeouts that Corosync runs with on this node."""
+    """The `token` and `consensus` timeouts that Corosync runs with on this node."""
 
     token_ms: int
     consensus_ms: int
@@ -48,7 +48,10 @@ def examine(facts: Facts) -> Iterator[Finding]:
 
 
 def too_short(facts: Facts) -> Finding | None:
-    """Return the finding for a consensus that is too short for Corosync itself, if it is."""
+    """Return a warning if Corosync's `consensus` timeout is dangerously short, and otherwise None.
+
+    That means below the `token` timeout with more than two nodes, or below both that and 600 ms with two.
+    """
     totem = Totem.of(facts.corosync)
     if totem is None or not totem.is_shortened:
         return None
@@ -63,7 +66,7 @@ def too_short(facts: Facts) -> Finding | None:
 
 
 def may_shorten(facts: Facts) -> bool:
-    """Return whether the recipe's short consensus is recommended for this cluster."""
+    """Return whether this is a two-node cluster that can safely lower Corosync's `consensus` timeout to 600 ms."""
     totem = Totem.of(facts.corosync)
     shortened = {**facts.corosync, f"{TOTEM_PREFIX}consensus": str(SHORTEST_MS)}
     return (
@@ -77,7 +80,7 @@ def may_shorten(facts: Facts) -> bool:
 
 
 def change(facts: Facts, value: str) -> tuple[str, str]:
-    """Return the remedy and the command that set the consensus. An empty value restores the default."""
+    """Return the advice and the shell command that set Corosync's `consensus` timeout. "" restores the default."""
     edit = f"Put `consensus: {value}` into" if value else "Remove `consensus` from"
     remedy = f"{edit} the totem section of corosync.conf on every node, then reload once with `corosync-cfgtool -R`"
     command = facts.commands.only_pcs(pcs("cluster", "config", "update", "totem", f"consensus={value}"))
@@ -85,7 +88,10 @@ def change(facts: Facts, value: str) -> tuple[str, str]:
 
 
 def _not_loaded(facts: Facts, totem: Totem) -> Iterator[Finding]:
-    """Report a file that differs from the runtime value: after the next restart, so would the nodes."""
+    """Yield a warning if the `consensus` timeout in corosync.conf differs from the one that Corosync runs with.
+
+    After this node's next restart, its value could differ from that of the other nodes.
+    """
     if facts.corosync_conf is None:
         return
     values = re.findall(r"^[ \t]*consensus[ \t]*:[ \t]*(\d{1,10})[ \t]*$", facts.corosync_conf, re.M)
@@ -102,7 +108,10 @@ def _not_loaded(facts: Facts, totem: Totem) -> Iterator[Finding]:
 
 
 def _pause_unnoticed(facts: Facts, totem: Totem) -> Iterator[Finding]:
-    """Report timeouts with which a node of a pair can be fenced during a pause that food does not notice (rule T9)."""
+    """Yield a warning if Corosync's timeouts are so short that a paused node can be fenced without food noticing.
+
+    This concerns clusters of two members, which can lose writes if that node then resumes (protocol rule T9).
+    """
     pairs = [food for food in facts.foods if locations.is_pair(facts, food)]
     if not pairs:
         return

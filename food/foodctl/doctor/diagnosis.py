@@ -1,4 +1,4 @@
-"""Asks this node's Pacemaker why food or a member is down, for `check` and `status`. It needs root."""
+"""Ask this node's Pacemaker why food or a member is down, for `check` and `status`. It needs root."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ CRM_EX_DISCONNECT = 102
 
 
 class Diagnosis:
-    """Reads Pacemaker at most once, and only if something is down."""
+    """A lookup of why food or one of its members is down, based on this node's Pacemaker and Corosync.
+
+    It queries them at most once, and only if something is down or the health check is slow.
+    """
 
     def __init__(self, resource: str | None) -> None:
         self._resource = resource
@@ -29,7 +32,10 @@ class Diagnosis:
 
     @contextmanager
     def overlapping(self, limit_s: float) -> Iterator[None]:
-        """Read Pacemaker in the background if the block nears its time limit, so that `causes` adds nothing to it."""
+        """Start querying Pacemaker in a background thread if the block is still running shortly before `limit_s`.
+
+        A health check that times out then needs no extra time to look up the cause.
+        """
         timer = threading.Timer(max(limit_s - 2 * CLI_TIMEOUT_S, 0), self._read)
         timer.start()
         try:
@@ -39,7 +45,10 @@ class Diagnosis:
             timer.join()
 
     def causes(self, status: Status | None, *, serves: bool) -> list[Condition]:
-        """Return the causes that Pacemaker shows, or none if it cannot be read in time."""
+        """Return the reasons that Pacemaker shows for an outage or, if a primary `serves`, for members that are down.
+
+        The list is empty if nothing is down, or if Pacemaker cannot be read in time.
+        """
         members = status.primary.stores if status and status.primary else ()
         if serves and all(one.answers for one in members if one.voting or one.away):
             return []

@@ -53,7 +53,7 @@ class Location(NamedTuple):
 
 
 class Outage(NamedTuple):
-    """A simulated failure from which food would not recover."""
+    """A simulated node or daemon failure after which Pacemaker would not bring food back into service."""
 
     text: str
     event: Sequence[str]  # the options with which crm_simulate reproduces the failure

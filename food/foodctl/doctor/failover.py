@@ -23,9 +23,10 @@ LIMITS = {"promoted-max": 1, "promoted-node-max": 1, "master-max": 1, "master-no
 
 
 def level(facts: Facts, resource: Resource) -> str:
-    """Return the severity of a finding that makes one node unavailable to the resource.
+    """Return the severity for a problem that keeps the resource off one node, such as a standby or a ban.
 
-    It is only a warning if the simulation shows that every failover still works.
+    It is WARNING if the simulation of Pacemaker's scheduler shows that every failover still works, and otherwise
+    DANGER.
     """
     return WARNING if facts.forecast and not facts.forecast.outages[resource.id] else DANGER
 

@@ -25,7 +25,7 @@ VIRTUAL = _agents(
 
 
 def action_of(device: Resource, ordered: str) -> str:
-    """Return the action that the fence agent receives when Pacemaker requests `off` or `reboot`."""
+    """Return the action that the fence agent receives when Pacemaker requests `ordered` ("off" or "reboot")."""
     return device.parameters.get(f"pcmk_{ordered}_action", ordered).lower()
 
 

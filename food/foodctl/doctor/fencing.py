@@ -24,7 +24,7 @@ CLASSES = {"digit": "0-9", "alpha": "a-zA-Z", "alnum": "a-zA-Z0-9", "lower": "a-
 
 
 class FencingMethod(NamedTuple):
-    """Devices that fence a node together: a level of its topology or, if it has none, a single device."""
+    """The devices that fence a node together: one fencing level, or a single device if the node has no levels."""
 
     number: str
     ids: list[str]
@@ -190,7 +190,7 @@ def _listed(found: list[Resource]) -> str:
 
 
 def _no_device_finding(facts: Facts, node: str) -> Finding:
-    """Return the finding for a node that cannot be fenced, with the remedy for the most specific cause."""
+    """Return the doctor's finding for a node that cannot be fenced, with the remedy for the most specific cause."""
 
     def finding(why: str, remedy: str, command: str) -> Finding:
         return Finding(DANGER, "no-fence-device", f"{why}, so there is no failover if {node} dies", remedy, command)

@@ -41,7 +41,10 @@ def examine(facts: Facts, food: FoodResource, parameters: Mapping[str, str]) -> 
 
 
 def _known_ports(facts: Facts, food: FoodResource, parameters: Mapping[str, str]) -> dict[str, int]:
-    """Return the ports that other machines connect to, by parameter, omitting those that cannot be determined."""
+    """Return food's TCP ports that other machines connect to, by resource parameter, such as `metrics_port`.
+
+    Ports that cannot be determined, for example because a CIB rule sets them, are omitted.
+    """
     ruled = {
         pair.get("name")
         for primitive in facts.cib.root.iterfind("configuration/resources//primitive")
@@ -83,7 +86,10 @@ def _blocked_peers(
 
 
 def _closed_on(firewall: Firewall, ports: range, link: Link) -> set[int]:
-    """Return the ports that are closed to every address of the link; none if its addresses are unknown."""
+    """Return those of `ports` that the firewall blocks for all of a peer's addresses on one Corosync link.
+
+    The set is empty if the addresses are unknown.
+    """
     return set.intersection(*({*firewall.closed(ports, source)} for source in link)) if link else set()
 
 

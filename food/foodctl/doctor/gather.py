@@ -1,4 +1,4 @@
-"""Gathers the facts from Pacemaker, Corosync, food's daemons and this node's files. Changes nothing."""
+"""Gather the facts from Pacemaker, Corosync, food's daemons and this node's files. Nothing is changed."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ NO_SUCH_ATTRIBUTE_CODES = (
 
 
 def gather_facts(resource: str | None, timeout_s: float | None = None) -> Facts:
-    """Gather the facts about the named food resource, or about all of them.
+    """Collect the configuration and status that the doctor checks, for the named food resource or for all of them.
 
     If a resource does not serve, wait for a failover to end, so that a brief one is not reported as an outage. Raises
     Unavailable, and ValueError for an unknown name.
@@ -102,7 +102,10 @@ def start_command() -> str:
 
 
 def read_cluster(tool_s: float | None = None) -> Facts:
-    """Read the CIB and Corosync's keys, allowing each of the two tools `tool_s`. The result has no `foods` yet."""
+    """Read the CIB and Corosync's runtime configuration, with a timeout of `tool_s` seconds for each.
+
+    food's daemons are not queried, so the result lists no food resources yet.
+    """
     cib = read_cib(tool_s)
     corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist.", TOTEM_PREFIX, timeout_s=tool_s))
     return Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
@@ -181,7 +184,10 @@ def ask_daemons(resource: Resource, timeout_s: float) -> FoodResource:
 
 
 def from_status(resource: Resource, status: Status | None) -> FoodResource:
-    """Summarize the daemons' replies. `status` is None if they could not be queried."""
+    """Combine a CIB resource with its daemons' status replies: versions, members, primary and health conditions.
+
+    `status` is None if the daemons could not be queried. The result is then marked as unreachable.
+    """
     if status is None:
         return FoodResource(resource, {}, unreachable=True)
     members = [one for one in status.best_informed.stores if one.voting or one.away] if status.best_informed else []

@@ -65,7 +65,11 @@ def examine(facts: Facts, food: FoodResource, parameters: Mapping[str, str]) -> 
 
 
 def _denied_code(user: str) -> dict[str, str]:
-    """Return the package directories in which fapolicyd denies `user` a file, each with "code" or only "bytecode"."""
+    """Return the directories of food's Python packages in which fapolicyd keeps `user` from opening a file.
+
+    Each maps to "code" if a source file or library is denied, or to "bytecode" if only .pyc files are. The result is
+    empty if the check cannot be run.
+    """
     specs = filter(None, map(importlib.util.find_spec, PACKAGES))
     directories = [path for spec in specs for path in spec.submodule_search_locations or ()]
     argv = [sys.executable, "-IS", "-c", PRINT_DENIED_DIRECTORIES, *directories]

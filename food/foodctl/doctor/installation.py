@@ -93,9 +93,10 @@ def _keys(facts: Facts, resource: Resource) -> Iterator[Finding]:
 
 
 def _same_keys(facts: Facts, resource: Resource, names: dict[str, str], files: dict[str, str]) -> tuple[str, str]:
-    """Return the remedy and the command that give all nodes the same encryption keys.
+    """Return the advice and the shell command that give all nodes the same encryption keys.
 
-    Only the CIB is used, so that every node gives the same advice.
+    `names` and `files` hold each node's key ID and key file. Only the CIB is used, so that every node gives the same
+    advice.
     """
     if any(_has_outdated_secret(facts, resource, node) for node in names):  # so the files may be equal already
         return read_secret_again(facts, resource)

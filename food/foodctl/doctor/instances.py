@@ -1,4 +1,4 @@
-"""Reads the CIB's status section: which nodes are online, and what Pacemaker last did with a resource on each."""
+"""Read the CIB's status section: which nodes are online, and what Pacemaker last did with a resource on each."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ OCF_HARD_ERRORS = ("2", "3", "4", OCF_ERR_INSTALLED, "6")  # they keep a resourc
 
 
 class Instance(Enum):
-    """The state of a resource on one node. One whose last operation failed counts as stopped."""
+    """The state of a resource on one node, according to the CIB. After a failed operation it counts as stopped."""
 
     STOPPED = auto()
     UNPROMOTED = auto()
@@ -24,7 +24,10 @@ def has_dc(cib: Cib) -> bool:
 
 
 def lacks_quorum(cib: Cib) -> bool:
-    """Return whether this partition is known to have no quorum. Without a DC, the attribute is out of date."""
+    """Return whether this partition is known to have no quorum.
+
+    Without a DC the result is False, because the CIB's `have-quorum` is then out of date.
+    """
     return has_dc(cib) and is_false(cib.root.get("have-quorum"))
 
 
@@ -54,7 +57,10 @@ def instance(cib: Cib, resource: Resource, node: str) -> Instance:
 
 
 def hard_failure(cib: Cib, resource: Resource, node: str) -> Element | None:
-    """Return the operation whose result keeps the resource off the node. A probe's leaves no fail count."""
+    """Return the CIB's record of an operation whose hard OCF error keeps the resource off the node, or None.
+
+    The operation history is searched because a failed probe leaves no fail count.
+    """
     if instance(cib, resource, node) is not Instance.STOPPED:  # the failure has expired
         return None
     return next((one for one in _operations(cib, resource, node) if one.get("rc-code") in OCF_HARD_ERRORS), None)
@@ -76,12 +82,18 @@ def _node_state(cib: Cib, node: str) -> Element:
 
 
 def _is_set(value: str | None) -> bool:
-    """Read `in_ccm` or `crmd`: a word, or from Pacemaker 2.1.7 on a timestamp that is 0 for "no"."""
+    """Return whether a node's `in_ccm` or `crmd` attribute in the CIB means that it is up.
+
+    The value is a word such as "true" or "online" or, from Pacemaker 2.1.7 on, a timestamp that is 0 for "no".
+    """
     return value == "online" or is_true(value) or score(value) > 0
 
 
 def _operations(cib: Cib, resource: Resource, node: str) -> list[Element]:
-    """Return the finished operations, oldest first. Pending ones have the call ID -1."""
+    """Return the resource's finished operations on the node from the CIB's history, oldest first.
+
+    Pending operations, which have the call ID -1, are left out.
+    """
     histories = _node_state(cib, node).iterfind("lrm/lrm_resources/lrm_resource")
     own = (one for one in histories if one.get("id", "").partition(":")[0] == resource.id)
     finished = (one for history in own for one in history if one.get("call-id", "").isdecimal())

@@ -57,7 +57,7 @@ def hosts(facts: Facts, resource: Resource) -> list[str]:
 
 
 def size(facts: Facts, food: FoodResource) -> int:
-    """Return the number of members, or the expected number if no daemon has reported any."""
+    """Return the number of food's members or, if no daemon reported any, the number of nodes expected to run it."""
     limit = score(food.resource.option("clone-max")) or INFINITY
     return len(food.members) or min(len(hosts(facts, food.resource)), limit)
 

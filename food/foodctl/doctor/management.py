@@ -109,7 +109,10 @@ def _nodes(facts: Facts, food: FoodResource) -> Iterator[Finding]:
 
 
 def _external(facts: Facts, resource: Resource) -> Finding:
-    """Return the finding for external=true with two members, where food keeps running after the cluster stops."""
+    """Return the doctor's finding for a two-member resource whose daemons systemd starts (external=true).
+
+    Such a daemon keeps running after Pacemaker stops on its node, and fencing then no longer covers it.
+    """
     unit, sbd, commands = f"food@{resource.id}", fencing.has_sbd(facts.cib), facts.commands
     if sbd:
         harm = f"sbd stops with the cluster while food keeps running, and then fencing resets nothing, {fencing.LOSS}"

@@ -29,15 +29,18 @@ def may_be_failing_over(facts: Facts, food: FoodResource) -> bool:
 
 
 def _is_down(facts: Facts, food: FoodResource) -> bool:
-    """Return whether food does not serve. If this node cannot query the daemons, rely on Pacemaker."""
+    """Return whether no primary serves requests.
+
+    If this node cannot query the daemons, food counts as down only if Pacemaker shows no promoted instance.
+    """
     return bool(food.outage_reason) and not (food.unreachable and causes.promoted_nodes(facts, food.resource))
 
 
 def _should_serve(facts: Facts, food: FoodResource) -> bool:
-    """Return False before the first start, and for a clone that is disabled.
+    """Return whether food is expected to be serving: it has run before, and no operator has disabled it.
 
-    A node that was reinstalled has no trace of food. But food gives each node a permanent promotion score, so a silent
-    node that has one may hold the data.
+    It has run if any node is known to have held data. A reinstalled node no longer knows that, so it also counts if a
+    node that does not answer has the permanent promotion score that food sets wherever it runs.
     """
     silent = (node for node in facts.nodes if node not in food.versions)
     has_run = food.had_data or any(f"master-{food.resource.id}" in facts.cib.permanent.get(node, {}) for node in silent)
@@ -45,5 +48,8 @@ def _should_serve(facts: Facts, food: FoodResource) -> bool:
 
 
 def _has_own_finding(facts: Facts, food: FoodResource) -> bool:
-    """Return whether `disabled`, `no-failover` or `keys-differ` reports the cause."""
+    """Return whether the resource is disabled or the nodes' encryption keys differ.
+
+    Other checks of the doctor report these causes, so they need no general outage finding.
+    """
     return bool(causes.disabled(facts, food.resource)) or installation.keys_differ(facts, food.resource)

@@ -1,4 +1,4 @@
-"""Estimates how long the loss of each node would stop writes, and names the settings that would shorten that.
+"""Estimate how long the loss of each node would stop writes, and name the settings that would shorten that.
 
 This module takes the inputs of pause_model.py from the cluster's facts.
 """
@@ -27,11 +27,11 @@ NO_QUORUM_AFTER_LOSS = ("no-two-node", "quorum-device-silent", "watchdog-only")
 
 
 class NoEstimate(Exception):
-    """The pause cannot be determined, or has no end. The message says why."""
+    """The time for which a node's loss would stop writes is unknown or unlimited. The message says why."""
 
 
 class Estimate(NamedTuple):
-    """The pause of one food resource if one node lost power now."""
+    """An estimate of how long writes to one food resource would stop if one node lost power now."""
 
     resource: str
     node: str
@@ -60,7 +60,7 @@ class Estimate(NamedTuple):
 
 
 class Advice(NamedTuple):
-    """A change from the recommended setup that would shorten the pause."""
+    """A recommended change of a cluster setting that would shorten the time for which a node's loss stops writes."""
 
     setting: str
     saves_seconds: float
@@ -87,7 +87,7 @@ class Pause(NamedTuple):
 
 
 def estimate_pause(facts: Facts, findings: Sequence[Finding], sbd: SbdTimeouts) -> Pause:
-    """Estimate the loss of each node, in the role that it has now, for each food resource."""
+    """Estimate how long the loss of each node would stop writes to each food resource, and suggest faster settings."""
     estimates = []
     for food in facts.foods:
         for node in facts.nodes:
@@ -140,7 +140,10 @@ def _settings(facts: Facts) -> Settings:
 
 
 def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> tuple[Fencing, bool]:
-    """Return the waits for the node's fencing, and whether a device takes a time of its own besides."""
+    """Return the delays that fencing the node would involve, and whether a fence device's own run time comes on top.
+
+    That run time, such as a power switch's, is unknown. Raise NoEstimate if the delays cannot be determined.
+    """
     if is_false(facts.cib.option("stonith-enabled")):
         if locations.is_pair(facts, food):
             raise NoEstimate("fencing is off, so writes would wait until it returns")
@@ -168,7 +171,10 @@ def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> t
 
 
 def _waits(facts: Facts, method: list[Resource], node: str, sbd: SbdTimeouts) -> Fencing:
-    """Return the waits of one fencing level. Its devices run in turn, and fence_kdump's failure ends the level."""
+    """Return the delays of one fencing level against the node: device delays, sbd's msgwait and kdump's timeout.
+
+    The devices in `method` run in turn. fence_kdump fails for a node without power, which ends the level.
+    """
     kdump_s = msgwait_s = delay_s = 0.0
     for device in method:
         delay_s += sum(quorum.delay_range_s([device], node)) / 2
@@ -183,7 +189,7 @@ def _waits(facts: Facts, method: list[Resource], node: str, sbd: SbdTimeouts) ->
 
 
 def _kdump_timeout_s(cib: Cib, device: Resource) -> float:
-    """Return the agent's own timeout, or Pacemaker's for the action if that ends it sooner."""
+    """Return how long fence_kdump waits: its `timeout` parameter, or Pacemaker's fencing timeout if that is shorter."""
     for_action = seconds(device.parameters.get(f"pcmk_{fencing.ordered_action(cib)}_timeout"))
     limit_s = for_action or seconds(cib.option("stonith-timeout")) or FENCING_TIMEOUT_S
     return min(seconds(device.parameters.get("timeout")) or KDUMP_TIMEOUT_S, limit_s)
@@ -202,9 +208,9 @@ def _watchdog_timeout_s(cib: Cib, sbd: SbdTimeouts) -> float:
 
 
 def _advice(facts: Facts) -> Iterator[Advice]:
-    """Yield the settings of deploy/recipes that the cluster lacks.
+    """Yield the recommended changes to `consensus` and `transition-delay` that would speed up a failover.
 
-    The fencing delay is never among them: its margin keeps two nodes from turning each other off.
+    A shorter fencing delay is never suggested: its margin keeps two nodes from turning each other off.
     """
     now = _settings(facts)
 

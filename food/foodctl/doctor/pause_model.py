@@ -1,4 +1,4 @@
-"""Computes the median time for which writes stop after a node loses power, as a sum of named terms.
+"""Compute the median time for which writes stop after a node loses power, as a sum of named terms.
 
 Pure. The waits follow from the sources of Corosync, corosync-qdevice, Pacemaker and sbd. The processing times are
 medians from the lab.
@@ -21,7 +21,7 @@ FOOD_S = 0.15  # from the fencing report to the first acknowledged write
 
 
 class Fencing(NamedTuple):
-    """The waits between Pacemaker's request to fence one node and the report of success. Each field is a term."""
+    """The delays, in seconds, between Pacemaker's request to fence one node and the report of success."""
 
     priority_fencing_delay: float = 0.0
     kdump: float = 0.0  # until fence_kdump gives up: a node without power sends no message
@@ -31,7 +31,7 @@ class Fencing(NamedTuple):
 
 
 class Settings(NamedTuple):
-    """The cluster-wide timeouts, in seconds."""
+    """The Corosync and Pacemaker timeouts, in seconds, that determine how long a failover takes."""
 
     token_s: float  # the runtime value, which includes token_coefficient
     consensus_s: float
@@ -40,7 +40,10 @@ class Settings(NamedTuple):
 
 
 def pause_terms(settings: Settings, fencing: Fencing) -> dict[str, float]:
-    """Return the seconds that each phase adds, by name and in order of time. Phases that add nothing are left out."""
+    """Return the seconds that each phase of a failover adds to the time without writes, by the phase's name.
+
+    The phases are in chronological order. Those that add nothing are left out.
+    """
     token_s = TOKEN_LEFT * settings.token_s
     # qnetd's timer runs alongside Corosync's two. Corosync announces the new membership only after the vote.
     vote_s = QUORUM_DEVICE_FACTOR * settings.quorum_device_timeout_s - token_s - settings.consensus_s

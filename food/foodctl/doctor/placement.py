@@ -39,7 +39,7 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
 
 
 def _by_constraint(found: Iterable[Location]) -> Iterator[tuple[Location, str]]:
-    """Yield one Location per constraint, with the comma-separated names of all its nodes."""
+    """Group location scores by constraint, and yield each group's first entry and comma-separated node names."""
     for _, same in itertools.groupby(sorted(found), key=lambda one: one.id):
         group = list(same)
         yield group[0], ", ".join(dict.fromkeys(one.node for one in group))

@@ -87,7 +87,7 @@ def _race(facts: Facts) -> Iterator[Finding]:
     # For each node, the first level that does not need a kernel crash (fence_kdump), or else its first level.
     first = [next((way for way in found if not fencing.requires_kernel_crash(way)), found[0]) for found in ways]
     one, other = (delay_range_s(way, node) for way, node in zip(first, facts.nodes, strict=True))
-    lead_s = max(one[1] - other[0], other[1] - one[0])  # by how much the devices' own delays can favour a node
+    lead_s = max(one[1] - other[0], other[1] - one[0])  # by how much the devices' own delays can favor a node
     priority_s, weights = seconds(facts.cib.option(PRIORITY_DELAY)), _weights(facts.cib)
     if facts.forecast and not any(facts.forecast.outages.values()):
         waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
@@ -108,9 +108,10 @@ def _race(facts: Facts) -> Iterator[Finding]:
 
 
 def _weights(cib: Cib) -> list[int]:
-    """Return how much each resource adds to one node's fencing priority over the other's.
+    """Return the amount by which each resource raises the priority of its node for `priority-fencing-delay`.
 
-    A clone adds equally to both nodes, except for 1 more on the promoted one.
+    A plain resource or group adds its `priority`. A clone runs on both nodes, so its priority cancels out, except for
+    the 1 that Pacemaker adds for a promoted instance. Amounts of 0 are left out.
     """
     weights: Counter[str] = Counter()
     for one in cib.resources:
@@ -120,7 +121,7 @@ def _weights(cib: Cib) -> list[int]:
 
 
 def _can_be_equal(weights: list[int]) -> bool:
-    """Return whether the weights can be split between two nodes so that their priorities tie."""
+    """Return whether resources with these priorities can be placed on two nodes so that both have the same total."""
     sums = 1  # bit n is set if some of the weights add up to n
     for weight in weights:
         sums |= sums << weight
@@ -129,9 +130,10 @@ def _can_be_equal(weights: list[int]) -> bool:
 
 
 def _as_in_the_recipe(facts: Facts, first: list[list[Resource]], priority_s: float) -> str:
-    """Return the commands that set the fencing delays of the two-node recipe.
+    """Return the shell commands that set the fencing delays recommended for two nodes.
 
-    With them the primary wins a fence race, or the first node if the priorities are equal.
+    With them the primary wins a fence race, or the first node if the priorities are equal. `first` holds the devices
+    that are tried first against each node, and `priority_s` is the current `priority-fencing-delay`.
     """
     commands, food = [], facts.foods[0].resource
     if priority_s < 2 * TIE_DELAY_S:

@@ -1,4 +1,4 @@
-"""Reads the timeouts of sbd that the CIB does not hold: from this node's sbd configuration and the shared disks."""
+"""Read the timeouts of sbd that the CIB does not hold: from this node's sbd configuration and the shared disks."""
 
 from __future__ import annotations
 

@@ -162,7 +162,7 @@ class Scheduler:
                     yield Outage(f"if the daemon on {node} died, {why}", event)
 
     def _failure(self, root: Element, victim: str, foods: Iterable[FoodResource], *event: str) -> Outcome:
-        """Simulate an event after which food cannot be promoted on the node `victim`."""
+        """Simulate a failure, given as crm_simulate options, with food's promotion barred on the node `victim`."""
         root = copy.deepcopy(root)
         for food in foods:  # food deletes a dead daemon's score, and then the permanent one counts
             set_attribute(root, victim, f"master-{food.resource.id}", "-INFINITY")
@@ -170,7 +170,7 @@ class Scheduler:
         return self._simulate(*event)
 
     def _simulate(self, *event: str) -> Outcome:
-        """Simulate an event on the copy of the CIB, and return the outcome.
+        """Run crm_simulate with the options in `event`, updating the private CIB copy, and return the result.
 
         Two transitions are run, because a promote may follow a probe or a restart only in the next one.
         """
