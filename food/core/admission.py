@@ -30,7 +30,7 @@ from food.core.state.machine import Result
 
 SMALL_BYTES = 4 * 1024  # the largest growth that may use the reserve
 FEW_KEYS = 8
-UNKNOWN = 2**63  # a size
+UNKNOWN = 2**63  # the size bound before the first recount
 BEAT_EVERY_ENTRIES = 64
 UNDECIDED = Result(
     "busy", {"text": "the store is nearly full, and writes in flight may use the remaining space: try again"}
@@ -56,7 +56,8 @@ class Admission:
     def check_write(self, command: bytes, op: str, args: list[Any]) -> Result | None:
         """Return a refusal if a validated command does not fit the quota or the disk, else None.
 
-        If the result is None, the caller must append the command.
+        If the result is None, the caller must append the command. Passing the check adds the write's growth to the
+        size estimate that later checks use.
         """
         if (no_space := self._local.environment.no_space) and needs_space(op, args):
             self._recount()
@@ -82,7 +83,11 @@ class Admission:
         return Result("no_space", {"text": f"{text}: {remedy}, or leave keys out with --without"})
 
     def _check_near_quota(self, command: bytes, op: str, args: list[Any]) -> Result | None:
-        """Check a write near the quota, using its exact growth and the reserve."""
+        """Return a refusal if a write's exact growth does not fit the quota; otherwise count it and return None.
+
+        Small writes may use the reserve, extra space above the quota. The refusal is "busy" if the answer depends on
+        writes in flight. A retry of an earlier write always passes.
+        """
         state, limit = self._local.state, self._quota.limit.bytes
         self._recount()
         self._full_at = max(limit, min(self._full_at, self._size_bound))
@@ -101,7 +106,11 @@ class Admission:
         return UNDECIDED if contested or growth.size(state) + wanted <= allowed else self._quota.refuse(wanted)
 
     def _reserve_for(self, op: str, args: list[Any], wanted: int) -> int:
-        """Return how many bytes above the quota a write that grows the store by `wanted` may use."""
+        """Return how many bytes above the quota a write that grows the store by `wanted` bytes may use.
+
+        Small writes get a reserve, so that applications can fail over on a full store: all of it for leases with few
+        keys, otherwise half. Large writes, and new keys without a lease, get 0.
+        """
         if wanted > SMALL_BYTES:
             return 0
         state, reserve = self._local.state, self._quota.reserve
@@ -114,9 +123,10 @@ class Admission:
         return reserve
 
     def _recount(self) -> None:
-        """Recompute the upper bound on the store's size, which otherwise grows with each write and ignores deletions.
+        """Recompute the upper bound on the store's size from the applied state and the writes in flight.
 
-        Half of the scanned entries must be applied before the next recount, so each is scanned about twice.
+        Between recounts, the bound grows with each write and ignores deletions. Do nothing until half of the entries
+        from the last recount are applied, so that each is scanned about twice.
         """
         local, state = self._local, self._local.state
         while self._spenders and self._spenders[0][0] <= local.commit:
@@ -160,8 +170,10 @@ class Admission:
 
 
 def _write_digest(session: int, seq: int, done: int, op: str, args: list[Any]) -> bytes:
-    """Return a digest that is equal for all retries of one write.
+    """Return a digest of a write's session, sequence number, operation and arguments, to recognize its retries.
 
-    With the sequence number alone, a large write could pass as a retry of a small one that arrived out of order.
+    `done`, the last sequence number whose result the client has received, is left out because it can differ between
+    retries. With the sequence number alone, a large write could pass as a retry of a small one that arrived out of
+    order.
     """
     return blake2b(msgpack.packb([session, seq, op, args]), digest_size=16).digest()

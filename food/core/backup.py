@@ -29,7 +29,7 @@ class Backup:
 
     @property
     def lag_entries(self) -> int:
-        """The number of the primary's entries that this backup has not matched yet."""
+        """The number of entries in the primary's log that this backup is not yet known to hold."""
         return max(0, self.primary_last.index - self.matched)
 
     @property
@@ -74,7 +74,10 @@ class Backup:
         assert self._local.commit <= self.matched <= self._local.log.last.index
 
     def acknowledge(self) -> None:
-        """Send at most one Ack per loop iteration, after the acknowledged entries are saved."""
+        """Queue an Ack with the matched log index if one is due; it is sent after the entries are saved.
+
+        One Ack covers all of the primary's messages in this loop iteration.
+        """
         if self._ack_due:
             self._ack_due = False
             self._local.outbox.send(self.primary.node, Ack(self.epoch, self.matched, self._round))

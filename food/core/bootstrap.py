@@ -28,10 +28,16 @@ class Bootstrap:
 
     @property
     def refused(self) -> bool:
-        """Whether this node refuses to bootstrap, because it once had a store and no operator has requested it."""
+        """Whether this node refuses to bootstrap a new cluster, because it once had data and has lost it.
+
+        An operator's explicit bootstrap request lifts the refusal.
+        """
         return bool(self._environment().recovery_commands) and not self.requested
 
     @property
     def advertised_nodes(self) -> tuple[str, ...]:
-        """The bootstrap nodes as reported to peers, or HAD_STORE if this node refuses to bootstrap."""
+        """The names of the nodes that must bootstrap together, as reported to peers.
+
+        A node that refuses to bootstrap reports the placeholder HAD_STORE, which matches no peer's list.
+        """
         return HAD_STORE if self.refused else self.nodes

@@ -96,10 +96,10 @@ class Candidate:
                 self._seal_if_answered(now_ms)
 
     def _may_proceed(self, stores: set[str], now_ms: int) -> bool:
-        """Return whether replies from `stores` are enough to proceed with the election.
+        """Return whether replies from the members with these store IDs are enough to proceed with the election.
 
-        That takes a quorum, or every bootstrap node in a new cluster. In a two-member cluster, no reply is needed
-        once the peer's termination is proven.
+        That takes a quorum, or every bootstrap node in a new cluster. In a two-member cluster, no reply is needed once
+        the peer's termination is proven. Nor is one needed after an operator's `foodctl member survive`.
         """
         if self._pair.forced_membership:
             return True
@@ -132,7 +132,7 @@ class Candidate:
                 self._local.outbox.send(node, Seal(self.epoch))
 
     def on_saved(self, now_ms: int) -> None:
-        """Count this member's own vote, now that its promise is durable."""
+        """Count this candidate's vote for itself, now that the vote is on disk."""
         if self.epoch:
             local = self._local
             self._sealed[local.store] = Sealed(self.epoch, local.log.last, 0, local.bootstrap.advertised_nodes)
@@ -147,7 +147,7 @@ class Candidate:
             self._count(now_ms)
 
     def on_refused(self, refused: Refused, now_ms: int) -> None:
-        """Restart the election with a higher epoch number after a peer refused the current one."""
+        """Restart the election with a higher epoch number after a peer refused to vote for the current one."""
         if self.epoch and refused.promise.number >= self.epoch.number:
             self._debug(f"epoch {self.epoch.number} refused, a peer promised epoch {refused.promise.number}: retrying")
             self._highest = max(self._highest, refused.promise.number)
@@ -161,7 +161,7 @@ class Candidate:
     # --- 3. Adopt the best log, then count again in the member list of that log. ---
 
     def _count(self, now_ms: int) -> None:
-        """Count the votes, and either decide the election or fetch a more up-to-date log."""
+        """Count the votes, and set `won` or `failed`, or else fetch a voter's more up-to-date log."""
         local = self._local
         if local.store not in self._sealed:
             return  # our own promise is not durable yet
@@ -186,9 +186,10 @@ class Candidate:
             self._fetch_better(counted, now_ms)
 
     def _try_bootstrap(self) -> None:
-        """Bootstrap the cluster once every bootstrap node has voted with an empty log and the same node list.
+        """Win a new cluster's first election once every bootstrap node has voted with an empty log.
 
-        Losing a disk meanwhile is harmless, because the first membership names the stores that voted.
+        Losing a disk meanwhile is harmless, because the first membership names the stores that voted. The promotion
+        fails if a voter has another node list, or once had data.
         """
         local = self._local
         sealed = {self._members[store]: answer for store, answer in self._sealed.items()}
@@ -236,7 +237,7 @@ class Candidate:
         return self._members[max(better.keys() - self._silent, key=lambda store: (better[store], store))]
 
     def on_fetch_reply(self, sender: Member, message: FetchReply, now_ms: int) -> None:
-        """Merge entries fetched from the donor, then recount the votes.
+        """Merge entries fetched from a voter with a more up-to-date log, then recount the votes.
 
         A partly fetched log is a valid, shorter log.
         """
@@ -258,7 +259,7 @@ class Candidate:
     # --- Time ---
 
     def tick(self, now_ms: int) -> None:
-        # Check the promotion's timeouts and resend requests that have no reply..
+        # Check the promotion's timeouts and resend requests that have no reply.
         awaits_checks = self._pair.can_take_over() or self._pair.awaits_peer_check(self.started_ms)
         if awaits_checks or (self.epoch and self._may_proceed({*self._sealed}, now_ms)):
             self._majority_ms = now_ms
@@ -280,7 +281,7 @@ class Candidate:
                 self._count(now_ms)
 
     def describe_wait(self) -> str:
-        """Describe what the promotion is waiting for: a donor's log, or replies from named members."""
+        """Describe what the promotion is waiting for: a voter's newer log, or replies from named members."""
         if self._fetcher:
             return f"the newer log of {self._fetcher.source.node} did not arrive"
         return self._unanswered()

@@ -1,4 +1,4 @@
-"""Detect commit stalls on a live primary, find their cause, and decide whether to yield the role.
+"""Detect commit stalls on a live primary, find their cause, and decide whether it should give up its role.
 
 Heartbeats and reads are small and can get through where entries do not: a wrong MTU drops only large packets.
 Contact with a majority therefore does not show that writes work. This module affects only status texts and promotion
@@ -42,7 +42,11 @@ class CommitStall:
             self._diagnose(primary, now_ms)
 
     def _diagnose(self, primary: Primary, now_ms: int) -> None:
-        """Set the stall's cause, and whether to offer the primary role, once an entry has waited for STALL_MS."""
+        """Record why commits have stalled, once an entry has waited for STALL_MS.
+
+        If members respond but entries do not reach them, also decide whether this primary should let Pacemaker promote
+        another member.
+        """
         local, donor = self._local, self._donor
         stores = {*local.voters, *local.extra_quorum_stores} - {local.store}
         lacking = [store for store in sorted(stores) if primary.matched(store) <= local.commit]
@@ -79,14 +83,15 @@ class CommitStall:
         return any(reply.score is not None and not reply.failover_blocker and reply.independent for reply in replies)
 
     def on_demote(self, now_ms: int) -> None:
-        """Record that the primary gave up its role during a stall, and double the delay before the next offer.
+        """If commits were stalled at this demote, record that and double the wait before giving up the role again.
 
-        This also applies if it was only isolated: connections break intermittently when large packets are lost.
+        This also applies if the primary was only isolated: connections break intermittently when large packets are
+        lost.
         """
         if self._at and now_ms - self._since_ms >= min(STALL_MS, self._local.environment.isolation_ms):
             self._yielded_ms, self._offer_ms = now_ms, min(2 * self._offer_ms, OFFER_BACKOFF_MS_MAX)
 
     def has_yielded(self, now_ms: int) -> bool:
-        """Return whether this node was just demoted during a commit stall and lets another member take over."""
+        """Return whether this node was just demoted during a commit stall, and another member could take over."""
         is_recent = self._yielded_ms is not None and now_ms - self._yielded_ms < YIELD_MS
         return is_recent and self._has_successor(now_ms)

@@ -62,9 +62,11 @@ class Divergence:
         return {**self._local.state_hashes, state.applied: state.hash} if state.applied else {}
 
     def on_digest(self, sender: Member, digest: Digest, primary: Member | None, now_ms: int) -> str | None:
-        """Compare a peer's state hashes with ours; return why our store is unusable, or None.
+        """Compare a peer's state hashes with ours; return a reason if a majority contradicts ours, else None.
 
-        `primary` is the primary that this member follows, if any.
+        A reason means that the local store must not be used again. `primary` is the primary that this member follows,
+        if any. Without a majority, a lasting difference from that primary makes this member stop voting until they
+        agree.
         """
         received = self._digests[sender.node] = PeerDigest(sender, dict(digest.hashes), now_ms)
         self._digests = {n: peer for n, peer in self._digests.items() if now_ms - peer.received_ms <= RECENT_MS}

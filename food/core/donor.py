@@ -81,7 +81,11 @@ class Donor:
             self._send_chunk(sender, fetch, fetch, now_ms)
 
     def on_ack(self, store: str, matched: int, now_ms: int) -> None:
-        """End write backpressure once the reader has installed the snapshot and caught up or stopped fetching."""
+        """Process a backup's Ack, and stop delaying client writes once it no longer needs to catch up.
+
+        Large writes are delayed while a backup catches up from a snapshot. That ends once it has installed the
+        snapshot, and has either reached the end of the log or stopped fetching.
+        """
         if not self._holding or store != self._reader:
             return
         if self._installing is not None and matched >= self._installing:
@@ -91,7 +95,7 @@ class Donor:
             self._holding = matched < self._local.log.last.index and now_ms - asked_ms <= CAUGHT_UP_MS
 
     def _needs_snapshot(self, after: int) -> bool:
-        """Return whether a reader needs a snapshot instead of the entries after index `after`.
+        """Return whether a catching-up node needs a snapshot instead of the log entries after index `after`.
 
         It does if they were compacted. An empty store also does after `foodctl member survive`: the log still starts
         with the former cluster's name, so a store with only a prefix would assume that it belongs to that cluster.
@@ -110,7 +114,11 @@ class Donor:
     # --- Snapshots ---
 
     def _send_chunk(self, sender: Member, fetch: Fetch | FetchChunk, wanted: FetchChunk | None, now_ms: int) -> None:
-        """Send the requested chunk, or the first chunk of a new snapshot if the requested one is unavailable."""
+        """Send the snapshot chunk `wanted`, or start a new snapshot if that is None or no longer available.
+
+        Send nothing if another node is receiving a snapshot or the rate limit defers the request. Sending also keeps
+        the log after the snapshot from being compacted, and enables backpressure on large writes.
+        """
         if not self._acquire_snapshot(sender.store, now_ms) or not self._may_send(sender, fetch, now_ms):
             return  # the reader retries, or its request was deferred
         source, chunk, link = self._source, None, self._links[sender.store]
@@ -132,21 +140,22 @@ class Donor:
         self._local.outbox.send(sender.node, chunk)
 
     def snapshot_progress(self, store: str) -> SnapshotProgress | None:
-        """Return the progress of the snapshot being sent to `store`, or None if there is none."""
+        """Return the progress of the snapshot being sent to the node with this store ID, or None if there is none."""
         source = self._source
         if source is None or source.finished or store != self._reader:
             return None
         return SnapshotProgress(source.sent_keys, source.keys, self._opened_ms)
 
     def last_fetch_ms(self, store: str) -> int | None:
-        """Return when `store` last sent a fetch request, or None if it has not done so recently."""
+        """Return when the node with this store ID last sent a fetch request, or None if it has not recently."""
         link = self._links.get(store)
         return link.requested_ms if link else None
 
     def _acquire_snapshot(self, store: str, now_ms: int) -> bool:
-        """Make `store` the snapshot's reader if possible, and return whether it is.
+        """Try to reserve the snapshot transfer for the node with this store ID, and return whether that succeeded.
 
-        There is one reader at a time. The first store to be turned away goes next.
+        Only one node receives a snapshot at a time, and the first one to be turned away goes next. Taking over from a
+        receiver that has fallen silent closes its snapshot.
         """
         unfinished = self._source is not None and not self._source.finished
         reading = unfinished and now_ms - self._read_ms < self._timeout_ms
@@ -182,7 +191,7 @@ class Donor:
         self._local.keep_after = min(after for after, _ in self._positions.values())
 
     def _record_progress(self, asked: object, now_ms: int) -> bool:
-        """Record the reader's request, and return whether it is new rather than a retry."""
+        """Record what the snapshot's receiver requested, and return whether the request is new and not a retry."""
         advanced = asked != self._advanced[0]
         if advanced:
             self._advanced = asked, now_ms
@@ -202,10 +211,12 @@ class Donor:
         self._installing, self._allowed_bytes = None, self._local.log.appended_bytes
 
     def must_delay_write(self, command: bytes) -> bool:
-        """Return whether a write must wait so that a snapshot's reader does not have to restart forever.
+        """Return whether a large client write must wait because it would outrun a node that is catching up.
 
-        Writes may use a quarter of the memory reserved for the reader at once, and another half as the snapshot is
-        sent. While the reader fetches the log after the snapshot, clients may write half as much as it receives.
+        During a snapshot transfer, new entries and overwritten rows are retained in limited memory. If that fills up,
+        the transfer must restart. So writes may fill a quarter of it at the start, rising to three quarters at the
+        end. While the node then fetches the log after the snapshot, clients may write half as many bytes as it
+        receives.
         """
         if not self._holding or len(command) < HELD_COMMAND_BYTES:
             return False
@@ -232,7 +243,11 @@ class Donor:
     # --- Byte budget ---
 
     def _may_send(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> bool:
-        """Return whether a fetch may be served now, and defer it if it exceeds the byte budget."""
+        """Return whether a fetch request may be served now.
+
+        A request that exceeds the catch-up rate limit is queued for the next tick. A retry whose reply is probably
+        still in flight is dropped.
+        """
         self._waiting.pop(sender.store, None)
         if self._links.setdefault(sender.store, ReaderLink(self._local, now_ms)).is_in_flight(fetch, now_ms):
             return False
@@ -242,21 +257,28 @@ class Donor:
         return False
 
     def _is_urgent(self, sender: Member, fetch: Fetch | FetchChunk) -> bool:
-        """Return whether a fetch bypasses the throttle: its sender is a candidate, or the snapshot is falling behind.
+        """Return whether a fetch request is exempt from the catch-up rate limit.
 
-        A candidate's donor has no clients to protect.
+        It is if it comes from a candidate, because there are then no clients to protect, or if writes threaten to
+        outrun a snapshot transfer.
         """
         return sender.store == fetch.epoch.candidate or self._falling_behind()
 
     def _falling_behind(self) -> bool:
-        """Return whether the memory for retained entries or old rows fills faster than the snapshot is sent."""
+        """Return whether client writes threaten to outrun the snapshot transfer.
+
+        They do if the memory for data retained during the transfer fills faster than the keys are sent.
+        """
         source = self._source
         if source is None or source.finished:
             return False
         return self._used(source) * source.keys > source.sent_keys
 
     def _used(self, source: SnapshotSender) -> float:
-        """Return the used fraction of the memory reserved for the reader; at 1, data that it needs is dropped."""
+        """Return how full the memory is that retains log entries and overwritten rows during a snapshot transfer.
+
+        The result is the higher of the two fractions. At 1, data that the receiver still needs is dropped.
+        """
         normal, with_reader = self._local.log_limits_bytes
         log_share = (self._local.log.size - normal) / (with_reader - normal)
         return max(log_share, source.kept_bytes / self._local.budget.views)

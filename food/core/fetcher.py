@@ -34,7 +34,11 @@ class Fetcher:
         return SnapshotProgress(receiver.received_keys, receiver.snapshot.keys, self._began_ms) if receiver else None
 
     def request(self, after: int, now_ms: int) -> None:
-        """Request the entries after index `after`, or the next snapshot chunk, unless a request is outstanding."""
+        """Request the entries after index `after`, or the next snapshot chunk, unless a request is outstanding.
+
+        An outstanding request is repeated after FETCH_RETRY_MS. A partly received snapshot is discarded if the commit
+        index has passed it.
+        """
         if self._receiver and self._receiver.at.index <= self._local.commit:
             self._receiver = None  # entries have overtaken it
         if self._requested_ms is None or now_ms - self._requested_ms >= FETCH_RETRY_MS:
@@ -46,11 +50,18 @@ class Fetcher:
                 self._local.outbox.log("debug", f"catch-up: requesting entries after {after} from {self.source.node}")
 
     def on_fetch_reply(self, now_ms: int) -> None:
-        """Mark the outstanding request as complete; the caller merges the received entries."""
+        """Mark the outstanding request as complete, and discard any partly received snapshot.
+
+        The caller merges the received entries.
+        """
         self._requested_ms, self._receiver, self.progress_ms = None, None, now_ms
 
     def on_chunk(self, chunk: Chunk, now_ms: int) -> Position | None:
-        """Stage a snapshot chunk; return the snapshot's position once it is complete and installed, else None."""
+        """Accept a snapshot chunk, and request the next one or, after the last, install the snapshot.
+
+        Return the snapshot's log position once it is installed, else None. Stale and duplicate chunks are ignored. An
+        invalid chunk discards the partly received snapshot.
+        """
         local = self._local
         if chunk.at.index <= local.commit or local.installing:
             return None  # too late, or too early: then it is requested again
@@ -85,7 +96,7 @@ class Fetcher:
         return None
 
     def _request_before_save(self, request: FetchChunk, now_ms: int) -> None:
-        """Request the next chunk without waiting for this iteration's save.
+        """Request the next snapshot chunk without waiting for this loop iteration's disk write.
 
         Queued chunk requests are dropped: if one arrived after this request, the donor would restart the snapshot.
         """

@@ -34,14 +34,17 @@ class FormerPrimary:
         return self._last.until_ms if self._last else -LONG_MS
 
     def record(self, primary: Member, until_ms: int) -> None:
-        """Record that `primary` was last known to serve at `until_ms`."""
+        """Record that the member `primary` was last known to serve as primary at time `until_ms`."""
         if self._last and (self._last.member, self._last.until_ms) == (primary, until_ms):
             return  # the process that answers now may be another one
         peer = self._peers.known.get(primary.store)
         self._last = LastPrimary(primary, peer.reply.own_incarnation if peer else "", until_ms)
 
     def describe(self, epoch: int, asked_ms: int, now_ms: int) -> Promotion:
-        """Return the history record for this node's promotion, whose election began at `asked_ms`."""
+        """Build the promotion history's record for this node: the previous primary, its fate and the outage.
+
+        `asked_ms` is when this node's election began.
+        """
         served, at_ms = self._last, now_ms + self.wall_clock_offset_ms
         if served is None:
             return Promotion(epoch, self._own.node, "", "", at_ms, -1)

@@ -29,7 +29,11 @@ class Shell(Protocol):
         """Write `save` to disk in one durable transaction; any failure must terminate the process."""
 
     def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
-        """Load the snapshot state that the last save installed, resending `reminders` periodically meanwhile."""
+        """Load the state from the snapshot that the last save installed on disk.
+
+        Meanwhile, periodically resend `reminders`, which are (node, message) pairs. They make the snapshot's sender
+        retain the log entries that follow it.
+        """
 
     def send(self, node: str, message: Message) -> None:
         """Send a message to one node; it may be lost silently."""
@@ -38,11 +42,14 @@ class Shell(Protocol):
         """Send `result` to the client or operator that made `request`."""
 
     def log_line(self, severity: Severity, text: str) -> None:
-        """Write a log line. A debug line must have no other effect."""
+        """Write a log line.
+
+        Writing a debug line must not change anything else.
+        """
 
 
 def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> None:
-    """Carry out the replica's pending effects until nothing is left to save.
+    """Carry out the replica's pending disk writes, then send its messages, replies and log lines.
 
     A primary may publish entries before saving them, because it counts itself toward the quorum only after the save.
     Nothing else leaves this node before the state that it refers to is durable (PROTOCOL.md, L5).

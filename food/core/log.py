@@ -166,7 +166,10 @@ class Log:
         del self._entries[start:stop]
 
     def compaction_index(self, bytes_max: int, entries_max: int) -> int:
-        """Return the index to compact through so that at most `bytes_max` remain, removing at most `entries_max`."""
+        """Return the index to compact through so that at most `bytes_max` bytes of entries remain.
+
+        The index is lower if that would remove more than `entries_max` entries.
+        """
         index, size = self.base.index, self.size
         for entry in islice(self._entries, entries_max):
             if size <= bytes_max:
@@ -175,7 +178,10 @@ class Log:
         return index
 
     def reset(self, base: Position, members: MemberList) -> Sequence[Entry]:
-        """Restart the log from a snapshot at `base`; keep and return any entries that follow it."""
+        """Reset the log to start after a snapshot at position `base`, and return the entries that were kept.
+
+        The entries after `base` are kept only if the log contains that position.
+        """
         suffix = self._entries[base.index - self.base.index :] if self.has(base) else []
         self._remove(0, len(self._entries))
         self.base = self.last = base

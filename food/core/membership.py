@@ -15,12 +15,15 @@ from food.core.messages import START, Member, MemberList
 from food.core.replica_state import ReplicaState
 from food.core.state.machine import Result
 
-RESPONSIVE_MS = 1_500  # a node is responsive if it replied to a poll this recent
+RESPONSIVE_MS = 1_500  # a node is responsive if it replied to a poll this recently
 IN_SYNC_ENTRIES = 1_000  # the most lag that counts as caught up: under load, every backup is some batches behind
 
 
 class MembershipChange(NamedTuple):
-    """An operator's idempotent request to add or remove one member; it creates membership `number` + 1 or nothing."""
+    """An operator's request to add or remove one member.
+
+    It applies only to the membership with the version `number`, so a retry cannot change anything twice.
+    """
 
     number: int  # of the membership that the operator saw
     op: str  # "add" or "remove"
@@ -39,9 +42,10 @@ def parse(body: list[Any]) -> MembershipChange | None:
 def next_membership(
     change: MembershipChange, local: ReplicaState, answering: Collection[Member], behind: Callable[[str], int]
 ) -> MemberList | Result:
-    """Return the membership that `change` produces, or the Result to reply with instead.
+    """Return the membership that `change` produces, or a Result if there is nothing to append.
 
-    `answering` holds the responsive peers. `behind` returns a store's lag in entries.
+    The Result is a refusal, or a success if the change was already made. `answering` holds the responsive peers.
+    `behind` maps a store ID to that node's lag in entries.
     """
     current = local.log.members
     assert current is not None, "a primary's log has a membership"
@@ -89,7 +93,7 @@ def _without_removed(removed: Member, current: MemberList, local: ReplicaState) 
 
 
 def _missing_of_two(current: MemberList, present: Collection[str]) -> Result | None:
-    """Return a refusal if either member of a two-member cluster is unresponsive.
+    """Return a refusal if a member of a two-member cluster is not among the responsive stores, else None.
 
     Either may continue alone after the other terminates, so a membership change needs both (T6).
     """
@@ -108,9 +112,10 @@ def _missing_of_two(current: MemberList, present: Collection[str]) -> Result | N
 def _why_not_committable(
     change: MembershipChange, new: MemberList, present: Collection[str], behind: Callable[[str], int]
 ) -> Result | None:
-    """Return a refusal if the new membership lacks a responsive, caught-up majority.
+    """Return a refusal if the new membership lacks a responsive, caught-up majority, else None.
 
-    An added member must have caught up even with `force`: it enlarges the majority but could not contribute to it.
+    With `force`, the majority only has to be responsive. An added member must have caught up even then: it enlarges
+    the majority but could not contribute to it.
     """
     silent = [member.node for member in new.members if member.store not in present]
     if not quorum.has_majority(new.stores, present):
@@ -137,16 +142,17 @@ def _refuse(text: str) -> Result:
 
 
 def join_command(members: MemberList, node: str) -> str:
-    """Return the foodctl command that makes the current store of `node` a member."""
+    """Return the foodctl command line that makes `node` a voter: `member replace` if it is listed, else `add`."""
     verb = "replace" if any(member.node == node for member in members.members) else "add"
     return f"foodctl member {verb} {node}"
 
 
 def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:
-    """Set the nodes that must bootstrap the cluster, as named by an operator, until this process exits.
+    """Set the nodes that must bootstrap the cluster, as named by an operator; return them or a refusal.
 
-    The operator runs this on each of them. It is safe because every named node must still be empty and have been
-    given the same names. It is also the consent that a node which once had a store needs to bootstrap (M10).
+    The operator runs this on each of them. It is safe because every named node must still be empty and have been given
+    the same names. It is also the consent that a node which once had a store needs to bootstrap (M10). The setting
+    lasts until this process exits.
     """
     node, nodes = local.member.node, local.nodes
     named = tuple(sorted(set(names)))

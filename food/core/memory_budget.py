@@ -57,7 +57,7 @@ class MemoryBudget(NamedTuple):
 
     @classmethod
     def of(cls, memory: int, quota_mib: int | None = None, history_mib: int | None = None) -> MemoryBudget:
-        """Compute the budget for `memory` bytes; `quota_mib` and `history_mib` are None unless configured."""
+        """Divide `memory` bytes among the daemon's uses; `quota_mib` and `history_mib` override the defaults."""
         spare = memory // SPARE_PART
         kept_log = min(KEPT_LOG_BYTES_MAX, memory // KEPT_LOG_PART)
         shared = memory - spare - PROCESS_BYTES - kept_log  # by state and history
@@ -79,7 +79,10 @@ class MemoryBudget(NamedTuple):
         )
 
     def for_state_size(self, state_bytes: int) -> MemoryBudget:
-        """Return this budget with the history and the kept log reduced by as much as the state exceeds the quota."""
+        """Return a copy with less memory for the change history and the applied log, to make room for a large state.
+
+        Together they shrink by as much as `state_bytes` exceeds the quota that this node's memory allows.
+        """
         excess = max(0, state_bytes - self.default_quota) * STATE_PERCENT // 100
         shared = self.history + self.kept_log
         history, kept_log = (
@@ -88,7 +91,7 @@ class MemoryBudget(NamedTuple):
         return self.with_retention(history, kept_log)
 
     def for_low_memory(self) -> MemoryBudget:
-        """Return this budget with the history and the kept log reduced for low-memory mode.
+        """Return a copy with less memory for the change history and the applied log, for when memory is short.
 
         Memory freed by dropping small changes from the history cannot be reused for large ones.
         """

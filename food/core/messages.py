@@ -37,7 +37,7 @@ START = Position(NO_EPOCH, 0)
 
 
 class Member(NamedTuple):
-    """A node name and its store ID.
+    """A member's identity: its node name and its store ID, which identifies its data directory.
 
     Votes belong to the store, so a node whose disk was replaced is a different member.
     """
@@ -67,7 +67,10 @@ class MemberList(NamedTuple):
         return next((member.node for member in self.members if member.store == store), store)
 
     def with_members(self, members: Iterable[Member], back: str = "") -> MemberList:
-        """Return the next membership, with `members` as voters and the node `back` no longer listed as away."""
+        """Return the next membership, with `members` as voters.
+
+        The node `back` is also removed from `away`, the list of dropped nodes that rejoin automatically.
+        """
         away = tuple(node for node in self.away if node != back)
         return self._replace(number=self.number + 1, members=tuple(members), away=away)
 
@@ -78,7 +81,10 @@ def incarnation(start: int, nonce: str) -> str:
 
 
 def start_number(incarnation: str) -> int:
-    """Return the store's start count from a process ID, or 0 for IDs from versions without two-node support."""
+    """Return the start count in an incarnation ID ("count-nonce"): how often the daemon has started on that store.
+
+    Return 0 for IDs from versions without two-node support, which have no count.
+    """
     number, dash, _ = incarnation.partition("-")
     return int(number) if dash and len(number) < 20 and number.isascii() and number.isdecimal() else 0
 
@@ -107,9 +113,9 @@ class Entry(NamedTuple):
 
 
 class Poll(NamedTuple):
-    """A status request to a peer, which asks for no promise.
+    """A periodic status request to a peer. Like Raft's Pre-Vote, it does not bind the peer.
 
-    A reply counts only for the process that sent the poll, identified by `incarnation`.
+    `incarnation` identifies the sending process and `round` numbers its polls, so that it can match the reply.
     """
 
     incarnation: str
@@ -117,7 +123,7 @@ class Poll(NamedTuple):
 
 
 class Verdict(IntEnum):
-    """Whether the replying node considers the polling process terminated (food/core/pair.py)."""
+    """A peer's opinion, sent in its poll reply, on whether the polling process is running or has terminated."""
 
     RUNNING = 0
     TERMINATED = 1  # it holds proof of the process's termination
@@ -159,11 +165,11 @@ class Digest(NamedTuple):
     """Recent hashes of the sender's state, sent with each PollReply to detect divergence."""
 
     hashes: tuple[tuple[int, int], ...]  # (applied index, the state's hash there)
-    votes: bool  # a store whose state diverged neither seals nor acknowledges
+    votes: bool  # a member whose state diverged neither votes nor acknowledges
 
 
 class SupportedVersion(NamedTuple):
-    """The newest log version that the sender can apply, sent with each PollReply until the log reaches it."""
+    """The newest log format version that the sender can apply, sent with each PollReply until it is in use."""
 
     log_version: int
 
@@ -229,7 +235,7 @@ class Ack(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """A request to the primary, or to a candidate's donor, for the entries after index `after`."""
+    """A request for the log entries after index `after`: from a backup to the primary, or a candidate to a voter."""
 
     epoch: Epoch
     after: int

@@ -53,11 +53,15 @@ class FencingOutlook(StrEnum):
 
 
 class DeclaredDead(Exception):
-    """The peer has continued alone without this process, which must therefore exit. Its store is kept."""
+    """Raised when the peer took this process for dead and continued alone. It must exit; its store is kept."""
 
 
 class Pair:
-    """The two-node state of this process: its pairing, proofs of the peer's termination, and peer check schedule."""
+    """The state that decides whether this member of a two-node cluster may continue without its peer.
+
+    It tracks whether both have committed the same membership (pairing) and whether the peer's process has provably
+    terminated. It also schedules peer checks, which read what Pacemaker and Corosync report about the peer.
+    """
 
     def __init__(self, local: ReplicaState, peers: Peers):
         self._local = local
@@ -86,7 +90,11 @@ class Pair:
     # --- Paired ---
 
     def tick(self) -> None:
-        """Record the pairing as soon as a poll reply proves it, because later replies from a lagging peer may not."""
+        """Mark this process as paired once a poll reply shows that the peer has committed the same membership.
+
+        Only a paired member may continue alone. The fact is stored because later replies from a lagging peer may not
+        show it.
+        """
         members, peer = self._local.committed_members, self._other_member()
         if members is None or peer is None or peer.reply.membership_number != members.number:
             return
@@ -94,12 +102,18 @@ class Pair:
             self._paired, self.unpaired_reason = (members.number, _process(peer)), ""
 
     def paired_peer(self) -> Peer | None:
-        """Return the other member if this process is paired with it, which continuing alone requires (T1)."""
+        """Return the other of two members if it is known to have committed the same membership, else None.
+
+        This is called being paired, and is a precondition for continuing alone (T1).
+        """
         members, peer = self._local.committed_members, self._other_member()
         return peer if members and peer and self._paired == (members.number, _process(peer)) else None
 
     def _other_member(self) -> Peer | None:
-        """Return the other member of a two-member cluster, unless it has restarted since its last reply (T3)."""
+        """Return the other member of a two-member cluster, with its last poll reply.
+
+        Return None for other cluster sizes, if its process is unknown, or if it has restarted since that reply (T3).
+        """
         own, members, peers = self._local.member, self._local.committed_members, self._peers
         if members is None or len(members.members) != 2 or own not in members.members:
             return None
@@ -110,14 +124,19 @@ class Pair:
         return peer if _process(peer).start >= peers.latest_starts.get(member.store, 0) else None
 
     def silent_peer(self, now_ms: int) -> Peer | None:
-        """Return the paired peer if it has not replied for SILENT_MS, else None."""
+        """Return the other of two members if it has not replied for SILENT_MS, else None.
+
+        Also return None unless it is known to have committed the same membership (paired).
+        """
         peer = self.paired_peer()
         return peer if peer and now_ms - peer.polled_ms >= SILENT_MS else None
 
     def may_rejoin(self, member: Member, now_ms: int) -> bool:
-        """Return whether a returning member may rejoin: Pacemaker shows its process, or SEEN_WITHIN_MS has passed.
+        """Return whether a dropped member that has returned may become a voter again.
 
-        If the process died before Pacemaker showed it, its termination could not be proven, and writes would block.
+        Pacemaker must show its process running, or SEEN_WITHIN_MS must have passed since the first call for that
+        process. If the process died before Pacemaker showed it, its termination could not be proven, and writes would
+        block. The process that was taken for dead may never rejoin: it must restart.
         """
         peer = self._peers.known[member.store]
         if self._is_evicted(member.node):
@@ -129,9 +148,10 @@ class Pair:
         return self._seen_running(peer) or now_ms - since_ms >= SEEN_WITHIN_MS
 
     def _returning(self, now_ms: int) -> Peer | None:
-        """Return an `away` peer that replies again but that Pacemaker does not show running yet.
+        """Return a peer that was dropped from the membership and replies again, but that Pacemaker does not show yet.
 
-        Only a process that has been primary lets nodes rejoin.
+        Return None if there is none, or if this process started with a membership and has not been primary since: only
+        a primary lets nodes rejoin.
         """
         members = self._local.log.members
         if members is None or self._list_at_start:
@@ -157,7 +177,7 @@ class Pair:
             self._absent_ms.pop(check.node, None)
 
     def on_goodbye(self, sender: Member, ended: Goodbye, now_ms: int) -> None:
-        """Accept a peer's Goodbye as proof that its process has terminated.
+        """Accept a peer's Goodbye, its last message at a clean shutdown, as proof that its process has terminated.
 
         If the process was already reported as fenced, that report was false: a fenced node sends nothing.
         """
@@ -169,9 +189,10 @@ class Pair:
         )
 
     def _refute(self, sender: Member, reply: PollReply, now_ms: int) -> None:
-        """Invalidate termination evidence that the sender's reply disproves, and report a false proof.
+        """Discard evidence of the sender's termination that its poll reply disproves.
 
-        A membership that was already created without the sender is never undone (T8).
+        If the sender had been reported as fenced or stopped, log an error. A membership that was already created
+        without the sender is never undone (T8).
         """
         process = _named(sender, reply.own_incarnation)
         if how := self._proofs.on_poll_reply(sender.node, process, reply.round):
@@ -215,9 +236,10 @@ class Pair:
         return FencingOutlook.UNPROVEN if check.off else FencingOutlook.LEFT if check.left else FencingOutlook.POSSIBLE
 
     def can_take_over(self) -> bool:
-        """Return whether this process is paired and the peer's termination is proven or could be.
+        """Return whether this member could continue alone if its only peer were lost.
 
-        Otherwise a promotion without the peer would fail.
+        Both must have committed the same membership, and the peer's termination must be proven already or provable by
+        fencing. Otherwise a promotion without the peer would fail.
         """
         peer = self.paired_peer()
         if peer is None:
@@ -229,7 +251,10 @@ class Pair:
     # --- Declared dead ---
 
     def on_pause(self, paused_s: float) -> None:
-        """Drop the pairing after a pause so long that the peer may believe that it has fenced this node (T9)."""
+        """Forbid continuing alone until the peer replies again, because this process was paused for a long time.
+
+        The peer may believe that it has fenced this node meanwhile (T9).
+        """
         self._unpair(f"this node was paused for {paused_s:.1f} s")
 
     def _unpair(self, why: str) -> None:
@@ -239,14 +264,21 @@ class Pair:
         self._paired, self._unpaired_round = None, self._peers.round
 
     def verdict_on(self, sender: Member, poll: Poll) -> Verdict:
-        """Return whether the polling process is considered running, terminated or evicted (T10)."""
+        """Return whether this node regards the process that sent `poll` as running, terminated or evicted (T10).
+
+        Evicted means that this node has already continued alone without that process.
+        """
         process = _named(sender, poll.incarnation)
         if self._evicted.get(sender.node) == process:
             return Verdict.EVICTED
         return Verdict.TERMINATED if self._how_ended(sender.node, process) else Verdict.RUNNING
 
     def _hear_verdict(self, sender: Member, reply: PollReply) -> None:
-        """Drop the pairing if the peer considers this process terminated; raise DeclaredDead if it was evicted."""
+        """React if the peer's poll reply says that it believes this process has terminated.
+
+        This process then may not continue alone until the peer replies again. If the peer has already continued alone,
+        raise DeclaredDead so that this process exits, unless both have done so (split brain).
+        """
         if reply.verdict != Verdict.RUNNING:
             self._unpair(f"{sender.node} was told that food has ended here")
         if reply.verdict == Verdict.EVICTED and not self.split_brain():
@@ -255,7 +287,8 @@ class Pair:
     def goodbye_recipients(self) -> list[str]:
         """Return the nodes to notify when this process exits.
 
-        An evicted peer is excluded, because it could then continue alone without the writes that it missed.
+        A peer that this process took for dead and continued without is excluded. It could otherwise continue alone in
+        turn, without the writes that it missed.
         """
         return [node for node in self._local.peers() if not self._is_evicted(node)]
 
@@ -292,7 +325,11 @@ class Pair:
         return None
 
     def false_proof_warning(self, now_ms: int) -> Condition | None:
-        """Return the condition that reports a recent false proof to operators."""
+        """Return a health warning if a peer that was reported as fenced or stopped has replied since, else None.
+
+        The warning expires after WARN_MS, unless this node continued without that process and it has not restarted. A
+        split brain suppresses the warning.
+        """
         if self._false_proof is None or self.split_brain():
             return None
         node, process, how, at_ms = self._false_proof
@@ -302,7 +339,10 @@ class Pair:
         return code(node=node, restart="") if now_ms - at_ms < WARN_MS else None
 
     def failover_blocker(self) -> Condition | None:
-        """Return why this member of a two-member cluster could not continue if its peer's node were lost now."""
+        """Return why this member of a two-member cluster could not continue if its peer's node were lost now.
+
+        Return None if it could, or if it is not one of exactly two members.
+        """
         members, own = self._local.committed_members, self._local.member
         if members is None or len(members.members) != 2 or own not in members.members:
             return None
@@ -326,9 +366,10 @@ class Pair:
     # --- Alone ---
 
     def _terminated_peer(self, now_ms: int) -> Member | None:
-        """Return the paired peer if its termination is proven, else None.
+        """Return the other of two members if its process has provably terminated, else None.
 
-        Pacemaker's report counts only once the peer is also silent (T13).
+        It must be known to have committed the same membership (paired). Pacemaker's report counts only once the peer
+        has also stopped replying to polls (T13).
         """
         peer = self.paired_peer()
         if peer is None or not self.termination_cause(peer):
@@ -337,7 +378,10 @@ class Pair:
         return peer.member if sure else None
 
     def membership_without_peer(self, now_ms: int) -> MemberList | None:
-        """Return the single-member list with which this member may continue alone now, or None if it may not."""
+        """Return the membership of only this member with which it may continue alone now, or None if it may not.
+
+        That requires proof that the peer's process has terminated, and no uncommitted membership change.
+        """
         gone, members = self._terminated_peer(now_ms), self._local.log.members
         if gone is None or members is None or self._local.members_pending:
             return None
@@ -345,14 +389,19 @@ class Pair:
         return members._replace(number=members.number + 1, members=(self._local.member,), away=away)
 
     def mark_peer_evicted(self) -> None:
-        """Record that this process is continuing without its terminated peer; call it before acting on the proof."""
+        """Remember the peer's process as evicted: it has provably terminated, and this node continues without it.
+
+        Call this before continuing alone. If that process turns out to be alive, it is told to exit. Without proof of
+        its termination, this does nothing.
+        """
         if (peer := self.paired_peer()) and self.termination_cause(peer):
             self._evicted[peer.member.node] = _process(peer)
 
     def exempt_peer_from_quorum(self, now_ms: int) -> bool:
-        """Let a pending membership change commit without a terminated peer; return whether the exemption is new.
+        """Let a pending membership change commit without a terminated peer; return whether this call newly allowed it.
 
-        See `ReplicaState.extra_quorum_stores`.
+        A change from a two-member cluster normally needs both members (`ReplicaState.extra_quorum_stores`). The peer's
+        process is also marked as evicted, so that it must exit if it turns out to be alive.
         """
         gone, members = self._terminated_peer(now_ms), self._local.committed_members
         if gone is None or members is None or not self._local.members_pending:
@@ -378,7 +427,11 @@ class Pair:
         return self.forced_membership.away
 
     def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
-        """Apply a poll reply to the two-node state; raise DeclaredDead if the peer has evicted this process."""
+        """Process a poll reply under the two-node rules; raise DeclaredDead if the peer continued without this process.
+
+        The reply disproves earlier reports of the sender's termination. If the sender has data, it also cancels a
+        pending `foodctl member survive`.
+        """
         if reply.incarnation == self._local.incarnation:
             self._refute(sender, reply, now_ms)
             self._hear_verdict(sender, reply)
@@ -391,7 +444,7 @@ class Pair:
         """Return why a process that started as the only member must not lead yet, or None if it may (T5).
 
         Another node may have created a newer membership while this one was down, or before its disk was restored. So
-        every other node must reply, or a peer check begun after `since_ms` must show that it runs no daemon.
+        every other node must reply, or a Pacemaker query begun after `since_ms` must show that it runs no daemon.
         """
         local, members = self._local, self._local.log.members
         if members is None or len(members.members) != 1 or members.number != self._list_at_start:
@@ -408,36 +461,44 @@ class Pair:
         return None
 
     def absent_since(self, now_ms: int) -> int:
-        """Return the oldest peer check time that `leadership_blocker` should accept outside a promotion.
+        """Return the time before which a Pacemaker report that a node runs no daemon is too old to rely on.
 
-        A slow check stays valid until the next check of the same node can have finished.
+        This applies outside a promotion, which needs a fresh report. A report from a slow query stays valid until the
+        next query about the same node can have finished.
         """
         return now_ms - ABSENT_MS - 2 * len(self._local.nodes) * self._check_took_ms
 
     def awaits_peer_check(self, since_ms: int) -> bool:
-        """Return whether a node that `leadership_blocker` waits for has no peer check begun since `since_ms`."""
+        """Return whether Pacemaker has yet to be queried, since `since_ms`, about a node that has never replied.
+
+        This applies only to a process that started as the only member. It must not lead while such a node may run a
+        daemon with a newer membership.
+        """
         checks = (self._last_checks.get(node) for node in self._unanswered())
         return any(check is None or check.began is None or check.began.ms < since_ms for check in checks)
 
     def on_lead(self) -> None:
-        """Clear the startup membership check and any forced membership, now that this process leads."""
+        """Clear the state that matters only until this process becomes primary.
+
+        That is the startup check for a newer membership on other nodes, and a pending `foodctl member survive`.
+        """
         self._list_at_start, self.forced_membership = 0, None
 
     # --- Peer checks ---
 
     def moment(self, now_ms: int) -> Moment:
-        """Return the current time and poll round, to mark the start of a peer check."""
+        """Return the current time and the number of the last poll sent, to timestamp a query to Pacemaker."""
         return Moment(now_ms, self._peers.round)
 
     def expedite_peer_check(self, now_ms: int) -> None:
-        """Make the next peer check due immediately, because a promotion is waiting for it."""
+        """Make the next query to Pacemaker about a peer due immediately, because a promotion is waiting for it."""
         self._check_ended_ms, self._check_deadline_ms, self._checks_since_ms = None, now_ms, None
 
     def node_to_check(self, now_ms: int) -> str | None:
-        """Return the node on which the shell should start a peer check now, or None if no check is due.
+        """Return the node about which to query Pacemaker and Corosync now, or None if no query is due.
 
-        The shell reports the result to `on_peer_check`. A check that is already running continues and keeps its
-        original start time.
+        The query (a peer check) is recorded as started. The caller runs it and reports the result to `on_peer_check`.
+        A check that is already running continues and keeps its original start time.
         """
         node = self._unknown_node(now_ms)
         if node is None or not self._somebody_waits(now_ms):
@@ -455,7 +516,11 @@ class Pair:
         return node
 
     def _unknown_node(self, now_ms: int) -> str | None:
-        """Return the least recently checked node among those whose state this member needs to know."""
+        """Return the next node about which to query Pacemaker, or None if there is no need.
+
+        A returning peer that waits to rejoin comes first. Otherwise choose the least recently checked among the peer
+        of a two-member cluster and, for a sole member, the nodes that have never replied.
+        """
         peer, nodes = self.paired_peer(), self._unanswered()
         if peer and not self.termination_cause(peer):
             nodes.append(peer.member.node)
@@ -464,7 +529,7 @@ class Pair:
         return min(nodes, key=lambda node: self._checked_ms.get(node, -1), default=None)
 
     def _unanswered(self) -> list[str]:
-        """Return the nodes that have not replied yet, if this process started as the only member."""
+        """Return the nodes that have never replied to a poll; empty unless this process started as the only member."""
         members, own = self._local.log.members, self._local.member
         if members is None or members.members != (own,) or members.number != self._list_at_start:
             return []
@@ -492,7 +557,7 @@ class Pair:
 
 
 def _named(sender: Member, incarnation: str) -> ProcessId:
-    """Return the ID of the sender's process.
+    """Return the ID of the sender's process: its store ID and the start count from `incarnation`.
 
     The start number is 0 for versions without two-node support, which can never be paired.
     """

@@ -51,7 +51,7 @@ class Peers:
         )  # nodes with a store of the cluster that `foodctl member survive` abandoned
 
     def poll(self, now_ms: int) -> int:
-        """Send a Poll to every other node, and return the new round number."""
+        """Send a Poll to the other nodes, and return its round number, which rises with each call."""
         self.round += 1
         self._polled_ms[self.round] = now_ms
         self._polled_ms.pop(self.round - ROUNDS_KEPT_MAX, None)
@@ -69,7 +69,11 @@ class Peers:
 
     @property
     def _enough_answered(self) -> bool:
-        """Whether enough peers have replied for this process to vote, pair or bootstrap."""
+        """Whether enough peers have replied to polls to end the fast polling at startup.
+
+        That takes a majority, or all bootstrap nodes in a new cluster. In a two-member cluster, the peer must also
+        have sent its process ID.
+        """
         if self._local.log.members is None:
             return len(self.known) >= len(self._local.bootstrap.nodes) - 1
         if self.awaits_identity:
@@ -125,7 +129,10 @@ class Peers:
             self._local.record(store, starts, incarnation)
 
     def _was_incarnation(self, starts: int, incarnation: str) -> bool:
-        """Return whether that start of this store was this process, or an earlier one on this disk."""
+        """Return whether this disk records that start number `starts` of its daemon had the ID `incarnation`.
+
+        If a peer remembers a start that this disk does not, the disk was copied or rolled back.
+        """
         return self._local.known_starts.get(f"{self._local.store} {starts}") == (starts, incarnation)
 
     def on_poll(self, sender: Member, poll: Poll) -> None:
@@ -139,7 +146,7 @@ class Peers:
                 self.log_versions.pop(sender.store, None)  # the node may have restarted with another version
 
     def on_votes(self, store: str, votes: bool) -> None:
-        """Record whether a peer's store votes, as reported in its Digest."""
+        """Record whether the peer with this store ID votes; one whose state has diverged does not."""
         if votes:
             self.not_voting.discard(store)
         elif store in self.known:
@@ -168,6 +175,6 @@ class Peers:
         return Code.FOREIGN_STORE(nodes=", ".join(foreign))
 
     def recent(self, now_ms: int, max_ms: int) -> dict[str, Peer]:
-        """Return the peers, by store, that replied to a poll at most `max_ms` old, except diverged ones."""
+        """Return the peers, by store ID, that replied to a poll at most `max_ms` old and have not diverged."""
         known = self.known.items()
         return {s: peer for s, peer in known if now_ms - peer.polled_ms <= max_ms and s not in self.not_voting}

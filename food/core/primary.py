@@ -86,7 +86,7 @@ class Primary:
         self._admission = Admission(local, quota or Quota(local))
         self.leases = LeaseClock(local.state.leases)
         self._grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
-        self._import_begins = 0  # index of the newest command that may begin one
+        self._import_begins = 0  # index of the newest command that may begin an import
         self.log_version = local.state.log_version  # once everything in the log is applied
         self.rejoin_index = (0, 0)  # the index and time of the membership entry that let a member rejoin
         self.barrier = local.log.last.index + 1  # index of this epoch's first entry, of whichever kind
@@ -111,8 +111,9 @@ class Primary:
     def propose(self, request: object, command: bytes, caller: bytes = ROOT) -> None:
         """Validate and append a client's command; the reply follows once it is committed and applied.
 
-        Raise NeedsVersion, without replying, if the command needs a newer log version. From that version on, each
-        command is prefixed with its caller. No user can be created before that version is applied here, so every
+        The command is refused at once if it is invalid or exceeds the quota, or if this primary is overloaded or not
+        serving. Raise NeedsVersion, without replying, if the command needs a newer log version. From that version on,
+        each command is prefixed with its caller. No user can be created before that version is applied here, so every
         command after the first user has a caller.
         """
         if not self.serving or self.draining:
@@ -150,15 +151,19 @@ class Primary:
         return None
 
     def _import_refusal(self, op: str, args: list[Any]) -> Result | None:
-        """Return a refusal if the command begins an import that could not be completed, else None."""
+        """Return a refusal if the command begins an import (an etcd snapshot's restore) that must fail, else None.
+
+        It must if it exceeds the quota or the disk, or if it brings users to a cluster without encryption keys.
+        """
         if op != imports.BEGIN:
             return None
         return PLAINTEXT if args[-1] and self._local.environment.plaintext else self._admission.check_import(args)
 
     def _refuse_by_sizes(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
-        """Reject a write for its size or the quota.
+        """Send `refusal`, which rejects a write as too large or over the quota, if the caller may make that write.
 
-        That would reveal key sizes, so an unauthorized caller gets "permission denied" through the log instead.
+        Such a refusal reveals the sizes of stored keys. For a caller without permission, append a no-op that needs the
+        same permissions, so that the caller gets the usual "permission denied" when it is applied.
         """
         state = self._local.state
         op, args = decode_committed(command)[3:]
@@ -172,12 +177,19 @@ class Primary:
         return self._append_substitute(request, command, caller, harmless)
 
     def _append_substitute(self, request: object, command: bytes, caller: bytes, substitute: Sequence[Any]) -> None:
-        """Append a substitute operation under the command's session and sequence number, and reply with its result."""
+        """Append the operation `substitute` in place of a client's command; the client gets its result as the reply.
+
+        It keeps the command's session and sequence number, so that a retry gets the same result.
+        """
         session, seq, done, _, _ = decode_committed(command)
         self.pending[self._append(COMMAND, caller + msgpack.packb([session, seq, done, *substitute]))] = request
 
     def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
-        """Queue a linearizable read until a majority confirms the next heartbeat round (Raft's ReadIndex)."""
+        """Queue a linearizable read until a majority confirms the next heartbeat round (Raft's ReadIndex).
+
+        Refuse it at once if this primary is not serving yet or too many reads are waiting. A lease renewal also takes
+        this path, and resets the lease's TTL immediately.
+        """
         if not self.serving:
             return self._refuse(request, "not_primary", "the primary is changing: ask again")
         if self._reads_waiting >= PENDING_MAX:
@@ -214,9 +226,10 @@ class Primary:
         return None
 
     def force_membership(self, members: MemberList) -> None:
-        """Append a membership of only this member, even if the previous one or the barrier is uncommitted.
+        """Append a membership of only this member, so that it continues without its peer in a two-node cluster.
 
-        This is safe only if the peer has terminated, or its rejoin was never committed.
+        Unlike a normal change, this does not wait for the previous membership or the epoch's no-op entry to commit. It
+        is safe only if the peer has terminated, or the entry that added the peer back was never committed.
         """
         assert members.stores == (self._local.store,) and members.away
         self._append(Kind.MEMBERS, pack_members(members))
@@ -255,7 +268,10 @@ class Primary:
         return index
 
     def publish(self, now_ms: int) -> None:
-        """Broadcast newly appended entries, and a heartbeat if one is due or reads are waiting for it."""
+        """Broadcast new entries, and a heartbeat if one is due or reads are waiting for it.
+
+        Also serve the reads that a majority has confirmed, and refuse those that have waited too long for that.
+        """
         self._publish_entries()
         if self._reads_next:
             self._round += 1
@@ -366,7 +382,10 @@ class Primary:
         return local.quorum_value({**heard, local.store: now_ms})
 
     def in_sync(self, since_ms: int) -> list[str]:
-        """Return this store and the voters that acknowledged after `since_ms` and lag by at most IN_SYNC_ENTRIES."""
+        """Return the store IDs of the voters that are in sync, including this node.
+
+        A backup is in sync if it sent an Ack after `since_ms` and lags by at most IN_SYNC_ENTRIES.
+        """
         enough = self._local.log.last.index - IN_SYNC_ENTRIES
         heard, matched = self._heard_ms, self._matched
         return [
@@ -380,7 +399,7 @@ class Primary:
         return self._matched.get(store, 0)
 
     def last_ack_ms(self, store: str) -> int:
-        """Return when `store` last sent an Ack, or when this leadership began if it has sent none."""
+        """Return when the node with this store ID last sent an Ack, or when this leadership began if it sent none."""
         return self._heard_ms.get(store, self._began_ms)
 
     def has_caught_up(self, member: Member, index: int) -> bool:
@@ -388,7 +407,7 @@ class Primary:
         return self._matched.get(member.store, 0) >= index and self.lag_entries(member.store) <= IN_SYNC_ENTRIES
 
     def lag_entries(self, store: str) -> int:
-        """Return an upper bound on the number of entries that a voter's or learner's store lacks."""
+        """Return an upper bound on the number of log entries that the node with this store ID lacks."""
         last, matched = self._local.log.last.index, self._matched.get(store, 0)
         if store == self._local.store:
             return 0

@@ -36,9 +36,9 @@ PEER_SILENT = {
 
 
 class DesiredScore(NamedTuple):
-    """The score this node should have, and why. None: Pacemaker must not promote it.
+    """The promotion score that this node should have, and why; a score of None means that it must not be promoted.
 
-    `if_replaceable`: keep the score until another node shows one, and so can take over.
+    With `if_replaceable`, the current score is kept until another node shows one, and so can take over.
     """
 
     score: int | None
@@ -169,14 +169,18 @@ def _isolated_score(inputs: ScoreInputs, members: MemberList) -> DesiredScore:
 
 
 def _silent_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
-    """Return the members whose stores do not answer. Their nodes may answer with other stores."""
+    """Return the other members that have not replied to recent polls.
+
+    This includes a member whose node replies with another store ID, as after a disk replacement.
+    """
     return [member for member in members.members if member.store not in {inputs.member.store, *inputs.peers}]
 
 
 def _replaced_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
-    """Return the silent members whose nodes answer with other stores.
+    """Return the members whose data is gone: their node replies with another store ID, as after a disk replacement.
 
-    A member whose name has left Corosync counts if a node with a new name does so, and no such node is silent.
+    A member whose name has left Corosync's list counts as renamed and replaced if a node with a new name replies with
+    an unknown store ID, and all nodes with new names reply.
     """
     answering = {inputs.member.node, *(peer.member.node for peer in inputs.peers.values())}
     with_new_store = {peer.member.node for peer in inputs.peers.values() if peer.member.store not in members.stores}
@@ -190,7 +194,10 @@ def _replaced_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
 
 
 def _nodes_to_start(inputs: ScoreInputs, members: MemberList) -> list[str]:
-    """Return the silent nodes that may hold a member's store. A renamed node is known only by its new name."""
+    """Return the names of the unresponsive nodes that an operator should start, because they may hold member data.
+
+    A renamed node is listed under its new name.
+    """
     replaced = _replaced_members(inputs, members)
     silent = [member.node for member in _silent_members(inputs, members) if member not in replaced]
     present = [node for node in silent if node in inputs.environment.nodes]
@@ -203,9 +210,10 @@ def _new_names(inputs: ScoreInputs, members: MemberList) -> set[str]:
 
 
 def _missing_stores(inputs: ScoreInputs) -> Condition | None:
-    """Return the condition for a majority that is impossible because nodes have come back with other stores.
+    """Return a health condition if so many members have lost their data that no majority is possible, else None.
 
-    `foodctl member survive` is named only when it would be accepted, and with every store that could still help.
+    A member has lost its data if its node replies with another store ID. The condition suggests `foodctl member
+    survive` only when that would be accepted, and names every node that could still have data.
     """
     assert inputs.members is not None
     silent, replaced = _silent_members(inputs, inputs.members), _replaced_members(inputs, inputs.members)
@@ -268,9 +276,10 @@ def _bootstrap_score(inputs: ScoreInputs) -> DesiredScore:
 
 
 def _after_loss(inputs: ScoreInputs, missing: str) -> Condition:
-    """Return the condition of a node that has lost its store.
+    """Return the health condition that tells an operator what to do about a node that has lost its data.
 
     It suggests a bootstrap only once every node reports being empty, because a silent one may hold all the data.
+    `missing` names the nodes that do not reply.
     """
     if missing:
         return Code.EMPTY_AWAITING_PEERS(missing=missing)
@@ -288,7 +297,11 @@ class Hysteresis:
         self._raised_ms = 0
 
     def update(self, desired: DesiredScore, now_ms: int, at_once: bool) -> None:
-        """Move the published score toward `desired`; `at_once` skips the hold time, as after a role change."""
+        """Publish the score `desired`: immediately if it is lower, and after a hold time if it is higher.
+
+        `at_once` skips the hold time, as after a role change. Losing the score soon after gaining it doubles the hold
+        time.
+        """
         current = self.current
         if desired.score == current.score and desired.if_replaceable == current.if_replaceable:
             self.current, self._better = desired, None
@@ -306,7 +319,7 @@ class Hysteresis:
 
     @property
     def hold_ms(self) -> int:
-        """How long a higher score must be deserved before it is published."""
+        """How long the desired score must stay higher than the published one before it is published."""
         return self._hold_ms if self.current.score is None else HOLD_MS
 
 

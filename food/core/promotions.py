@@ -33,7 +33,10 @@ def pack_promotion(promotion: Promotion) -> bytes:
 
 
 def with_barrier(promotions: Sequence[Promotion], barrier: Entry) -> tuple[Promotion, ...]:
-    """Return the promotion history extended by the record in the `barrier` entry, if that is valid and new."""
+    """Return the promotion history with the record from `barrier`, a new primary's no-op entry, appended.
+
+    An invalid or already known record is ignored. Only the last KEPT_MAX records are kept.
+    """
     try:
         fields = unpack_one(barrier.data, len(Promotion._fields))
     except ValueError:

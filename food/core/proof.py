@@ -24,21 +24,27 @@ FENCINGS_MAX = 10_000  # remembered of one node; Pacemaker's own history has 500
 
 
 class ProcessId(NamedTuple):
-    """One process of a store: the store's id, and the number of its start."""
+    """The identity of one daemon process: its store ID, and how often a daemon had been started on that store."""
 
     store: str
     start: int
 
 
 class Moment(NamedTuple):
-    """A local timestamp, with the number of the last poll round sent by then."""
+    """A point in time: the local clock, and the sequence number of the last poll sent to the peers by then.
+
+    The number shows whether a poll was sent before or after this moment.
+    """
 
     ms: int
     round: int
 
 
 class PeerCheck(NamedTuple):
-    """What Pacemaker and Corosync show of another node. The fencing history was read first."""
+    """What Pacemaker and Corosync report about another node, used to tell whether its daemon has terminated.
+
+    The fencing history is read before the other facts.
+    """
 
     node: str
     process: ProcessId | None  # the process that the node's attributes name
@@ -59,7 +65,11 @@ class PeerCheck(NamedTuple):
 
 
 class Baseline(NamedTuple):
-    """The fencings, operation and Corosync joins seen while a process was still alive, which prove nothing."""
+    """What Pacemaker and Corosync reported about a peer's node while its daemon was known to be alive.
+
+    It holds the fencings, the last resource operation and the Corosync join count. Only newer events can prove that
+    the daemon has terminated.
+    """
 
     fenced: Counter[int]
     operation: tuple[int, int]
@@ -70,7 +80,7 @@ class Baseline(NamedTuple):
         return cls(Counter(check.fenced), check.operation or (0, 0), check.joins)
 
     def including(self, later: Baseline) -> Baseline:
-        """Return the union of this baseline and a later one.
+        """Merge two records of cluster events seen while a peer was alive: this one and `later`.
 
         A baseline only grows, because a cleaned-up fencing history or a reverted CIB status may reappear.
         """
@@ -78,7 +88,7 @@ class Baseline(NamedTuple):
         return Baseline(self.fenced | later.fenced, max(self.operation, later.operation), joins)
 
     def has_later_operation(self, check: PeerCheck) -> bool:
-        """Return whether the CIB shows a newer operation than this baseline.
+        """Return whether `check` shows a Pacemaker resource operation newer than the one recorded in this baseline.
 
         Compare (time, call ID), because call IDs reset when Pacemaker restarts.
         """
@@ -100,7 +110,10 @@ class Baseline(NamedTuple):
 
 
 class Termination(NamedTuple):
-    """A report that a process has terminated."""
+    """A report that a peer's daemon process was stopped or fenced, with the poll numbers at which it was obtained.
+
+    It counts as proof unless the process replies to a later poll.
+    """
 
     how: str  # "stopped" or "fenced"
     began_round: int  # the last poll round before the check began
@@ -110,7 +123,7 @@ class Termination(NamedTuple):
 
 @dataclass
 class ProcessRecord:
-    """The evidence collected about one peer process."""
+    """The evidence about whether one daemon process on a peer node is running or has terminated."""
 
     past: Baseline | None = None  # None until Pacemaker has shown the process running
     fencing_failed: str = ""  # as it was then
@@ -126,9 +139,10 @@ class ProcessRecord:
 
 
 class TerminationProofs:
-    """The termination evidence for recent peer processes.
+    """A tracker that decides which daemon processes on peer nodes have provably terminated.
 
-    In all methods, `round_` is the last poll round that this process has sent (peers.py).
+    It collects reports that a process was stopped or fenced, and discards them if the process replies to a later poll.
+    In all methods, `round_` is the sequence number of the last poll that this process has sent (peers.py).
     """
 
     def __init__(self) -> None:
@@ -168,16 +182,20 @@ class TerminationProofs:
                 self._record_observation(record, Baseline.of(check), round_)
 
     def prove(self, node: str, process: ProcessId, end: Termination) -> None:
-        """Record a termination report for `process`, keeping an earlier valid proof if there is one."""
+        """Record the report `end` that a peer's process has terminated.
+
+        An earlier report is kept instead if the process has not replied to a poll sent since. Either way, remember
+        whether the process or its supervisor confirmed the exit.
+        """
         record = self._record(node, process)
         first = record.proof or end
         record.end = first._replace(own_word=first.own_word or end.own_word)
 
     def on_poll_reply(self, node: str, process: ProcessId, answered_round: int) -> str:
-        """Invalidate the evidence that predates a poll to which `process` has replied.
+        """Record that `process` replied to poll number `answered_round`, and discard older evidence of its termination.
 
-        Return the cause from a disproven report ("stopped" or "fenced"), or "". A reply sent while the peer check
-        was running disproves nothing, because the process may have terminated since.
+        Return the cause from a disproven report ("stopped" or "fenced"), or "". A reply to a poll sent while Pacemaker
+        was being queried disproves nothing, because the process may have terminated since.
         """
         record = self._known(node, process)
         record.answered_round = max(record.answered_round, answered_round)
@@ -205,7 +223,10 @@ class TerminationProofs:
 
 
 def _how_ended(past: Baseline, check: PeerCheck) -> str:
-    """Return "stopped" or "fenced" if the check shows a termination since the baseline, else an empty string."""
+    """Return "stopped" or "fenced" if Pacemaker's report `check` shows that a peer's daemon has terminated, else "".
+
+    Only events that are not in `past`, which was recorded while the daemon was alive, count.
+    """
     if check.process:
         return ""
     if check.stopped and past.has_later_operation(check):
@@ -215,7 +236,10 @@ def _how_ended(past: Baseline, check: PeerCheck) -> str:
 
 
 def _erase_oldest(record: ProcessRecord) -> None:
-    """Merge the oldest pending observation into the baseline, so that it no longer counts as evidence."""
+    """Move the oldest Pacemaker observation of a peer into its baseline, the events seen while it was alive.
+
+    Those events then no longer count as evidence that the peer's process has terminated.
+    """
     _, seen = record.unanswered.pop(0)
     past = record.past.including(seen) if record.past else None
     record.past = past if past and len(past.fenced) <= FENCINGS_MAX else None  # then it has to be shown again

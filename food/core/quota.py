@@ -60,7 +60,10 @@ class Quota:
 
     @property
     def refused_bytes(self) -> int:
-        """The growth of the last refused write while it still does not fit, else 0; backups learn it by polling."""
+        """The bytes that the last write refused for the quota would have added, or 0 if it would fit by now.
+
+        It is also 0 if that write exceeds the whole quota. Backups learn the value from the primary's poll replies.
+        """
         fits = growth.size(self._local.state) + self._wanted <= self.limit.bytes
         return 0 if fits or self._wanted > self.limit.bytes else self._wanted  # no deletion would make room for that
 
@@ -86,11 +89,11 @@ class Quota:
             local.record(f"{sender.node} quota", quota, "")
 
     def _quota_of(self, node: str) -> int:
-        """Return the recorded quota that another node's memory allows, or 0 if that node sets no limit here."""
+        """Return the quota in bytes that another node's memory allows, or 0 if it is unknown or not below ours."""
         return self._local.known_starts.get(f"{node} quota", (0, ""))[0]
 
     def on_primary_reply(self, reply: PollReply) -> None:
-        """Adopt the size of the last refused write from the primary's poll reply."""
+        """Copy the size of the last write refused for the quota from the primary, so that backups report "full" too."""
         self._wanted = reply.refused_bytes
 
     def tick(self, now_ms: int) -> None:
@@ -105,7 +108,10 @@ class Quota:
             self.reached = False
 
     def _update_limit(self, now_ms: int) -> None:
-        """Recompute the effective quota and the reserve from the members' memory limits."""
+        """Recompute the effective quota from quota_mib and the members' memory limits.
+
+        Also recompute the reserve, the extra space above the quota that small writes may use.
+        """
         local = self._local
         budget, here = local.budget, local.member.node
         least, low_quotas = QuotaLimit(budget.default_quota, here), {here: local.environment.low_memory_quota}
@@ -122,7 +128,7 @@ class Quota:
                 self.limit = QuotaLimit(low_quota, node, low_memory=True)
 
     def _members(self) -> list[str]:
-        """Return the current node names of the voters, and the nodes that are away."""
+        """Return the current node names of the voters, and of the dropped members that will rejoin automatically."""
         members = self._local.log.members
         if members is None:
             return []
@@ -130,7 +136,10 @@ class Quota:
         return [*(names.get(store, node) for node, store in members.members), *members.away]
 
     def check_new_member(self, change: MembershipChange) -> Result | None:
-        """Return a refusal if a new member has too little memory for the store and less than the current members."""
+        """Return a refusal if a node to be added has too little memory for the stored data, else None.
+
+        The node is accepted with `force`, or if a current member has no more memory than it.
+        """
         node, size = change.member.node, growth.size(self._local.state)
         quota = self._quota_of(node)
         if change.op != "add" or change.force or not 0 < quota < min(size, self._least.bytes):

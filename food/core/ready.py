@@ -23,7 +23,7 @@ Severity = Literal["error", "warning", "notice", "debug"]
 
 @dataclass(slots=True)
 class Save:
-    """One transaction, carried out in the order of the fields. If any of it fails, the process must end."""
+    """The changes to write to disk in one transaction, in field order. If any fails, the process must exit."""
 
     staged: list[StagedChunk] = field(
         default_factory=list
@@ -68,7 +68,10 @@ class Save:
 
 @dataclass(slots=True)
 class Ready:
-    """A batch of effects from the core; only `publish` and `fetch` may be sent before `save` is durable."""
+    """A batch of disk writes, messages, replies and log lines for the daemon to carry out, like etcd's raft.Ready.
+
+    Only the messages in `publish` and `fetch` may be sent before `save` is durable.
+    """
 
     publish: list[Message] = field(default_factory=list)  # to all nodes; may leave before the save
     fetch: list[tuple[str, FetchChunk]] = field(default_factory=list)  # may too: they refer to no saved state

@@ -151,7 +151,7 @@ class Replica:
         return self._score.current
 
     def failover_blocker(self, now_ms: int) -> Condition | None:
-        """Return why this node could not continue if another member's node were lost now."""
+        """Return why this node could not continue if another member's node were lost now, or None if it could."""
         environment, node = self.environment, self.local.member.node
         if not environment.adopted:
             return Code.BLOCKED_NOT_ADOPTED(node=node)
@@ -216,10 +216,10 @@ class Replica:
         self.local.outbox.log("notice", f"epoch {candidate.epoch.number}: sealed, barrier at {self.primary.barrier}")
 
     def _raise_log_version(self, primary: Primary, demanded: bool = False) -> None:
-        """Raise the log version to the newest that all members support.
+        """Raise the log's format version to the newest that all members support.
 
-        Do nothing while a node is away, since its version is unknown. ON_DEMAND_VERSION also requires `demanded`
-        (U4).
+        Do nothing while a dropped member is expected to rejoin, since its version is unknown. ON_DEMAND_VERSION
+        prevents a downgrade, so it is enabled only if `demanded` says that a client's command needs it (U4).
         """
         local, members = self.local, self.local.log.members
         if primary.log_version >= self.environment.log_version or members is None or members.away:
@@ -300,7 +300,10 @@ class Replica:
         self.local.outbox.reply(request, found)
 
     def watch(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
-        """Register a watch, which gets its reply when its keys change or it times out (watches.py)."""
+        """Register a watch, which gets its reply when its keys change or it times out (watches.py).
+
+        It is refused at once if this node's state has diverged, or the node has not followed a primary recently.
+        """
         if self.divergence.reason:
             return self.local.outbox.reply(request, Result("no_quorum", {"text": self.divergence.reason.text}))
         if now_ms - self._followed_ms > self.environment.isolation_ms:
@@ -335,7 +338,8 @@ class Replica:
     def survive(self, request: object, now_ms: int) -> None:
         """Handle `foodctl member survive`: make the next promotion abandon the other, permanently lost members.
 
-        The cluster gets a new ID, so an abandoned store that returns counts as foreign.
+        The cluster gets a new ID, so an abandoned store that returns counts as foreign. The command is refused if
+        another node with data replies, or if this member can continue without it.
         """
         local, members = self.local, self.local.log.members
         answering = self.peers.recent(now_ms, RESPONSIVE_MS).values()
@@ -404,7 +408,10 @@ class Replica:
             self._check_candidate(self.candidate, now_ms)
 
     def _on_same_store(self, sender: Member, message: Message, now_ms: int) -> None:
-        """Handle a message from a node with our own store ID; raise StoreUnusable if ours counts as the copy."""
+        """Handle a message from a node with our own store ID, which means that one data directory is a copy.
+
+        Raise StoreUnusable if ours counts as the copy; otherwise ignore the message.
+        """
         if sender.node == self.local.member.node or now_ms - self._began_ms < START_MS:
             return
         is_copy = sender.node == self.local.copied_from
@@ -479,7 +486,7 @@ class Replica:
             self._step_down(self.divergence.reason.text)
 
     def _may_vote_for(self, sender: Member) -> bool:
-        """Return whether this store has passed the rollback check and may vote for or follow `sender` (M8).
+        """Return whether this node may vote for or follow `sender`: its data must not be a stale copy (M8).
 
         A majority, and `sender` itself, must have reported what they remember of this store. A copied or rolled-back
         store has lost promises, and the first poll replies expose it (peers.py). The check also applies to a store
@@ -534,7 +541,7 @@ class Replica:
         if refused.led:
             self._step_down(f"superseded: {sender.node} follows a primary of epoch {refused.promise.number}")
         elif primary.serving and not primary.draining and self._has_no_rival(now_ms):
-            # The sender promised a candidate that failed, and would refuse this epoch for ever (PROTOCOL.md, P7).
+            # The sender promised a candidate that failed, and would refuse this epoch forever (PROTOCOL.md, P7).
             number = primary.epoch.number
             self.local.outbox.log("notice", f"epoch {number}: renewing, {sender.node} promised a candidate that failed")
             self._seal_again(primary, now_ms)
@@ -546,7 +553,10 @@ class Replica:
         return not candidates and self.local.is_quorum({self.local.store, *answering})
 
     def _seal_again(self, primary: Primary, now_ms: int) -> None:
-        """Step down and run for a newer epoch, without a promote from Pacemaker."""
+        """Step down and start an election for a newer epoch, without a promote from Pacemaker.
+
+        Pending client requests fail.
+        """
         primary.step_down()
         self.primary = None
         self._promote_deadline_ms = now_ms + RENEW_MS
@@ -564,7 +574,10 @@ class Replica:
             self._caught_up_ms = now_ms
 
     def _backup_of(self, sender: Member, epoch: Epoch, now_ms: int) -> Backup | None:
-        """Return the follower state for the sender's epoch, creating it if needed; None if the sender is rejected."""
+        """Return the follower state for the primary of `epoch`, creating it if needed; None to ignore its message.
+
+        A newer epoch makes this node step down and record that epoch. A stale epoch is answered with Refused.
+        """
         local = self.local
         if epoch.candidate != sender.store or not self._may_vote_for(sender):
             return None
@@ -598,10 +611,11 @@ class Replica:
                 self.candidate.on_chunk(sender, message, now_ms)
 
     def _on_fetch(self, sender: Member, message: Fetch | FetchChunk, now_ms: int) -> None:
-        """Serve a request for entries or a snapshot chunk, as this epoch's primary or as a candidate's donor.
+        """Serve a request for entries or a snapshot chunk from a backup, or from a candidate that got our vote.
 
         A restarted primary serves nothing in its former epoch. Entries that it published may never have reached its
-        disk, and its shorter log would truncate what a backup has matched.
+        disk, and its shorter log would truncate what a backup has matched. A request from any other epoch than the
+        promised one is answered with Refused.
         """
         if message.epoch != self.local.promise:
             return self._refuse(sender)
@@ -678,7 +692,10 @@ class Replica:
         self.local.outbox.log("warning", text)
 
     def _returning(self, primary: Primary, now_ms: int) -> Member | None:
-        """Return an `away` node's member that may rejoin: it has acknowledged its removal and has caught up."""
+        """Return a node that was dropped from a two-node cluster and may now become a voter again, or None.
+
+        It must have acknowledged the entry that dropped it, and have caught up.
+        """
         local, members = self.local, self.local.log.members
         if not members or not members.away or local.members_pending or not primary.serving:
             return None
@@ -688,9 +705,10 @@ class Replica:
         return next((m for m in away if primary.has_caught_up(m, index) and self.pair.may_rejoin(m, now_ms)), None)
 
     def _list_before_return(self, primary: Primary, now_ms: int) -> MemberList | None:
-        """Return a membership that undoes a rejoin which the returning member has not acknowledged in time (T7).
+        """Return the former single-member membership if a peer that was added back has not acknowledged that in time.
 
-        The rejoin is uncommitted, so that member never counted, and continuing without it needs no proof.
+        Otherwise return None. The entry that added the peer is uncommitted, so the peer never counted, and continuing
+        without it needs no proof that it has terminated (T7).
         """
         log, (index, since_ms) = self.local.log, primary.rejoin_index
         if index != log.members_index or not self.local.members_pending:
@@ -763,7 +781,7 @@ class Replica:
         )
 
     def _foreign(self, now_ms: int) -> Condition | None:
-        """Return why this store must not lead: it belongs to another node or cluster, or there is a split brain."""
+        """Return why this node must not lead, or None: its data is another node's or cluster's, or a split brain."""
         node, another_cluster = (
             self.local.copied_from,
             self.peers.foreign_store_condition(now_ms, self.environment.isolation_ms),
@@ -775,8 +793,9 @@ class Replica:
     def _in_sync(self, peers: Mapping[str, Peer], now_ms: int) -> bool:
         """Return whether this backup is caught up with the primary or, without one, with all responsive peers.
 
-        Backups stay in sync when their primary falls silent. If their scores dropped and rose again during the
-        failover, Pacemaker would recompute it.
+        It still counts as caught up for IN_SYNC_MS after it last had all of the primary's entries. Backups also stay
+        in sync when their primary falls silent: if their promotion scores dropped and rose again during the failover,
+        Pacemaker would recompute it.
         """
         if self.backup and now_ms - self.backup.received_ms <= self.environment.isolation_ms:
             caught_up_ms = now_ms if not self.backup.lag_entries else self._caught_up_ms
@@ -786,9 +805,10 @@ class Replica:
     # --- Effects ---
 
     def ready(self, now_ms: int) -> Ready:
-        """Return the pending effects after this loop iteration's steps.
+        """Finish this loop iteration's work, and return the pending disk writes, messages and replies.
 
-        If they include a Save, make it durable, call `saved`, and then call this method again.
+        The work includes applying deferred commits, replying to watches, and queuing new entries or an Ack. If the
+        result includes a Save, make it durable, call `saved`, and then call this method again.
         """
         assert not self.local.unloaded, "a snapshot was installed, and its state was not loaded"
         if self.local.commit_target > self.local.commit:  # the last iteration ran out of budget while applying
@@ -810,7 +830,7 @@ class Replica:
         return self.local.take_ready(now_ms)
 
     def saved(self, now_ms: int) -> None:
-        """Notify the current role that the Save from the last Ready is durable."""
+        """Tell the candidate or primary that the last disk write is durable, so that it counts its own vote or log."""
         if self.candidate:
             self.candidate.on_saved(now_ms)
             self._check_candidate(self.candidate, now_ms)

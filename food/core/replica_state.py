@@ -77,7 +77,10 @@ class Recovered(NamedTuple):
 
 
 class ReplicaState:
-    """The state that all roles share. The other parts of the core call it `local`."""
+    """This node's Raft state, shared by all roles: promised epoch, log, commit index and state machine.
+
+    The other parts of the core call it `local`.
+    """
 
     def __init__(self, recovered: Recovered, nonce: str, environment: Environment, budget: MemoryBudget = LARGE):
         self.member = recovered.member
@@ -182,12 +185,12 @@ class ReplicaState:
 
     @property
     def extra_quorum_stores(self) -> tuple[str, ...]:
-        """The stores needed in addition to a majority while a change from a two-member list is uncommitted (T6).
+        """The store IDs that a quorum must include while a change from a two-member cluster is uncommitted (T6).
 
         Either of the two may continue alone once the other has terminated, so nobody may lead or commit without both
         until the change is committed. There are two exceptions. A store whose process has provably terminated is not
-        needed. And if the new membership lists the missing node as `away`, its majority is enough: that node's
-        process had terminated, or its rejoin was never committed.
+        needed. And if the new membership lists the missing node as `away`, its majority is enough: that node's process
+        had terminated, or its rejoin was never committed. At all other times, this is empty.
         """
         log = self.log
         if log.members is None or log.members_index <= self.commit:
@@ -224,7 +227,10 @@ class ReplicaState:
     # --- Promise and log ---
 
     def promise_epoch(self, epoch: Epoch) -> None:
-        """Promise to refuse all epochs older than `epoch`; each epoch number is promised only once."""
+        """Record a durable promise to refuse all epochs older than `epoch`, like Raft's currentTerm and votedFor.
+
+        Each epoch number is promised only once.
+        """
         assert epoch.number > self.promise.number, f"promise {epoch} after {self.promise}"
         self.promise = self._save.promise = epoch
 
@@ -273,13 +279,13 @@ class ReplicaState:
 
     @property
     def readers_must_wait(self) -> bool:
-        """Whether reads have used up their budget for this loop iteration."""
+        """Whether reads have used up this loop iteration's allowance of work or bytes, and must wait for the next."""
         return self.iteration.readers_must_wait(self.state.work, self.budget.read_bytes_per_iteration)
 
     def enforce_view_budget(self) -> None:
-        """Abort point-in-time views while the old rows that they retain exceed the memory budget.
+        """Abort exports and outgoing snapshots while the overwritten rows that they retain exceed their memory limit.
 
-        Exports go first, because a backup node needs its snapshot.
+        Exports to clients go first, because a backup node needs its snapshot.
         """
         views = self.state.views
         while views and sum(view.kept_bytes for view in views) > self.budget.views:
@@ -295,7 +301,7 @@ class ReplicaState:
         self.state.recent.tick()
 
     def check_read_access(self, caller: bytes, op: object, args: list[Any]) -> Result | None:
-        """Return a refusal if the caller lacks permission for this read or an import blocks it, else None."""
+        """Return a refusal if the caller lacks permission for this read or a running restore blocks it, else None."""
         state = self.state
         if state.importing and op not in imports.KEYLESS_READS:
             return imports.IMPORT_IN_PROGRESS
@@ -367,7 +373,7 @@ class ReplicaState:
 
     @property
     def installing(self) -> bool:
-        """Whether the pending save installs the staged snapshot; nothing else can be staged until it is done."""
+        """Whether the next disk write installs a received snapshot; no further chunk can be accepted until then."""
         return self._save.snapshot is not None
 
     def stage(self, chunk: StagedChunk) -> None:
@@ -382,9 +388,11 @@ class ReplicaState:
         self._staged = chunk.at, chunk.number
 
     def install(self, snapshot: SnapshotHeader, state: State) -> None:
-        """Replace the state with the staged snapshot, which must be above the commit index, in one transaction.
+        """Replace the state and the log with a fully received snapshot, which must be above the commit index.
 
-        With `staged_only`, `state` lacks rows and is not used. This must then be the last step before `take_ready`.
+        The change is saved in one transaction. If the snapshot was too large to keep in memory (`staged_only`),
+        `state` is ignored, and the real state is loaded from disk after the save. This must then be the last step
+        before `take_ready`.
         """
         at = snapshot.at
         assert at.index > self.commit, f"snapshot at {at.index} is not above commit {self.commit}"
@@ -398,7 +406,10 @@ class ReplicaState:
             self.load(lambda: state)
 
     def load(self, read: Callable[[], State]) -> None:
-        """Free the old state, then replace it with the result of `read`; nothing else may run in between."""
+        """Free the old state, then replace it with the snapshot's state that `read` returns.
+
+        Running exports and outgoing snapshots are aborted. Nothing else may run in between.
+        """
         for view in [*self.state.views]:
             view.abort()  # they would keep it in memory
         rows = self.state.rows
@@ -417,13 +428,19 @@ class ReplicaState:
     # --- Records ---
 
     def record(self, key: str, number: int, text: str) -> None:
-        """Persist a record in `known_starts`, which holds start counts, this node's name and the peers' quotas."""
+        """Persist a (number, text) pair of local metadata under `key`, with the next disk write.
+
+        The pairs are kept in `known_starts`: daemon start counts, this node's name and the peers' quotas.
+        """
         self.known_starts[key] = self._save.known_starts[key] = (number, text)
 
     # --- Effects ---
 
     def take_ready(self, now_ms: int) -> Ready:
-        """Return and clear the effects accumulated since the last call, including the Save if one is needed."""
+        """Return and clear the queued messages, replies and log lines, with the disk write if one is needed.
+
+        That write also flushes the applied state and compacts the log when a flush is due.
+        """
         self.iteration.on_ready(self.state.work)
         self.exports.on_iteration(self.state.work)
         if not self.unloaded:
@@ -443,7 +460,10 @@ class ReplicaState:
         self._flushed_ms -= FLUSH_MS
 
     def _flush(self, now_ms: int) -> None:
-        """Add the applied changes to the pending save when a flush is due, then compact the log."""
+        """Add the applied key changes to the next disk write if enough have accumulated or enough time has passed.
+
+        The change history is saved first, and the log is compacted afterwards.
+        """
         behind, appended = self.state.applied - self._flushed_index, self.log.appended_bytes
         few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < min(FLUSH_BYTES, self.budget.replies)
         few = few and self.state.changed_keys < behind + FLUSH_KEYS
@@ -459,9 +479,10 @@ class ReplicaState:
         self._compact(COMPACT_ENTRIES_MAX + behind)
 
     def _save_history(self, bytes_max: int) -> bool:
-        """Add unsaved history to the pending save, and return whether the state tables may be flushed.
+        """Add up to about `bytes_max` of unsaved change history to the next disk write; return whether that is all.
 
-        After a restart, the history is usable only if it reaches the tables' revision.
+        The keys may be flushed only then, because after a restart the history is usable only if it reaches their
+        revision. If it grows faster than it can be saved, the backlog is skipped.
         """
         recent = self.state.recent
         if self._postponed > 2 * recent.bytes_max // HISTORY_SAVE_BYTES:  # it grows faster than it is saved

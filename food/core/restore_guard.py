@@ -28,7 +28,11 @@ REFUSE = ["txn", [], [["refuse", GRANT_OUTSTANDING]], []]
 
 
 def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Sequence[Any] | None:
-    """Return the operation and arguments to append instead of a checked command, or None if it is allowed."""
+    """Return a failing no-op to append in place of a command that tampers with a restore's marker leases.
+
+    Return None if the command is allowed. The no-op is a list of an operation and its arguments. Refusing through the
+    log gives a retried write the same result.
+    """
     if op == "txn":
         is_guarded = state.access.table.enabled and any(put.lease in RESTORE_LEASES for put in growth.puts(op, args))
     else:
@@ -45,9 +49,10 @@ def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Seq
 
 
 def orphans_grant_lease(state: State, revoked: int) -> bool:
-    """Return whether revoking this lease ends a restore whose grant is undone, but still recorded.
+    """Return whether revoking the lease `revoked` would leave RESTORE_GRANT_LEASE behind for no reason.
 
-    foodctl 0.3.0 does that when it finishes a restore that a newer one began.
+    That lease records that a restore temporarily gave the role root to the clients' shared key. foodctl 0.3.0 takes
+    the role back but leaves the lease when it finishes a restore that a newer version began.
     """
     return (
         revoked == RESTORE_LEASE
@@ -57,6 +62,6 @@ def orphans_grant_lease(state: State, revoked: int) -> bool:
 
 
 def is_grant_outstanding(state: State) -> bool:
-    """Return whether the shared key has the role root on behalf of an unfinished restore."""
+    """Return whether the clients' shared key still has the role root that an unfinished restore gave it."""
     table = state.access.table
     return RESTORE_GRANT_LEASE in state.leases and table.is_customized and ROOT in table.users[SHARED].roles

@@ -69,9 +69,9 @@ class SnapshotSender:
         self.sent_keys, self.keys = 0, view.size[1]
 
     def chunk(self, epoch: Epoch, number: int, bytes_max: int = CHUNK_BYTES_MAX) -> Chunk | None:
-        """Return chunk `number`, or None if it is neither the previous nor the next one or the view was aborted.
+        """Return chunk `number`, which must be the last one sent (a retry) or the next one; otherwise return None.
 
-        A chunk may exceed `bytes_max` by one item.
+        Also return None if the snapshot was aborted. A chunk may exceed `bytes_max` by one item.
         """
         if self._view.aborted:
             return None
@@ -114,7 +114,7 @@ class SnapshotSender:
         return self._final
 
     def close(self) -> None:
-        """Close the snapshot's view, so that old versions of changed rows are no longer retained."""
+        """Release the snapshot, so that the state no longer retains old versions of changed rows for it."""
         self._view.close()
 
 
@@ -157,11 +157,11 @@ class SnapshotReceiver:
             keys.clear()
 
     def begin(self) -> StagedChunk:
-        """Return the empty chunk 0, which discards everything staged before."""
+        """Return an empty chunk 0, which tells storage to discard the chunks of any earlier snapshot."""
         return StagedChunk(self.at, 0, [], [])
 
     def add(self, chunk: Chunk) -> StagedChunk:
-        """Decode and validate the next chunk, and return its items for staging."""
+        """Decode and validate the next chunk, add it to the state being built, and return its items for the disk."""
         assert chunk.number == self.next and chunk.at == self.at, "chunks of different snapshots never mix"
         self.next += 1
         staged = StagedChunk(self.at, chunk.number, [], [])

@@ -45,7 +45,7 @@ class CatchUpThrottle:
         self._work = (-CLIENTS_MS, local.state.work)  # when `State.work` last changed, and to what
 
     def record_iteration(self, now_ms: int) -> None:
-        """Accumulate the time that uncommitted entries have waited, which gives mean latency by Little's law."""
+        """Add up how long uncommitted entries have waited, from which the throttle estimates mean write latency."""
         iteration_ms, uncommitted = self._last_iteration
         self._waited_ms += uncommitted * min(now_ms - iteration_ms, JUDGE_MS)
         self._last_iteration = now_ms, self._local.log.last.index - self._local.commit
@@ -71,7 +71,7 @@ class CatchUpThrottle:
         return now_ms - self._work[0] < CLIENTS_MS
 
     def allows(self, now_ms: int) -> bool:
-        """Refill the byte budget, and return whether any of it is left.
+        """Refill the token bucket, and return whether catch-up data may be sent now.
 
         Newly appended bytes are added too, or a reader would never catch up with a fast writer.
         """
@@ -83,7 +83,7 @@ class CatchUpThrottle:
         return self._budget_bytes > 0
 
     def spend(self, size: int) -> None:
-        """Deduct `size` bytes from the budget, capping the debt so that urgent sends do not cause a long wait."""
+        """Deduct `size` bytes from the token bucket, capping the debt so that unthrottled sends cause no long wait."""
         self._budget_bytes = max(self._budget_bytes - size, -BURST_BYTES)
         self._spent = True
 

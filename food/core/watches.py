@@ -121,13 +121,14 @@ class Watches:
 
     @property
     def budget_exhausted(self) -> bool:
-        """Whether the last loop iteration ran out of bytes for watch replies."""
+        """Whether the last loop iteration reached its byte limit for watch replies, and left watches unserved."""
         return self._left_bytes <= 0 and bool(self._new) and bool(self._in_order)
 
     def send_due_replies(self, now_ms: int, followed_ms: int) -> None:
         """Reply to the watches whose keys have changed or whose wait has timed out.
 
-        `followed_ms` is when this node was last caught up with a primary.
+        `followed_ms` is when this node was last caught up with a primary. If that is longer ago than the isolation
+        timeout, all watches fail, because they could miss changes.
         """
         state = self._local.state
         if not self._in_order:
@@ -180,10 +181,11 @@ class Watches:
                 self._reply(watch, self._result(later, self._local.state.revision, watch.before))
 
     def _result(self, found: Sequence[Change], revision: int, with_before: bool) -> Result:
-        """Build a watch reply from the changes up to `revision`, or from as many whole revisions as fit.
+        """Build a watch reply from the changes `found`, which are complete up to `revision`.
 
         If `with_before` is set, an event is [event, previous row]. The row is nil if there was none, if it was
-        compacted, or if one revision changed so much that the reply would be too large.
+        compacted, or if one revision changed so much that the reply would be too large. A long list is cut after a
+        whole revision. If one revision exceeds the reply's size limit, the result is "compacted".
         """
         events, size, told = list[Any](), 0, 0
         for change in found:
@@ -214,7 +216,7 @@ class Watches:
 
         Many clients reconnect at once after a failover, so they share one scan that starts at the oldest revision.
         """
-        look, tell = SCAN_BACK_MAX, SCAN_BACK_MAX  # how many changes may still be looked at and told in this turn
+        look, tell = SCAN_BACK_MAX, SCAN_BACK_MAX  # how many changes may still be scanned and sent in this iteration
         for watch in self._new:
             if not watch.answered and (refusal := self._compacted(watch.after)):
                 self._reply(watch, refusal)
@@ -247,7 +249,11 @@ class Watches:
         return None
 
     def _changes_for(self, watch: Watch, most: int) -> ChangesByKey:
-        """Return the next whole revisions for a watch, until they fill its reply or hold at least `most` changes."""
+        """Return the next batch of history after a watch's revision, indexed by key.
+
+        The batch has changes to all keys, so that other watches can share it. It ends after a whole revision, once it
+        has `most` changes or enough to fill this watch's reply.
+        """
         changes, size = list[Change](), 0
         for change in self._local.state.recent.after(watch.after):
             is_enough = len(changes) >= most or size > EVENTS_BYTES_MAX
@@ -259,7 +265,10 @@ class Watches:
         return ChangesByKey(changes, self._local.state.revision)
 
     def _advance_watch(self, watch: Watch, found: list[Change], revision: int) -> None:
-        """Reply with the changes `found` up to `revision`; if there are none, requeue the watch or let it wait."""
+        """Reply to a new watch with the changes `found` by a scan of the history up to `revision`.
+
+        If there are none, queue the watch for a further scan, or let it wait for new changes if the scan is complete.
+        """
         if found:
             self._reply(watch, self._result(found, revision, watch.before))
         elif revision < self._local.state.revision:
@@ -286,7 +295,7 @@ class Watches:
                 self._ranges.pop(watch.keys, None)
 
     def _authorize(self, caller: bytes, keys: Span, result: Result) -> Result:
-        """Return `result` if the caller may still read `keys`, else a refusal, so that revocations apply at once.
+        """Return `result` if the caller may still read `keys`, else a refusal, so that lost permissions apply at once.
 
         A gateway watches all keys for its clients. It also gets the user table's hash, and rechecks their
         permissions when that changes.

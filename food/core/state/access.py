@@ -92,7 +92,10 @@ class AccessControl:
 
     @property
     def in_use(self) -> bool:
-        """Whether any request can be refused. A revoked key is refused even while authentication is disabled."""
+        """Whether permission checks are needed at all, which they are once users or roles have ever been changed.
+
+        A revoked client key is refused even while authentication is disabled.
+        """
         return self.packed is not None
 
     def rights(self, caller: bytes) -> Rights:
@@ -171,7 +174,7 @@ def _range_text(first: bytes, end: bytes | None) -> str:
     return f"the keys from {first_text} " + (f"to {end_text}" if end else "on")
 
 
-# --- The rules ---
+# --- The permissions that each operation requires ---
 
 
 def command_requirements(op: str, args: Sequence[Any], sender: bytes) -> Iterable[Requirement]:
@@ -211,7 +214,11 @@ def _transaction_requirements(compares: Sequence[Any], *branches: Sequence[Any])
 
 
 def as_refused_txn(op: str, args: Sequence[Any]) -> list[Any]:
-    """Return the arguments of a no-op transaction that requires the same permissions as this put, cas or txn."""
+    """Return the arguments of a no-op transaction that requires the same permissions as this put, cas or txn.
+
+    The primary appends it in place of an unauthorized write that is also too large. The caller then gets "permission
+    denied", and learns nothing about stored sizes. If it has gained the permissions meanwhile, it is told to retry.
+    """
     if op == "txn":
         inner = _without_values(["txn", *args])
     else:

@@ -19,10 +19,11 @@ class Caller(bytes):
 
     @classmethod
     def of(cls, sender: bytes, user: str | None = None, generation: int = 0) -> Caller:
-        """Encode a sender and the user that it acts for.
+        """Encode the authenticated sender of a request and the user that it acts for.
 
-        Only NODE names a user: "" for an unauthenticated client, None for itself. `generation` is the user's
-        generation at login; 0 matches any, and means that a certificate identified the user.
+        Only the sender NODE (root on a node, or a gateway) names a user: "" for an unauthenticated client, None for
+        itself. `generation` is the version of the user's password at login; 0 matches any, and means that a
+        certificate identified the user.
         """
         assert sender == NODE or user is None
         packed = msgpack.packb([sender, user, generation])
@@ -36,13 +37,13 @@ UNKNOWN = Caller.of(b"")  # not authenticated, because no users existed when the
 
 
 def parse_caller(caller: bytes) -> tuple[bytes, str | None, int]:
-    """Decode a caller into (sender, user, generation)."""
+    """Decode a request's caller identity into (authenticated sender, user name, password version at login)."""
     sender, user, generation = msgpack.unpackb(caller[2:])
     return sender, user, generation
 
 
 def split_caller(entry: bytes) -> tuple[bytes, bytes]:
-    """Split a log entry into its caller prefix and its command.
+    """Split a log entry into its prefix, which identifies who sent the command, and the command itself.
 
     The prefix is empty in entries from before log version 4, and in those that the primary itself creates.
     """

@@ -24,7 +24,11 @@ PlainChange = tuple[int, bytes, Row | None, Row | None]
 
 
 class KeyIndex(NamedTuple):
-    """A summary of a sequence of changes, sorted by key."""
+    """An index over a sequence of key changes, for reads at a revision before them.
+
+    It lists the changed keys in sorted order, each with its row before its first change, and the keys that were
+    created and deleted.
+    """
 
     keys: list[bytes]
     rows: list[Row | None]  # each key's row before its first change

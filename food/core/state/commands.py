@@ -83,14 +83,17 @@ class InvalidCommand(ValueError):
 
 
 class NeedsVersion(InvalidCommand):
-    """A valid command requires the log version to be raised to ON_DEMAND_VERSION first."""
+    """Raised for a valid command that needs a newer log format version, which the primary enables on demand."""
 
     def __init__(self, what: str):
         super().__init__("refused", f"{what} need food 0.2.0 or newer on every member")
 
 
 def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
-    """Decode a command into (session, seq, done, op, args). Raise InvalidCommand if it is malformed."""
+    """Decode a command into (session, seq, done, op, args). Raise InvalidCommand if it is malformed.
+
+    `seq` numbers the session's commands, and `done` is the last `seq` whose result the client has received.
+    """
     try:
         parts = unpack_one(command, PARTS_MAX)
     except ValueError as error:
@@ -120,14 +123,16 @@ def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
 def decode_committed(command: bytes) -> tuple[int, int, int, str, list[Any]]:
     """Decode a command from the log into (session, seq, done, op, args), skipping its caller prefix.
 
-    This is faster than `decode` because it omits validation, which the primary did before appending the command.
+    This is faster than `decode` because it omits validation, which the primary did before appending the command. The
+    prefix identifies who sent the command. `seq` numbers the session's commands, and `done` is the last `seq` whose
+    result the client has received.
     """
     parts = msgpack.unpackb(split_caller(command)[1])
     return parts[0], parts[1], parts[2], parts[3], parts[4:]
 
 
 def is_valid_gets(keys: Sequence[Any]) -> bool:
-    """Return whether `keys` are valid arguments for the `gets` query."""
+    """Return whether `keys` are valid for the multi-key `gets` query: 1 to GETS_MAX byte strings."""
     return len(keys) <= GETS_MAX and {*map(type, keys)} == {bytes}
 
 

@@ -68,7 +68,7 @@ class ExportThrottle:
 
 
 class Export:
-    """One export in progress: a view of the state, and the latest chunk read from it."""
+    """One export in progress: a point-in-time view of the keys, which a client reads in numbered chunks."""
 
     def __init__(self, state: State, initial: list[Any], now_ms: int):
         self.initial_args = initial  # the arguments that began it: none, WHOLE, or a range
@@ -99,7 +99,11 @@ class Export:
         return EXPORT_EXPIRED if self._latest_chunk is None or number != self._number else Result(0, self._latest_chunk)
 
     def _next(self, bytes_max: int) -> list[Any] | None:
-        """Build the next chunk. Return None if every key so far was skipped, since an empty chunk means the end."""
+        """Return the next chunk of about `bytes_max` bytes of rows; an empty list marks the end of the export.
+
+        Return None if too many keys in a row were skipped because they are leased or newer than the export. The client
+        then retries.
+        """
         chunk_rows: list[Any] = []
         skipped = 0
         while bytes_max > 0 and skipped < PASSED_MAX and not self.view.exhausted:
@@ -126,7 +130,7 @@ class Export:
 
 
 class Exports:
-    """The exports in progress on this node, by name."""
+    """The exports in progress on this node, by name. Each is a point-in-time view that a client reads in chunks."""
 
     def __init__(self, incarnation: str):
         self._incarnation = incarnation  # makes names unique: another node must not continue this one's export
@@ -152,10 +156,10 @@ class Exports:
         return Result("bad_request", {"text": text})
 
     def initial_args(self, args: list[Any]) -> list[Any]:
-        """Return the arguments by which to authorize an export query.
+        """Return the arguments that began an export, given those of a request for one of its chunks.
 
-        A chunk requires the same permissions as the query that began its export. An unknown export reveals nothing,
-        so it maps to an empty range.
+        They are used to check permissions: a chunk requires the same ones as the query that began its export. An
+        unknown export reveals nothing, so it maps to an empty range. Other arguments are returned unchanged.
         """
         match args:
             case [str(name), _]:

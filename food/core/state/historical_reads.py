@@ -93,7 +93,10 @@ def check_revision(state: State, revision: int) -> Result | None:
 
 
 def _indexes(state: State, revision: int, start: bytes, end: bytes | None) -> list[KeyIndex] | Result:
-    """Return the key indexes of the changes after `revision`, or an error result if it cannot be read now."""
+    """Return indexes, by key, of the changes to [start, end) after `revision`, for undoing those changes.
+
+    Return an error result if the revision is unreadable, or "busy" while the indexes are still being built.
+    """
     if refused := check_revision(state, revision):
         return refused
     recent = state.recent
@@ -106,10 +109,11 @@ def _indexes(state: State, revision: int, start: bytes, end: bytes | None) -> li
 def _corrections(
     indexes: Sequence[KeyIndex], start: bytes, end: bytes | None
 ) -> tuple[dict[bytes, Row | None], bytes | None, int]:
-    """Return (former rows of the changed keys in a range, end of the part covered, number of rows examined).
+    """Return the rows that the changed keys in [start, end) had before the changes in `indexes`.
 
-    A former row is None if the key did not exist. If too many keys have changed, only the beginning of the range is
-    covered. The returned end is always after `start`.
+    The result is (former rows by key, end of the part covered, number of rows examined). A former row is None if the
+    key did not exist. If too many keys have changed, only the beginning of the range is covered. The returned end is
+    always after `start`.
     """
     positions = [index_range(index.keys, start, end) for index in indexes]
     for share in SHARES:

@@ -64,7 +64,7 @@ IMPORT_IN_PROGRESS = Result(
 
 
 class Import(NamedTuple):
-    """The record of the running import, or of the most recent one."""
+    """The progress and announced totals of the running or most recent import (the restore of an etcd snapshot)."""
 
     phase: int = INACTIVE
     since: int = 0  # earlier revisions belong to the keys from before the import: food/core/watches.py
@@ -201,9 +201,10 @@ def _unpack_list(packed: bytes) -> list[Any]:
 
 
 def allows(running: Import, op: str) -> bool:
-    """Return whether operation `op` may run during an import.
+    """Return whether operation `op` may run during the import `running`.
 
-    Changes of users are refused if the import brings its own, because its end would overwrite them.
+    Only session and import commands may, and changes of users if the import brings none. Otherwise the import's end
+    would overwrite those changes.
     """
     return op in ("open", "close", *IMPORT_OPS) or (op == "auth" and not running.users)
 
@@ -311,7 +312,10 @@ def _require_empty(state: State, name: str) -> None:
 
 
 def _require_unfinished(state: State, name: str) -> None:
-    """Refuse an import that has already completed, so that an importer whose last reply was lost learns that."""
+    """Raise InvalidCommand if the import `name` has already completed and no key has changed since.
+
+    An importer whose last reply was lost thus learns that it succeeded.
+    """
     if not state.imported.phase and (name, state.revision) == (state.imported.name, state.imported.revision):
         raise _refusal(Reason.IMPORTED, "this snapshot has been imported completely, and no key has changed since")
 

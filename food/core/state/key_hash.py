@@ -29,7 +29,12 @@ class State(historical_reads.State, Protocol):
 
 
 def query(state: State, args: list[Any]) -> Result:
-    """Return the hash of the current keys for [], or of the changes between two revisions for [after, to]."""
+    """Serve a `hash` query, from which a client computes etcd's HashKV.
+
+    For the arguments [], return (revision, hash of all keys, compacted revision). For [after, to], return (revision
+    reached, XOR of the row hashes changed since `after`), which may stop before `to`. An unreadable revision gives an
+    error result.
+    """
     match args:
         case []:
             state.work += len(state.leases)

@@ -44,7 +44,7 @@ class Lease:
 
 
 def record_of(number: int) -> int:
-    """Return the number of the record that stores a lease.
+    """Return the number of the storage record that holds the lease with ID `number`.
 
     Leases n and -n share record -n, because positive record numbers belong to sessions.
     """
@@ -52,7 +52,7 @@ def record_of(number: int) -> int:
 
 
 def pack_record(leases: Mapping[int, Lease], record: int) -> bytes | None:
-    """Pack the TTLs of the leases n and -n, which share a record. Return None if neither exists.
+    """Encode storage record -n, which holds the TTLs of the leases with IDs n and -n; None if neither exists.
 
     The format is n's TTL alone, or [n's TTL or nil, -n's TTL]. Keys are not stored here: each row names its lease.
     """
@@ -96,7 +96,7 @@ class LeaseClock:
         self._first_expiry_ms: int | None = None  # earliest expiry at the last check; renewals only delay it
 
     def _countdown(self, number: int, lease: Lease, now_ms: int) -> Countdown:
-        """Return a lease's countdown, or a new one with the full TTL if the lease is new or its ID was reused."""
+        """Return a lease's expiry timer, or a new one with the full TTL if the lease is new or its ID was reused."""
         countdown = self._countdowns.get(number)
         return countdown if countdown and countdown.lease is lease else Countdown(lease, now_ms + lease.ttl_ms)
 
@@ -127,7 +127,7 @@ class LeaseClock:
         return expired
 
     def needs_tick(self, now_ms: int) -> bool:
-        """Return whether a lease may have expired, or a new lease has no countdown yet."""
+        """Return whether an expiry check is needed: a lease may have expired, or a new lease has no timer yet."""
         has_expired = self._first_expiry_ms is not None and self._first_expiry_ms <= now_ms
         return has_expired or len(self._leases) > len(self._countdowns)
 
@@ -143,9 +143,10 @@ class LeaseClock:
             countdown.expires_ms = now_ms + ITERATION_MS_MAX + lease.ttl_ms
 
     def renewed(self, number: int, requested_ms: int, now_ms: int) -> int:
-        """Return the reply to a renewal: the lease's TTL, counted from the request, or 0 if it has expired.
+        """Return the TTL in ms to confirm for a renewal that arrived at `requested_ms`, or 0 if the lease has expired.
 
-        After a pause of this process, that time may be over although the lease is not revoked yet.
+        The TTL counts from the request. After a pause of this process, it may be over although the lease is not
+        revoked yet.
         """
         lease = self._leases.get(number)
         countdown = lease and self._countdown(number, lease, requested_ms)

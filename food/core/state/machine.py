@@ -123,8 +123,8 @@ def _is_flat(fields: dict[Any, Any]) -> bool:
 class Changes(NamedTuple):
     """The changes since the last `take_changes`, for storage to persist. None marks a deletion.
 
-    `live` is the whole state, which the store may read only while it saves these changes. `live_bytes` is the size of
-    its keys and values.
+    `live` holds all current rows, which storage may read only while it saves these changes. `live_bytes` is the size
+    of its keys and values.
     """
 
     applied: int
@@ -219,7 +219,10 @@ class State:
             raise NeedsVersion("users and roles")
 
     def apply(self, index: int, command: bytes) -> Result:
-        """Apply the committed command of entry `index`. The result is the same on every node."""
+        """Apply the committed command of entry `index`. The result is the same on every node.
+
+        A retried command is not executed again: it gets the result that its session has stored.
+        """
         assert index > self.applied, f"entry {index} applied twice, or out of order after {self.applied}"
         self.applied = index
         rights = None
@@ -257,7 +260,10 @@ class State:
         self.applied = index
 
     def raise_log_version(self, index: int, version: int) -> None:
-        """Apply entry `index`, which raises the log version. Existing rows keep their format until rewritten."""
+        """Apply entry `index`, which raises the log version. Existing rows keep their format until rewritten.
+
+        An empty store also advances to revision 1, as in etcd.
+        """
         self.skip(index)
         self.log_version = max(self.log_version, version)  # two primaries may have raised it, one after the other
         # etcd clients read an empty store at revision 1 and then watch from 2, so the first write must get 2.
@@ -434,9 +440,9 @@ class State:
             self.leases[old.lease].keys.discard(key)
 
     def _note_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
-        """Record a key's change for open views, storage and watches.
+        """Record a key's change for running snapshots and exports, for the next flush, and in the watch history.
 
-        Call this before making the change, because views copy the current row.
+        Call this before making the change, because snapshots and exports copy the current row.
         """
         for view in self.views:
             view.preserve_row(key)
@@ -446,7 +452,7 @@ class State:
         self._has_written = True
 
     def _note_created(self, rows: dict[bytes, Row]) -> None:
-        """Record a batch of new keys for open views, storage and watches, before they are added."""
+        """Record new keys for running snapshots and exports, the next flush and watches, before they are added."""
         for view in self.views:
             for key in rows:
                 view.preserve_row(key)
@@ -494,7 +500,7 @@ class State:
         self.work += 1 + (len(row) >> 10)
 
     def _note_placed(self, key: bytes, row: Row | None) -> None:
-        """Record an imported row's change for open views and storage, but not for watches."""
+        """Record an imported row for running snapshots and exports and for the next flush, but not for watches."""
         for view in self.views:
             view.preserve_row(key)
         self._changed_rows[key] = row
@@ -656,9 +662,10 @@ class State:
         return found, next(keys, None)
 
     def skip_revisions(self, revisions: int) -> None:
-        """Skip revisions that a lost store may have issued, and discard the history.
+        """Advance the revision by `revisions` and discard the history, after other members were given up as lost.
 
-        The lost store may also have used earlier revisions for other changes, so no client may resume from them.
+        A lost member may have issued the skipped revisions. It may also have used earlier ones for other changes, so
+        no client may resume from them.
         """
         self.revision += revisions
         self.begin_history(self.revision)
@@ -738,7 +745,7 @@ def _is_single(query: Any) -> bool:
 
 
 def _without_large_reads(result: Result) -> Result:
-    """Return a transaction's result as its session keeps it for retries, without large per-operation results.
+    """Return a transaction's result as its session keeps it for retries: large per-operation results become None.
 
     The revision, and which branch ran, are always kept.
     """
@@ -751,5 +758,8 @@ def _without_large_reads(result: Result) -> Result:
 
 
 def _txn_result(outcome: queries.Txn) -> Result:
-    """Wrap a transaction's outcome as a list, so that it equals the result after a session is stored and loaded."""
+    """Return a transaction's outcome as a successful Result whose value is a list, not a tuple.
+
+    It then equals the result that a session holds after being stored and loaded.
+    """
     return Result(0, [*outcome])

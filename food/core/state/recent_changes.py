@@ -32,7 +32,7 @@ REVISION_OF_ROW = Struct(f">{HASH_BYTES}xQ").unpack_from
 
 
 class RevisionJump(NamedTuple):
-    """A step in which the state's revision went directly from `start` to `end`."""
+    """A gap in the revision numbers: the store went directly from `start` to `end`, as before a restore."""
 
     start: int
     end: int
@@ -110,7 +110,7 @@ class RecentChanges:
         return self._full_bytes + self._block_bytes > self.bytes_max
 
     def _drop(self) -> None:
-        """Drop the oldest block. Other changes of its last revision may stay in memory, but are no longer served."""
+        """Drop the history's oldest block of changes, and stop serving all revisions up to the last one in it."""
         block = self._full.pop(0)
         self._full_bytes -= block.bytes
         self.discard_through(block.last)
@@ -125,7 +125,10 @@ class RecentChanges:
         return map(Change._make, chain(part, *(block.changes for block in others)))
 
     def _blocks_after(self, revision: int) -> list[Block]:
-        """Return the blocks with the changes after `revision`. The first may start earlier; the last is still open."""
+        """Return the history's blocks (batches of consecutive changes) that hold the changes after `revision`.
+
+        The first may also hold earlier changes. The last is still being filled.
+        """
         assert revision >= self.since, f"changes up to {self.since} are gone, asked for those after {revision}"
         return [*self._full[bisect_right(self._full, revision, key=LAST) :], self._open]
 
@@ -138,7 +141,7 @@ class RecentChanges:
             self.discard_through(self.jumps.popleft().end - 1)
 
     def jump_containing(self, revision: int) -> RevisionJump | None:
-        """Return the jump that skipped `revision`, or None.
+        """Return the gap in the revision numbers that contains `revision`, or None if it was not skipped.
 
         A client that names a skipped revision got it from another cluster, with other keys. The revision just before
         a jump's end counts as real, because etcd clients watch from the revision at which they read.
@@ -168,7 +171,11 @@ class RecentChanges:
         return found
 
     def _index(self, revision: int) -> bool:
-        """Index a bounded number of the full blocks that begin after `revision`, and return whether all are indexed."""
+        """Build indexes by key for the history after `revision`, and return whether that work is complete.
+
+        One call indexes about INDEXED_CHANGES_MAX changes at most. Only full blocks that begin after `revision` are
+        indexed.
+        """
         left = INDEXED_CHANGES_MAX
         for block in reversed(self._full):
             if block.first <= max(revision, self.since):
@@ -181,7 +188,7 @@ class RecentChanges:
                 self.work += len(block.changes)
         return True
 
-    # --- The store ---
+    # --- Persistence ---
 
     def take_unsaved(self, revision: int, bytes_max: int) -> UnsavedHistory:
         """Return about `bytes_max` of unsaved changes, and mark them as saved. `revision` is the state's revision."""
@@ -200,16 +207,18 @@ class RecentChanges:
         return UnsavedHistory(since, saved is not None, changes, jumps, revision)
 
     def skip_unsaved(self) -> None:
-        """Give up saving the unsaved full blocks, so that the history on disk starts after them."""
+        """Give up saving the backlog of changes, so that the history on disk restarts after it."""
         if self._unsaved:
             self._skipped, self._saved = self._unsaved[-1].last, None
             self._unsaved.clear()
 
     def restore(self, parts: Iterable[SavedHistory], rows: Mapping[bytes, Row], compacted: int) -> None:
-        """Fill an empty history from its saved parts, which lead back from the state's `rows`, newest first.
+        """Rebuild the in-memory change history at startup from the `parts` read from disk, newest first.
 
-        The parts must have no gap. A change's new row is the previous row of that key's next change, or else the
-        current row. Raise ValueError, and change nothing, if those rows' revisions do not match the changes.
+        The parts must have no gap, and end at the state whose rows are `rows`. Changes before the revision
+        `compacted`, or beyond the memory limit, are left out. The disk stores only each change's previous row, so its
+        new row is taken from that key's next change, or else from `rows`. Raise ValueError, and change nothing, if
+        those rows' revisions do not match the changes.
         """
         assert not self.size and not self.jumps, "this history has begun already"
         blocks, jumps, since, size = list[Block](), list[RevisionJump](), None, 0
@@ -236,9 +245,11 @@ class RecentChanges:
     def _rebuild_blocks(
         self, part: SavedHistory, rows: Mapping[bytes, Row], earlier: dict[bytes, Row | None]
     ) -> Iterator[Block]:
-        """Yield the blocks of a saved part, newest first.
+        """Convert a part of the history read from disk into in-memory blocks of changes, and yield them newest first.
 
-        `earlier` overrides `rows` with the rows as they were at the end of this part, and is updated along the way.
+        The disk stores only each change's previous row, so the new row is found by walking backwards from the current
+        `rows`. `earlier` tracks that walk across calls: it maps each key seen so far to its row before those changes.
+        Raise ValueError if a row does not match its change.
         """
         changes, size, block_bytes = list[PlainChange](), 0, self._block_bytes
         for revision, key, data in reversed(part.changes):  # hot loop at startup: avoid Python-level calls

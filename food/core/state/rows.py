@@ -28,7 +28,7 @@ Records = dict[int, bytes]
 
 
 class Row(bytes):
-    """A key's data in one bytes object: a hash, the four numbers of `_META`, and the value.
+    """One key's value and metadata in a single bytes object: hash, revision, created, version, lease, value.
 
     One object is used because, with a million keys, memory access dominates the time of a write. The history files
     store rows in this format too (food/daemon/storage/history_files.py).
@@ -90,7 +90,10 @@ class Row(bytes):
 
     @property
     def stored(self) -> tuple[Any, ...]:
-        """The fields that the disk and snapshots store: the arguments of `Row.of` after the key."""
+        """The fields that the disk and snapshots store: (value, revision, created, version, lease).
+
+        A row written before log version 2 has only (value, revision).
+        """
         revision, created, version, lease = _META.unpack_from(self, HASH_BYTES)
         return (self.value, revision, created, version, lease) if version else (self.value, revision)
 
@@ -110,7 +113,10 @@ def first_rows(values: Mapping[bytes, bytes], revision: int) -> tuple[dict[bytes
 
 
 def stored_rows(rows: Mapping[bytes, Row | None]) -> Iterator[tuple[Any, ...]]:
-    """Yield (key, *row.stored) for each row, or (key, None, 0) for a deletion. `Row.stored` is inlined for speed."""
+    """Yield (key, value, revision, created, version, lease) for each row to store, or (key, None, 0) for a deletion.
+
+    A row written before log version 2 ends after the revision. `Row.stored` is inlined for speed.
+    """
     numbers = _META.unpack_from
     for key, row in rows.items():
         if row is None:
@@ -162,7 +168,7 @@ class StateBuilder:
 
 
 class StateMetadata(NamedTuple):
-    """The state's scalar fields, which are stored beside its rows and records."""
+    """The state's revision, hash, log format version and compacted revision, which are stored beside the keys."""
 
     revision: int
     hash: int
@@ -171,7 +177,7 @@ class StateMetadata(NamedTuple):
 
 
 class Viewed(Protocol):
-    """The part of the replicated state that a view uses."""
+    """The part of the replicated state that a point-in-time view (for a snapshot or an export) reads."""
 
     rows: dict[bytes, Row]
     keys: SortedList
@@ -216,7 +222,7 @@ class View:
         return not self._left
 
     def close(self) -> None:
-        """Detach the view from the state, and free its preserved rows."""
+        """Stop tracking writes for this point-in-time view, and free the old rows that it has preserved."""
         if self in self._views:
             self._views.remove(self)
         # The reader may hold on to the view, which must not keep alive a state that a snapshot has replaced.
@@ -229,7 +235,7 @@ class View:
         self.aborted = True
 
     def preserve_row(self, key: bytes) -> None:
-        """Preserve the current row of a key that is about to change, if the view has yet to read it."""
+        """Copy a key's row into this point-in-time view before the key changes, unless the view has already read it."""
         if key >= self._next and (self._end is None or key < self._end) and key not in self._kept:
             row = self._kept[key] = self._rows.get(key)
             self.kept_bytes += KEPT_BYTES + len(key) + len(row or b"")
@@ -237,16 +243,21 @@ class View:
                 self._kept_keys.add(key)
 
     def items(self) -> Iterator[tuple[Any, ...]]:
-        """Yield (number, packed) for each record, then (key, *row.stored) for each key, or () for a newer key."""
+        """Yield the contents of this point-in-time view as the items of a snapshot.
+
+        First come sessions, leases and other records as (number, packed bytes), then the keys as (key, value,
+        metadata…). A key created after the view was opened yields (), so that the caller can limit the work of
+        skipping such keys.
+        """
         yield from self._records.items()
         for key, row in self.rows():
             yield (key, *row.stored) if row else ()
 
     def rows(self) -> Iterator[tuple[bytes, Row | None]]:
-        """Yield (key, row) in key order.
+        """Yield (key, row) in key order, with each row as it was when this point-in-time view was opened.
 
-        The row is None for a key created after the view was opened, so that callers can count the time spent
-        skipping.
+        A key created since then is yielded with the row None, so that the caller can limit the work of skipping such
+        keys.
         """
         while self._left and (stride := self._stride(VIEW_STRIDE_KEYS)):
             for key in stride:
@@ -281,7 +292,7 @@ class View:
         return keys, rows, size_to(last)
 
     def _release(self, key: bytes) -> Row | None:
-        """Remove and return the preserved row for `key`."""
+        """Remove and return the old row that this view preserved when `key` changed; None if the key did not exist."""
         row = self._kept.pop(key)
         self.kept_bytes -= KEPT_BYTES + len(key) + len(row or b"")
         if row:

@@ -97,7 +97,7 @@ GUARDED_PUT_TYPES = list, list, int, bytes, bytes, int
 
 
 def guarded_put(args: Sequence[Any]) -> GuardedPut | None:
-    """Return the fields of a guarded put, or None if the transaction has any other form.
+    """Return the fields of a guarded put (a single-key compare-and-put), or None for any other transaction.
 
     A guarded put is well formed, compares one numeric field of a key for equality, and puts that key on success. On
     failure, it at most gets that key.
@@ -122,7 +122,10 @@ def guarded_put(args: Sequence[Any]) -> GuardedPut | None:
 
 
 def may_run(state: State, put: GuardedPut) -> bool:
-    """Return whether a guarded put's compare holds. If so, raise InvalidCommand if its lease is missing or full."""
+    """Return whether the compare of a single-key compare-and-put transaction holds.
+
+    If it does, raise InvalidCommand if the put's lease is missing or full.
+    """
     target, operand, key, _, lease = put
     row = state.rows.get(key)
     if (getattr(row, target) if row else 0) != operand:
@@ -143,7 +146,11 @@ class Written(NamedTuple):
 
 
 def check(state: State, args: Sequence[Any]) -> None:
-    """Raise InvalidCommand if the transaction is malformed, writes a key twice, or keeps too many value bytes."""
+    """Validate a transaction before it enters the log.
+
+    Raise InvalidCommand if it is malformed, writes a key twice, or rewrites too many bytes through puts that keep the
+    existing value.
+    """
     if guarded_put(args):
         return
     check_structure(args)
@@ -168,7 +175,7 @@ def is_read_only(branches: Sequence[Any]) -> bool:
 
 
 def _kept_bytes(state: State, branches: Sequence[Any]) -> int:
-    """Return the total size of the existing values that puts with a nil value would rewrite.
+    """Return the total size of the existing values that a transaction rewrites through puts that keep the value.
 
     Writes in flight may still change that size, but hardly by much.
     """
@@ -182,7 +189,7 @@ def _kept_bytes(state: State, branches: Sequence[Any]) -> int:
 
 
 def _check_lists(args: Sequence[Any], left: int) -> int:
-    """Validate a transaction's three lists, and return the total number of operations and compares.
+    """Validate a transaction's compare, then and else lists; return the total number of operations and compares.
 
     As in etcd, each list may have `left` items. A nested transaction gets `left` minus the longest list's length.
     """
@@ -396,8 +403,8 @@ def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:
 def run(state: State, chosen: Chosen) -> list[Any]:
     """Execute the chosen branch, and return each operation's result. A get sees the writes before it.
 
-    Gets return all that `_check_reads` admitted, even beyond the normal page size, because the revision may be
-    compacted before the client could fetch the rest.
+    Gets return up to READ_BYTES_MAX in total, even beyond the normal page size, because the revision may be compacted
+    before the client could fetch the rest.
     """
     return _run_all(state, chosen.ops, state.read_bytes + READ_BYTES_MAX)
 

@@ -244,7 +244,7 @@ class Table:
         return self.roles[name]
 
     def _protect_root(self, name: str) -> None:
-        """Refuse a change to the root user or role while authentication is enabled."""
+        """Raise InvalidCommand if `name` is "root" and authentication is enabled, which needs that user and role."""
         if self.enabled and name == ROOT:
             raise _refusal(
                 Reason.ROOT_NEEDED, "the user root and its role are needed while users are on: turn them off"
