@@ -899,7 +899,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("etcd_import.py", "time.time"),  # how far an import raises the revision, beyond a fixed least
         ("restore_steps.py", "time.time"),  # the same for a restore, as the next one
         ("writer.py", "time.time"),
-        ("rotation.py", "datetime.fromtimestamp(about.created_s, UTC).strftime"),  # in a backup's name
+        ("rotation.py", "datetime.fromtimestamp(header.created_s, UTC).strftime"),  # in a backup's name
         ("alarm.py", "time.time"),  # to warn of an overdue backup, as the next one
         ("start_check.py", "time.time"),
         ("connectivity.py", "asyncio.get_running_loop().time"),

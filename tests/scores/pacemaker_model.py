@@ -87,7 +87,7 @@ class Instance:
 
     # The GuardianPipe interface that AgentRequests uses
 
-    def order(self, **fields: Any) -> int:
+    def request(self, **fields: Any) -> int:
         self._orders += 1
         self._open.add(self._orders)
         self.guardian.link.handle_request({"order": self._orders, **fields}, self.world.now_s)

@@ -524,7 +524,7 @@ def cut_off_keeps_its_score() -> AbstractContextManager[None]:
 
 @contextmanager
 def a_primary_of_two_gives_its_role_to_who_is_gone() -> Iterator[None]:
-    with patch.object(replica, "quorum", SimpleNamespace(holds=quorum.has_majority, majority=lambda stores: 0)):
+    with patch.object(replica, "quorum", SimpleNamespace(has_majority=quorum.has_majority, majority=lambda stores: 0)):
         yield
 
 
