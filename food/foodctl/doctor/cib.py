@@ -19,6 +19,8 @@ NEW_NAMES = {
     "stonith-watchdog-timeout": "fencing-watchdog-timeout",
 }
 UNITS_S = {"": 1.0, "s": 1.0, "sec": 1.0, "ms": 0.001, "msec": 0.001, "m": 60.0, "min": 60.0, "h": 3600.0, "hr": 3600.0}
+ISO_DURATION = re.compile(r"p(?:(\d+)d)?(?:t(?:(\d+)h)?(?:(\d+)m)?(?:(\d+)s)?)?")
+ISO_UNITS_S = (86_400, 3_600, 60, 1)
 
 
 def is_true(value: str | None) -> bool:
@@ -39,8 +41,11 @@ def score(text: str | None) -> int:
 
 
 def seconds(text: str | None) -> float:
-    """Parse a duration such as 5, 5s, 500ms or PT5S into seconds. Invalid text counts as 0."""
-    found = re.fullmatch(r"(?:pt)?(-?\d+(?:\.\d+)?) *([a-z]*)", (text or "").strip().lower())
+    """Parse a duration such as 5, 5s, 500ms or PT1M30S into seconds. Invalid text counts as 0."""
+    text = (text or "").strip().lower()
+    if iso := ISO_DURATION.fullmatch(text):
+        return sum(float(count or 0) * unit_s for count, unit_s in zip(iso.groups(), ISO_UNITS_S, strict=True))
+    found = re.fullmatch(r"(-?\d+(?:\.\d+)?) *([a-z]*)", text)
     return float(found[1]) * UNITS_S.get(found[2], 0.0) if found else 0.0
 
 

@@ -176,7 +176,10 @@ def test_a_standby_cannot_wait_while_no_node_is_primary(primary: str, urgent: bo
     assert ["nothing can be written" in one.text for one in judge(facts) if one.name == "standby"] == [urgent] * 2
 
 
-@pytest.mark.parametrize(("text", "expected"), [("5", 5), ("2min", 120), ("500ms", 0.5), ("PT5S", 5), ("soon", 0)])
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [("5", 5), ("2min", 120), ("500ms", 0.5), ("PT5S", 5), ("PT1M30S", 90), ("P1D", 86_400), ("soon", 0)],
+)
 def test_times(text: str, expected: float) -> None:
     assert seconds(text) == expected
 
