@@ -98,7 +98,11 @@ def outdated_package() -> str | None:
 
 
 def serve(pipe: GuardianPipe) -> str | None:
-    """Run the daemon. Return None after a clean shutdown, or the exit reason after a failure."""
+    """Run the daemon. Return None after a clean shutdown, or the exit reason after a failure.
+
+    A store that turns out to be corrupt or unusable is first moved aside. Raises GuardianExited if the guardian (the
+    daemon's supervisor) is gone.
+    """
     daemon: Daemon | None = None
     try:
         hello = pipe.receive_hello()

@@ -114,7 +114,11 @@ class AgentRequests:
         handler(request, now_ms)
 
     def _record_agent_fault(self, detail: object) -> None:
-        """Record whether the agent that Pacemaker runs can use its libraries. A manual run may have another Python."""
+        """Raise a health condition if the agent reports that it cannot use its libraries, or else clear it.
+
+        `detail` is the agent's error text, if any. Pass only reports from runs by Pacemaker: a manual run may use
+        another Python.
+        """
         fault = Code.AGENT_BROKEN(detail=detail) if isinstance(detail, str) else None
         self.replica.environment = self.replica.environment._replace(agent_fault=fault)
 
@@ -147,7 +151,7 @@ class AgentRequests:
             self._log("notice", f"demote: serving until {node} can take over")
 
     def _step_down_if_due(self, demote: Demote, now_ms: int) -> str:
-        """Step down once the peer can take over or the handover has timed out.
+        """Continue a pending demote: step down once the peer can take over, or the wait for it has timed out.
 
         Return the name of the node that the demote is still waiting for, or "".
         """
@@ -176,7 +180,11 @@ class AgentRequests:
         self._pending.append(Adopt(request, now_ms, request_number))
 
     def _release(self, request: Request, now_ms: int) -> None:
-        """Start detaching an externally started daemon from Pacemaker. It keeps running; a primary steps down."""
+        """Begin a release: the stop action for a daemon that was started outside Pacemaker.
+
+        The daemon keeps running, but steps down if it is primary and no longer updates node attributes. A daemon that
+        Pacemaker started refuses the request.
+        """
         if not self._external:
             self._refuse_not_external(request)
             return
@@ -193,7 +201,10 @@ class AgentRequests:
         self.replica.environment = self.replica.environment._replace(adopted=allowed)
 
     def on_adopted(self, name: str | None) -> None:
-        """Handle the guardian's notice that resource `name` adopted this daemon, or released it (None)."""
+        """Record that Pacemaker resource `name` now manages this externally started daemon; None if none does.
+
+        Promotion and updates of the score and node attributes are enabled only while a resource manages it.
+        """
         self.adopted = name is not None
         self._allow_promotion(self.adopted)
         self._log("notice", f"adopted by resource {name}" if name else "released: continuing without Pacemaker")
@@ -220,7 +231,11 @@ class AgentRequests:
         send_reply(request.reply, *self.monitor(now_ms), role=self.replica.role)
 
     def monitor(self, now_ms: int) -> Outcome:
-        """Return the OCF exit code and reason for a monitor action."""
+        """Return the OCF exit code and reason for a monitor action.
+
+        A primary that lost its role without a demote is reported as failed. That also records that Pacemaker is
+        expected to restart this node.
+        """
         replica = self.replica
         if not self.adopted:
             return OCF_NOT_RUNNING, Code.NOT_ADOPTED().text
@@ -248,7 +263,10 @@ class AgentRequests:
         send_reply(request.reply, OCF_SUCCESS)
 
     def _reload(self, request: Request, now_ms: int) -> None:
-        """Forward new resource parameters to the guardian, which validates them and sends back the settings."""
+        """Forward new resource parameters to the guardian (the supervisor), and reply with success at once.
+
+        The guardian validates them and later sends back the resulting settings.
+        """
         self._resource_parameters = request.fields["settings"]
         self.pipe.send(reload=self._resource_parameters)
         send_reply(request.reply, OCF_SUCCESS)
@@ -286,7 +304,7 @@ class PendingAction:
 
 
 class Promote(PendingAction):
-    """A pending promote, which finishes once the node has its new role and the matching score is written.
+    """A pending promote action, which finishes once the outcome is known and the promotion score is written.
 
     If the agent got its reply before the score was written, the role would move back as soon as `pcs resource move`
     removed its constraint.
@@ -303,9 +321,9 @@ class Promote(PendingAction):
 
 
 class Demote(PendingAction):
-    """A pending demote, which finishes once the node is a backup and the matching score is written.
+    """A pending demote action, which finishes once the node is a backup and its promotion score is written.
 
-    Before stepping down, it may wait for the peer to become able to take over.
+    In a two-node cluster, the primary may first wait for the peer to become able to take over.
     """
 
     def __init__(self, request: Request, now_ms: int, handover: Handover):
@@ -320,7 +338,10 @@ class Demote(PendingAction):
 
 
 class Adopt(PendingAction):
-    """A pending adopt, which finishes when the guardian confirms that the resource owns this daemon."""
+    """A pending adopt: the start action by which a resource takes over a daemon started outside Pacemaker.
+
+    It finishes when the guardian (the daemon's supervisor) confirms or refuses, or at the timeout.
+    """
 
     def __init__(self, request: Request, now_ms: int, request_number: int):
         super().__init__(request, now_ms)
@@ -336,7 +357,10 @@ class Adopt(PendingAction):
 
 
 class Release(PendingAction):
-    """A pending release, which sends its request to the guardian once the node has become a backup."""
+    """A pending release: the stop action that detaches an externally started daemon and leaves it running.
+
+    Once the node has become a backup, it asks the guardian (the daemon's supervisor) to detach from the resource.
+    """
 
     def __init__(self, request: Request, now_ms: int):
         super().__init__(request, now_ms)

@@ -36,7 +36,7 @@ class ClusterStatus(NamedTuple):
 
 
 class ClusterStatusPoller:
-    """Schedules cluster status polls and derives this node's promotion blockers from their results."""
+    """Decides when to query Pacemaker's cluster status, and derives from it why this node would not be promoted."""
 
     def __init__(self, replica: Replica, now_ms: int):
         self.promotion_blocker: Condition | None = (
@@ -52,7 +52,11 @@ class ClusterStatusPoller:
         self._last_unpromoted: Condition | None = None  # the value of `unpromoted` according to the last poll alone
 
     def due(self, now_ms: int) -> bool:
-        """Return whether to poll the cluster status now. Call this every tick, and pass results to `on_result`."""
+        """Return whether to query Pacemaker's cluster status now; if so, restart the polling interval.
+
+        Also clears the reasons against promotion that no longer apply. Call this every tick, and pass each query's
+        result to `on_result`.
+        """
         replica = self._replica
         if not _eligible(replica) or not _could_lead(replica, now_ms) or _has_primary_or_candidate(replica, now_ms):
             self.unpromoted, self._last_unpromoted, self._no_primary_since_ms = None, None, None
@@ -70,9 +74,10 @@ class ClusterStatusPoller:
         return True
 
     def on_result(self, status: ClusterStatus | None, now_ms: int) -> None:
-        """Update the promotion blockers from a poll's result.
+        """Update the reasons why Pacemaker would not promote this node, from a newly polled cluster status.
 
-        None means that the poll failed, so the previous result may no longer be true.
+        `status` is None if the poll failed. That counts as no known reason, since the previous one may no longer be
+        true.
         """
         node = self._replica.local.member.node
         self._polled_ms = now_ms

@@ -14,7 +14,10 @@ _DENIAL_REMEDIES = ": foodctl role grant allows it", ": foodctl client-key --use
 
 
 def add_denial_detail(fields: dict[str, str]) -> dict[str, str]:
-    """Return a denial's fields for the reply. The argument may belong to the replicated state, so it is not changed."""
+    """Return a "denied" reply's fields, with a machine-readable `detail` added if the root role was required.
+
+    The argument may belong to the replicated state, so it is not changed.
+    """
     return (
         fields | {"detail": Reason.NEEDS_ROOT} if fields["text"].endswith(" needs the role root for this") else fields
     )
@@ -25,7 +28,11 @@ def denial_without_remedy(text: str) -> str:
 
 
 def guardian_conditions(packet: Hello | ToDaemon) -> list[Condition]:
-    """Return the conditions in a packet that has `complaints`."""
+    """Parse the health conditions that the guardian (the daemon's supervisor) reports in a packet.
+
+    The packet must have the field `complaints`, their texts. An older guardian sends no condition codes, so they are
+    then guessed from the texts.
+    """
     texts = packet["complaints"]
     if "complaint_codes" in packet:
         return [Condition.parse(code, text) for code, text in zip(packet["complaint_codes"], texts, strict=True)]

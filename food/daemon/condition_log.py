@@ -21,7 +21,7 @@ class ConditionLog:
         self._logged: set[Condition] = set()
 
     def update(self, conditions: Sequence[Condition], now_ms: int) -> None:
-        """Log the differences between `conditions` and those of the last call."""
+        """Log each of the current `conditions` that has newly lasted LASTING_MS, and each logged one that is gone."""
         for ended in [condition for condition in self._since_ms if condition not in conditions]:
             del self._since_ms[ended]
             if ended in self._logged:

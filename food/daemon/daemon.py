@@ -64,9 +64,10 @@ class Daemon:
     """The event loop that feeds the core and performs its I/O (implements `Shell` in food/core/iteration.py)."""
 
     def __init__(self, pipe: GuardianPipe, hello: Hello, *, low_memory: bool = False):
-        """Open the store and the sockets, using the settings in `hello`, the guardian's first packet.
+        """Open the store and the sockets, and set up the replica.
 
-        `low_memory` opens the store without its history. Raises StoreBroken or CannotListen.
+        `hello` is the first packet from the guardian (the daemon's supervisor), with the settings and keys.
+        `low_memory` opens the store without its watch history. Raises StoreBroken or CannotListen.
         """
         self._settings = hello["settings"]
         self._node = hello["node"]
@@ -123,7 +124,10 @@ class Daemon:
         self._report_keys()
 
     def _open_store(self, low_memory: bool) -> Store:
-        """Open the store. If it is corrupt, quarantine it and start as a learner with an empty one."""
+        """Open the on-disk store. If it is corrupt, move it aside and create an empty one, which cannot vote yet.
+
+        With `low_memory`, the watch history is not loaded.
+        """
         try:
             return Store(self._data_dir, self._node, self._feed_watchdog, self._budget(), low_memory=low_memory)
         except StoreCorrupt as error:
@@ -146,7 +150,10 @@ class Daemon:
         return budget
 
     def _warn_if_history_limited(self, allowed_mib: int) -> None:
-        """Log that the history gets less than `history_mib`, and again whenever its share has halved."""
+        """Warn if memory allows the watch history only `allowed_mib`, less than the setting `history_mib`.
+
+        The warning is repeated only when that allowance has halved, or after a reload.
+        """
         wanted_mib = self._settings.get("history_mib") or 0
         if allowed_mib < min(wanted_mib, self._warn_below_history_mib):
             self._warn_below_history_mib = allowed_mib / 2
@@ -277,7 +284,10 @@ class Daemon:
         self._logger.notice("stopped")
 
     def quarantine_store(self, why: str) -> str:
-        """Close the daemon and quarantine its store, which must no longer vote. Return the exit reason."""
+        """Close the daemon and move its store aside, so that the node restarts empty and cannot vote with it.
+
+        Return the exit reason: `why`, or the error if the store could not be moved.
+        """
         self.close()
         try:
             self._quarantine(why, empty=self.replica.local.log.members is None)
@@ -378,7 +388,7 @@ class Daemon:
         self._logger.notice(f"the cluster's nodes are now {', '.join(sorted(nodes))}")
 
     def _update_addresses(self) -> None:
-        """Drop the addresses of nodes that are neither in Corosync's node list nor members, and update connections.
+        """Forget and disconnect the nodes that are neither in Corosync's node list nor members; connect to the rest.
 
         A member that has left Corosync still votes, so its address is kept.
         """
@@ -396,7 +406,8 @@ class Daemon:
     def _check_space(self, now_ms: int) -> None:
         """Measure free disk space and memory if a check is due, and pass the results to the core.
 
-        Every node checks its own disk. A primary that is low on space accepts only writes that free some.
+        This also updates the memory budget, and logs when space runs low or recovers. Every node checks its own disk. A
+        primary that is low on space accepts only writes that free some.
         """
         written_bytes = self._store.written_bytes
         more_bytes = written_bytes - self._space_checked_bytes
@@ -431,7 +442,7 @@ class Daemon:
             self.replica.local.flush_soon()
 
     def _check_memory(self, now_ms: int) -> None:
-        """Measure the free memory, limit the store's growth while it is low, and log each change."""
+        """Measure the free memory, limit the store's growth while it is low, and log when that begins or ends."""
         local, left = self.replica.local, self._limits.headroom(memory.current_usage())
         self._memory_pressure.check(local, left, now_ms)
         self._client_requests.memory.memory_left = left
@@ -451,7 +462,10 @@ class Daemon:
         self._broadcast(message)
 
     def _broadcast(self, message: Message) -> None:
-        """Broadcast a message, or send it only to the fastest majority if it is a heartbeat that confirms reads."""
+        """Broadcast a message to all peers, unless it is a heartbeat that only confirms reads.
+
+        Such a heartbeat may go only to the fastest majority now, and to the others a few milliseconds later.
+        """
         if nodes := self._rounds.receivers(message, self._clock.now_ms):
             for node in nodes:
                 self.send(node, message)
@@ -463,7 +477,11 @@ class Daemon:
         self._feed_watchdog()  # an iteration may save several times, and each save may be slow
 
     def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
-        """Load a newly installed snapshot from disk, resending `reminders` to their nodes while that takes."""
+        """Load the key-value state from a newly installed snapshot on disk, and return it.
+
+        `reminders` are (node, message) pairs. They are sent periodically during the load, so that the snapshot's sender
+        does not time out.
+        """
         reminded_ms = monotonic_ms() - REMIND_MS
 
         def between_segments() -> None:
@@ -499,5 +517,8 @@ class Daemon:
 
 
 def _keys(packet: Keys) -> DaemonKeys | None:
-    """Parse the keys in a guardian packet. Only an explicit None means plaintext; a missing field never does."""
+    """Parse the CURVE keys that the guardian (the supervisor) sent, or return None if it sent None for plaintext.
+
+    Incomplete keys raise an error, so that they never turn encryption off.
+    """
     return None if packet is None else DaemonKeys.of_packet(packet)

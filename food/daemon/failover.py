@@ -17,9 +17,10 @@ from food.daemon.food_state import write_stall_condition
 
 
 def failover_blockers(replica: Replica, now_ms: int) -> dict[str, Condition | None] | None:
-    """Return, for each member's node, why its loss would stop writes, or None if food sees no reason.
+    """Map each member's node to the reason why its loss would stop writes, or to None if it would not.
 
-    None if this node is not the primary, or if the cluster is meant to have only one member.
+    Return None instead of a map if this node is not a serving primary, or if the cluster is meant to have only one
+    member.
     """
     primary, members = replica.primary, replica.local.log.members
     if primary is None or not primary.serving or members is None or len(members.members) + len(members.away) < 2:
@@ -50,7 +51,7 @@ class FailoverAssessment:
         return peer.member.node if peer else member.node
 
     def without(self, lost: Member) -> Condition | None:
-        """Return why the remaining members could not continue if `lost` failed, or None if they could."""
+        """Return why writes would stop if the member `lost` failed, or None if the remaining members could continue."""
         rest = {member: self._why_no_vote(member) for member in self._members.members if member != lost}
         voting = [member.store for member, why in rest.items() if not why]
         missing = [why for why in rest.values() if why]
@@ -66,15 +67,15 @@ class FailoverAssessment:
         return first.followed_by(*others) if first and all(others) else None
 
     def _why_never_alone(self, member: Member) -> Condition | None:
-        """Return a blocker if the member's node was renamed, which keeps it from continuing alone.
+        """Return why a member could not continue without its only peer if its node was renamed, otherwise None.
 
-        In a two-node cluster, a member is paired only under its name in the membership (food/core/pair.py).
+        In a two-node cluster, a member may take over only under the name that the membership lists (food/core/pair.py).
         """
         node = self.name(member)
         return Code.BLOCKED_RENAMED(node=node, former=member.node) if node != member.node else None
 
     def _why_no_vote(self, member: Member) -> Condition | None:
-        """Return why this member would not help to acknowledge the next write."""
+        """Return why this member would not acknowledge the next write (silent, diverged or lagging), or None."""
         if member.store == self._own:
             return None
         replica, node = self._replica, self.name(member)
@@ -99,7 +100,10 @@ class FailoverAssessment:
 
 
 def _why_no_successor(peer: Peer) -> Condition | None:
-    """Return why this backup could not replace the primary. Legacy peers send only a score, no blocker."""
+    """Return why this backup could not replace the primary, or None if it could.
+
+    A peer of an older version reports no reason, so only a missing promotion score counts against it.
+    """
     if peer.reply.failover_blocker:
         return Condition.parse(peer.reply.failover_blocker_code, peer.reply.failover_blocker)
     return Code.BLOCKED_NO_SCORE(node=peer.member.node) if peer.reply.score is None else None

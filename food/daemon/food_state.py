@@ -20,7 +20,7 @@ AFTER_COMMA = (Code.QUOTA_REACHED, Code.IMPORT_UNFINISHED, Code.NO_SPACE)  # sho
 
 
 def format_food_state(conditions: Sequence[Condition]) -> str:
-    """Join conditions into the text of food-state."""
+    """Join a node's conditions (role and health) into one line for the Pacemaker node attribute food-state."""
     text = conditions[0].text
     for previous, condition in pairwise(conditions):
         text += (", " if previous.code is Code.ROLE or condition.code in AFTER_COMMA else "; ") + condition.text
@@ -28,7 +28,7 @@ def format_food_state(conditions: Sequence[Condition]) -> str:
 
 
 def conditions_for_peers(conditions: Sequence[Condition]) -> tuple[Condition, ...]:
-    """Return the conditions that are not OK, cut to the size that other nodes receive."""
+    """Return the warning and critical conditions to send to other nodes, limited in number and text length."""
     found = [condition for condition in conditions if condition.severity is not Severity.OK]
     return tuple(Condition(one.code, one.text[:TEXT_CHARS_MAX], one.kind) for one in found[:CONDITIONS_MAX])
 
@@ -38,7 +38,7 @@ def summary(replica: Replica, now_ms: int) -> str:
 
 
 def core_conditions(replica: Replica, now_ms: int) -> list[Condition]:
-    """Return the conditions that follow from the core's state, beginning with the role."""
+    """Return the node's role, followed by its replication, quota and disk problems, as a list of conditions."""
     divergence, state, leads = replica.divergence, replica.local.state, replica.primary is not None
     found = [*_role_conditions(replica, now_ms)]
     if divergence.differing and not divergence.reason:  # otherwise the role's condition already says so
@@ -82,7 +82,8 @@ def _role_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
 def write_stall_condition(replica: Replica) -> Condition | None:
     """Return why this primary cannot acknowledge writes, or None if it can.
 
-    If members are silent, the score's reason is returned, because it includes the remedy.
+    If members are silent, this returns the condition that explains the node's promotion score, because that one
+    includes the remedy.
     """
     stall, reason = replica.commit_stall, replica.desired_score.reason
     return reason if not stall.has_specific_cause and reason.kind is Kind.WRITES else stall.why
@@ -92,7 +93,10 @@ def write_stall_condition(replica: Replica) -> Condition | None:
 
 
 def away_nodes(replica: Replica) -> tuple[str, ...]:
-    """Return the nodes that the cluster continued without. Each rejoins automatically when it returns."""
+    """Return the nodes that a two-node cluster dropped from its membership in order to continue alone.
+
+    Each rejoins automatically when it returns.
+    """
     members = replica.local.log.members
     return members.away if members else ()
 
@@ -115,16 +119,20 @@ def departed_members(replica: Replica) -> list[str]:
 
 
 def renamed_members(replica: Replica) -> dict[str, str]:
-    """Map the listed name of each renamed member to its node's present name. Its store still votes."""
+    """Return {name in the membership: current node name} for each member whose node was renamed.
+
+    Such a member still votes, because votes are counted by store ID.
+    """
     present = {store: peer.member.node for store, peer in replica.peers.known.items()}
     present[replica.local.store] = replica.local.member.node
     return {m.node: present[m.store] for m in _unlisted(replica) if present.get(m.store) in replica.local.nodes}
 
 
 def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, with_remedy: bool = True) -> Condition:
-    """Return the condition for a renamed member, with its remedy only if each step would be accepted now.
+    """Return the health condition that reports that the member listed as `former` is now named `node`.
 
-    The member is removed for a moment, so all others must be responsive. A primary also needs a successor.
+    It includes the repair steps only if `with_remedy` is set and they would succeed now. They remove the member for a
+    moment, so all others must be responsive, and if it is the primary, another node must be able to take over.
     """
     local = replica.local
     responsive = replica.peers.recent(now_ms, replica.environment.isolation_ms)

@@ -19,9 +19,10 @@ from food.daemon.storage.store import latest_quarantined
 
 class FormerStore:
     def __init__(self, settings: Mapping[str, Any], recorded: bool):
-        """Look for evidence of an earlier store. Call this once the current store is open.
+        """Find out whether this node ever held a cluster's data, and if so build the commands to restore it.
 
-        `recorded` says whether the guardian has a record of an earlier store.
+        The evidence is a quarantined store in the data directory, or `recorded`, which says that the guardian (the
+        daemon's supervisor) remembers one. Call this once the current store is open.
         """
         quarantined = latest_quarantined(Path(settings["data_dir"]))
         self.recovery_commands = (
@@ -31,7 +32,10 @@ class FormerStore:
         self._logged = False
 
     def report(self, replica: Replica, pipe: GuardianPipe, log: Callable[[str], None]) -> None:
-        """Tell the guardian once this node has had data, and log the recovery commands once if all stores are lost."""
+        """Have the guardian (the supervisor) persist that this node has held a cluster's data, once that is true.
+
+        Also log the recovery commands, once, if every node has lost its data.
+        """
         if not self._recorded and (self.recovery_commands or replica.local.log.members):
             self._recorded = True
             pipe.send(had_store=True)

@@ -31,9 +31,11 @@ RESTART_MS = 30_000  # how long a restart is expected after a failure; after a r
 
 
 class GuardianClient:
-    """Keeps this node's score and attributes in Pacemaker up to date by sending requests to the guardian.
+    """Keeps this node's promotion score and node attributes in Pacemaker up to date.
 
-    `name` is the resource's name, and `keys` describes the encryption keys in use.
+    It sends requests to the guardian (the daemon's supervisor), which runs Pacemaker's tools. It also requests
+    Pacemaker's view of the peer and of the cluster. `name` is the resource's name, and `keys` describes the encryption
+    keys in use.
     """
 
     def __init__(
@@ -74,7 +76,10 @@ class GuardianClient:
         self._now_ms = self._restart_until_ms = now_ms
 
     def begin(self, name: str) -> None:
-        """Start reporting for resource `name`. The score and attributes are sent again, as a release deleted them."""
+        """Start publishing the promotion score and node attributes for resource `name`, which now manages the daemon.
+
+        All values are sent again, because an earlier stop of the resource deleted them.
+        """
         self.enabled = True
         self._name, self._score, self._attributes, self._exit_attributes = name, None, ("", ""), {}
 
@@ -90,13 +95,15 @@ class GuardianClient:
 
     @property
     def score_written(self) -> bool:
-        """Whether the guardian has finished the most recent request to write the promotion score."""
+        """Whether the latest request to write the promotion score to Pacemaker has finished, even with an error."""
         return not self._pipe.is_pending(self._score_request)
 
     def send_changes(self, now_ms: int, acting: bool) -> None:
-        """Send the guardian any changed role, membership, score and attributes, and request the polls that are due.
+        """Send the guardian (the supervisor) any changed role, membership, promotion score and node attributes.
 
-        `acting` says whether Pacemaker is waiting for a promote, demote, adopt or release.
+        This also updates the node's health conditions, requests the Pacemaker queries that are due, and reports a
+        failure if a deposed primary is not demoted. `acting` says whether Pacemaker is waiting for one of the agent's
+        actions to finish.
         """
         self._now_ms = now_ms
         self._report_members()
@@ -113,7 +120,10 @@ class GuardianClient:
                 self._pipe.request(look=node, began=self._replica.pair.moment(now_ms))
 
     def on_peer_check(self, found: guardian_packets.PeerCheck | None, now_ms: int) -> None:
-        """Pass the guardian's peer check (Pacemaker's view of the peer) to the core. None means that it failed."""
+        """Pass the core the result of a peer check: what Pacemaker and Corosync report about the other node.
+
+        The core uses it to decide whether the peer's daemon has terminated. `found` is None if the check failed.
+        """
         pair = self._replica.pair
         if found is None:
             pair.on_peer_check(None, now_ms)
@@ -141,7 +151,10 @@ class GuardianClient:
         pair.on_peer_check(look, now_ms)
 
     def on_cluster_status(self, found: guardian_packets.ClusterStatus | None, now_ms: int) -> None:
-        """Handle the result of a cluster status poll from the guardian. None means that the poll failed."""
+        """Update the reasons why Pacemaker would not promote this node, from a newly polled cluster status.
+
+        `found` is None if the poll failed.
+        """
         self._status_poller.on_result(ClusterStatus(**found) if found else None, now_ms)
 
     def _poll_cluster_status(self, now_ms: int) -> None:
@@ -153,9 +166,10 @@ class GuardianClient:
             self._replica.environment = environment._replace(promotion_blocker=blocker, unpromoted=poller.unpromoted)
 
     def _pending_restart_blocker(self) -> Condition | None:
-        """Return a promotion blocker if Pacemaker is about to restart this member of a two-node cluster.
+        """Return why this node could not take over if Pacemaker is about to restart it, otherwise None.
 
-        The restarted process cannot continue alone until it has been in contact with its peer (T1).
+        This applies only to a two-node cluster, where a restarted process cannot continue alone until it has been in
+        contact with its peer (T1).
         """
         local = self._replica.local
         if self._now_ms >= self._restart_until_ms or len(local.voters) != 2 or self._external:
@@ -163,9 +177,10 @@ class GuardianClient:
         return Code.BLOCKED_RESTART_PENDING(node=local.member.node)
 
     def _report_members(self) -> None:
-        """Send the guardian the other voters and how many of them are needed to continue, if the membership changed.
+        """If the membership changed, tell the guardian (the supervisor) which other nodes vote.
 
-        It needs to know who could take over if this daemon stalled (food/guardian/controllers/stall.py).
+        The packet also says how many of them are needed to continue without this node. The guardian must know who could
+        take over if this daemon stalled (food/guardian/controllers/stall.py).
         """
         local = self._replica.local
         members = local.log.members
@@ -186,7 +201,10 @@ class GuardianClient:
         self._log("info", f"promotion score {'none' if score.score is None else score.score}: {score.why}")
 
     def _update_conditions(self, now_ms: int) -> None:
-        """Collect this node's conditions and log their changes. This is the only source of the food-state text."""
+        """Collect this node's role and health conditions, hand them to the core for the peers, and log changes.
+
+        This is the only source of the text of the node attribute food-state.
+        """
         replica = self._replica
         candidates = [
             *food_state.core_conditions(replica, now_ms),
@@ -210,7 +228,12 @@ class GuardianClient:
         self._condition_log.update(replica.environment.conditions, now_ms)
 
     def _request_attributes(self, now_ms: int, acting: bool) -> None:
-        """Send changed exit attributes at once, and changed node attributes once they are stable or overdue."""
+        """Ask the guardian (the supervisor) to update this node's Pacemaker attributes if they have changed.
+
+        The write waits until the state text has stopped changing, for at most ATTRIBUTE_LATE_MS, and while an agent
+        action is in progress (`acting`). The exit attributes, which the guardian sets after this daemon exits to tell
+        the peer so, are sent without delay.
+        """
         text, quiet = self._summary, now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS
         outdated = (text, self.keys) != self._attributes
         if outdated and self._outdated_ms is None:

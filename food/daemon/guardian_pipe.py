@@ -20,11 +20,11 @@ EXIT_REASON_MS = 500  # how long an exiting daemon waits for a guardian that is 
 
 
 class GuardianExited(Exception):
-    """The guardian has exited or stopped reading. The daemon must not run without one."""
+    """The guardian (the daemon's supervisor) has exited or stopped reading. The daemon must not run without it."""
 
 
 class GuardianPipe:
-    """The socket to the guardian, which queues outgoing packets and tracks unconfirmed requests."""
+    """The daemon's socket to its supervisor, the guardian. Queues outgoing packets and tracks open requests."""
 
     def __init__(self, descriptor: int):
         self._socket = socket.socket(fileno=descriptor)
@@ -83,7 +83,7 @@ class GuardianPipe:
         return order in self._unconfirmed
 
     def error(self, order: int) -> str:
-        """Return the guardian's error for this request, or "". Only the most recent failure is kept."""
+        """Return the guardian's error for request number `order`, or "". Only the most recent failure is kept."""
         failed, why = self._failed
         return why if failed == order else ""
 

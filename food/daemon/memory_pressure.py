@@ -27,7 +27,7 @@ class MemoryPressure:
         self._state = 0  # id() of the measured state; a reference would keep it alive after a snapshot replaced it
 
     def check(self, local: ReplicaState, left: int, now_ms: int = 0) -> None:
-        """Set, lower or lift the size limit, given that the process can still grow by `left` bytes."""
+        """Set, lower or lift the limit on the store's size, given that the process can still grow by `left` bytes."""
         margin, state = local.budget.spare // 2, local.state
         step = margin // STEPS
         if left > margin + step:

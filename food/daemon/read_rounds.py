@@ -16,7 +16,10 @@ HELD_MS = 10
 
 
 class ReadRounds:
-    """Chooses the backups that get a read's heartbeat immediately, and holds it back for the others."""
+    """Sends the heartbeats that confirm linearizable reads to the fastest majority first, to save messages.
+
+    The newest such heartbeat is kept in `held`, for the daemon to broadcast to all backups at `due_ms`.
+    """
 
     def __init__(self, local: ReplicaState):
         self._local = local
@@ -27,7 +30,11 @@ class ReadRounds:
         self._missing = 0  # how many more acknowledgments make a majority
 
     def receivers(self, message: Message, now_ms: int) -> Sequence[str]:
-        """Return the only nodes that should get this published message now, or nothing to broadcast it to all."""
+        """Return the nodes to which to send a broadcast message now; an empty result means all nodes.
+
+        Only a heartbeat that merely confirms more reads is limited, to the fastest majority. It is then kept in `held`
+        for a later broadcast.
+        """
         last = self._published
         if type(message) is not Heartbeat:
             self._published = None

@@ -38,8 +38,9 @@ ESTIMATE_AFTER_MS = 1_000  # a snapshot transfer must run this long before its r
 def store_text(local: ReplicaState, condition: str = "") -> str:
     """Format the food-store attribute, which identifies this daemon process by store ID and start count.
 
-    `condition` is "ended", or "external" for a process started outside Pacemaker, which survives a stop action. In a
-    two-node cluster, the peer parses it with `parse_store_attribute` (food/guardian/controllers/peer_check.py).
+    `condition` is an optional suffix: "ended" once the process has exited, or "external" if it was started outside
+    Pacemaker and survives a stop action. In a two-node cluster, the peer reads this node attribute to learn whether the
+    process has terminated (food/guardian/controllers/peer_check.py).
     """
     return f"{local.store}, start {local.starts}" + (f", {condition}" if condition else "")
 
@@ -116,7 +117,10 @@ def _primary(replica: Replica, transport: Transport) -> PrimaryAddress | None:
 
 
 def _nodes(replica: Replica) -> list[Member]:
-    """Return the nodes to list in the status: voters and learners, then other Corosync or away nodes (no store)."""
+    """Return the nodes to list in the status: voters and learners first, then all other known nodes.
+
+    The others are in Corosync's node list or were temporarily dropped from the membership. Their store ID is "".
+    """
     local = replica.local
     known = list(local.log.members.members) if local.log.members else [local.member]
     others = (peer.member for peer in replica.peers.known.values() if peer.member.node in local.nodes)

@@ -83,7 +83,7 @@ class TickScheduler:
             self._tick_ms = self._poll_ms
 
     def _is_idle(self) -> bool:
-        """Return whether nothing is in progress that needs frequent ticks."""
+        """Return whether the node may tick less often, because no election, catch-up or other change is in progress."""
         replica, now_ms = self._replica, self._now_ms
         limit_ms = min(self.watchdog_ms, replica.environment.isolation_ms)
         if now_ms - self._woken_ms < IDLE_AFTER_MS or limit_ms < LIMIT_MS_MIN or replica.candidate:

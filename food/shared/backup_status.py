@@ -21,7 +21,10 @@ def write_backup_status(path: str, trouble: str, from_s: float) -> None:
 
 
 def read_backup_status(path: str) -> tuple[str, float] | None:
-    """Return the scheduled backup's warning and the Unix time from which it applies, or None without a file."""
+    """Return the scheduled backup's warning and the Unix time from which it applies, or None without a file.
+
+    A file that this user may not read also gives None. A damaged file gives a warning that applies at once.
+    """
     try:
         with open(path, "rb") as file:
             status = json.loads(file.read(STATUS_FILE_BYTES))

@@ -23,9 +23,10 @@ def _packed(value: object) -> bytes:
 
 
 def for_user(name: str, generation: int = 0) -> bytes:
-    """Return the credential for a named user, or NOBODY if the name is too long.
+    """Return the credential with which a gateway tells the daemon that a request is made for user `name`.
 
-    `generation` is the user's generation at login, or 0 if a certificate identified the user.
+    `generation` is the version of the user's account at login, which lets the daemon reject outdated logins. It is 0 if
+    a certificate identified the user. A name that is too long gives the credential of an unauthenticated client.
     """
     return _packed([name, generation]) if len(name.encode(errors="replace")) <= NAME_BYTES_MAX else NOBODY
 

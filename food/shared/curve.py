@@ -39,7 +39,7 @@ def public_key_of(secret: bytes) -> bytes:
 
 
 def client_keys(keys: DaemonKeys) -> ClientKeys:
-    """Return the keys that clients need to connect to a daemon with these keys."""
+    """Return the CURVE keys that a client needs for a daemon: its public key and the shared client secret key."""
     return ClientKeys(public_key_of(keys.node), keys.client)
 
 

@@ -31,7 +31,7 @@ class KeyMissing(ValueError):
 
 
 class KeyUnusable(ValueError):
-    """A key file cannot be used. The text says why, and what to do."""
+    """A key file cannot be used. The message says why, and in most cases what to do."""
 
 
 class DaemonKeys:
@@ -46,7 +46,10 @@ class DaemonKeys:
         self.source = source
 
     def packet(self) -> dict[str, str]:
-        """Return the keys as the guardian sends them to its daemon. The result is secret: use it for nothing else."""
+        """Return the keys as a JSON-compatible dict, for the guardian (the supervisor) to send to its daemon.
+
+        The result contains the secret keys: use it for nothing else.
+        """
         return {"node": self.node.hex(), "client": self.client.hex(), "name": self.name, "source": self.source}
 
     @staticmethod
@@ -57,7 +60,11 @@ class DaemonKeys:
 
 
 class ClientKeys:
-    """A client's CURVE keys: the servers' public key and its own secret key. For `proof`, see credentials.py."""
+    """A client's CURVE keys: the servers' public key and its own secret key.
+
+    `proof` is an optional secret that a daemon gives to trusted local clients. It lets them act for other users
+    (credentials.py).
+    """
 
     __slots__ = ("proof", "secret", "server")
 
@@ -89,9 +96,10 @@ def hkdf(secret: bytes, salt: bytes, info: bytes, size: int) -> bytes:
 
 
 def derive(secret: bytes, resource: str, source: str) -> DaemonKeys:
-    """Derive the daemon's keys for a resource from the cluster's secret.
+    """Derive the daemon's CURVE keys for a Pacemaker resource from the cluster's secret.
 
-    The `1` is the derivation's version. Changing it changes every key, so old and new nodes could not connect.
+    `source` is the path of the secret's file, for display. The "1" in the HKDF info string is the derivation's version.
+    Changing it changes every key, so old and new nodes could not connect.
     """
     node, client, name = (
         hkdf(secret, SALT, f"food 1 {purpose} {resource}".encode(), size)

@@ -72,7 +72,11 @@ def command_to_open(zone: str, ports: Iterable[int]) -> str:
 
 
 class Firewall:
-    """firewalld's runtime configuration or, given that one, its permanent one. All methods raise UnknownFirewall."""
+    """A read-only view of firewalld's configuration, which tells whether TCP ports are blocked.
+
+    `Firewall()` reads the runtime configuration, and `Firewall(runtime)` the permanent one. All methods may raise
+    UnknownFirewall.
+    """
 
     def __init__(self, runtime: Firewall | None = None) -> None:
         self._scope = ("--permanent",) if runtime else ()
@@ -130,7 +134,10 @@ class Firewall:
         return int(self._zones[zone].get("ingress-priority", ["0"])[0])
 
     def _admits(self, settings: Settings, port: int, source: Source | None, seen: tuple[str, ...] = ()) -> bool:
-        """Return whether a zone, policy or service may admit the connection. `seen` are the including services."""
+        """Return whether a firewalld zone, policy or service may accept a connection from `source` to `port`.
+
+        `seen` lists the services that are already being examined, so that circular includes end.
+        """
         services = [*settings.get("services", ()), *settings.get("includes", ())]
         return (
             settings.get("target") == ["ACCEPT"]
@@ -168,7 +175,10 @@ def _contains(network: str, address: str) -> bool | None:
 
 
 def _covers(entry: str, port: int) -> bool:
-    """Return whether an entry such as 9999-10001/tcp may include the port. Names from /etc/services may."""
+    """Return whether a firewalld port entry such as 9999-10001/tcp may include the TCP port.
+
+    An entry that gives a TCP port by name is assumed to include it.
+    """
     numbers, _, protocol = entry.partition("/")
     if not re.fullmatch(r"\d+(-\d+)?", numbers):
         return protocol == "tcp"

@@ -11,8 +11,8 @@ Settings = Mapping[str, Any]  # by the names in food/guardian/parameters.py
 AgentParameters = dict[str, str | None]  # as Pacemaker has given them, unchecked
 Addresses = dict[str, str]  # by node: its links, separated by commas
 Keys = dict[str, str] | None  # `DaemonKeys.packet`; None means plaintext
-Process = tuple[str, int]  # a store, and the number of its start
-Moment = tuple[int, int]  # the daemon's clock, and its round number
+Process = tuple[str, int]  # a store ID and its start count, which identify one daemon process
+Moment = tuple[int, int]  # the daemon's clock in ms, and the number of its latest poll of the peers
 
 
 # --- To the guardian ---
@@ -31,7 +31,10 @@ class Report(TypedDict, total=False):
 
 
 class GuardianRequest(TypedDict, total=False):
-    """An action that the daemon requests in Pacemaker. The guardian replies to each request with `done`."""
+    """An action that the daemon asks its supervisor, the guardian, to perform in Pacemaker.
+
+    The guardian confirms each request with a packet whose field `done` holds the request's number.
+    """
 
     score: int | None  # sent with `why` and `if_replaceable`
     why: str
@@ -65,7 +68,10 @@ class Hello(TypedDict):
 
 
 class PeerCheck(TypedDict):
-    """The result of a peer check. `PeerCheck` in food/core/proof.py documents the fields."""
+    """What the CIB, the fencing history and Corosync say about the other node of a two-node cluster.
+
+    The daemon decides from this whether its peer has terminated. food/core/proof.py documents the fields.
+    """
 
     node: str
     process: Process | None
@@ -86,7 +92,7 @@ class PeerCheck(TypedDict):
 
 
 class ClusterStatus(TypedDict):
-    """The result of a cluster status poll. food/daemon/cluster_status.py documents the fields."""
+    """Pacemaker's view of the cluster and of food's clone. food/daemon/cluster_status.py documents the fields."""
 
     clone: str
     managed: bool

@@ -30,7 +30,10 @@ def sockets() -> list[str]:
 
 
 class Logger:
-    """The log of one process. `process` is "guardian" or "daemon" and begins every line, after the resource's name."""
+    """Writes one process's log lines to journald, syslog or a file; with `foreground`, to standard error.
+
+    Each line begins with `identity`, the resource's name, and `process`, such as "daemon".
+    """
 
     def __init__(self, identity: str, process: str, level: str = "info", *, foreground: bool = False) -> None:
         self.prefix = f"{identity} {process}: "

@@ -35,7 +35,7 @@ class Limits(NamedTuple):
 
     @property
     def memory(self) -> int:
-        """The tightest limit in bytes, which `MemoryBudget` divides up."""
+        """The tightest limit in bytes: the memory that the daemon may plan to use."""
         return max(0, min(self.resident, self.data, self.addresses - UNUSED_ADDRESS_BYTES))
 
     def headroom(self, used: MemoryUsage) -> int:

@@ -44,7 +44,7 @@ def hash_password(password: bytes) -> bytes:
 
 
 def is_bcrypt(stored: bytes) -> bool:
-    """Return whether `stored` is a bcrypt hash whose cost is low enough for `verify_password`."""
+    """Return whether `stored` is a bcrypt hash with a cost that food accepts; higher costs take too long to verify."""
     found = BCRYPT.fullmatch(stored)
     return found is not None and BCRYPT_COST_MIN <= int(found[1]) <= BCRYPT_COST_MAX
 

@@ -19,7 +19,8 @@ HARDWARE_S_MIN = 1.5  # a smaller step of the hardware clock may be due to that 
 def earliest_fencing_ms(cmap: Mapping[str, str]) -> int | None:
     """Return the shortest pause after which the peer can start to fence this node; None if a timeout is unknown.
 
-    `cmap` has the keys and values that corosync-cmapctl prints. Fencing delays do not count: the backup node has none.
+    A pause is a time in which the whole machine does not run, as in a suspended VM. `cmap` has the keys and values that
+    corosync-cmapctl prints. Fencing delays are not added, because the peer may fence a backup node without any.
     """
     token_ms, consensus_ms = _totem(cmap, "token"), _totem(cmap, "consensus")
     if not token_ms or not consensus_ms:
@@ -32,7 +33,11 @@ def earliest_fencing_ms(cmap: Mapping[str, str]) -> int | None:
 
 
 def pause_threshold_ms(cmap: Mapping[str, str]) -> int | None:
-    """Return the longest pause that the guardian may ignore; None if a timeout is unknown."""
+    """Return the longest pause of this machine (as of a suspended VM) that is too short to get it fenced.
+
+    The result includes a safety margin. After a longer pause, the node must assume that it was fenced. `cmap` is the
+    parsed output of corosync-cmapctl; return None if it lacks a timeout.
+    """
     earliest_ms = earliest_fencing_ms(cmap)
     if earliest_ms is None:
         return None
@@ -42,7 +47,11 @@ def pause_threshold_ms(cmap: Mapping[str, str]) -> int | None:
 
 
 def hardware_clock_suffices(cmap: Mapping[str, str]) -> bool:
-    """Return whether the hardware clock alone shows every pause that can get this node fenced."""
+    """Return whether the hardware clock (RTC) is precise enough to detect any pause that can get this node fenced.
+
+    The system clocks may stop while a VM is paused. The RTC keeps running, but counts whole seconds, so it can miss
+    such a pause if Corosync's timeouts in `cmap` are short. Return False if they are unknown.
+    """
     return (earliest_fencing_ms(cmap) or 0) - CLOCK_RESOLUTION_MS >= HARDWARE_S_MIN * 1000
 
 

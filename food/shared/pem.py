@@ -47,7 +47,11 @@ def read_pem(path: str, kind: str) -> bytes:
 
 
 def find_hidden_block(data: bytes, label: str) -> int | None:
-    """Return the offset of binary data, or of a BEGIN line that is cut off at the end: either may hide a block."""
+    """Return the offset of damage that could make a PEM parser silently miss a `label` block, or None.
+
+    That is the first NUL byte, as in appended DER or UTF-16 data. If instead the data ends in a truncated BEGIN line,
+    it is the offset of that line's last byte.
+    """
     data = data.rstrip(b"\0\r\n")  # some programs write a C string's terminator
     if b"\0" in data:
         return data.index(b"\0")

@@ -101,9 +101,10 @@ def renew(number: int) -> Query[int]:
 
 
 def authorize(*need: str | bytes | None) -> Query[bool]:
-    """Build a query that is refused unless the caller may "log in", "administer", or "read" a range.
+    """Build a query that checks the caller's permission, and is refused if the caller lacks it.
 
-    The reply says whether authentication is enabled.
+    `need` is "log in", "administer", or "read" followed by a key range. The reply says whether authentication is
+    enabled.
     """
     return Query("may", need)
 
@@ -122,7 +123,11 @@ def read_txn(compares: Sequence[Any], then: Sequence[Any], otherwise: Sequence[A
 
 
 def token_expiries(table: bytes) -> Query[bytes]:
-    """Build a query that merges token expiry times into the daemon's table, and returns the merged table."""
+    """Build the request with which a gateway and its daemon exchange the expiry times of etcd login tokens.
+
+    `table` is the gateway's packed `TokenExpiries`. The daemon merges it into its own copy, which is in memory and not
+    replicated, and replies with the result.
+    """
     return Query("tokens", (table,))
 
 

@@ -32,7 +32,11 @@ class _Field(NamedTuple):
 
 
 def wire(path: str, parse: Callable[[Any], T], if_empty: IfEmpty = IfEmpty.KEEP) -> T:
-    """Declare a dataclass field that is stored at `path`, whose keys are separated by dots."""
+    """Declare a dataclass field that is sent at the dotted `path` of a nested map, such as "quota.bytes".
+
+    `parse` converts a received value, and `parse(None)` is the default. `if_empty` says how None or an empty map is
+    sent.
+    """
     *parents, key = path.split(".")
     metadata = {"wire": _Field(parents, key, parse, if_empty)}
     return dataclasses.field(default_factory=lambda: parse(None), metadata=metadata)
@@ -44,7 +48,10 @@ def _fields(schema: Any) -> dict[str, _Field]:
 
 
 def from_wire(schema: Callable[..., T], document: Any, **other_fields: Any) -> T:
-    """Build an instance of the dataclass `schema` from a received map."""
+    """Build an instance of the dataclass `schema` from a received map.
+
+    Missing or invalid values become the fields' defaults. `other_fields` supplies the fields that are not sent.
+    """
     values = {}
     for name, field in _fields(schema).items():
         parent = mapping(document)
@@ -55,7 +62,7 @@ def from_wire(schema: Callable[..., T], document: Any, **other_fields: Any) -> T
 
 
 def to_wire(record: object) -> dict[str, Any]:
-    """Return the map for a dataclass instance."""
+    """Convert a dataclass instance to a nested map for sending, with each field at its declared path."""
     document: dict[str, Any] = {}
     for name, field in _fields(type(record)).items():  # type: ignore[arg-type]  # classes are hashable
         value = _plain(getattr(record, name))
@@ -120,5 +127,5 @@ def flag(value: Any) -> bool:
 
 
 def optional_record(schema: Callable[..., T]) -> Callable[[Any], T | None]:
-    """Return a parser for a nested dataclass."""
+    """Return a parser that builds the dataclass `schema` from a map, and gives None for an empty map or a non-map."""
     return lambda value: from_wire(schema, value) if mapping(value) else None

@@ -37,14 +37,17 @@ AT_MS_MAX = 253_402_300_800_000  # the year 10000: no calendar goes beyond
 
 
 class Trouble(NamedTuple):
-    """A health condition as every version sends it. Released daemons accept exactly these two fields."""
+    """A health problem that a node reports: its category and its message.
+
+    Do not add a field: released daemons accept exactly these two.
+    """
 
     kind: str
     text: str
 
 
 class Usage(NamedTuple):
-    """How full the store is, in bytes as the quota counts them."""
+    """The store's size and its quota, in bytes, with the quota's origin and whether it is reached."""
 
     size: int
     quota: int
@@ -142,7 +145,11 @@ class Importing:
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """One store, as the reporting node sees it. A node whose disk was replaced has two of them for a while."""
+    """One cluster node's role, log position and health, as the reporting node sees them.
+
+    There is one instance per copy of the data (store ID), so a node whose disk was replaced appears twice for a while:
+    with its old store and with its new one.
+    """
 
     node: str = wire("node", text)
     store: str = wire("store", text)  # empty if the node has never answered
@@ -172,7 +179,7 @@ class MemberStatus:
 
     @property
     def conditions(self) -> tuple[Condition, ...]:
-        """The health conditions in this node's food-state."""
+        """The health problems that this member reports, each with its code and message."""
         codes = chain(self.trouble_codes, repeat(Code.UNSPECIFIED))
         return tuple(
             Condition.parse(code, text, kind) for (kind, text), code in zip(self.troubles, codes, strict=False)
@@ -277,13 +284,16 @@ class NodeStatus:
 
     @property
     def failover_blockers(self) -> dict[str, Condition]:
-        """The reason for each node whose loss would stop writes, by node."""
+        """A map from each node whose loss would stop writes to the reason. Only the primary's status has entries."""
         codes = self.failover_codes
         return {node: Condition(codes.get(node, Code.UNSPECIFIED), why) for node, why in self.failover.items() if why}
 
     @property
     def stores(self) -> list[MemberStatus]:
-        """The rows of `members`, with the two rows of a renamed node merged, under its present name."""
+        """The status of each member, like `members` but without duplicates for renamed nodes.
+
+        `members` lists a renamed node under both its names. Here it appears once, under its current name.
+        """
         rows = {(member.node, member.store): member for member in self.members}
         for listed in self.members:
             if listed.renamed_to and (present := rows.get((listed.renamed_to, listed.store))):
@@ -295,12 +305,12 @@ class NodeStatus:
 
     @property
     def conditions(self) -> dict[str, tuple[Condition, ...]]:
-        """The health conditions of this node and of the nodes that answer it, by node."""
+        """The health problems of this node and of the peers that it can reach, by node. Healthy nodes are omitted."""
         return {member.node: member.conditions for member in self.stores if member.troubles}
 
     @property
     def troubles(self) -> dict[str, tuple[Trouble, ...]]:
-        """The health conditions by node, like `conditions` but without their codes."""
+        """The health problems of each node that has any, as (kind, text) pairs without condition codes."""
         return {member.node: member.troubles for member in self.stores if member.troubles}
 
     @property
@@ -316,5 +326,8 @@ class NodeStatus:
 
     @property
     def reaches_primary(self) -> bool:
-        """Whether this node reaches a majority and a primary. `primary_node` may have died since."""
+        """Whether this node currently gets replies from a majority of the voters, and from a primary.
+
+        `primary_node` does not show that: it names the last known primary, which may be dead.
+        """
         return self.reaches_majority and any(member.answers and member.role == Role.PRIMARY for member in self.members)

@@ -72,7 +72,10 @@ def _value(quoted: str, rest: str) -> str:
 
 
 def _remedy(name: str, value: str | None, parameters: Collection[str]) -> str:
-    """Return how to correct an ineffective line that is meant to set food's options, or "" for any other line."""
+    """Return advice for an environment file line that tries to set a food option in a way that has no effect.
+
+    Return "" for any other line. `parameters` are the names of food's options.
+    """
     if name.startswith(MARK) and name[1:].strip() == VARIABLE:
         return f"systemd does not skip the byte order mark; {SAVE_AS_UTF8} without one"
     words = name.removeprefix(MARK).replace(":", " ").split() or [""]

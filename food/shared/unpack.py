@@ -30,7 +30,11 @@ new = tuple.__new__  # builds a NamedTuple from all its fields in a third of the
 
 
 def unpackb(data: bytes, options: Mapping[str, Any]) -> Any:
-    """Decode like `msgpack.unpackb`, but bound its memory leak. Raise what msgpack raises, mostly ValueError."""
+    """Decode like `msgpack.unpackb`, but bound its memory leak. Raise what msgpack raises, mostly ValueError.
+
+    Old msgpack versions leak memory when they reject input. With those, the input is checked first, and the pure-Python
+    decoder takes over once the estimated leak is too large.
+    """
     if not leaks:
         return msgpack.unpackb(data, **options)
     probe = _probe(data)

@@ -24,7 +24,10 @@ ROOTS_ADDRESS = "localhost:0::"  # as ZeroMQ describes a local peer
 
 
 class Identities:
-    """Resolves and caches the callers of requests. An instance is valid for one set of daemon keys."""
+    """Determines which user sent each client request, and caches the results.
+
+    Create a new instance when the daemon's encryption keys change.
+    """
 
     def __init__(self, keys: DaemonKeys | None):
         self.keys = keys
@@ -33,9 +36,10 @@ class Identities:
         self._known: dict[tuple[bool, str, bytes], Caller] = {}
 
     def caller(self, local: bool, origin: zmq.Frame | None, credential: bytes) -> Caller:
-        """Return the authenticated caller of a request.
+        """Return the identity on whose behalf a request is made, which is anonymous if it cannot be established.
 
-        `origin` is one of the request's frames, or None on gateway.sock. `credential` is the whole credential frame, or
+        `local` says whether the request came over a Unix socket. `origin` is one of its ZeroMQ frames, which identifies
+        the connection, or None on gateway.sock. `credential` is the optional frame in which the client names a user, or
         empty.
         """
         sender = local, ROOTS_ADDRESS if origin is None else self._peer(local, origin), credential

@@ -16,9 +16,10 @@ SAMPLE_KEYS_MAX = 16  # keys sampled from a range; the rest are assumed to be si
 
 
 def expected_bytes(state: State, command: bytes) -> int:
-    """Estimate how many bytes a transaction would read now, counting both branches. Other commands count as 0.
+    """Estimate the size of the data that an encoded write command would return if it ran on `state` now.
 
-    This is not an upper bound, because earlier writes may still change the keys.
+    Only a transaction's reads count, from both branches; any other command gives 0. This is not an upper bound, because
+    earlier writes may still change the keys.
     """
     if command.find(TXN, 0, HEADER_BYTES) < 0 or command.find(GET) < 0:  # for bytes, `in` is slower
         return 0

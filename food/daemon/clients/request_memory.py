@@ -49,7 +49,7 @@ class RequestMemory:
         return True
 
     def on_command(self, client: object, size: int) -> None:
-        """Release the client's reservation for a command that has arrived. It now counts as unapplied instead."""
+        """Release the memory that a client reserved for a write of `size` bytes, now that the write has arrived."""
         for at, reservation in enumerate(self.reservations):
             if reservation.client is client and reservation.size == size:
                 del self.reservations[at]

@@ -59,7 +59,7 @@ NO_MEMORY = Result("busy", {"text": "too many large writes are on their way to t
 
 
 class ClientRequest(NamedTuple):
-    """A client request in progress: where to send its reply, and what to account for at that point."""
+    """A client request in progress: where to send its reply, who sent it, and the memory reserved for the reply."""
 
     socket: ClientSocket
     route: list[bytes]
@@ -155,9 +155,10 @@ class ClientRequests:
         return len(body)
 
     def _dispatch(self, request: ClientRequest, handlers: Handlers, body: Any, size: int, now_ms: int) -> None:
-        """Run the handler for one request, or reply "busy" if the client's reply backlog has no capacity.
+        """Run the handler for one request, or reply "busy" if too many unread replies are queued for the client.
 
-        Until its reply is sent, a large read reserves its own `size`, and a write the expected size of its reply.
+        Until its reply is sent, a large read reserves `size` (the request's length) in the client's reply backlog, and
+        a write the expected size of its reply. A malformed request gets "bad_request".
         """
         kind = request.kind
         try:
@@ -207,7 +208,10 @@ class ClientRequests:
             self._replica.read_stale(request, op, args, request.caller)
 
     def _defragment(self, caller: bytes, begins: bool) -> Result:
-        """Start defragmenting if `begins` is set, and return a result that says whether it is still in progress."""
+        """Start defragmenting the database if `begins` is set, and return a result that says whether it is running.
+
+        Return a refusal if `caller` is not an administrator, or if the last defragmentation failed.
+        """
         if refusal := self._replica.local.check_read_access(caller, "may", ["administer"]):
             return refusal
         if begins:
@@ -241,9 +245,10 @@ class ClientRequests:
         return self.reply(request, self._cached_status)
 
     def _grant_memory(self, request: ClientRequest, size: int, now_ms: int) -> None:
-        """Handle a client's request to reserve memory for a command of `size` bytes.
+        """Reply to a client that asks to reserve memory before it sends a large write of `size` bytes.
 
-        A legacy daemon replies with its status instead, which clients treat as a grant.
+        The reply is success, "busy" if memory is short, or a refusal if this node is not the primary. A daemon of an
+        older version replies with its status instead, which clients treat as success.
         """
         if not self._replica.primary:
             return self._replica.read(request, "", [], now_ms)  # the refusal names the primary
@@ -282,9 +287,10 @@ class ClientRequests:
         return Result(0, to_wire(status))
 
     def _send_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:
-        """Send the client keys to a local client, so that it has the same identity on other nodes.
+        """Send a local client the CURVE keys with which it can connect to other nodes under the same identity.
 
-        Remote clients are refused.
+        Root and the daemon's own user also get the secret that lets them act for other users. Raises InvalidFrame
+        unless the request came on client.sock.
         """
         if request.socket is not self._transport.local_clients:
             raise InvalidFrame("keys are given on a node's own client.sock only")
@@ -296,7 +302,11 @@ class ClientRequests:
         self.reply(request, Result(0, given))
 
     def reply(self, request: ClientRequest, result: Result) -> None:
-        """Encode a result and send it to the request's client, subject to the limits on its reply backlog."""
+        """Encode a result and send it to the request's client, and update the latency and denial counters.
+
+        If too many unread replies are queued, a large read result is replaced by "busy", and a transaction's result is
+        sent without the values that it read. Small replies to a batch are collected and sent together.
+        """
         status, value = result
         if isinstance(value, MemberList):
             value = value[:3]  # clients read a list of three: number, cluster, members

@@ -43,7 +43,10 @@ Admits = Callable[[str, int], bool]  # (address, number of open connections) -> 
 
 
 class Listener:
-    """Tracks the connections to one listening socket, to find out why a handshake failed and from which address."""
+    """Tracks the connections to one listening socket, to find out why a handshake failed and from which address.
+
+    It also closes the new connections that the `admits` callback rejects.
+    """
 
     def __init__(self, port: str, encrypted: bool, admits: Admits | None = None, number: int = 0):
         self._admits, self._number = admits, number  # `number` is the TCP port number
@@ -55,7 +58,10 @@ class Listener:
         self._hung_up: set[int] = set()
 
     def on_event(self, event: int, value: int) -> tuple[str, str] | None:
-        """Handle a socket monitor event. Return (reason, origin) if it completes a refusal, otherwise None.
+        """Handle a ZeroMQ monitor event. Return (reason, origin) if it shows a refused connection, otherwise None.
+
+        This also enforces the connection limit, by closing a new connection that exceeds it. `value` is the event's
+        file descriptor or error code.
 
         ZeroMQ first reports a failure without naming the connection, and immediately afterward the disconnect with it.
         """
@@ -108,7 +114,10 @@ class Authenticator:
         self.zap.bind(ZAP_ENDPOINT)
 
     def set_keys(self, keys: DaemonKeys | None) -> None:
-        """Allow the node key on every port, and the client key on the client port only. Call this before binding."""
+        """Allow the nodes' CURVE key on every port, and the shared client key on the client port only.
+
+        None means that encryption is off. Call this before binding.
+        """
         if keys is None:
             self._admitted = {}
             return
@@ -118,7 +127,11 @@ class Authenticator:
     def watch(
         self, socket: zmq.Socket[bytes], port: str, encrypted: bool, admits: Admits | None = None, number: int = 0
     ) -> zmq.Socket[bytes]:
-        """Start counting refusals on a listening socket, and return the monitor socket to poll. Call before binding."""
+        """Start counting refused connections on a listening socket, and return the monitor socket to poll.
+
+        `port` is the port's name for the log, and `number` its TCP port number. A new connection is closed if
+        `admits(address, open connections)` returns False. Call this before binding.
+        """
         events = SocketMonitor(self._context, socket, ACCEPTED | SUCCEEDED | FAILED | DISCONNECTED)
         self.listeners[events.socket] = events, Listener(port, encrypted, admits, number)
         return events.socket
@@ -165,7 +178,7 @@ class Authenticator:
     def recent_refusals(self) -> Counter[str]:
         """The number of connections refused in the last ten minutes, by reason.
 
-        Older refusals expire, so that they cannot hide new ones.
+        Only the newest RECENT_MAX refusals are counted. Older ones expire, so that they cannot hide new ones.
         """
         while self._recent and self._recent[0][0] < time.monotonic() - RECENT_S:
             self._drop_oldest()

@@ -33,9 +33,10 @@ class GatewaySocket:
         self._epoll.register(self._listener, select.EPOLLIN)
 
     def receive(self, connection: socket.socket) -> list[bytes]:
-        """Read one packet and return it as client.sock's frames: route, credential and request.
+        """Read one packet from a gateway connection, and return [empty routing ID, credential, request].
 
-        Return an empty list after accepting or closing a connection. epoll reports any further packets.
+        If `connection` is the listening socket, accept a new connection instead. Return an empty list in that case,
+        after an error, and after closing a connection at EOF. epoll reports any further packets.
         """
         try:
             if connection is self._listener:

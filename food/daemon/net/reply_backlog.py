@@ -32,7 +32,7 @@ BYTES_ACKED = struct.Struct("120xQ")  # in Linux's struct tcp_info
 
 
 class Mark(NamedTuple):
-    """A tracked reply that represents itself and the untracked replies sent before it."""
+    """A reply whose departure from ZeroMQ's queue is tracked. It also stands for the untracked replies before it."""
 
     tracker: zmq.MessageTracker
     size: int  # total bytes of the replies that it represents
@@ -41,7 +41,7 @@ class Mark(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class ClientBacklog:
-    """The unsent replies and reserved bytes of one client connection."""
+    """The replies still queued for one client connection, and the bytes reserved for its future replies."""
 
     descriptor: int = -1  # owned by ZeroMQ
     origin: zmq.Frame = field(default_factory=zmq.Frame)  # a frame of the current request; see identities.py
@@ -76,7 +76,9 @@ class ReplyBacklog:
     def has_capacity(self, reader: ClientBacklog, size: int) -> bool:
         """Return whether `size` more bytes may be queued for the client.
 
-        One reply may exceed the limit; otherwise a large one would never fit.
+        A client may get more while its backlog is smaller than the unused part of `bytes_max`, the budget that all
+        clients share. The last reply may overshoot; otherwise a large one would never fit. A client without a backlog
+        can always get a small reply.
         """
         if not reader.held and size <= MARK_BYTES:
             return True
@@ -89,16 +91,20 @@ class ReplyBacklog:
         return fits
 
     def is_over_limit(self, reader: ClientBacklog, times: float = 1.5) -> bool:
-        """Return whether the client has a backlog while the total has reached `times` the limit.
+        """Return whether this client has queued replies while all clients together hold `times` * `bytes_max`.
 
-        The total can get there through replies that could not be refused.
+        The total can exceed the budget `bytes_max`, because the reply to an executed write cannot be replaced by
+        "busy".
         """
         if self.bytes < times * self.bytes_max or not reader.marks:
             return False
         return not self.has_capacity(reader, 0) and self.bytes >= times * self.bytes_max
 
     def is_over_hard_limit(self, reader: ClientBacklog) -> bool:
-        """Return whether the client has a backlog while the total is twice the limit, so not even "busy" is sent."""
+        """Return whether replies to this client must be dropped, even a short "busy".
+
+        That is so if it has queued replies while all clients together hold twice the budget `bytes_max`.
+        """
         return self.is_over_limit(reader, 2)
 
     def reserve(self, reader: ClientBacklog, size: int) -> None:
@@ -109,7 +115,11 @@ class ReplyBacklog:
     # --- Counting ---
 
     def outgoing(self, reader: ClientBacklog, frame: bytes) -> bytes | zmq.Frame:
-        """Count a reply toward the client's backlog, and return the frame to send: a tracked one every MARK_BYTES."""
+        """Count a reply toward the client's backlog, and return the frame to send.
+
+        Once per MARK_BYTES of replies, that is a tracked zmq.Frame, which shows when ZeroMQ has sent it. Otherwise it
+        is `frame` itself.
+        """
         reader.unmarked += len(frame) + MESSAGE_BYTES
         if reader.unmarked < MARK_BYTES:
             return frame
@@ -125,10 +135,10 @@ class ReplyBacklog:
         return tracked
 
     def _count(self, reader: ClientBacklog) -> None:
-        """Release the client's marks whose replies have left ZeroMQ.
+        """Subtract the replies that have left ZeroMQ's queue from the client's backlog.
 
-        CURVE frees a message after making an encrypted copy, which stays until the kernel accepts it. So a mark counts
-        until the next one is also freed, or until the kernel has accepted that many bytes.
+        CURVE frees a message after making an encrypted copy, which stays until the kernel accepts it. So a tracked
+        reply (a mark) counts until the next one is also freed, or until the kernel has accepted that many bytes.
         """
         marks = reader.marks
         while marks and marks[0].tracker.done:
@@ -147,8 +157,9 @@ class ReplyBacklog:
     def tick(self, local_path: str) -> int:
         """Recount all backlogs, disconnect stalled local clients if necessary, and return how many were disconnected.
 
-        Clients of the socket at `local_path` that have stopped reading are disconnected only after replies were
-        refused. Enough of them would otherwise starve the other clients forever.
+        `local_path` is the Unix socket of local clients. Those that have stopped reading are disconnected only if the
+        shared budget is nearly used up and replies were refused since the last call. Enough of them would otherwise
+        starve the other clients forever.
         """
         self._count_all()
         refused, self._refused = self._refused, False
@@ -159,7 +170,7 @@ class ReplyBacklog:
 
 
 def _holds_copy(reader: ClientBacklog) -> bool:
-    """Return whether ZeroMQ may still hold an encrypted copy of the client's oldest marked reply.
+    """Return whether ZeroMQ may still hold an encrypted copy of the oldest tracked reply to this client.
 
     ZeroMQ writes a little to each connection in turn, so even a writable one may not have the message yet. That
     assumption expires after STALLED_S, because the descriptor may belong to another connection by then.

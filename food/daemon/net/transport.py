@@ -209,7 +209,8 @@ class Transport:
     def change_keys(self, keys: DaemonKeys | None) -> list[str]:
         """Close and reopen every TCP socket with new keys. Replies still in flight to clients are lost.
 
-        Raises CannotListen. Returns errors as `set_client_addresses` does.
+        Return an error message for each additional client address that could not be bound again. Raises CannotListen if
+        one of the node's own addresses cannot be bound.
         """
         peers = {node: ",".join(links) for node, links in self._peer_links.items()}
         client_addresses = sorted(self._client_addresses)
@@ -279,7 +280,8 @@ class Transport:
     def set_links(self, address: str) -> list[str]:
         """Listen on any new addresses of this node, without blocking. Return an error message for each failure.
 
-        The former addresses stay bound, because the peers learn of the change at different times.
+        `address` is a comma-separated list with one address per Corosync link. The former addresses stay bound, because
+        the peers learn of the change at different times.
         """
         links, errors = address.split(","), []
         self.endpoint = f"{_bracketed(links[0])}:{self._port + 2}"
@@ -435,9 +437,9 @@ class Transport:
     def wait(self, wait_s: float) -> set[zmq.Socket[bytes] | int]:
         """Wait up to `wait_s` for input, and return the sockets and descriptors that may be readable.
 
-        This also runs the authenticator. It costs a tenth as much as zmq.Poller, which queries every socket twice.
-        However, a ZeroMQ descriptor is edge-triggered, and any call on the socket may consume the signal. So every
-        socket used since the last call is checked before sleeping.
+        This also authenticates new connections. It costs a tenth as much as zmq.Poller, which queries every socket
+        twice. However, a ZeroMQ descriptor is edge-triggered, and any call on the socket may consume the signal. So
+        every socket used since the last call is checked before sleeping.
         """
         unchecked = self._unchecked = {*filter(_readable, self._unchecked)}
         found: set[zmq.Socket[bytes] | int] = {*unchecked}
@@ -448,9 +450,10 @@ class Transport:
         return found - self.authenticator.handle(found)
 
     def receive(self, socket: zmq.Socket[bytes], backlog: ReplyBacklog | None = None) -> Iterator[list[bytes]]:
-        """Yield a batch of the messages waiting on a socket.
+        """Yield a bounded batch of the multipart messages waiting on a socket, without blocking.
 
-        A socket that was found empty will signal its next message, so `wait` need not check it.
+        If `backlog` is given, each client's connection is recorded in it. A socket that was found empty will signal its
+        next message, so `wait` need not check it.
         """
         if (yield from receive(socket, backlog)):
             self._unchecked.discard(socket)

@@ -93,7 +93,10 @@ def pack_runs(entries: Sequence[Entry]) -> list[Any]:
 
 
 def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
-    """Decode runs of log entries, numbering them from `prev` + 1. Raises ValueError or TypeError."""
+    """Decode log entries that are grouped by epoch, as [[epoch, [[kind, data], ...]], ...].
+
+    The entries get consecutive indexes from `prev` + 1. Raises ValueError, TypeError or KeyError if they are malformed.
+    """
     entries: list[Entry] = []
     index, epoch = prev, NO_EPOCH
     for epoch_fields, run in runs:
@@ -187,7 +190,7 @@ def _append(fields: list[Any]) -> Append:
 
 
 def _heartbeat(fields: list[Any]) -> Heartbeat:
-    """Decode a Heartbeat. Like `_ack`, this avoids the generic decoder because every read waits for it."""
+    """Decode a Heartbeat message by hand, which is faster than the generic decoder: every read waits for one."""
     epoch, last, commit, round_, *_ = fields
     return Heartbeat(_epoch(epoch), _position(last), _int(commit), _int(round_))
 

@@ -26,7 +26,10 @@ WAL_KEPT_BYTES_MAX = 2 * CHECKPOINT_BYTES
 
 
 class Database:
-    """One open SQLite file. `uncheckpointed_bytes` estimates the write-ahead log; callers add what they write."""
+    """The store's SQLite connection, with integrity checks and manual checkpoints.
+
+    `uncheckpointed_bytes` estimates the size of the write-ahead log. Callers add the bytes that they write.
+    """
 
     def __init__(self, path: Path):
         self.path = path
@@ -127,7 +130,10 @@ class Database:
     # --- The write-ahead log ---
 
     def checkpoint_if_due(self) -> None:
-        """Checkpoint the write-ahead log if it has grown beyond the threshold. Raises StoreBroken."""
+        """Checkpoint the write-ahead log once it holds CHECKPOINT_BYTES, or less if the disk is nearly full.
+
+        Raises StoreBroken.
+        """
         if self.uncheckpointed_bytes < (CHECKPOINT_LOW_SPACE_BYTES if self.low_on_space else CHECKPOINT_BYTES):
             return
         try:
@@ -139,7 +145,10 @@ class Database:
     # --- Failures ---
 
     def record_file_identities(self) -> None:
-        """Record the inodes of the database files for `check_files`. Call after the first commit. Raises OSError."""
+        """Record the inodes of the database files, so that moving or replacing them can be detected later.
+
+        Call this after the first commit. Raises OSError.
+        """
         self._opened = {path: path.stat() for path in (self.path, self._wal_path)}
 
     def check_files(self) -> None:
@@ -170,7 +179,8 @@ class Database:
     def failure(self, what: str, error: Exception) -> StoreBroken:
         """Return the fatal exception for a failed operation: StoreCorrupt if damage is confirmed, else StoreBroken.
 
-        Some damage, such as a broken index, shows only when a save reaches it. StoreCorrupt gets the store quarantined;
+        `what` names the operation. If SQLite reported corruption, this rolls back and runs an integrity check: some
+        damage, such as a broken index, shows only when a save reaches it. StoreCorrupt gets the store moved aside;
         without that, the next process would open it and fail in the same way.
         """
         text = f"{what} failed: {describe(self.path, error)}"

@@ -29,7 +29,8 @@ class CannotDefragment(Exception):
 def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
     """Run one step of shrinking the database file, and return whether the job is finished.
 
-    Call this between saves. Raises CannotDefragment or StoreBroken.
+    A file from an older version cannot shrink in steps, and may be rewritten in one blocking VACUUM if
+    `disk_free_bytes` suffices. Call this between saves. Raises CannotDefragment or StoreBroken.
     """
     try:
         page, pages, unused, mode = (

@@ -12,10 +12,11 @@ from food.daemon.storage.database import Database, checksum
 
 
 def add_checksums(db: Database, defaults: Mapping[str, Any], seen: str) -> None:
-    """Convert an early format 1 store to the final format 1, within the caller's transaction. Raises ValueError.
+    """Upgrade a store from the earliest on-disk format by giving every metadata and session row a checksum.
 
-    `defaults` supplies the `meta` rows that the early variant wrote only after they changed. `seen` is the prefix of
-    the `meta` rows that replace the `remembers` table (the known starts of other stores).
+    This runs in the caller's transaction, recomputes the log's checksums, and raises ValueError if the log is damaged.
+    `defaults` supplies the `meta` rows that may be missing. The table `remembers` (the known start counts of other
+    stores) becomes `meta` rows whose names have the prefix `seen`.
     """
     for first, data, stored in db.execute("SELECT first, data, sum FROM log").fetchall():
         if stored != blake2b(data, digest_size=8, key=first.to_bytes(8, "big")).digest():

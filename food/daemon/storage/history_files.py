@@ -77,10 +77,13 @@ class HistoryFiles:
     def size(self) -> int:
         return sum(file.size for file in self._files)
 
-    # --- A start ---
+    # --- Recovery at startup ---
 
     def recover(self, state: State, load: bool = True) -> None:
-        """Load the contiguous history that leads up to the state's revision, and delete all other history files."""
+        """Load into `state` the contiguous watch history that leads up to its revision, and delete all other files.
+
+        With `load=False`, nothing is loaded and all history files are deleted.
+        """
         paths: list[Path] = []
         collects = gc.isenabled()
         gc.disable()  # it would scan the state repeatedly, and there are no cycles
@@ -104,7 +107,10 @@ class HistoryFiles:
             self.prune_step()
 
     def _backwards(self, paths: list[Path], revision: int) -> Iterator[SavedHistory]:
-        """Yield each file's history, newest first, from the mark for `revision` back to the first gap or damage."""
+        """Yield each file's watch history, newest first, from `revision` back to the first gap or damaged file.
+
+        This also registers the files as in use, and truncates the newest one after its end marker for `revision`.
+        """
         mark, wanted = self._mark(revision), 0
         for path in paths:
             data = self._read(path)
@@ -144,9 +150,11 @@ class HistoryFiles:
     # --- Saving ---
 
     def save(self, unsaved: UnsavedHistory, bytes_max: int) -> None:
-        """Append new history durably, or discard all history files if that fails. Also retire obsolete files.
+        """Append new watch history durably, or discard all history files if that fails.
 
-        `bytes_max` limits the files' size. It is needed because marks do not count toward the history's memory limit.
+        This also schedules the oldest files for deletion once they are obsolete, or the files exceed `bytes_max` by
+        more than some slack. That limit is needed because the files' end markers do not count toward the history's
+        memory limit.
         """
         if not unsaved.follows or self._paused:
             self._discard_all()

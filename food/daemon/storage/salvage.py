@@ -30,7 +30,11 @@ class ScratchFailed(Exception):
 
 
 class DiskRows(MutableMapping[bytes, Row]):
-    """A state's rows in a scratch database. A deletion in a segment is NULL here until `drop_deleted`."""
+    """A mapping of keys to rows that is kept in a scratch SQLite database, for stores too large for memory.
+
+    While a store is copied in, newest rows first, a deleted key is kept as NULL so that its older rows are ignored.
+    `drop_deleted` then removes those keys.
+    """
 
     def __init__(self, path: Path):
         self._db = sqlite3.connect(path, isolation_level=None)
@@ -126,7 +130,10 @@ class _DiskState(State):
 
 
 class Salvage(Store):
-    """Reads a store into a scratch database. Afterward, `rows` has all keys at `revision`, after log entry `last`."""
+    """An offline reader that copies a store's keys to a scratch database and applies its whole log to them.
+
+    Afterward, `rows` has all keys, `revision` is their revision, and `last` is the position of the last log entry.
+    """
 
     def __init__(self, directory: Path, rows: DiskRows):
         """Copy the keys of the store in `directory` to `rows`, and apply its whole log.
@@ -195,7 +202,7 @@ class Salvage(Store):
         return last
 
     def _apply(self, entry: Entry) -> None:
-        """Apply one log entry to the state, as `ReplicaState.advance` does."""
+        """Apply one log entry to the salvaged state as a running node would, unless the state already includes it."""
         state, (index, _, kind, data) = self._state, entry
         if kind == MEMBERS:
             self._on_members(unpack_members(data), applies=index > state.applied)

@@ -33,7 +33,10 @@ StateRow = tuple[Any, ...]  # the arguments of `Row.of`, or (key, None, 0) for a
 
 
 class Segments:
-    """One table of segments: the state's, or that of a snapshot that is being received."""
+    """An append-only SQLite table that stores keys in segments (checksummed batches of rows).
+
+    A newer row for a key supersedes older ones. The table holds either the node's state or an incoming snapshot.
+    """
 
     def __init__(self, db: Database, table: str = "segments"):
         self._db = db
@@ -43,7 +46,10 @@ class Segments:
         self._current_bytes = 0  # what the state itself took at the last flush
 
     def recover(self) -> StateBuilder:
-        """Read all segments and return a builder with each key's newest row. Raise ValueError if one is damaged."""
+        """Read all stored keys, and return a state builder with the newest row of each key that is not deleted.
+
+        Raises ValueError if a segment (a stored batch of rows) is damaged.
+        """
         builder, deleted = StateBuilder(), set[bytes]()
         self.stored_bytes = 0
         for number, data, stored in self._db.rows(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"):
@@ -61,7 +67,7 @@ class Segments:
         return builder
 
     def newest_first(self) -> Iterator[StateRow]:
-        """Yield all rows, newest segment first, keeping one segment in memory at a time. Raises ValueError.
+        """Yield all stored rows, newest first, reading one segment (batch of rows) at a time. Raises ValueError.
 
         The first row yielded for a key is its current one.
         """
@@ -69,7 +75,11 @@ class Segments:
             yield from _unpack(number, data, stored)
 
     def flush(self, changes: Changes, log_bytes: int, thorough: bool = False) -> None:
-        """Sweep old segments and append the changed keys. `log_bytes` is the size of the entries that changed them."""
+        """Append the changed keys to the table, and garbage-collect its oldest segments (batches of rows).
+
+        `log_bytes` is the size of the log entries that made the changes; more of them allow more collection. `thorough`
+        tolerates less garbage and collects more at a time, for defragmentation.
+        """
         swept = self._sweep(changes, log_bytes, thorough)
         self.append(chain(swept, stored_rows(changes.rows)))
 
@@ -85,7 +95,11 @@ class Segments:
         self._db.uncheckpointed_bytes += total
 
     def rename(self, table: str) -> None:
-        """Rename the table when a staged snapshot becomes the state, and count all its rows as live."""
+        """Rename the SQLite table, when the snapshot that it holds becomes the node's state.
+
+        A snapshot has no superseded rows, so the table's whole size is recorded as live data that needs no garbage
+        collection.
+        """
         self._db.execute(f"ALTER TABLE {self._table} RENAME TO {table}")
         self._table, self._current_bytes = table, self.stored_bytes
 
@@ -97,7 +111,10 @@ class Segments:
         return self.stored_bytes > multiple * self._current_bytes + slack
 
     def _sweep(self, changes: Changes, log_bytes: int, thorough: bool) -> list[StateRow]:
-        """Delete the oldest segments while too much is stored, and return their rows that are still current.
+        """Collect garbage: delete the oldest segments (batches of rows), and return their still current rows.
+
+        The caller must append those rows again. This stops once little garbage is left, or after an amount of work that
+        grows with `log_bytes` and with `thorough`.
 
         A row is current if its revision is that of the key in the state. Then no other segment has it, and the key is
         not among the changes. A deletion in the oldest segment hides nothing older, so it is dropped.
@@ -128,7 +145,7 @@ class Segments:
 
 
 def _pack(rows: Iterable[StateRow]) -> Iterator[bytes]:
-    """Encode rows as segments of bounded size."""
+    """Encode rows as msgpack batches (segments), each limited in its bytes and its number of rows."""
     batch: list[StateRow] = []
     size = 0
     for row in rows:

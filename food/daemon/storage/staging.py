@@ -45,7 +45,7 @@ class Staging:
         self._records = self._keys = 0
 
     def install(self, snapshot: SnapshotHeader) -> Segments:
-        """Replace the state's tables with the staged ones, and return the new segments."""
+        """Replace the state's tables with those of the fully received snapshot, and return the new table of keys."""
         staged, announced = (self._records, self._keys), (snapshot.records, snapshot.keys)
         assert staged == announced, f"staged {staged} (sessions and leases, keys), announced {announced}"
         self._discard_table("segments")
@@ -56,7 +56,10 @@ class Staging:
         return installed
 
     def empty_segments(self) -> Segments:
-        """Replace the state's segment table with an empty one, and return it."""
+        """Replace the SQLite table that holds the state's keys with an empty one, and return the new table.
+
+        The old table is deleted gradually, during later saves.
+        """
         self._discard_table("segments")
         self._db.execute(f"CREATE TABLE {SEGMENTS}")
         return Segments(self._db)
@@ -64,7 +67,7 @@ class Staging:
     # --- Discarded tables ---
 
     def discard(self) -> None:
-        """Discard any staged snapshot, and find the discarded tables that still await deletion."""
+        """Abandon any partly received snapshot, and list the obsolete tables that later saves delete gradually."""
         tables = self._db.tables()
         self._discarded = [name for name in tables if name.startswith(DISCARDED)]
         if "staged_segments" in tables:
@@ -77,7 +80,7 @@ class Staging:
         self._discarded.append(f"{DISCARDED}{number}")
 
     def cleanup_step(self) -> None:
-        """Delete some rows of the first discarded table, or drop it once it is empty."""
+        """Delete a bounded number of rows from one obsolete table of keys, or drop the table once it is empty."""
         if not self._discarded:
             return
         table, size = self._discarded[0], 0

@@ -75,7 +75,7 @@ SEEN = "seen "  # prefix in `meta`, followed by another store's ID: its known (s
 
 
 class Space(NamedTuple):
-    """By how much the data directory may still grow, and how much of that is reserved."""
+    """The disk space that the data directory can still use, and the reserve below which writes are restricted."""
 
     left_bytes: int
     reserve_bytes: int
@@ -98,8 +98,8 @@ class Store:
     ):
         """Open or create the store in `directory`, and recover its content. Raises StoreBroken or StoreCorrupt.
 
-        `feed_watchdog` is called periodically during a long save. With `low_memory`, neither the history nor the log
-        entries that are already applied are loaded.
+        `feed_watchdog` is called periodically during a long save. With `low_memory`, the watch history is deleted
+        instead of loaded, and log entries that are already applied are not kept in memory.
         """
         if refusal := blake2b_error():
             raise StoreBroken(refusal)
@@ -183,7 +183,7 @@ class Store:
             self._put(name, value)
 
     def _convert(self) -> None:
-        """Move the keys of a format 1 or 2 store into segments."""
+        """Upgrade a store of on-disk format 1 or 2: move its keys from one SQLite row each into batches (segments)."""
         for name in {*self._db.tables()} - {"meta", "log", "state", "sessions"}:  # staged and discarded tables
             self._db.execute(f"DROP TABLE {name}")
         self._db.execute(f"CREATE TABLE {SEGMENTS}")
@@ -205,10 +205,10 @@ class Store:
         return Recovered(member, starts, promise, log, commit, state, known_starts, promotions)
 
     def _check_pages(self) -> None:
-        """Run SQLite's quick_check on the tables other than the segments, and raise ValueError on damage.
+        """Run SQLite's quick_check on the metadata, log and session tables, and raise ValueError on damage.
 
         This detects rows that their page no longer lists: no checksum fails then, but the page's byte count is wrong.
-        Segments need no such check, because the state's hash covers them.
+        The table of keys needs no such check, because a stored hash over all keys reveals a missing one.
         """
         for table in ("meta", "log", "sessions"):
             found = self._db.execute(f"PRAGMA quick_check({table})").fetchone()[0]
@@ -264,7 +264,10 @@ class Store:
             self._raise_format(FORMAT_AWAY)
 
     def _raise_format(self, needed: int) -> None:
-        """Raise the store's format to at least `needed`, in the transaction that saves or reads data requiring it."""
+        """Raise the store's on-disk format number to at least `needed`, within the current transaction.
+
+        Older versions of food then refuse the store, instead of misreading its newer data.
+        """
         if self._format < needed:
             self._format = needed
             self._put("format", needed)
@@ -296,7 +299,10 @@ class Store:
     # --- Saving ---
 
     def save(self, save: Save) -> None:
-        """Write a `Save` in one transaction, durable on return. After StoreBroken, the process must exit."""
+        """Write a batch of changes from the core (log entries, vote, keys) in one transaction, durable on return.
+
+        Raises StoreBroken, after which the process must exit.
+        """
         began = time.monotonic()
         if save.history:
             self.history.save(save.history, self.budget.history)
@@ -358,7 +364,7 @@ class Store:
             self._append([entry for entry in _unpack_log_row(first, data)[1] if entry.index < index], commit)
 
     def _flush(self, changes: Changes) -> None:
-        """Write the changed keys, sessions and leases to the state's tables, so that they catch up with the log."""
+        """Write the keys, sessions and leases that changed in memory to their tables on disk."""
         if changes.emptied:  # an import reuses old revisions, so a sweep could mistake an old row for a live one
             self._segments = self._staging.empty_segments()
         self._segments.flush(changes, self.written_bytes - self._flushed_bytes, thorough=self.defragmenting > 0)
@@ -371,7 +377,7 @@ class Store:
         self._put_state(changes.applied, changes.numbers)
 
     def _install(self, snapshot: SnapshotHeader) -> None:
-        """Make the staged snapshot the state, and restart the log after its position."""
+        """Replace the stored state with the fully received snapshot, and empty the log so that it continues there."""
         self._db.execute("DELETE FROM log")
         self._segments = self._staging.install(snapshot)
         self._put_state(snapshot.at.index, snapshot.numbers)
@@ -410,18 +416,23 @@ class Store:
 
     @property
     def sweep_due(self) -> bool:
-        """Whether the next flush should come soon, even without changes, to free space."""
+        """Whether the keys should be flushed to disk soon, even without changes, because a flush reclaims space."""
         return self.defragmenting > 1 or self._segments.needs_sweep(thorough=self.defragmenting > 0)
 
     def begin_defragmenting(self) -> None:
-        """Start a defragmentation, which `defragment_step` continues after two flushes.
+        """Start shrinking the database file. The caller must then call `defragment_step` repeatedly.
 
-        The first flush tells the segments which rows are live, and the second shortens the log.
+        The steps take effect only after two flushes of the state: the first finds out which stored rows are obsolete,
+        and the second shortens the log.
         """
         self.defragmenting, self.defragment_error = 3, ""
 
     def defragment_step(self) -> None:
-        """Shrink the database file by one step, once the segments have been swept. Raises StoreBroken."""
+        """Return a few unused pages of the database file to the file system, as one step of a defragmentation.
+
+        This does nothing while obsolete rows still await garbage collection. It sets `defragmenting` to 0 when the job
+        ends, and `defragment_error` if the file cannot be shrunk. Raises StoreBroken.
+        """
         if not self.sweep_due:
             try:
                 self.defragmenting = int(not defragmenter.vacuum_step(self._db, self.measure_space().disk_bytes))
