@@ -1,4 +1,4 @@
-"""Clients whose time runs out when the test says so, and not because the machine is busy."""
+"""Helpers that make a client time out when the test says so, and never because the machine is busy."""
 
 from __future__ import annotations
 
@@ -18,8 +18,11 @@ from food.client.retry import Outcome, Requester
 
 @contextmanager
 def standing_in(nodes: int = 3, endpoints: Sequence[str] = ()) -> Iterator[FakeCluster]:
-    """A FakeCluster. Default timeouts only detect hangs meanwhile, and a status waits for each node that is not
-    stopped."""
+    """Yield a FakeCluster, with client timeouts that do not depend on the machine's speed.
+
+    Default timeouts are raised so that they only detect hangs, and a status query waits for every node that is not
+    stopped.
+    """
     goes_on = StatusQuery.should_continue
 
     def until_all_have_answered(query: StatusQuery) -> bool:
@@ -43,7 +46,7 @@ def _port(endpoint: str) -> str:
 
 
 def timing_out(when: Callable[[Requester], object]) -> AbstractContextManager[Any]:
-    """Meanwhile, a request's time is over as soon as `when` holds."""
+    """Return a context manager in which a request times out as soon as `when(requester)` is true."""
     expire = Requester.expire
 
     def early(requester: Requester, now: float) -> Outcome | None:

@@ -1,9 +1,9 @@
-"""Tests of the core's tests: one operator is exchanged at a time where a mistake loses writes, and a test must fail.
+"""Mutation testing for the core modules in which a mistake loses writes: every mutant must make a test fail.
 
-Exchanged are each comparison, `and` and `or` (and each of their parts left out), a bare condition, plus and minus, a
-whole number in arithmetic, min and max, any and all. Every mutant lives in a process of its own, forked before
-anything of food was imported. One that survives is either listed below, with the reason why it is no mistake, or
-fails the run; so does a line of that list that fits nothing any more.
+A mutant changes one of these: a comparison, `and` or `or` (swapped, or with one operand dropped), a bare condition,
+plus or minus, an integer in arithmetic, min or max, any or all. Each mutant runs in its own process, forked before food
+is imported. A surviving mutant fails the run unless EQUIVALENT explains why it is harmless. An entry of EQUIVALENT that
+matches no survivor also fails the run.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ import sortedcontainers  # noqa: F401  # as msgpack
 
 ROOT = Path(__file__).resolve().parents[2]
 MODULES = ("quorum", "log", "candidate")
-LIMIT_S = 60.0  # of processor time: a mutant that still runs then has been noticed, it does not end
+LIMIT_S = 60.0  # CPU time; a mutant that exceeds it counts as detected, because it does not terminate
 MEMORY_BYTES_MAX = 2 * 1024**3
 SURVIVED, BY_OWN, BY_OTHERS, BY_SIMULATOR, BROKEN = range(10, 15)
 BY = {BY_OWN: "own tests", BY_OTHERS: "other tests", BY_SIMULATOR: "simulator", -signal.SIGPROF: "not ending"}
 SHOW_EVERY_S = 5.0
 
-# By name, as the table prints it: why nobody could notice.
+# Maps a mutant's name, as the report prints it, to the reason why no test can detect it.
 EQUIVALENT = {
     "candidate.Candidate.on_refused: refused.promise.candidate < self._local.store"
     " -> refused.promise.candidate <= self._local.store": "no member holds a promise to this store that is newer than"
@@ -68,7 +68,7 @@ class Mutant(NamedTuple):
     code: CodeType
 
 
-# --- Making them ---
+# --- Generating mutants ---
 
 
 def mutants(module: str) -> Iterator[Mutant]:
@@ -86,7 +86,7 @@ def mutants(module: str) -> Iterator[Mutant]:
 
 
 def _places(node: ast.AST, where: str) -> Iterator[tuple[str, ast.AST, str, int | None, ast.AST]]:
-    """Every part of the tree: the function it is in, and where it hangs."""
+    """Yield (enclosing scope, parent, field, index, node) for each AST node outside annotations and decorators."""
     for field, value in ast.iter_fields(node):
         for index, child in enumerate(value) if isinstance(value, list) else [(None, value)]:
             if isinstance(child, ast.AST) and field not in ("annotation", "returns", "decorator_list"):
@@ -135,11 +135,11 @@ def _shown(node: ast.AST) -> str:
     return " ".join(ast.unparse(node).split())
 
 
-# --- Living, one process each ---
+# --- Running each mutant in its own process ---
 
 
 class _Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
-    """Gives the mutant out in its module's place."""
+    """An import hook that loads the mutant in place of the original module."""
 
     def __init__(self, name: str, code: CodeType):
         self._name, self._code = name, code
@@ -152,7 +152,10 @@ class _Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
 
 
 def _live(module: str, mutant: Mutant | None, seeds: int) -> int:
-    """In a process of its own: how it ends. What most likely notices comes first."""
+    """Run the tests against a mutant in this forked process, and return the exit code that classifies the result.
+
+    The tests most likely to detect the mutant run first.
+    """
     signal.setitimer(signal.ITIMER_PROF, LIMIT_S)
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     quiet = os.open(os.devnull, os.O_RDWR)
@@ -166,7 +169,7 @@ def _live(module: str, mutant: Mutant | None, seeds: int) -> int:
     others.append(tests / "simulator/test_broken_rules.py")
     for found, paths in ((BY_OWN, [own]), (BY_OTHERS, others)):
         ended = pytest.main(["-x", "-q", "--tb=no", "-p", "no:cacheprovider", *map(str, paths)])
-        if ended in (pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.INTERRUPTED):  # the latter: not even imported
+        if ended in (pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.INTERRUPTED):  # INTERRUPTED: import failed
             return found
         if ended != pytest.ExitCode.OK:
             return BROKEN
@@ -187,7 +190,7 @@ def _fork(module: str, mutant: Mutant | None, seeds: int) -> int:
 
 
 def _warm_up() -> None:
-    """Pytest is imported once, with all of its parts; they do not come before the first run."""
+    """Load all of pytest once before forking. Some of its modules are imported only by the first run."""
     with contextlib.redirect_stdout(io.StringIO()):
         pytest.main(["--collect-only", "-p", "no:cacheprovider", str(ROOT / "tests/unit/test_layers.py")])
     assert "food" not in sys.modules, "else every child would have the modules without their mutants"
@@ -197,7 +200,7 @@ def _warm_up() -> None:
 
 
 def judge(modules: Sequence[str], seeds: int) -> dict[str, int]:
-    """How each mutant ended, by name."""
+    """Run all mutants of these modules, and return their exit codes by name."""
     ended: dict[str, int] = {}
     living: dict[int, str] = {}
     began, shown = time.monotonic(), 0.0
@@ -224,7 +227,7 @@ def judge(modules: Sequence[str], seeds: int) -> dict[str, int]:
 
 
 def report(ended: dict[str, int], modules: Sequence[str]) -> bool:
-    """Prints the table; whether all is well."""
+    """Print the result table, and return whether every mutant is accounted for and no EQUIVALENT entry is stale."""
     columns = ["mutants", *BY.values(), "equivalent", "unnoticed"]
     print(f"{'':12}" + "".join(f"{column:>13}" for column in columns))
     for module in modules:

@@ -1,4 +1,4 @@
-"""deploy/recipes/two-nodes-consensus.sh, with a stand-in for corosync-cmapctl."""
+"""Tests for deploy/recipes/two-nodes-consensus.sh, with a fake corosync-cmapctl."""
 
 import os
 import subprocess

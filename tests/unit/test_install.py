@@ -1,4 +1,4 @@
-"""`food install` into a staging root, and what is in the wheel. tests/processes/test_install.py has whole nodes."""
+"""Tests for `food install` into a staging root, and for the wheel. tests/processes/test_install.py uses full nodes."""
 
 import ast
 import os
@@ -42,7 +42,7 @@ def test_the_wheel_has_every_package_and_all_that_the_installer_needs():
     assert carried == placed | {"deploy/debian/food.postrm", *(f"agent/{path.name}" for path in AGENT_MODULES)}
 
 
-def test_the_version_stands_in_one_place(capsys):
+def test_version_is_defined_in_one_place(capsys):
     runpy.run_path(str(AGENT))["meta_data"]()
     assert f'<resource-agent name="food" version="{__version__}">' in capsys.readouterr().out
     programs = [AGENT, *AGENT_MODULES, ROOT / "pyproject.toml", *ROOT.glob("food/**/*.py")]
@@ -169,7 +169,7 @@ def test_another_python_monitors_and_stops_if_the_installed_one_cannot(tmp_path,
 
 
 def test_the_installed_agent_gives_its_metadata_without_python(tmp_path):
-    """A cleanup that comes while Pacemaker waits for it ends the controller, so that has to be short."""
+    """The action must be fast: a cleanup that arrives while Pacemaker waits for the metadata ends the controller."""
     agent = installed_agent(tmp_path, "/bin/false")
     assert subprocess.check_output([agent, "meta-data"]) == subprocess.check_output(
         [sys.executable, AGENT, "meta-data"]
@@ -220,7 +220,7 @@ def test_a_python_that_cannot_run_the_agent_is_refused(tmp_path, capsys, name, p
 
 
 @pytest.mark.parametrize("words", [["--root", ""], ["--site", "/usr/lib"], ["--as-version", "1"], ["--rem"], []])
-def test_wrong_words_and_other_users_change_nothing(words, monkeypatch, capsys):
+def test_invalid_arguments_and_non_root_users_are_refused(words, monkeypatch, capsys):
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     if words:
         with pytest.raises(SystemExit, match="2"):

@@ -1,4 +1,4 @@
-"""The recipe for Kubernetes fits food, and its files fit each other. `tests/run --kubernetes` runs it."""
+"""Tests that the Kubernetes recipe's files agree with food and each other. `tests/run --kubernetes` runs the recipe."""
 
 import contextlib
 import grp
@@ -28,7 +28,7 @@ def parameters():
 
 @pytest.fixture
 def certificates(tmp_path):
-    """Runs the script with this user in food's place, and with another directory for /etc/food."""
+    """Return a function that runs the certificate script, with this user for food and tmp_path for /etc/food."""
     script = (RECIPES / "kubernetes-certificates.sh").read_text().replace("/etc/food", str(tmp_path))
     script = re.sub(r"(-g|chgrp) food", rf"\1 {grp.getgrgid(os.getgid()).gr_name}", script)
     script = script.replace("chown food", f"chown {os.getuid()}")
@@ -38,7 +38,7 @@ def certificates(tmp_path):
 
 
 def contexts(directory):
-    """food's and the API server's, from the files that the recipes name."""
+    """Return the TLS contexts of food and the API server, built from the files that the recipes name."""
 
     def here(path):
         return path.replace("/etc/food", str(directory))
@@ -85,7 +85,7 @@ def test_a_mistake_leaves_the_certificates_as_they_are(certificates, tmp_path):
     shake_hands(*contexts(tmp_path), NODES[0])
 
 
-def test_loopback_is_closed_and_quiet_watches_hear_their_progress():
+def test_loopback_requires_certificate_and_progress_interval_is_set():
     assert (parameters()["etcd_local"], parameters()["etcd_progress_s"]) == ("certificate", 5)
 
 

@@ -1,4 +1,4 @@
-"""An upgrade replaces food's files under its running processes, so each loads all that it needs when it starts."""
+"""Tests that each process imports everything at startup, because an upgrade replaces its files while it runs."""
 
 import ast
 import os
@@ -14,7 +14,7 @@ from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 PORT = 19_290
-# These choose what a process is going to be, and import that before it begins its work.
+# These functions select the process's job, and import its modules before the work starts.
 AT_THE_START = {
     "__init__.py": {"__getattr__"},
     "__main__.py": {"main"},

@@ -1,4 +1,4 @@
-"""The architecture as imports: which package may use which, and what core, agent and guardian never import."""
+"""Tests for the import rules: which package may use which, and what core and guardian must never import."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ RUNS_TESTS = "faults/test_store_defects.py"  # it runs tests of the store, each 
 CORE = sorted((ROOT / "food/core").rglob("*.py"))
 MODULES_MAX = 32  # in one folder
 
-# Package: what it may import of food. Packages of different processes share no import but through `shared`.
+# Maps a package to what it may import from food. Packages of different processes share code only via `shared`.
 MAY_IMPORT = {
     "conditions": {"conditions"},
     "shared": {"shared", "conditions"},
@@ -61,7 +61,7 @@ CORE_MAY_IMPORT = {
     "typing",
 }
 
-# The core from the bottom up: a file imports only those in front of it.
+# The core's layers, bottom up: a module imports only those listed before it.
 CORE_ORDER = (
     "environment",
     "memory_budget",
@@ -114,13 +114,13 @@ CORE_ORDER = (
 
 
 def name_of(path: Path) -> str:
-    """The module's name below food: core.log."""
+    """Return the module's name relative to the food package, such as core.log."""
     return ".".join(path.relative_to(ROOT / "food").with_suffix("").parts)
 
 
 @cache
 def imports(path: Path) -> set[str]:
-    """Every module that the file imports, in full: `from . import x` in food/core is food.core.x."""
+    """Return the absolute names of the modules that a file imports: `from . import x` in food/core is food.core.x."""
     package = ".".join(path.relative_to(ROOT).parent.parts)
     found: set[str] = set()
     for node in ast.walk(ast.parse(path.read_text(), str(path))):
@@ -143,7 +143,7 @@ def is_package(name: str) -> bool:
 
 
 def reachable(name: str) -> set[str]:
-    """Everything that importing food's module `name` brings in."""
+    """Return the names of all modules that importing food's module `name` loads, transitively."""
     seen: set[str] = set()
     waiting = [name]
     while waiting:
@@ -158,7 +158,7 @@ def reachable(name: str) -> set[str]:
 
 
 def own(path: Path) -> set[str]:
-    """What the file imports of food, named below food."""
+    """Return the food modules that a file imports, without the `food.` prefix."""
     return {name.removeprefix("food.") for name in imports(path) if name.startswith("food.")}
 
 
@@ -186,7 +186,7 @@ def test_the_core_is_pure(path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", [*CORE, *SHARED_WITH_CORE], ids=name_of)
-def test_no_builtin_reaches_out_of_the_core(path: Path) -> None:
+def test_core_uses_no_io_or_eval_builtins(path: Path) -> None:
     names = {node.id for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Name)}
     assert not names & {"open", "print", "input", "exec", "eval", "__import__", "breakpoint"}
 
@@ -210,7 +210,7 @@ def importing(*packages: str) -> list[str]:
     return [name_of(path) for path in FOOD if any(name.split(".")[0] in packages for name in imports(path))]
 
 
-def test_only_the_client_for_asyncio_and_the_gateway_use_it() -> None:
+def test_only_aio_and_gateway_import_asyncio() -> None:
     assert [name for name in importing("asyncio") if not name.startswith(("aio.", "gateway."))] == []
 
 
@@ -218,7 +218,7 @@ def test_what_ships_imports_no_tests() -> None:
     assert importing("tests", "simulator", "lab", "support", "pytest") == []
 
 
-def test_imports_make_no_circle() -> None:
+def test_imports_have_no_cycle() -> None:
     for path in FOOD:
         name = f"food.{name_of(path)}".removesuffix(".__init__")
         for imported in imports(path):
@@ -226,7 +226,7 @@ def test_imports_make_no_circle() -> None:
                 assert name not in reachable(imported), f"{name} and {imported} import each other"
 
 
-def test_the_entries_of_a_folder_make_no_circle() -> None:
+def test_entries_of_a_folder_have_no_import_cycle() -> None:
     """A folder counts as one entry. It may use its parent's modules, unless those use it."""
     uses: dict[tuple[str, ...], set[tuple[str, ...]]] = {}
     for path in FOOD:
@@ -245,7 +245,7 @@ def test_no_folder_has_too_many_modules_and_each_says_what_it_holds() -> None:
 
 
 def test_no_test_file_is_imported() -> None:
-    """What several of them need is in tests/support, or in a module beside them."""
+    """Code that several test files need belongs in tests/support, or in a module beside them."""
     found = set()
     for path in TESTS:
         text = path.read_text()

@@ -1,4 +1,4 @@
-"""The man pages and the completion say what --help says, and every command's example works."""
+"""Tests that the man pages and the shell completion match --help, and that every command's example parses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tests of quorum, log and candidate notice whatever is changed there, or mutants.py says why they need not."""
+"""Tests for the mutation tester, and that each mutant of quorum, log and candidate is detected or listed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_every_mutant_is_noticed_or_accounted_for(module: str) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_a_mutant_differs_in_one_place_and_the_next_one_from_the_same_beginning() -> None:
+def test_mutants_are_distinct_and_each_derives_from_original() -> None:
     names = [mutant.name for mutant in mutants("quorum")]
     assert len(set(names)) == len(names)
     assert "quorum.majority: len(stores) // 2 + 1 -> len(stores) // 2 - 1" in names
@@ -41,12 +41,10 @@ def test_a_mutant_differs_in_one_place_and_the_next_one_from_the_same_beginning(
         (BROKEN, 0, False),
     ],
 )
-def test_what_nobody_noticed_and_nobody_listed_fails(
-    code: int, listed: bool, well: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unlisted_survivor_fails_report(code: int, listed: bool, well: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("unit.mutants.EQUIVALENT", {"quorum.x": "the reason"} if listed else {})
     assert report({"quorum.x": code}, ["quorum"]) == well
 
 
-def test_a_line_of_the_list_that_fits_nothing_fails() -> None:
+def test_stale_equivalent_entry_fails_report() -> None:
     assert EQUIVALENT and not report({}, ["candidate"])

@@ -1,6 +1,6 @@
-"""The pages (*.md) tell the truth: links lead somewhere, commands exist, and quoted messages are in the code.
+"""Tests for the documentation (*.md): links resolve, commands exist, and quoted messages are in the code.
 
-Each check takes a text and returns what is wrong with it, so that the tests can try wrong texts as well.
+Each check takes a text and returns its errors, so that the checks themselves can be tested with wrong texts.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ INLINE = re.compile(r"`([^`\n]+)`")
 
 
 def slug(heading: str) -> str:
-    """A heading's anchor, as GitHub makes it."""
+    """Return the anchor that GitHub generates for a heading."""
     return re.sub(r"[^\w\- ]", "", re.sub(r"\]\([^)]*\)", "", heading).strip().lower()).replace(" ", "-")
 
 
@@ -111,11 +111,11 @@ DIARY = re.compile(
 
 
 @each_page
-def test_no_page_keeps_a_diary(page: Path) -> None:
+def test_no_page_has_dates_commit_ids_or_issue_numbers(page: Path) -> None:
     assert DIARY.findall(page.read_text()) == []
 
 
-def test_diaries_are_found() -> None:
+def test_dates_and_commit_ids_are_detected() -> None:
     assert DIARY.findall("On 2026-12-25, 979db28 took 1000000 ms: keys 7c1d20b4, defaced") == ["2026-12-25", "979db28"]
 
 
@@ -123,7 +123,7 @@ def test_diaries_are_found() -> None:
 
 
 def commands(text: str) -> Iterator[list[str]]:
-    """The words of every command in code blocks and in inline code, without prompts, comments and brackets."""
+    """Yield the arguments of each command in code blocks and inline code, without prompts, comments and brackets."""
     blocks = [body for language, body in FENCE.findall(text) if language in ("", "sh", "bash", "console")]
     lines = [line for block in blocks for line in block.splitlines()]
     for line in [*lines, *INLINE.findall(FENCE.sub("", text))]:
@@ -172,7 +172,7 @@ def wrong_words(words: list[str]) -> Iterator[str]:
 
 
 def wrong_arguments(parser: argparse.ArgumentParser, words: list[str]) -> Iterator[str]:
-    """Options and subcommands that an argparse parser does not know; what stands for a value may be anything."""
+    """Yield the options and subcommands that an argparse parser does not know. Values are not checked."""
     known = {option: action for action in parser._actions for option in action.option_strings}
     below = next((action for action in parser._actions if isinstance(action, argparse._SubParsersAction)), None)
     rest = iter(words)
@@ -193,7 +193,7 @@ def wrong_arguments(parser: argparse.ArgumentParser, words: list[str]) -> Iterat
 
 @functools.cache
 def texts_of(script: Path) -> tuple[str, str]:
-    """Its own text, and that together with the modules that it imports."""
+    """Return a script's source, and that source joined with the repository modules that it imports."""
     text = script.read_text()
     if python := re.search(r"^exec .*(tests/\S+\.py)", text, re.M):  # deploy/demo and deploy/lab only start Python
         text = (ROOT / python[1]).read_text()
@@ -205,7 +205,7 @@ def texts_of(script: Path) -> tuple[str, str]:
 
 
 def wrong_script_words(script: Path, words: list[str]) -> Iterator[str]:
-    """Options and subcommands that neither the script nor a module that it imports has in its text."""
+    """Yield the options and subcommands that occur neither in a script's source nor in the modules that it imports."""
     text, whole = texts_of(script)
     for option in (word.partition("=")[0] for word in words if re.match(r"--\w", word)):
         if option != "--help" and not re.search(rf"(?<![\w-]){option}(?![\w-])", whole):
@@ -217,7 +217,7 @@ def wrong_script_words(script: Path, words: list[str]) -> Iterator[str]:
 
 @functools.cache
 def parameters() -> dict[str, tuple[str, bool]]:
-    """The agent's parameters: name to default and whether it can be reloaded."""
+    """Return the agent's parameters as a mapping from name to (default, is reloadable)."""
     agent = runpy.run_path(str(ROOT / "agent" / "food"))
     return {name: (default, reloadable) for name, _, default, _, reloadable, _, _ in agent["PARAMETERS"]}
 
@@ -269,7 +269,7 @@ def test_missing_files_are_found() -> None:
 
 
 def wrong_parameters(text: str) -> list[str]:
-    """What the handbook's table says differently from the agent."""
+    """Return the names of the parameters on which the handbook's table and the agent disagree."""
     rows = {INLINE.sub(r"\1", row[0]): row for row in table(text, "parameter")}
     wrong = sorted(rows.keys() ^ parameters().keys())
     for name in rows.keys() & parameters().keys():
@@ -300,13 +300,13 @@ def test_the_handbook_creates_the_clone_as_the_recipe_does() -> None:
 
 
 @pytest.mark.parametrize("recipe", [*ROOT.glob("deploy/recipes/*.crm")], ids=lambda path: path.name)
-def test_crmsh_takes_the_comments(recipe: Path) -> None:
-    """It stores them as XML's comments, which may not contain two dashes."""
+def test_crmsh_recipe_comments_have_no_double_dash(recipe: Path) -> None:
+    """crmsh stores them as XML comments, which must not contain two consecutive dashes."""
     assert not [line for line in recipe.read_text().splitlines() if line.startswith("#") and "--" in line]
 
 
 def test_the_handbook_installs_food_as_the_front_page_does() -> None:
-    """tests/cluster/test_package.py types what the front page says."""
+    """tests/cluster/test_package.py runs the front page's commands."""
     section = FRONT.read_text().partition("\n## Install\n")[2].partition("\n## ")[0]
     typed = [*commands("\n".join(block[0] for block in FENCE.finditer(section) if "n1# " not in block[0]))]
     known = [*commands(HANDBOOK.read_text())]
@@ -317,7 +317,7 @@ def test_the_handbook_installs_food_as_the_front_page_does() -> None:
 
 
 def table(text: str, first: str) -> list[list[str]]:
-    """The rows of all tables whose first column has this head."""
+    """Return the rows of all Markdown tables whose first column has the header `first`."""
     found, inside = [], False
     for line in text.splitlines():
         cells = [cell.strip() for cell in line.strip().strip("|").split("|")] if line.startswith("|") else []
@@ -329,7 +329,7 @@ def table(text: str, first: str) -> list[list[str]]:
 
 @functools.cache
 def messages() -> frozenset[str]:
-    """All texts in the code but docstrings; what is filled in at run time is a zero character."""
+    """Return all strings in the product's code except docstrings, with NUL in place of each interpolated value."""
     files = [*ROOT.glob("food/**/*.py"), *ROOT.glob("agent/*.py"), ROOT / "agent" / "food"]
     trees = [ast.parse(file.read_text()) for file in files]
     constants = {
@@ -364,10 +364,10 @@ def messages() -> frozenset[str]:
 
 
 def is_in_the_code(quote: str) -> bool:
-    """Whether one message has all that stands between the quote's placeholders (…, NAME, a role), in this order.
+    """Return whether one message contains, in order, the fragments between the quote's placeholders (…, NAME, a role).
 
-    A message may also be put together from several texts: then each fragment must be in one, and have two words at
-    least, since single words are everywhere.
+    A message may also be assembled from several strings. Then each fragment must occur in one of them and have at least
+    two words, because single words match almost anywhere.
     """
     placeholder = r"…|'[A-Z]+'|(?<![A-Za-z])[A-Z_]+(?![A-Za-z])|^(?:primary|backup|candidate)(?=, )"
     fragments = [part.strip(" ") for part in re.split(placeholder, quote)]

@@ -1,4 +1,4 @@
-"""What food does on other Pythons and other systems than this one. All are simulated."""
+"""Tests for food's behavior on other Python versions and operating systems, all of which are simulated."""
 
 import ast
 import os
@@ -45,8 +45,8 @@ def run(program):
     [AGENT.read_text(), bundle(AGENT.parent), (ROOT / "food/__init__.py").read_text()],
     ids=["script", "agent", "package"],
 )
-def test_python_3_6_can_parse_what_has_to_refuse_it(source):
-    """That is the system's Python of RHEL 8 and SLES 15."""
+def test_python_3_6_can_parse_files_with_version_check(source):
+    """Python 3.6 is the system Python of RHEL 8 and SLES 15."""
     assert "__future__" not in source
     ast.parse(source, feature_version=(3, 6))
 
@@ -70,7 +70,7 @@ def test_the_agent_on_an_old_python_is_not_installed(tmp_path):
 
 
 @pytest.mark.parametrize("platform", ["darwin", "win32"])
-def test_elsewhere_food_can_be_imported_and_says_that_it_needs_linux(platform):
+def test_food_imports_on_other_systems_and_reports_that_it_needs_linux(platform):
     done = run(ELSEWHERE.format(platform=platform))
     assert done.stdout == "1 3\n", done.stderr
     assert [f"needs Linux, and this is {platform}: " in line for line in done.stderr.splitlines()] == [True] * 6

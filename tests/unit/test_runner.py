@@ -1,4 +1,4 @@
-"""tests/run's own part: a failure is never lost, and a run goes on where it failed."""
+"""Tests for the runner behind tests/run: a failure is never lost, and a rerun resumes where it failed."""
 
 import os
 import subprocess
@@ -21,7 +21,7 @@ def test_bad_at_its_end(torn): pass
 """
 
 
-def test_a_stage_fails_with_its_first_command_that_fails_and_the_lane_goes_on(tmp_path, monkeypatch):
+def test_stage_stops_at_first_failing_command_and_lane_continues(tmp_path, monkeypatch):
     monkeypatch.setattr(stages, "LOOK_S", 0.01)
     lane = [stages.Stage("bad", commands=("this", "no_such_module", "this")), stages.Stage("good", commands=("this",))]
     ended = stages.run([lane], "plain", tmp_path)
@@ -32,7 +32,7 @@ def test_a_stage_fails_with_its_first_command_that_fails_and_the_lane_goes_on(tm
     assert ended[0].log.read_text().count("The Zen of Python") == 1
 
 
-def test_only_what_has_not_passed_runs_again(tmp_path):
+def test_rerun_skips_tests_that_passed(tmp_path):
     (tmp_path / "test_some.py").write_text(TESTS)
     argv = [sys.executable, "-m", "pytest", "-q", "-p", "conftest", "--passed=passed"]
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "tests")}

@@ -1,4 +1,4 @@
-"""The client for asyncio: what differs from the one for threads is how it waits."""
+"""Tests for the asyncio client, which differs from the blocking client only in how it waits."""
 
 from __future__ import annotations
 
@@ -63,8 +63,8 @@ def test_each_write_of_a_batch_takes_effect_once(cluster, fault):
     asyncio.run(main())
 
 
-def test_hundreds_of_requests_leave_at_once(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that found no room would wait for up to 20 ms, and the client would look for another primary."""
+def test_hundreds_of_requests_are_sent_without_delay(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A request that could not be queued would wait up to 20 ms and trigger a search for another primary."""
     waiting: list[Requester] = []
 
     async def main() -> None:
@@ -77,7 +77,7 @@ def test_hundreds_of_requests_leave_at_once(cluster: FakeCluster, monkeypatch: p
     asyncio.run(main())
 
 
-def test_it_follows_the_primary_and_sends_again_what_got_lost(cluster: FakeCluster) -> None:
+def test_client_follows_primary_and_resends_lost_requests(cluster: FakeCluster) -> None:
     async def main() -> None:
         async with aio.Client(cluster.endpoints) as food:
             await food.put("k", "v")
@@ -91,7 +91,7 @@ def test_it_follows_the_primary_and_sends_again_what_got_lost(cluster: FakeClust
     asyncio.run(main())
 
 
-def test_a_cancelled_write_does_not_spoil_the_next(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cancelled_write_does_not_affect_next_write(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", 3600)
 
     async def main() -> None:
@@ -107,7 +107,7 @@ def test_a_cancelled_write_does_not_spoil_the_next(cluster: FakeCluster, monkeyp
     asyncio.run(main())
 
 
-def test_other_tasks_go_on_while_nobody_answers(cluster: FakeCluster) -> None:
+def test_other_tasks_run_while_no_primary_replies(cluster: FakeCluster) -> None:
     cluster.primary = None
 
     async def main() -> None:
@@ -124,9 +124,7 @@ def test_other_tasks_go_on_while_nobody_answers(cluster: FakeCluster) -> None:
     asyncio.run(main())
 
 
-def test_it_goes_on_after_a_moment_without_file_descriptors(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_client_recovers_from_file_descriptor_exhaustion(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object, **__: object) -> None:
         raise zmq.ZMQError(errno.EMFILE)
 
@@ -142,9 +140,7 @@ def test_it_goes_on_after_a_moment_without_file_descriptors(
     asyncio.run(main())
 
 
-def test_keys_that_cannot_be_fetched_early_end_no_request(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_key_prefetch_does_not_fail_request(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object, **__: object) -> None:
         raise zmq.ZMQError(errno.EMFILE)
 
@@ -157,7 +153,7 @@ def test_keys_that_cannot_be_fetched_early_end_no_request(
     asyncio.run(main())
 
 
-def test_closing_ends_what_is_under_way(cluster: FakeCluster) -> None:
+def test_close_fails_requests_in_flight(cluster: FakeCluster) -> None:
     async def main() -> None:
         food = aio.Client(cluster.endpoints)
         cluster.primary = None
@@ -172,9 +168,7 @@ def test_closing_ends_what_is_under_way(cluster: FakeCluster) -> None:
     asyncio.run(main())
 
 
-def test_a_status_that_is_asked_for_while_the_client_closes_ends_with_an_error(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_close_fails_pending_status_request(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(channels, "STATUS_WAIT_S", 3600)
     cluster.stopped.update({0, 1, 2})
 
@@ -189,7 +183,7 @@ def test_a_status_that_is_asked_for_while_the_client_closes_ends_with_an_error(
     asyncio.run(main())
 
 
-def test_a_client_of_another_event_loop_says_so(cluster: FakeCluster) -> None:
+def test_use_from_another_event_loop_raises_clear_error(cluster: FakeCluster) -> None:
     food = aio.Client(cluster.endpoints)
     asyncio.run(food.get("k"))
     with pytest.raises(FoodError, match=r"make a new one for each asyncio\.run"):
@@ -198,8 +192,8 @@ def test_a_client_of_another_event_loop_says_so(cluster: FakeCluster) -> None:
     assert food._channels._sockets.closed
 
 
-def test_a_watch_that_waits_needs_no_rounds_and_delays_nobody(cluster, monkeypatch) -> None:
-    """Only the third node answers watches here, as if the others stood still."""
+def test_idle_watch_needs_no_timer_ticks_and_delays_no_request(cluster, monkeypatch) -> None:
+    """Only the third node replies to watches here, as if the others were paused."""
     answer, rounds = cluster._answer, []
     monkeypatch.setattr(
         cluster, "_answer", lambda node, frame: [] if node < 2 and b"\xa1e" in frame else answer(node, frame)
@@ -215,11 +209,11 @@ def test_a_watch_that_waits_needs_no_rounds_and_delays_nobody(cluster, monkeypat
             watch = asyncio.create_task(food._channels.run(Request("e", "", (b"", None)), 7200))
             await until(lambda: food._channels._tick_timer and food._channels._tick_at > time.monotonic() + 1800)
             async with asyncio.timeout(HANG_TIMEOUT_S):
-                while rounds:  # each late answer to a probe causes one more
+                while rounds:  # each late probe reply causes one more tick
                     rounds.clear()
                     await asyncio.sleep(0.2)
             assert not watch.done()
-            cluster.faults.append("ignore")  # only a round sends it again
+            cluster.faults.append("ignore")  # only a timer tick resends it
             async with asyncio.timeout(HANG_TIMEOUT_S):
                 assert await food.put("k", "w") == 2
             watch.cancel()

@@ -1,4 +1,4 @@
-"""The client finds the primary, follows it, and has each write executed once, whatever gets lost on the way."""
+"""Tests for the blocking client: primary discovery, failover, and exactly-once writes despite lost messages."""
 
 from __future__ import annotations
 
@@ -119,26 +119,24 @@ def test_an_argument_that_is_neither_text_nor_bytes_is_named(
     assert cluster.requests == []
 
 
-def test_a_condition_that_is_none_is_named(client: Client) -> None:
+def test_invalid_only_if_and_endpoints_arguments_are_explained(client: Client) -> None:
     client.put(b"k", b"v")
     with pytest.raises(BadRequest, match="only_if takes a revision, a Term, an Item or a condition, not Row"):
-        client.put(b"k", b"w", only_if=client.get(b"k"))  # type: ignore[arg-type]  # that is the point
+        client.put(b"k", b"w", only_if=client.get(b"k"))  # type: ignore[arg-type]  # deliberately invalid
     with pytest.raises(ValueError, match=re.escape("endpoints are a list: write ['n1:10001']")):
         Client("n1:10001")
 
 
-def test_a_refused_write_names_the_revision_even_if_the_first_answer_got_lost(
-    client: Client, cluster: FakeCluster
-) -> None:
+def test_failed_compare_reports_revision_even_if_first_reply_was_lost(client: Client, cluster: FakeCluster) -> None:
     cluster.state.log_version = 9
-    revision = client.put(b"k", b"x" * 2000)  # too much for the servers to keep for a second answer
+    revision = client.put(b"k", b"x" * 2000)  # too large for the servers to cache for a retry
     cluster.faults.append("mute")
     with pytest.raises(CompareFailed, match=f"k is at revision {revision}") as caught:
         client.put(b"k", b"w", only_if=7)
     assert caught.value.revision == revision
 
 
-def test_a_bytearray_is_bytes_enough(client: Client) -> None:
+def test_bytearray_and_memoryview_are_accepted(client: Client) -> None:
     assert client.put(bytearray(b"k"), memoryview(b"v")) == 1  # type: ignore[arg-type]  # the types ask for bytes
     assert client.get(b"k") == Row(b"v", 1)
 
@@ -150,7 +148,7 @@ def test_text_is_taken_as_utf_8(client: Client) -> None:
     assert [item.key for item in client.range("cl")] == ["clé".encode()]
 
 
-def test_threads_share_a_client_and_none_waits_for_another(
+def test_threads_share_client_without_blocking_each_other(
     cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", 3600)
@@ -161,11 +159,11 @@ def test_threads_share_a_client_and_none_waits_for_another(
         eventually("the first write has arrived", lambda: not cluster.faults)
         assert client.get(b"k") == Row(b"v", 1)
         assert client.put(b"other", b"v") == 2
-        cluster.promote(1)  # only now it is sent again
+        cluster.promote(1)  # only this triggers the resend
         assert first.result() == 3
 
 
-def test_channels_of_threads_that_are_gone_are_closed(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_channels_of_exited_threads_are_closed(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     barrier = threading.Barrier(3)
 
     def write() -> None:
@@ -183,7 +181,7 @@ def test_channels_of_threads_that_are_gone_are_closed(client: Client, monkeypatc
     assert len(client._channels._idle) == 1
 
 
-def test_a_write_of_unknown_outcome_cannot_come_after_another_threads_next_one(
+def test_write_of_unknown_outcome_cannot_follow_next_write_of_another_thread(
     cluster: FakeCluster, client: Client
 ) -> None:
     client.put(b"k", b"v")
@@ -191,7 +189,7 @@ def test_a_write_of_unknown_outcome_cannot_come_after_another_threads_next_one(
     cluster.faults.append("ignore")
     with timing_out(lambda _: not cluster.faults), pytest.raises(OutcomeUnknown):
         client.put(b"k", b"w")
-    busy = client._channels._acquire()  # as if a slow request had it: the next write takes another channel
+    busy = client._channels._acquire()  # simulate a slow request, so the next write takes another channel
     client.put(b"k", b"x")
     assert unknown.isdisjoint(cluster.state.sessions), "closed by the other channel, before its write"
     client._channels._release(busy)
@@ -213,7 +211,7 @@ def test_the_session_is_opened_by_the_first_write_and_closed_at_the_end(
 
 def test_two_threads_may_close_a_client_at_once(client: Client) -> None:
     class Emptied(list[Channel]):
-        """The other thread takes the last channel between this one's look and its next step."""
+        """A list that another thread empties between this thread's emptiness check and its next step."""
 
         def __bool__(self) -> bool:
             for channel in self[:]:
@@ -228,9 +226,7 @@ def test_two_threads_may_close_a_client_at_once(client: Client) -> None:
 # --- Watches ---
 
 
-def test_a_watch_waits_for_as_long_as_servers_take_when_nothing_changes(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_watch_timeout_covers_server_long_poll(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     waits: list[float] = []
 
     def run(request: Request, timeout_s: float) -> Any:
@@ -243,7 +239,7 @@ def test_a_watch_waits_for_as_long_as_servers_take_when_nothing_changes(
     assert min(waits) > 1
 
 
-def test_after_the_cluster_was_founded_anew_every_watch_must_begin_again(
+def test_every_watch_is_compacted_after_cluster_is_bootstrapped_again(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = "old"
@@ -269,14 +265,14 @@ def test_after_the_cluster_was_founded_anew_every_watch_must_begin_again(
 @pytest.mark.parametrize("hints", [True, False])
 @pytest.mark.parametrize("known", [0, 1, 2])
 def test_one_endpoint_is_enough(cluster: FakeCluster, known: int, hints: bool) -> None:
-    """Even if that node does not name the primary."""
+    """This holds even if that node gives no hint about the primary."""
     cluster.primary, cluster.hints = 1, hints
     with Client([cluster.endpoints[known]]) as client:
         assert client.put(b"k", b"v") == 1
 
 
-def test_the_end_of_the_only_node_that_was_named_is_survived(cluster: FakeCluster) -> None:
-    """As with `Client()` on the primary's own machine."""
+def test_client_survives_loss_of_only_configured_node(cluster: FakeCluster) -> None:
+    """This is the situation of `Client()` on the primary's own machine."""
     with Client(cluster.endpoints[:1]) as client:
         client.put(b"k", b"1")
         cluster.promote(1)
@@ -292,12 +288,12 @@ def test_the_primary_of_the_highest_epoch_wins(cluster: FakeCluster) -> None:
         assert client.put(b"k", b"v") == 1
 
 
-def test_a_stopped_primary_is_left_for_its_successor(cluster: FakeCluster, client: Client) -> None:
+def test_client_switches_from_stopped_primary_to_new_one(cluster: FakeCluster, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.stopped.add(0)
     cluster.promote(1)
     assert client.put(b"k", b"w") == 2
-    cluster.stopped.clear()  # it now reads what was sent to it, and answers not_primary
+    cluster.stopped.clear()  # the old primary now reads its queued requests and replies not_primary
     assert client.put(b"k", b"x") == 3
 
 
@@ -410,7 +406,7 @@ def test_a_dropped_session_makes_the_outcome_of_a_repeated_write_unknown(cluster
     assert client.put(b"k", b"x") == 3
 
 
-def test_an_interrupted_write_does_not_spoil_the_next(
+def test_interrupted_write_does_not_affect_next_write(
     cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client.put(b"k", b"v")
@@ -430,7 +426,7 @@ def test_an_interrupted_write_does_not_spoil_the_next(
 @pytest.mark.parametrize(
     ("code", "error"), [("bad_request", BadRequest), ("too_large", TooLarge), ("nonsense", ProtocolError)]
 )
-def test_a_servers_code_becomes_an_exception_with_its_text(
+def test_server_error_code_becomes_exception_with_its_text(
     cluster: FakeCluster, client: Client, code: str, error: type[FoodError]
 ) -> None:
     client.put(b"k", b"v")
@@ -446,10 +442,10 @@ def test_a_servers_code_becomes_an_exception_with_its_text(
 def test_no_node_is_probed_while_the_primary_answers(
     cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("LATE_AFTER_S", "LATE_AFTER_S_MIN"):  # a busy machine is no reason to probe here
+    for name in ("LATE_AFTER_S", "LATE_AFTER_S_MIN"):  # a slow machine must not trigger probes here
         monkeypatch.setattr(f"food.client.retry.{name}", 60)
     client.put(b"k", b"v")
-    sent = []  # counted at the client: those of the beginning may reach the nodes at any time
+    sent = []  # count at the client, because the initial probes may reach the nodes at any time
     probe_frame = PrimaryFinder.probe_frame
     monkeypatch.setattr(PrimaryFinder, "probe_frame", lambda finder: sent.append(1) or probe_frame(finder))
     for _ in range(200):
@@ -468,7 +464,7 @@ def test_a_waiting_client_probes_ten_times_a_second(cluster: FakeCluster) -> Non
 # --- Status ---
 
 
-def test_status_has_an_answer_of_each_node_that_gives_one(cluster: FakeCluster) -> None:
+def test_status_has_reply_of_each_responsive_node(cluster: FakeCluster) -> None:
     cluster.stopped.add(2)
     with Client([*cluster.endpoints, "127.0.0.1:1"]) as client:
         status = client.status()
@@ -477,8 +473,8 @@ def test_status_has_an_answer_of_each_node_that_gives_one(cluster: FakeCluster) 
 
 
 @pytest.mark.parametrize("named", [1, 2])
-def test_everybodys_status_has_each_node_once(cluster: FakeCluster, named: int) -> None:
-    """Two endpoints are named by another address than the members have."""
+def test_status_of_everybody_lists_each_node_once(cluster: FakeCluster, named: int) -> None:
+    """The configured endpoints use a different address than the member list does."""
     endpoints = [endpoint.replace("127.0.0.1", "localhost") for endpoint in cluster.endpoints[:named]]
     with Client(endpoints) as client:
         status = client.status(everybody=True)
@@ -496,7 +492,7 @@ def test_status_also_asks_the_primary_that_a_backup_names(cluster: FakeCluster) 
 
 @pytest.mark.parametrize("kind", ["client", "pool"])
 def test_a_host_without_an_address_is_named(kind: str) -> None:
-    unknown = f"{'x' * 64}.invalid"  # a label has at most 63 characters, so nobody is asked for this name
+    unknown = f"{'x' * 64}.invalid"  # a DNS label has at most 63 characters, so no query is sent
     text = f"this machine finds no address for the name {unknown}"
     failed = timing_out(lambda asking: asking.finder.failed)
     if kind == "client":
@@ -518,8 +514,8 @@ def test_a_host_without_an_address_is_named(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["client", "pool"])
-def test_a_slow_handshake_is_not_begun_anew(kind: str) -> None:
-    """After a failover all clients connect at once. If each gave up too soon and began again, none would get in."""
+def test_slow_handshake_is_not_restarted(kind: str) -> None:
+    """After a failover all clients connect at once. If each timed out early and reconnected, none would succeed."""
     with standing_in(1) as cluster:
         cluster.hints = False
         host, port = cluster.endpoints[0].split(":")
@@ -573,7 +569,7 @@ def test_default_endpoints(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         ("food", "run/kv kv.place", "kv food", True),
     ],
 )
-def test_a_client_without_a_name_takes_no_clone_in_place_of_a_stopped_one(
+def test_client_without_id_does_not_substitute_another_clone_for_stopped_one(
     running: str, traces: str, configured: str | None, taken: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("FOOD_ENDPOINTS", raising=False)
@@ -582,7 +578,7 @@ def test_a_client_without_a_name_takes_no_clone_in_place_of_a_stopped_one(
     own, run_dir = f"run/{running}/client.sock", f"{tmp_path}/run"
     for name in (own, *traces.split()):
         (tmp_path / name).mkdir(parents=True, exist_ok=True)
-    if configured:  # otherwise, as for a user who may not read it
+    if configured:  # otherwise simulate a user who may not read the CIB
         (tmp_path / "cib.xml").write_text("".join(f'<primitive class="ocf" id="{one}"/>' for one in configured.split()))
     assert default_endpoints(running, run_dir) == [f"{tmp_path}/{own}"]
     if taken:
@@ -595,7 +591,7 @@ def test_a_client_without_a_name_takes_no_clone_in_place_of_a_stopped_one(
 # --- Lists of keys ---
 
 
-def test_a_list_has_all_keys_however_many_pages_they_fill(
+def test_listing_returns_all_keys_across_pages(
     client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
@@ -613,7 +609,7 @@ def test_a_list_has_all_keys_however_many_pages_they_fill(
     assert list(client.items(limit=0)) == []
 
 
-def test_a_list_shows_one_moment_through_writes_and_a_failover(
+def test_listing_is_consistent_across_writes_and_failover(
     client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
@@ -627,7 +623,7 @@ def test_a_list_shows_one_moment_through_writes_and_a_failover(
     assert [item.key for item in items] == [b"2", b"3", b"4"]
 
 
-def test_only_items_go_on_at_another_moment_if_theirs_is_forgotten(
+def test_only_items_continues_at_newer_revision_after_compaction(
     client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
@@ -641,7 +637,7 @@ def test_only_items_go_on_at_another_moment_if_theirs_is_forgotten(
     read = client._list
 
     def forget(*args: Any) -> Any:
-        """So much is written between any two requests that the servers remember nothing before."""
+        """Read a page, then write and discard the history, so that the page's revision is compacted."""
         answer = read(*args)
         for name in (b"1", b"2", b"4"):
             client.put(name, b"y")
@@ -653,16 +649,16 @@ def test_only_items_go_on_at_another_moment_if_theirs_is_forgotten(
     keys, revision = client.snapshot()
     assert [item.key for item in keys] == [b"1", b"2", b"4"]
     assert [item.revision for item in keys] == [revision - 2, revision - 1, revision]
-    cluster.faults.extend(["ok"] * 9 + ["refused"])  # its first piece, as after a failover
+    cluster.faults.extend(["ok"] * 9 + ["refused"])  # refuse the export's first chunk, as after a failover
     one, two, three = client.range("")
     assert one.revision + 2 == two.revision + 1 == three.revision and not cluster.faults
     assert len(client.range("", 3)) == 3 and [item.key for item in client.range("", 1)] == [b"1"]
     cluster.faults.extend((["ok"] * 5 + ["bad_request"]) * 4)
-    with pytest.raises(Compacted):  # an older node has no exports of a range
+    with pytest.raises(Compacted):  # a legacy node cannot export a range
         client.snapshot()
 
 
-def test_a_get_with_a_prefix_names_the_first_key_that_it_left_out(client, cluster, monkeypatch):
+def test_prefix_get_returns_first_omitted_key(client, cluster, monkeypatch):
     cluster.state.log_version = 9
     monkeypatch.setattr("food.client.transaction.GET_KEYS_MAX", 3)
     for number in range(1, 5):
@@ -688,13 +684,13 @@ def test_wrong_bounds_of_a_list_are_named_at_once(client: Client, cluster: FakeC
     ]
     for arguments, text in wrong:
         with pytest.raises(BadRequest, match=re.escape(text)):
-            client.items(**arguments)  # type: ignore[arg-type]  # that is the point
+            client.items(**arguments)  # type: ignore[arg-type]  # deliberately invalid
     with pytest.raises(TooLarge, match="has 1025 bytes: 0 to 1024 are possible"):
         client.items(start=b"k" * 1025)
     assert cluster.requests == []
 
 
-def test_a_node_that_does_not_know_the_query_is_called_older(client: Client, cluster: FakeCluster) -> None:
+def test_unknown_query_is_reported_as_legacy_node(client: Client, cluster: FakeCluster) -> None:
     client.put(b"k", b"v")
     for ask in (lambda: list(client.items()), client.count):
         cluster.faults.append("bad_request")
@@ -702,9 +698,7 @@ def test_a_node_that_does_not_know_the_query_is_called_older(client: Client, clu
             ask()
 
 
-def test_a_snapshot_is_taken_even_if_an_older_node_knows_no_watches(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_snapshot_works_with_legacy_node_without_watches(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse() -> None:
         raise BadRequest("unknown kind e")
 
@@ -716,8 +710,8 @@ def test_a_snapshot_is_taken_even_if_an_older_node_knows_no_watches(
     assert (found, found.cluster) == (([Item(b"k", b"v", 1)], 1), "c")
 
 
-def test_a_list_from_an_older_node_is_whole_or_refused(client: Client, cluster: FakeCluster) -> None:
-    """It is asked in the older way, and does not say whether it has cut its answer."""
+def test_listing_from_legacy_node_is_complete_or_refused(client: Client, cluster: FakeCluster) -> None:
+    """The client falls back to the legacy query, whose reply does not indicate truncation."""
     for number in range(3):
         client.put(b"%d" % number, b"x" * 500_000)
     cluster.faults.append("bad_request")

@@ -1,4 +1,4 @@
-"""A watch is told "compacted" only if every member that answers says so."""
+"""Tests that a watch fails as "compacted" only if every member that replies reports it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Watch:
         assert self.requester.submit(Request("e", "", ("cluster", b"a", b"b", 7)), 0.0, timeout_s) is None
 
     def ask(self, now):
-        """Sends what is due. Returns the endpoint."""
+        """Send the request if it is due, and return the target endpoint or None."""
         if target := self.requester.due(now):
             self.attempts[target] = unpack(self.requester.frame(), 1000)[0]
             self.requester.on_sent(target, now)
@@ -31,7 +31,7 @@ class Watch:
         return self.hear(endpoint, now, "compacted", {"text": "gone", "revision": revision, **more})
 
 
-def test_watches_that_share_their_connections_each_ask_the_other_node():
+def test_watches_sharing_connections_each_query_other_node():
     finder = PrimaryFinder([A, B])
     watches = [Watch(finder), Watch(finder)]
     for watch in watches:
@@ -50,7 +50,7 @@ def test_a_node_that_has_no_connection_or_no_primary_yet_is_asked_again():
     assert watch.requester.expire(1.3) is None and watch.hear(B, 1.3, 0, "nothing") == "nothing"
 
 
-def test_silent_nodes_are_asked_together_and_not_waited_for():
+def test_silent_nodes_are_queried_concurrently_with_bounded_wait():
     watch = Watch(PrimaryFinder([A, B, C]))
     assert watch.ask(0.0) == A and watch.gone(A, 0.0) is None
     assert [watch.ask(0.1) for _ in range(3)] == [B, C, None]
@@ -58,7 +58,7 @@ def test_silent_nodes_are_asked_together_and_not_waited_for():
     assert isinstance(watch.requester.expire(OTHER_MEMBERS_TIMEOUT_S).error, Compacted)
 
 
-def test_a_client_with_little_time_is_told_too_while_a_node_is_down():
+def test_short_timeout_still_reports_compacted_while_node_is_down():
     watch = Watch(PrimaryFinder([A, B]), timeout_s=1.5)
     assert watch.ask(0.0) == A and watch.gone(A, 0.0) is None and watch.ask(0.1) == B
     assert isinstance(watch.requester.expire(1.5).error, Compacted)
@@ -72,7 +72,7 @@ def test_a_busy_node_may_have_the_changes():
     assert isinstance(watch.requester.expire(3.0).error, Unavailable)
 
 
-def test_the_verdict_names_the_longest_history():
+def test_compacted_error_reports_longest_history():
     watch = Watch(PrimaryFinder([A, B, C]))
     for endpoint, revision in ((A, 20), (B, 9), (C, 0)):
         assert watch.ask(revision / 1000 + len(watch.attempts) / 10) == endpoint
@@ -80,7 +80,7 @@ def test_the_verdict_names_the_longest_history():
     assert isinstance(error, Compacted) and error.revision == 9
 
 
-def test_what_holds_for_all_nodes_is_told_at_once():
+def test_cluster_wide_compaction_is_reported_immediately():
     watch = Watch(PrimaryFinder([A, B]))
     assert watch.ask(0.0) == A and watch.gone(A, 0.0, everywhere=1).everywhere
 

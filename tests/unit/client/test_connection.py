@@ -1,4 +1,4 @@
-"""A failed connection is explained, with what to do about it."""
+"""Tests that connection failures are reported with a cause and a remedy."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ def test_a_failed_handshake_is_explained(event: int, value: int, has_key: bool, 
 
 
 def use_up_files(free: int) -> None:
-    """Ends with 0 if a client says that it has too few file descriptors. This process is then of no further use."""
+    """Leave only `free` file descriptors available, and assert that a client reports the shortage.
+
+    The lowered limit is permanent, so run this in a separate process.
+    """
     descriptors = [os.open(os.devnull, os.O_RDONLY) for _ in range(100)]
     soft = descriptors[-1] + 1
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, soft))
@@ -47,7 +50,7 @@ def use_up_files(free: int) -> None:
 
 
 @pytest.mark.parametrize("free", [0, 2, 5, 12])
-def test_a_process_without_file_descriptors_is_told_so_and_not_aborted(free: int) -> None:
+def test_file_descriptor_exhaustion_raises_instead_of_aborting(free: int) -> None:
     running = multiprocessing.get_context("spawn").Process(target=use_up_files, args=(free,))
     running.start()
     running.join(300)

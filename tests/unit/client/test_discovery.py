@@ -1,4 +1,4 @@
-"""The PrimaryFinder follows the primary by what nodes say, at times that the tests choose."""
+"""Tests for PrimaryFinder and endpoint parsing, with scripted node replies and explicit timestamps."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def info(role: str, number: int, **more: object) -> dict[str, object]:
     return {"node": "x", "role": role, "epoch": [number, "s"], **more}
 
 
-def test_a_lower_epoch_counts_only_after_the_higher_has_been_silent() -> None:
+def test_lower_epoch_is_accepted_only_after_higher_one_is_silent() -> None:
     finder = PrimaryFinder(["a:1", "b:1"])
     finder.on_info("a:1", info("primary", 5), 10.0)
     finder.on_info("b:1", info("primary", 1), 20.0)
@@ -25,7 +25,7 @@ def test_a_lower_epoch_counts_only_after_the_higher_has_been_silent() -> None:
     assert finder.target == "b:1", "a cluster founded anew starts again at 1"
 
 
-def test_one_node_known_by_two_endpoints_does_not_make_it_waver() -> None:
+def test_target_is_stable_if_one_node_has_two_endpoints() -> None:
     finder = PrimaryFinder(["a:1", "/a"])
     finder.on_info("/a", info("primary", 5), 1.0)
     version = finder.version
@@ -35,14 +35,14 @@ def test_one_node_known_by_two_endpoints_does_not_make_it_waver() -> None:
     assert (finder.target, finder.version) == ("/a", version)
 
 
-def test_a_hint_names_the_node_by_the_endpoint_that_works_from_here() -> None:
+def test_hint_resolves_to_endpoint_known_to_work() -> None:
     finder = PrimaryFinder(["a:1", "b:1"])
     finder.on_info("b:1", info("backup", 1, node="n2"), 1.0)
     finder.on_info("a:1", info("backup", 1, primary={"node": "n2", "endpoint": "10.0.0.2:1"}), 9.0)
     assert (finder.target, finder.learned) == ("b:1", {})
 
 
-def test_two_nodes_that_name_each_other_are_not_asked_without_end() -> None:
+def test_circular_redirects_are_rate_limited() -> None:
     finder = PrimaryFinder(["a:1", "b:1"])
     turns = 0
     for step in range(1000):
@@ -54,8 +54,8 @@ def test_two_nodes_that_name_each_other_are_not_asked_without_end() -> None:
     assert turns < 60
 
 
-def test_who_knows_one_endpoint_learns_those_of_the_other_members() -> None:
-    """The primary's own node may end. It has never named another one. They are asked only then."""
+def test_client_with_one_endpoint_learns_other_members() -> None:
+    """The primary's node may fail without ever giving a hint. The other members are probed only once it is silent."""
     members = [{"node": f"n{n}", "store": f"s{n}", "endpoint": f"n{n}:1"} for n in (1, 2, 3)] + [{"node": "n4"}]
     local = "/run/food/food/client.sock"
     finder = PrimaryFinder([local])
@@ -70,8 +70,8 @@ def test_who_knows_one_endpoint_learns_those_of_the_other_members() -> None:
     assert finder.probes(5.6) == [local, "n2:1", "n3:1"]
 
 
-def test_one_late_answer_does_not_make_a_client_ask_everybody() -> None:
-    """The node that was named is a backup, so it never says that it is primary. It names the primary, which answers."""
+def test_one_late_reply_does_not_trigger_probing_all_members() -> None:
+    """The configured node is a backup whose hint points to a responsive primary."""
     members = [{"node": f"n{n}", "store": f"s{n}", "endpoint": f"n{n}:1"} for n in (1, 2, 3)]
     finder = PrimaryFinder(["n1:1"])
     assert finder.probes(1.0) == ["n1:1"]
@@ -84,7 +84,7 @@ def test_one_late_answer_does_not_make_a_client_ask_everybody() -> None:
     assert finder.probes(3600.0) == ["n1:1", "n2:1"]
 
 
-def test_a_client_that_asks_rarely_and_shortly_learns_the_other_members() -> None:
+def test_client_with_rare_short_requests_learns_other_members() -> None:
     members = [{"node": f"n{n}", "store": f"s{n}", "endpoint": f"n{n}:1"} for n in (1, 2)]
     finder = PrimaryFinder(["n1:1"])
     finder.on_info("n1:1", info("primary", 1, node="n1", members=members), 1.0)
@@ -115,7 +115,7 @@ def test_an_error_points_to_the_status_only_if_a_node_says_that_it_is_primary() 
     assert finder.describe(0.0).endswith("; foodctl status shows why the primary does not serve")
 
 
-def test_a_servers_texts_are_cut_and_escaped() -> None:
+def test_server_texts_are_truncated_and_escaped() -> None:
     finder = PrimaryFinder(["a:1", "b:1"])
     deep: list[object] = []
     for _ in range(2_000):

@@ -1,4 +1,4 @@
-"""Where a client and `food dev` meet."""
+"""Tests for the run directory in which a client finds `food dev`."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""A timeout claims a failover only if the nodes' current codes show one."""
+"""Tests that a timeout error mentions a failover only if the nodes' current condition codes indicate one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What applications import, and what the other processes must not load with it."""
+"""Tests for the client's public imports, and that other processes do not load the client."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ FORMERLY_CAUGHT = {
 
 
 @pytest.mark.parametrize("place", ["food", "food.client", "food.calls"])
-def test_every_place_exports_the_same_exceptions(place: str) -> None:
-    """food.calls is the former place, and old applications must still catch what a new client raises."""
+def test_every_import_path_exports_same_exceptions(place: str) -> None:
+    """food.calls is the legacy import path. Old applications must still catch what a new client raises."""
     module = importlib.import_module(place)
     found = {name for name in module.__all__ if getattr(errors, name, None)}
     assert found >= FORMERLY_CAUGHT
@@ -57,7 +57,7 @@ def test_applications_can_name_what_the_client_returns() -> None:
     assert all(getattr(food, name) is getattr(food.client, name) for name in food.__all__)
 
 
-def test_maybe_executed_is_executed_by_a_truer_name() -> None:
+def test_maybe_executed_is_alias_of_executed() -> None:
     kinds = [kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, errors.FoodError)]
     assert [kind.maybe_executed for kind in kinds] == [kind.executed for kind in kinds]
     assert errors.OutcomeUnknown("").maybe_executed and not errors.Unavailable("").maybe_executed

@@ -1,4 +1,4 @@
-"""The key file for clients on other machines is written and read."""
+"""Tests for writing and reading the key file used by clients on other machines."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_the_file_is_read_back(tmp_path: Path) -> None:
         (format_key_file(ClientKeys(SECRET[:32], SECRET[32:]), "x").encode(), 0o644, "open to everybody: chmod 0600"),
     ],
 )
-def test_a_file_that_is_no_clients_is_refused(tmp_path: Path, content: bytes | None, mode: int, words: str) -> None:
+def test_invalid_key_file_is_refused(tmp_path: Path, content: bytes | None, mode: int, words: str) -> None:
     path = tmp_path / "key"
     if content is not None:
         path.write_bytes(content)
@@ -51,8 +51,8 @@ def test_a_file_that_is_no_clients_is_refused(tmp_path: Path, content: bytes | N
     assert words in str(refused.value) and str(path) in str(refused.value)
 
 
-def test_a_file_of_an_older_food_is_read(tmp_path: Path) -> None:
-    """It has two lines, and neither the client's public key nor Z85."""
+def test_legacy_key_file_is_read(tmp_path: Path) -> None:
+    """The legacy format has two key lines, without the client's public key or Z85 forms."""
     keys = client_keys(derive(SECRET, "food", "/a"))
     path = tmp_path / "key"
     path.write_text(f"# a comment\nserver-public {keys.server.hex()}\nclient-secret {keys.secret.hex()}\n")
@@ -60,8 +60,8 @@ def test_a_file_of_an_older_food_is_read(tmp_path: Path) -> None:
     assert read_key_file(str(path)) == keys
 
 
-def test_an_older_food_reads_the_file() -> None:
-    """It reads 4096 characters, takes the lines of two words that do not begin with #, and looks for two names."""
+def test_legacy_client_reads_current_key_file() -> None:
+    """A legacy client reads 4096 characters and looks up two names in the two-word lines that are not comments."""
     keys = client_keys(derive(SECRET, "food", "/a"))
     text = format_key_file(keys, "of a resource with a long name: " + "x" * 64 + ", from " + "y" * 64)
     assert len(text) <= 4096
@@ -70,8 +70,8 @@ def test_an_older_food_reads_the_file() -> None:
     assert bytes.fromhex(found["client-secret"]) == keys.secret
 
 
-def test_the_file_has_all_that_other_zeromq_libraries_want() -> None:
-    """Three keys, each as hexadecimal and as Z85; the client's two belong together."""
+def test_key_file_has_all_forms_that_zeromq_libraries_need() -> None:
+    """The file has three keys, each in hexadecimal and Z85. The client's two keys form a pair."""
     keys = client_keys(derive(SECRET, "food", "/a"))
     lines = format_key_file(keys, "of the test").splitlines()
     found = dict(line.split(" ") for line in lines if not line.startswith("#"))
@@ -82,12 +82,12 @@ def test_the_file_has_all_that_other_zeromq_libraries_want() -> None:
 
 
 def test_a_client_reads_the_file_once_for_all_its_threads(tmp_path: Path) -> None:
-    """Later the process may have given up the right to read it."""
+    """The process may later drop the privilege to read the file."""
     path = tmp_path / "key"
     path.write_text(format_key_file(client_keys(derive(SECRET, "food", "/a")), "of the test"))
     path.chmod(0o600)
     with standing_in(1, [str(tmp_path / "a.sock")]) as cluster, Client(cluster.endpoints, key_file=str(path)) as client:
         path.unlink()
-        busy = client._channels._acquire()  # as if another thread had a request under way
+        busy = client._channels._acquire()  # simulate another thread's request in flight
         assert client.put("k", "v") == 1
         client._channels._release(busy)

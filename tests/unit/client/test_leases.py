@@ -1,4 +1,4 @@
-"""What a lease and its holders do when answers are late, lost, or other than expected."""
+"""Tests for leases, locks, elections and queues when replies are late, lost or unexpected."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def renewed_often(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("renewed_often")
 def test_a_lease_outlives_a_request_that_nobody_answers() -> None:
-    """A client may wait for 2 s, and a lease last for 60: a failover of 3 s must not end it."""
+    """With a client timeout of 2 s and a TTL of 60 s, a failover of 3 s must not end the lease."""
 
     class Food:
         timeout_s = 0.0
@@ -75,7 +75,10 @@ def test_a_lease_outlives_a_request_that_nobody_answers() -> None:
 
 @pytest.mark.usefixtures("renewed_often")
 def test_a_lease_that_was_seen_as_lost_stays_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who has seen `held` as false does not give a lock back. If it were held again, nobody else would ever get it."""
+    """A holder that saw `held` as false does not release its lock.
+
+    If the lease were held again, nobody else could ever acquire that lock.
+    """
     slept_s, seen = [0.0], list[bool]()
     monkeypatch.setattr(leases, "now_s", lambda: time.monotonic() + slept_s[0])
 
@@ -87,7 +90,7 @@ def test_a_lease_that_was_seen_as_lost_stays_lost(monkeypatch: pytest.MonkeyPatc
 
         def renew(self, number: Lease, timeout_s: float) -> float:
             if not seen:
-                slept_s[0] += HOUR_S  # the machine sleeps while the answer is under way
+                slept_s[0] += HOUR_S  # the machine is suspended while the reply is in flight
                 seen.append(lease.held)
             return HOUR_S
 
@@ -110,7 +113,7 @@ def test_a_lock_of_unknown_outcome_is_free_again(client: Client, cluster: FakeCl
         assert lease.held
 
 
-def test_a_lock_that_could_not_be_given_back_is_free_later(client: Client, cluster: FakeCluster) -> None:
+def test_lock_is_freed_later_if_release_failed(client: Client, cluster: FakeCluster) -> None:
     with client.lease(ttl_s=60) as lease:
         with (
             timing_out(lambda _: cluster.primary is None),
@@ -137,7 +140,7 @@ def test_a_cancelled_task_leaves_no_lock_behind(cluster: FakeCluster, monkeypatc
     asyncio.run(main())
 
 
-def test_what_another_thread_holds_under_the_same_lease_is_not_freed(client: Client) -> None:
+def test_lock_held_by_another_thread_under_same_lease_is_not_freed(client: Client) -> None:
     with client.lease(ttl_s=60) as lease, client.lock("backup", lease) as term:
         lease._free(b"backup", 0, lease.number, lease._ended)
         row = client.get("backup")
@@ -151,8 +154,8 @@ def test_a_lock_that_was_given_to_another_thread_is_no_longer_held(client: Clien
             assert second.held and not first.held
 
 
-def test_a_lease_that_the_servers_have_ended_is_not_taken_for_held(client: Client) -> None:
-    """Otherwise an election would ask again and again without a pause, until the next renewal."""
+def test_revoked_lease_is_not_considered_held(client: Client) -> None:
+    """Otherwise an election would retry in a busy loop until the next renewal."""
     lease = client.lease(ttl_s=60)
     lease.begin()
     client.revoke(lease)
@@ -161,13 +164,15 @@ def test_a_lease_that_the_servers_have_ended_is_not_taken_for_held(client: Clien
     assert not lease.held
 
 
-def test_nobody_enters_a_lock_whose_lease_ended_on_the_way(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lock_is_not_entered_if_lease_expired_during_acquisition(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     slept_s, txn, entered = [0.0], client.txn, list[Term]()
     monkeypatch.setattr(leases, "now_s", lambda: time.monotonic() + slept_s[0])
 
     def late(*args: Any, **more: Any) -> Txn:
         done = txn(*args, **more)
-        slept_s[0] += 100  # the machine sleeps before it reads the answer
+        slept_s[0] += 100  # the machine is suspended before it reads the reply
         return done
 
     monkeypatch.setattr(client, "txn", late)
@@ -185,7 +190,7 @@ def test_an_election_outlives_a_lease_that_ended_before_it_began(
     def late(ttl_s: float) -> int:
         number = grant(ttl_s)
         if not slept_s[0]:
-            slept_s[0] += 100  # the machine sleeps before it reads the answer
+            slept_s[0] += 100  # the machine is suspended before it reads the reply
             client.revoke(number)
         return number
 
@@ -199,8 +204,8 @@ def test_an_election_outlives_a_lease_that_ended_before_it_began(
     lease.end()
 
 
-def test_who_leaves_an_election_by_an_error_goes_on_leading(client: Client) -> None:
-    """Its key stays under the lease. So a new election would wait for itself, and everybody else as well."""
+def test_leader_that_leaves_election_by_exception_keeps_leading(client: Client) -> None:
+    """Its key stays attached to the lease, so a new campaign would otherwise wait for itself and block all others."""
     with client.lease(ttl_s=60) as lease:
         tokens = list[int]()
         for _ in range(2):
@@ -212,7 +217,7 @@ def test_who_leaves_an_election_by_an_error_goes_on_leading(client: Client) -> N
 
 
 def test_a_task_that_left_an_election_is_elected_again_at_once(cluster: FakeCluster) -> None:
-    """asyncio ends the loop that was left only later, when the next election waits already."""
+    """asyncio finalizes the abandoned generator only later, when the next campaign is already waiting."""
 
     async def main() -> list[int]:
         tokens = list[int]()
@@ -228,7 +233,7 @@ def test_a_task_that_left_an_election_is_elected_again_at_once(cluster: FakeClus
     assert first == second
 
 
-def test_a_lease_that_is_ended_while_it_begins_does_not_go_on(
+def test_lease_ended_during_grant_is_revoked(
     client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     granted, grant = threading.Event(), client.grant
@@ -249,7 +254,7 @@ def test_a_lease_that_is_ended_while_it_begins_does_not_go_on(
     assert not lease.held and not cluster.state.leases
 
 
-def test_who_waits_to_be_elected_stops_when_the_lease_ends(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_candidate_stops_when_lease_ends(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     def nothing(*_: object, **__: object) -> Changes:
         time.sleep(0.05)
         return Changes("c", 1, [])
@@ -272,7 +277,7 @@ def test_an_election_ends_with_its_lease(client: Client) -> None:
 
 
 @pytest.mark.usefixtures("renewed_often")
-def test_an_error_of_this_machine_does_not_end_a_lease_that_has_time_left() -> None:
+def test_local_error_does_not_end_unexpired_lease() -> None:
     errors = [Unavailable("too few file descriptors")] * 3
 
     class Food:
@@ -305,7 +310,7 @@ def test_a_job_is_done_even_if_the_first_answer_was_lost(client: Client, cluster
         cluster.faults.append("mute")
         with timing_out(lambda _: not cluster.faults), pytest.raises(OutcomeUnknown):
             job.done()
-        job.term.over()  # as when the lease is renewed, and the job's key is not among its keys any more
+        job.term.over()  # as when a renewal finds that the job's key is no longer attached to the lease
         job.done()
         with pytest.raises(LeaseLost):
             job.done()
@@ -326,7 +331,7 @@ def test_a_job_may_be_any_bytes(client: Client) -> None:
         assert next(iter(queue.jobs(lease))).value == b"\xff\x00"
 
 
-def test_a_worker_looks_for_jobs_again_if_the_history_was_lost(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_rescans_jobs_after_compaction(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     queue = client.queue("mail")
 
     def changes(*_: object, **__: object) -> None:

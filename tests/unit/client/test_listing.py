@@ -1,4 +1,4 @@
-"""What a server's answer must be to count as a page of keys, or as changes."""
+"""Tests for parsing and validating replies that contain a page of keys or a batch of changes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from food.client.listing import Changes, Event, Item, Page, parse_changes, parse
 ROW = [b"k", b"v", 1, 1, 1, 0]
 
 
-def test_a_page_and_the_key_behind_it() -> None:
+def test_page_is_parsed_with_next_key() -> None:
     assert parse_page([[ROW], b"l", 7], b"a") == Page([Item(b"k", b"v", 1)], b"l", 7)
     assert parse_page([[], None, 7], b"a") == Page([], None, 7)
 
@@ -22,17 +22,17 @@ def test_a_page_and_the_key_behind_it() -> None:
     [None, [ROW], [[ROW]], [[ROW], None], [[ROW], "l", 7], [[ROW], b"a", 7], [[[b"k", None, 1]], None, 7]],
     ids=str,
 )
-def test_anything_else_is_refused_also_a_list_that_would_never_end(answer: Any) -> None:
+def test_malformed_or_non_advancing_page_is_refused(answer: Any) -> None:
     with pytest.raises(ProtocolError):
         parse_page(answer, b"a")
 
 
-def test_the_answer_of_an_older_node_must_be_rows() -> None:
+def test_legacy_list_reply_must_contain_rows() -> None:
     with pytest.raises(ProtocolError):
         parse_legacy_list(None, None)
 
 
-def test_a_watch_goes_on_behind_whole_revisions_only() -> None:
+def test_watch_resumes_only_after_complete_revisions() -> None:
     rows = [[b"a", b"1", 5, 5, 1, 0], [b"b", b"1", 6, 2, 3, 9], [b"c", None, 6]]
     assert parse_changes(["cluster", 8, rows]) == Changes(
         "cluster",

@@ -1,4 +1,4 @@
-"""The retry rules without sockets, at times that the tests choose."""
+"""Tests for the retry rules, without sockets and with explicit timestamps."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ A, B = "a:1", "b:1"
 
 
 def asked(request: Request) -> Requester:
-    """A requester that has sent the request once, at 0.0, to the primary at A."""
+    """Return a requester that has sent the request once, at time 0.0. The primary is at A."""
     requester = Requester(PrimaryFinder([A, B]))
     assert requester.submit(request, 0.0, 5.0) is None
     requester.finder.on_info(A, {"node": "n1", "role": "primary", "epoch": [1, "s"]}, 0.0)
@@ -69,7 +69,7 @@ def test_a_refusal_ends_the_request(status: str, value: dict[str, Any], error: t
         assert outcome.error.entries == (7 if value["behind"] == 7 else 0)
 
 
-def test_an_unknown_change_goes_to_the_next_primary_and_stays_unknown_without_one() -> None:
+def test_change_of_unknown_outcome_is_retried_and_stays_unknown_on_timeout() -> None:
     requester = asked(ADD)
     assert requester.receive(A, pack([1, "unknown", {"text": "moved"}]), 0.1) is None
     assert requester.due(0.2) == A
@@ -129,7 +129,7 @@ def test_a_request_for_one_node_is_repeated_there_only() -> None:
     assert str(outcome.error).startswith(f"member found: no answer from {B}")
 
 
-def test_one_node_that_refuses_is_not_asked_without_a_pause() -> None:
+def test_refusing_node_is_retried_with_backoff() -> None:
     requester = Requester(PrimaryFinder([A, B]))
     assert requester.submit(Request("s", "count", (b"a", b"b"), B), 0.0, 5.0) is None
     assert requester.due(0.0) == B
@@ -151,12 +151,12 @@ def test_one_node_that_refuses_is_not_asked_without_a_pause() -> None:
         (Request("w", "cas", (b"k", 2**70, b"v")), BadRequest, "cas k: cannot be packed: Integer value out of range"),
     ],
 )
-def test_what_no_server_would_take_is_never_sent(request_: Request, error: type[FoodError], text: str) -> None:
+def test_invalid_request_is_never_sent(request_: Request, error: type[FoodError], text: str) -> None:
     outcome = Requester(PrimaryFinder([A])).submit(request_, 0.0, 5.0)
     assert outcome and type(outcome.error) is error and text in str(outcome.error)
 
 
-def test_a_watch_goes_round_the_nodes_and_comes_back_to_the_one_that_answered() -> None:
+def test_watch_rotates_through_nodes_and_sticks_to_one_that_replied() -> None:
     requester = Requester(PrimaryFinder([A, B, "c:1"]))
     watch = Request("e", "", ("cluster", b"a", b"b", 7))
     asked = []
@@ -184,7 +184,7 @@ def test_a_watch_goes_round_the_nodes_and_comes_back_to_the_one_that_answered() 
 
 
 def test_a_hundred_writes_of_unknown_outcome_cannot_come_after_the_next_write() -> None:
-    """Their frames are stuck on the way to a node, and arrive in the end. By then their sessions are closed."""
+    """The frames are delayed in the network and arrive after their sessions have been closed."""
     finder, abandoned, state = PrimaryFinder([A]), list[int](), State()
     finder.on_info(A, {"node": "n1", "role": "primary", "epoch": [1, "s"]}, 0.0)
     *stuck, last = [Requester(finder, abandoned) for _ in range(101)]
@@ -215,14 +215,17 @@ def test_a_hundred_writes_of_unknown_outcome_cannot_come_after_the_next_write() 
 
 
 class Timed:
-    """A client whose frames need no socket. Its clock goes on only while it waits, as long as a channel would sleep."""
+    """A client without sockets whose virtual clock advances by the time that a real channel would wait."""
 
     def __init__(self, cluster: FakeCluster):
         self.cluster, self.now = cluster, 0.0
         self._requester = Requester(PrimaryFinder(cluster.endpoints))
 
     def put(self, after_s: float = 0.0, happens: Callable[[], None] | None = None) -> float:
-        """Writes, and returns how long that took. It must be executed once, whatever happens meanwhile."""
+        """Write a key, assert that the write is executed once, and return the elapsed virtual time.
+
+        `happens` is called once, after `after_s` seconds.
+        """
         requester, began, revision = self._requester, self.now, self.cluster.state.revision
         outcome = requester.submit(Request("w", "put", (b"k", b"v")), began, 5.0)
         while not outcome:
@@ -252,7 +255,7 @@ class Timed:
 
 @pytest.fixture
 def timed() -> Iterator[Timed]:
-    """It has written before, and so knows the primary."""
+    """Yield a client that has already written once and therefore knows the primary."""
     with FakeCluster() as cluster:
         client = Timed(cluster)
         client.put()
@@ -277,12 +280,12 @@ def test_the_role_moves_while_a_write_waits(timed: Timed) -> None:
     assert 0.3 <= timed.put(0.3, lambda: timed.cluster.promote(1)) < 0.45
 
 
-def test_a_stopped_primary_is_left_as_soon_as_it_has_a_successor(timed: Timed) -> None:
+def test_client_leaves_stopped_primary_soon_after_failover(timed: Timed) -> None:
     timed.cluster.stopped.add(0)
     assert 0.3 <= timed.put(0.3, lambda: timed.cluster.promote(1)) < 0.45
 
 
-def test_an_old_primary_that_still_claims_the_role_is_left_soon(timed: Timed) -> None:
+def test_client_soon_leaves_old_primary_that_still_announces_itself(timed: Timed) -> None:
     timed.cluster.claims[0] = timed.cluster.epoch
     timed.cluster.promote(1)
     assert timed.put() < 0.3
@@ -295,7 +298,7 @@ def test_a_lost_request_or_reply_makes_the_client_send_again(timed: Timed, fault
     assert 0.5 <= timed.put() < 0.6
 
 
-def test_each_attempt_of_a_large_write_asks_for_room_and_asking_is_no_attempt():
+def test_large_write_requests_capacity_before_each_attempt():
     requester = Requester(PrimaryFinder([A]))
     requester.session.opened(7)
     requester.finder.on_info(A, {"node": "n1", "role": "primary", "epoch": [1, "s"]}, 0.0)
@@ -311,7 +314,7 @@ def test_each_attempt_of_a_large_write_asks_for_room_and_asking_is_no_attempt():
     assert sent == ["i", "i", "w", "i"] and type(requester.expire(50.0).error) is Unavailable
 
 
-def test_room_that_is_given_only_after_the_next_question_is_used():
+def test_late_capacity_grant_is_used():
     requester = Requester(PrimaryFinder([A]))
     requester.session.opened(7)
     requester.submit(Request("w", "put", (b"k", bytes(100_000))), 0.0, 50.0)

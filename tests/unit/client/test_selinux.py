@@ -1,4 +1,4 @@
-"""A client names SELinux when it denies client.sock. The process's context and the kernel's EACCES are stand-ins."""
+"""Tests that a client reports an SELinux denial of client.sock. The process context and EACCES are faked."""
 
 import errno
 import os
@@ -51,7 +51,7 @@ def test_other_causes_are_not_blamed_on_selinux(path, tmp_path, monkeypatch, cau
         local_socket(None, str(path.parents[1]))
 
 
-def test_a_member_of_the_group_passes_the_modes(path, monkeypatch):
+def test_group_member_passes_file_mode_check(path, monkeypatch):
     path.touch()
     path.chmod(0o660)
     monkeypatch.chdir(path.parent)  # the directories above are pytest's, and closed to other users

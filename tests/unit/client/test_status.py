@@ -1,4 +1,4 @@
-"""A node's answer becomes a NodeStatus, whatever is in it."""
+"""Tests for parsing any status reply into a NodeStatus."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_a_field_of_another_type_counts_as_missing(answer: Any) -> None:
     assert parse(answer).members == ()
 
 
-def test_without_a_primary_the_most_advanced_node_knows_best() -> None:
+def test_best_informed_node_is_most_advanced_one_without_primary() -> None:
     behind, ahead = {"node": "n1", "epoch": [3, "s"], "last": 5}, {"node": "n2", "epoch": [3, "s"], "last": 7}
     status = Status(None, {"a:1": behind, "b:1": ahead, "c:1": None, "d:1": {"node": "n4"}})
     assert status.primary is None

@@ -1,4 +1,4 @@
-"""The client for threads is made from the one for asyncio, so that both do the same."""
+"""Tests that the blocking client matches what deploy/sync-client generates from the asyncio client."""
 
 from __future__ import annotations
 
@@ -14,5 +14,5 @@ SCRIPT: dict[str, Any] = runpy.run_path(str(ROOT / "deploy/sync-client"))
 
 
 @pytest.mark.parametrize("module", SCRIPT["MODULES"])
-def test_it_is_up_to_date(module: str) -> None:
+def test_generated_module_is_up_to_date(module: str) -> None:
     assert (ROOT / f"food/client/{module}.py").read_text() == SCRIPT["written"](module), "run deploy/sync-client"

@@ -1,4 +1,4 @@
-"""A client for asyncio that nobody closes warns, and gives back its threads and descriptors."""
+"""Tests that an unclosed asyncio client emits a warning and releases its threads and file descriptors."""
 
 import asyncio
 import gc
@@ -21,7 +21,10 @@ def cluster():
 
 
 def held():
-    """Threads, and the descriptors that only a client's side has: the stand-in ends its connections a bit later."""
+    """Return the process's number of threads and of anonymous-inode descriptors.
+
+    Sockets are not counted, because the fake cluster closes its side of a connection slightly later.
+    """
     kinds = []
     for name in os.listdir("/proc/self/fd"):
         if os.path.lexists(path := f"/proc/self/fd/{name}"):
@@ -31,7 +34,7 @@ def held():
 
 @pytest.fixture
 def warned(cluster):
-    """The texts of all warnings so far. At the end, this process must hold no more than before."""
+    """Yield a list that collects warning texts, then check that no thread or descriptor has leaked."""
     gc.collect()
     before = held()
     with warnings.catch_warnings():
@@ -53,7 +56,7 @@ async def used(cluster):
 
 
 @pytest.mark.parametrize("how", ["dropped", "in a cycle", "by another thread"])
-def test_while_the_loop_runs(cluster, warned, how):
+def test_unclosed_client_warns_while_loop_runs(cluster, warned, how):
     async def main():
         before = held()
         clients = [await used(cluster)]
@@ -69,25 +72,25 @@ def test_while_the_loop_runs(cluster, warned, how):
         if how == "in a cycle":
             gc.collect()
         await until(lambda: held() <= before)
-        async with aio.Client(cluster.endpoints) as following:  # which gets the same descriptors
+        async with aio.Client(cluster.endpoints) as following:  # reuses the same descriptors
             assert (await following.get("k")).text == "v"
 
     asyncio.run(main())
     assert_one_warning(warned)
 
 
-def test_after_the_loop_has_ended(cluster, warned):
+def test_unclosed_client_warns_after_loop_has_ended(cluster, warned):
     asyncio.run(used(cluster))
     gc.collect()
     assert_one_warning(warned)
 
 
-def test_one_that_was_never_used(cluster, warned):
+def test_unused_unclosed_client_warns(cluster, warned):
     aio.Client(cluster.endpoints)
     assert_one_warning(warned)
 
 
-def test_one_that_was_closed_says_nothing(cluster, warned):
+def test_closed_client_does_not_warn(cluster, warned):
     async def main():
         await (await used(cluster)).close()
 

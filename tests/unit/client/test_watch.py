@@ -1,4 +1,4 @@
-"""Who waits for a change outlives a process that stands still, as in a suspended virtual machine."""
+"""Tests that waiting for a change survives a pause of the process, as in a suspended virtual machine."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ def client() -> Iterator[Client]:
 
 
 def fail_after(took_s: float, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The client's first watch fails after so long. Meanwhile the lock becomes free, and there is a job."""
+    """Make the client's first watch request fail after `took_s` of virtual time.
+
+    Meanwhile the lock is released and a job is added.
+    """
     run, now = client._channels.run, 0.0
 
     def watch(request: Request, timeout_s: float) -> Any:
@@ -52,7 +55,7 @@ def fail_after(took_s: float, client: Client, monkeypatch: pytest.MonkeyPatch) -
     ],
     ids=["watch", "lock", "job"],
 )
-def test_it_asks_again_if_the_process_stood_still(
+def test_wait_is_retried_after_process_pause(
     client: Client, monkeypatch: pytest.MonkeyPatch, wait: Callable[[Client, Lease], bool]
 ) -> None:
     fail_after(6 * HANG_TIMEOUT_S, client, monkeypatch)
@@ -60,7 +63,7 @@ def test_it_asks_again_if_the_process_stood_still(
         assert wait(client, lease)
 
 
-def test_it_fails_if_nobody_answers(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_fails_if_no_node_replies(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     fail_after(HANG_TIMEOUT_S + 1, client, monkeypatch)
     with pytest.raises(Unavailable):
         next(client.watch("lock"))

@@ -1,4 +1,4 @@
-"""The catalog of conditions: every entry is used and renders, and the texts that others match stay as released."""
+"""Tests for the condition catalog: every entry is used, and texts that other programs match stay as released."""
 
 import re
 import string

@@ -1,4 +1,4 @@
-"""Refusals: programs decide by codes, and released programs still get the texts that they match."""
+"""Tests for refusals: programs decide by codes, and released programs still get the texts that they match."""
 
 import asyncio
 import re
@@ -31,7 +31,7 @@ from food.shared.codec import pack, unpack
 pytestmark = pytest.mark.quick
 
 PUT = ["put", b"k", b"", 0]
-# By name: the reason that it must have, and how to provoke it.
+# Maps a case name to the expected reason and a function that provokes the refusal.
 REFUSALS = {
     "long key": ("key_size", lambda node: node("put", b"k" * 1025, b"")),
     "long value": ("value_size", lambda node: node("put", b"k", bytes(VALUE_BYTES_MAX + 1))),

@@ -1,4 +1,4 @@
-"""The reader of etcd's snapshots: files that etcd has made, and damaged and hostile ones."""
+"""Tests for the etcd snapshot reader, with files written by etcd and with damaged or malicious ones."""
 
 import hashlib
 import os
@@ -35,7 +35,7 @@ def hashed(data):
 
 
 def bolt(**buckets):
-    """A file without a hash. The tree of the first bucket by name begins at page 3."""
+    """Build a bbolt file without a trailing hash. The alphabetically first bucket's tree starts at page 3."""
     items = {name.encode(): [(key, len(value), value) for key, value in pairs] for name, pairs in buckets.items()}
     return bytearray(b"".join(make_pages(items, None, count_pages(items))))
 
@@ -49,7 +49,7 @@ def put(revision, key, value=b"v", lease=0):
 
 
 def with_pages(*pages, page_bytes=PAGE):
-    """The bucket `key` begins at page 3, with these: a kind, a number of elements, and what follows the head."""
+    """Build a bbolt file whose `key` bucket starts at page 3. Each page is (kind, element count, body)."""
     body = LEAF_ELEMENT.pack(1, 32, 3, 16) + LEAF_ELEMENT.pack(1, 35, 4, 32) + b"key" + BUCKET.pack(3, 0)
     root = LEAF, 2, body + b"meta" + BUCKET.pack(0, 0) + PAGE_HEADER.pack(0, LEAF, 0, 0)
     meta = META, 0, Meta(0xED0CDAED, 2, page_bytes, 0, 2, 0, 0, 3 + len(pages), 1).pack()
@@ -68,7 +68,7 @@ def leaf(key, value):
 
 
 @pytest.mark.parametrize("name", SAMPLES)
-def test_a_sample_has_what_etcd_said(name, tmp_path):
+def test_sample_matches_what_etcd_reported(name, tmp_path):
     path, said = sample(name, tmp_path)
     with open(path, "rb") as file:
         found = read(file, name, need_hash=name != "copied-3.5")
@@ -87,12 +87,12 @@ def test_a_sample_has_what_etcd_said(name, tmp_path):
     assert roles == said.get("roles", {})
 
 
-def test_a_file_is_read_from_where_it_stands(reading):
+def test_file_is_read_from_current_position(reading):
     reading.file.seek(7)
     assert reading(b"before " + sample_bytes("compacted-3.4")).revision == 20
 
 
-def test_a_machine_with_larger_pages(reading):
+def test_larger_page_size_is_supported(reading):
     assert reading(hashed(with_pages(leaf(*put(2, b"k")), page_bytes=65536))).keys == 1
 
 
@@ -102,12 +102,12 @@ def test_a_key_whose_lease_is_missing_has_none(reading):
     assert [row[5] for row in found.rows()] == [-5, 0]
 
 
-def test_a_copy_without_a_hash_must_be_asked_for(reading):
+def test_copy_without_hash_is_refused_by_default(reading):
     with pytest.raises(NoHash, match=r"etcd\.db has no SHA-256 at its end"):
         reading(sample_bytes("copied-3.5"))
 
 
-def test_the_older_first_page_counts_if_the_newer_is_damaged(reading):
+def test_other_meta_page_is_used_if_one_is_damaged(reading):
     data = with_pages(leaf(*put(2, b"k")))
     data[40] ^= 1
     assert reading(data, need_hash=False).keys == 1
@@ -116,7 +116,7 @@ def test_the_older_first_page_counts_if_the_newer_is_damaged(reading):
         reading(data, need_hash=False)
 
 
-def test_a_cut_or_a_changed_bit_anywhere_is_refused(reading):
+def test_truncation_or_bit_flip_is_refused(reading):
     data = sample_bytes("history-auth-3.5")
     for size in [*range(0, len(data), 1024), *range(32, len(data), PAGE)[:-1], len(data) - 1]:
         with pytest.raises(InvalidSnapshot):

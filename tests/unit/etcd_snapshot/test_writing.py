@@ -1,4 +1,4 @@
-"""The writer of etcd's snapshots. tests/processes/test_etcd_snapshots.py gives its files to a real etcd."""
+"""Tests for the etcd snapshot writer. tests/processes/test_etcd_snapshots.py loads its files into a real etcd."""
 
 import errno
 import os
@@ -26,14 +26,14 @@ def rows_of(count, value_bytes):
     return ((b"%06d" % n, bytes(value_bytes), 2 + n * 7919 % count, 2, 3, 0) for n in range(count))
 
 
-def test_a_record_is_byte_for_byte_etcds(tmp_path):
+def test_record_is_byte_identical_to_etcds(tmp_path):
     for name in ("compacted-3.4", "copied-3.5"):
         for row in expected_rows(sample(name, tmp_path)[1]):
             assert pack_row(*row) in sample_bytes(name)
 
 
 @pytest.mark.parametrize("count", [0, 1, 700])
-def test_what_is_written_is_read(count, tmp_path, monkeypatch):
+def test_written_snapshot_is_read_back(count, tmp_path, monkeypatch):
     monkeypatch.setattr(spool, "RUN_RECORDS", 100)
     monkeypatch.setattr(spool, "READ_RECORDS", 7)
     rng = random.Random(count)
@@ -57,7 +57,7 @@ def test_a_lease_is_rounded_up_to_seconds():
 
 
 def first_key(file, number, depths, depth=0):
-    """Of a page's tree, which must be what bbolt expects."""
+    """Return the first key under a page, assert bbolt's branch invariants, and add the leaf depths to `depths`."""
     page = file[number * PAGE :][:PAGE]
     _, kind, count, _ = PAGE_HEADER.unpack_from(page)
     if kind != BRANCH:
@@ -73,7 +73,7 @@ def first_key(file, number, depths, depth=0):
     return keys[0]
 
 
-def test_a_tree_is_level_and_no_branch_has_a_single_child(monkeypatch):
+def test_tree_is_balanced_and_no_branch_has_single_child(monkeypatch):
     monkeypatch.setattr(bolt_writer, "CHILDREN", 3)
     for leaves in range(1, 50):
         buckets = {b"key": [(b"%04d" % n, 3_000, bytes(3_000)) for n in range(leaves)]}
@@ -98,7 +98,7 @@ def test_the_memory_does_not_grow_with_the_store():
         tracemalloc.stop()
 
 
-def test_the_temporary_file_has_no_name_and_a_wrong_place_is_named(tmp_path, monkeypatch):
+def test_temporary_file_is_anonymous_and_bad_directory_is_reported(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     with closing(Writer(9_999, {})) as writer:
         writer.add(rows_of(100, 30_000))
@@ -108,7 +108,7 @@ def test_the_temporary_file_has_no_name_and_a_wrong_place_is_named(tmp_path, mon
         Writer(1, {})
 
 
-def test_room_is_left_for_foods_own_data(monkeypatch):
+def test_disk_reserve_is_kept_free(monkeypatch):
     monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_frsize=2**20, f_blocks=10_000, f_bavail=512))
     with closing(writer_from_export(9_999, 10, [], [rows_of(10, 100)])) as small:
         assert small.size()

@@ -1,4 +1,4 @@
-"""foodctl collect: what a bug report needs gets in, and no secret."""
+"""Tests that foodctl collect includes what a bug report needs, but no secrets."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ CIB = """<cib><primitive id="kv" provider="food" type="food"><instance_attribute
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The files of a node whose clone is named kv."""
+    """Create the log and configuration files of a node whose clone is named kv, and return their directory."""
     for name, text in {
         "PACEMAKER_LOG": PACEMAKER_LOG,
         "COROSYNC_CONF": COROSYNC_CONF,
@@ -45,8 +45,8 @@ def test_files_are_taken_without_their_secrets(node: Path) -> None:
     assert found[str(node / "kv.toml")] == 'port=10002\nkey_file="/etc/kv-key"\n'
 
 
-def test_of_a_long_log_the_last_whole_lines_are_taken(node: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first one might have lost the words that show that it has a secret."""
+def test_long_log_is_truncated_to_last_complete_lines(node: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A partial first line might have lost the words that mark it as containing a secret."""
     monkeypatch.setattr(collect, "FILE_BYTES_MAX", 25)
     (node / "PACEMAKER_LOG").write_text("password of the device: SECRET\nthe last line\n")
     assert collect.last_lines(str(node / "PACEMAKER_LOG")) == "the last line\n"

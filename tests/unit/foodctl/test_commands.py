@@ -1,4 +1,4 @@
-"""foodctl's output as text and as JSON, and its exit codes."""
+"""Tests for foodctl's text output, JSON output and exit codes."""
 
 from __future__ import annotations
 
@@ -96,14 +96,14 @@ def test_get_by_prefix_and_revision_until_it_is_compacted(foodctl: Foodctl) -> N
         assert (refused.code, refused.out) == (6, ""), words
 
 
-def test_whole_values_and_counts_of_one(foodctl: Foodctl) -> None:
+def test_list_whole_prints_full_values_and_counts_use_singular(foodctl: Foodctl) -> None:
     value = "-w " + "x" * 100  # which is no option
     foodctl("put", "k", value)
     assert value not in foodctl("list").out and foodctl("list", "--whole").out.endswith(f"  {value}\n")
     assert foodctl("del", "k", "--prefix").out == "1 key deleted\n"
 
 
-def test_alone_it_prints_each_command_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_arguments_lists_all_commands(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([]) == 2
     listed = [line.split()[0] for line in capsys.readouterr().out.splitlines() if line.startswith("  ")]
     [commands] = parser()._subparsers._group_actions
@@ -128,7 +128,7 @@ def test_put_from_standard_input(foodctl: Foodctl, monkeypatch: pytest.MonkeyPat
 
 
 def test_keys_are_taken_and_shown_safely(foodctl: Foodctl) -> None:
-    """A key that was not text when typed, and one that would move a terminal's cursor."""
+    """One key is not valid UTF-8, and the other contains a terminal escape sequence."""
     foodctl("put", "\udcff", "ä")
     foodctl("put", "x\x1b[2J", "a\nb")
     assert foodctl("list").out.splitlines()[1:] == ["x\\x1b[2J  2         a\\nb", "\\xff      1         ä"]
@@ -149,8 +149,8 @@ def test_list(foodctl: Foodctl) -> None:
     assert foodctl("list", "nothing").out == ""
 
 
-def test_a_list_that_is_cut_names_the_whole_next_key(foodctl: Foodctl) -> None:
-    """With a part of it, --from would begin at another key."""
+def test_truncated_list_prints_full_next_key(foodctl: Foodctl) -> None:
+    """With a shortened key, --from would start at a different key."""
     key = "k" * 1024
     foodctl("put", key, "v")
     assert foodctl("list", "--limit", "0").err.endswith(f"continue with --from {key}\n")
@@ -349,7 +349,7 @@ def test_a_missing_package_is_named(
 
 @pytest.fixture
 def counted_bench(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A stage of 0.003 s lasts for 300 requests, however long they take."""
+    """Make the benchmark's clock count requests, so that a stage of 0.003 s lasts exactly 300 of them."""
     began = time.monotonic()
     clock = SimpleNamespace(monotonic=lambda: began + len(cluster.requests) / 1e5, process_time=time.process_time)
     monkeypatch.setattr(bench, "time", clock)
@@ -392,7 +392,7 @@ def test_bench_counts_errors_and_says_which(foodctl: Foodctl, cluster: FakeClust
 
 @pytest.mark.usefixtures("counted_bench")
 def test_bench_cleans_up_after_ctrl_c(foodctl: Foodctl, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It came in the middle of a round, whose other answers got lost, and those clients' keys stayed."""
+    """Regression: Ctrl-C in the middle of a round lost the other replies, and those clients' keys were left behind."""
     drain, drained = ClientPool._drain, count()
 
     def interrupt(pool: ClientPool, connection: PooledConnection) -> None:
@@ -430,7 +430,7 @@ def test_list_shows_a_part_the_keys_alone_or_their_number(foodctl: Foodctl) -> N
         )
 
 
-def test_a_list_as_json_says_that_it_is_cut_and_an_interrupted_one_cannot_pass_for_whole(
+def test_json_list_reports_truncation_and_is_invalid_if_interrupted(
     foodctl: Foodctl, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert foodctl("list", "--output", "json").json() == []
@@ -450,7 +450,7 @@ def test_a_list_as_json_says_that_it_is_cut_and_an_interrupted_one_cannot_pass_f
 
 
 class Clock:
-    """For leases, and for the time that a command has to end. It stands still until `runs()` is true."""
+    """A fake clock for leases and the command's grace period. It advances only while `runs()` is true."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -476,14 +476,14 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 def waiting(begun: Path) -> str:
-    """The end of a script. Once the file is there, its child runs, too."""
+    """Return shell code that starts a long-running child and waits for it. The child creates `begun` when it runs."""
     return f"sh -c 'touch {begun}; exec sleep 3600' & wait"
 
 
-def test_a_command_ends_before_its_lock_can_be_another_machines(
+def test_command_is_killed_before_its_lock_can_expire(
     foodctl: Foodctl, clock: Clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It ignores SIGTERM, and nobody renews the lease."""
+    """The command ignores SIGTERM, and the lease is not renewed."""
     pid, wait = tmp_path / "pid", subprocess.Popen.wait
 
     def wait_by_the_clock(process: subprocess.Popen[bytes], timeout: float | None = None) -> int:
@@ -502,10 +502,10 @@ def test_a_command_ends_before_its_lock_can_be_another_machines(
 
 
 @pytest.mark.usefixtures("clock")
-def test_programs_that_the_commands_shell_has_started_end_with_a_lost_lock(
+def test_lost_lock_terminates_children_of_command(
     foodctl: Foodctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The shell ended alone, and they went on without the lock."""
+    """Regression: only the shell was terminated, and its children kept running without the lock."""
     begun, ended = tmp_path / "begun", tmp_path / "ended"
     monkeypatch.setattr(Term, "held", property(lambda term: not begun.exists()))
     program = f"trap 'sleep 0.1; touch {ended}; exit' TERM; {waiting(begun)}"
@@ -535,7 +535,7 @@ def test_a_second_ctrl_c_does_not_free_the_lock_while_the_command_cleans_up(
 
 
 @pytest.mark.usefixtures("clock")
-def test_ctrl_c_ends_an_election_also_while_a_lost_terms_command_ends(
+def test_ctrl_c_ends_election_while_command_of_lost_term_is_stopping(
     foodctl: Foodctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun = tmp_path / "begun"
@@ -562,7 +562,7 @@ def test_what_a_command_starts_to_clean_up_does_not_outlive_it(
 
 
 @pytest.mark.usefixtures("clock")
-def test_an_election_goes_on_after_an_outage(foodctl: Foodctl, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_election_continues_after_outage(foodctl: Foodctl, monkeypatch: pytest.MonkeyPatch) -> None:
     elect, outages = Client.elect, [Unavailable("no primary answered"), OutcomeUnknown("no answer")]
 
     def after_outages(*args: Any) -> Iterator[Term]:

@@ -1,4 +1,4 @@
-"""foodctl doctor: what it finds in configurations that pcs has made, and how it answers."""
+"""Tests for foodctl doctor: its findings for configurations recorded from pcs, its output and its exit codes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ DAY_S = 86_400
 
 
 def judge(facts: Facts) -> list[Finding]:
-    """Most tests do without a forecast."""
+    """Return the findings except `no-forecast`, because most tests run without a scheduler forecast."""
     return [finding for finding in with_remark(facts) if finding.name != "no-forecast"]
 
 
@@ -51,7 +51,7 @@ def case(name: str, **quorum: str) -> Facts:
 
 
 def changed(name: str, old: str, new: str) -> Facts:
-    """For what pcs does not write, but crmsh or an editor may."""
+    """Return the facts for a recorded CIB with one text replacement, for XML that only crmsh or an editor writes."""
     text = ElementTree.tostring(recorded(name), "unicode")
     assert old in text
     return facts_of(ElementTree.fromstring(text.replace(old, new, 1)), CASES[name].nodes)
@@ -62,7 +62,7 @@ def with_food(facts: Facts, **fields) -> Facts:
 
 
 def with_attribute(name: str, attribute: str, state: str = "", **by_node: str) -> Facts:
-    """A transient one. `state` is the food-state of n1."""
+    """Return the facts for a recorded CIB with a transient node attribute added. `state` is n1's food-state."""
     pairs = {node: f'<nvpair name="{attribute}" value="{value}"/>' for node, value in by_node.items()}
     pairs["n1"] = pairs.get("n1", "") + f'<nvpair name="food-state" value="{state}"/>'
     states = (
@@ -93,7 +93,7 @@ def test_the_page_has_a_row_for_every_finding() -> None:
     assert len(made) > 25 and made == set(re.findall(r"^\| `([a-z-]+)` \|", rows, re.M))
 
 
-def test_a_fabric_agent_keeps_its_place_and_gets_a_power_device_beside_it() -> None:
+def test_remedy_keeps_fabric_agent_and_adds_power_device() -> None:
     assert commands(case("a fabric agent as the second level")) == [
         "pcs stonith level delete 2 target n1 && pcs stonith level add 2 n1 scsi fencing"
     ]
@@ -110,7 +110,7 @@ def test_one_member_beside_a_learner_has_no_failover() -> None:
     assert not names(with_food(facts, members=["n1", "n2"]))
 
 
-def test_fail_counts_that_cannot_be_read_are_not_taken_for_none(monkeypatch, tmp_path) -> None:
+def test_unreadable_fail_counts_are_reported_as_unchecked(monkeypatch, tmp_path) -> None:
     facts = case(TWO)
     monkeypatch.setattr(cli, "_path", lambda: str(tmp_path))
     facts = with_food(facts, hidden_failures=gather.hidden_failures(facts.cib, facts.foods[0].resource))
@@ -170,7 +170,7 @@ def test_a_standby_until_the_reboot_is_found() -> None:
 
 
 @pytest.mark.parametrize(("primary", "urgent"), [("n1", False), ("", True)])
-def test_a_standby_cannot_wait_while_no_node_is_primary(primary: str, urgent: bool) -> None:
+def test_standby_is_urgent_while_no_node_is_primary(primary: str, urgent: bool) -> None:
     facts = with_attribute(THREE, "standby", n2="on", n3="on")
     facts = dataclasses.replace(facts, foods=[facts.foods[0]._replace(members=["n1", "n2", "n3"], primary=primary)])
     assert ["nothing can be written" in one.text for one in judge(facts) if one.name == "standby"] == [urgent] * 2
@@ -180,11 +180,11 @@ def test_a_standby_cannot_wait_while_no_node_is_primary(primary: str, urgent: bo
     ("text", "expected"),
     [("5", 5), ("2min", 120), ("500ms", 0.5), ("PT5S", 5), ("PT1M30S", 90), ("P1D", 86_400), ("soon", 0)],
 )
-def test_times(text: str, expected: float) -> None:
+def test_durations_are_parsed(text: str, expected: float) -> None:
     assert seconds(text) == expected
 
 
-# --- Corosync's ---
+# --- Corosync's configuration ---
 
 
 @pytest.mark.parametrize(
@@ -202,7 +202,7 @@ def test_quorum_of_two_nodes(quorum: dict[str, str], found: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["no delay", "sbd without a disk"])
-def test_a_quorum_device_decides_who_goes_on(name: str) -> None:
+def test_quorum_device_decides_which_node_survives(name: str) -> None:
     facts = case(name, **{"two_node": "0", "device.model": "net"})
     assert names(dataclasses.replace(facts, device_votes=True)) == ""
 
@@ -216,13 +216,13 @@ def test_the_vote_of_a_quorum_device_is_read() -> None:
 # --- Versions, keys, certificates ---
 
 
-def test_of_the_nodes_with_another_version_a_backup_is_restarted_first() -> None:
+def test_version_mismatch_remedy_restarts_backup_first() -> None:
     facts = with_food(case(THREE), versions={"n1": "0.1.0", "n2": "0.1.0", "n3": VERSION}, primary="n1")
     assert (names(facts), commands(facts)) == ("warning versions-differ", ["pcs resource restart food-clone n2"])
     assert names(with_food(facts, versions={})) == "warning no-answer"
 
 
-def test_the_keys_of_the_majority_are_the_right_ones() -> None:
+def test_keys_of_majority_are_considered_correct() -> None:
     odd, usual = "keys 11111111 from /etc/key", "keys 22222222 from /etc/key"
     [finding] = judge(with_attribute(THREE, "food-keys", n1=odd, n2=usual, n3=usual))
     assert (finding.level, finding.name, finding.remedy) == ("danger", "keys-differ", "Copy the keys from n2")
@@ -255,7 +255,7 @@ def test_a_changed_secret_is_read_again_and_not_copied(given: str, path: str, re
     assert commands(facts) == 2 * [f"pcs resource update food key_file={path}"]
 
 
-def test_each_trouble_of_each_node_is_a_finding() -> None:
+def test_each_health_condition_of_each_node_is_a_finding() -> None:
     troubles = [
         ("n2", Condition.parse("unknown", "one", "of a newer food")),
         ("n2", Condition(Code.NO_SPACE, "two")),
@@ -280,7 +280,7 @@ def test_each_trouble_of_each_node_is_a_finding() -> None:
         ("etcd_ca", [], "warning certificate"),
     ],
 )
-def test_a_certificate_near_its_end(parameter: str, days: list[int], found: str) -> None:
+def test_expiring_certificate_is_reported(parameter: str, days: list[int], found: str) -> None:
     file = Certificates(parameter, "/etc/food/x.pem", [time.time() + day * DAY_S for day in days])
     assert names(with_food(case(TWO), certificates=[file])) == found
 
@@ -308,7 +308,7 @@ def test_an_etcd_port_that_serves_every_local_user(
     assert commands(facts) == (["pcs resource update food etcd_local=group"] if found else [])
 
 
-def test_certificates_end_when_openssl_says(tmp_path: Path) -> None:
+def test_certificate_expiry_matches_openssl(tmp_path: Path) -> None:
     """From the year 2050 on, times have another format."""
     issue(tmp_path, "127.0.0.1")
     late = ["req", "-x509", "-key", "ca.key", "-subj", "/CN=late", "-days", "20000", "-out", "late.pem"]
@@ -337,7 +337,7 @@ def test_certificates_are_found_wherever_parameters_are_set(tmp_path: Path, monk
 
 
 class Node:
-    """Stand-ins for the tools that ask a running cluster."""
+    """A fake node with shell scripts in place of the CLI tools that query a running cluster."""
 
     def __init__(self, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
         self.directory, self.capsys = directory, capsys
@@ -367,7 +367,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
     return node
 
 
-def test_only_a_danger_ends_with_1(node: Node) -> None:
+def test_only_danger_exits_with_1(node: Node) -> None:
     node.has(TWO)
     assert node.doctor() == (0, "")
     code, said = node.doctor("--output", "json")
@@ -402,7 +402,7 @@ def test_a_fail_count_that_only_attrd_has_is_found(node: Node) -> None:
     code, said = node.doctor()
     assert code == 1 and said.startswith("DANGER hidden-failure: ")
     assert said.endswith(": attrd_updater --node n2 --name 'fail-count-food#start_0' --delete\n")
-    # A failure that comes between the first look at the CIB and the question to attrd
+    # A failure occurs between the first read of the CIB and the attrd query.
     later = with_attribute(TWO, "fail-count-food#start_0", n2="INFINITY").cib.root
     ElementTree.ElementTree(later).write(node.directory / "later.xml")
     node.tool("cibadmin", f"cd {node.directory}; cat cib.xml; cp later.xml cib.xml")
@@ -438,7 +438,7 @@ def test_it_says_why_it_cannot_examine(node: Node, monkeypatch: pytest.MonkeyPat
         (TWO, "food-never-leads", "n2", "danger ban"),
     ],
 )
-def test_a_ban_that_is_meant_is_no_finding_while_every_failover_works(name, constraint, node, found) -> None:
+def test_deliberate_ban_is_no_finding_while_every_failover_works(name, constraint, node, found) -> None:
     ban = f'<rsc_location id="{constraint}" rsc="food-clone" role="Promoted" node="{node}" score="-INFINITY"/>'
     facts = changed(name, "<constraints />", f"<constraints>{ban}</constraints>")
     assert names(scheduler.add_forecast(facts)) == found

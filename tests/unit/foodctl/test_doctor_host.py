@@ -1,4 +1,4 @@
-"""The doctor's findings about the operating system, with stand-ins. tests/machines/test_platforms.py has real ones."""
+"""Tests for the doctor's findings about a faked operating system. tests/machines/test_platforms.py uses real ones."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def zone(name: str, *fields: str) -> str:
 
 
 def run_firewalld(monkeypatch, zones: str, permanent: str = "", policies: str = "", direct: str = "") -> None:
-    """Stand in for firewall-cmd and for `ip route get`. Link N is on ethN, and the default zone is public."""
+    """Fake firewall-cmd and `ip route get`. Link N is on ethN, and the default zone is public."""
     replies = {
         "--list-all-zones": zone("public") + zones,
         "--permanent --list-all-zones": zone("public") + (permanent or zones),

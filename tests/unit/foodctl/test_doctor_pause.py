@@ -1,4 +1,4 @@
-"""foodctl doctor: the estimate of the pause after a node loss, and the findings about Corosync's consensus."""
+"""Tests for the doctor's estimate of the write pause after a node loss, and its findings on Corosync's consensus."""
 
 from __future__ import annotations
 
@@ -196,7 +196,7 @@ def test_the_timeouts_of_sbd_come_from_its_disk_and_its_file(monkeypatch: pytest
         assert read_sbd_timeouts(cib) == (expected, 15)
 
 
-def test_it_says_why_there_is_no_estimate() -> None:
+def test_missing_estimate_has_reason() -> None:
     outage = Outage("if n1 were lost, Pacemaker would promote food on no other node", ("--node-fail", "n1"))
     no_failover = dataclasses.replace(cluster(TWO), forecast=Forecast({"food": [outage]}, {}))
     for facts, reason in (
@@ -224,7 +224,7 @@ def test_it_says_why_there_is_no_estimate() -> None:
 # --- Advice ---
 
 
-def test_the_advice_leads_to_the_recipe_and_ends_there() -> None:
+def test_advice_matches_recipe_and_stops_once_applied() -> None:
     before = pause(cluster(TWO))
     assert [(one.setting, one.saves_seconds, one.command) for one in before.advice] == [
         ("consensus", 3.0, "pcs cluster config update totem consensus=600"),

@@ -1,4 +1,4 @@
-"""What `foodctl check` makes of a status."""
+"""Tests for how `foodctl check` and `foodctl status` evaluate a cluster status."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_each_status_has_its_level(status: Status, level: int, text: str) -> Non
     ("error", "level", "end"),
     [(Unavailable("no majority"), CRITICAL, "; but no majority"), (PermissionDenied(""), OK, "")],
 )
-def test_the_read_must_be_answered_but_needs_no_role(error: Exception, level: int, end: str) -> None:
+def test_probe_read_must_get_reply_but_needs_no_role(error: Exception, level: int, end: str) -> None:
     def get(key: bytes) -> None:
         raise error
 
@@ -72,8 +72,8 @@ def test_the_read_must_be_answered_but_needs_no_role(error: Exception, level: in
     assert probe(lambda: nullcontext(client))[:2] == (level, f"n1 is primary, 2 of 2 in sync{end}")
 
 
-def test_a_silent_node_is_not_listed_with_its_last_words() -> None:
-    """An older daemon still reports them."""
+def test_silent_node_is_not_listed_with_stale_role_and_score() -> None:
+    """A legacy daemon still reports the last known values."""
     fenced = member("n1", answers=False, role="primary", score=1000, since_s=50, last=7, state="no answer for 9 s")
     status = Status(
         None, {A: {"node": "n2", "role": "backup", "members": [fenced, member("n2")], "self": {"store": "n2"}}}
@@ -107,7 +107,7 @@ def telling(failover: Any) -> Status:
         ({"n1": "one", "n2": "two"}, ["losing n1 would stop writes: one", "losing n2 would stop writes: two"]),
     ],
 )
-def test_an_obstacle_is_a_warning_that_says_why(failover: dict[str, str], sentences: list[str]) -> None:
+def test_failover_blocker_is_warning_with_reason(failover: dict[str, str], sentences: list[str]) -> None:
     status = telling(failover)
     text = "; ".join(["n1 is primary, 2 of 2 in sync", *sentences])
     assert evaluate_status(status).line() == f"FOOD WARNING - {text} | members=2 in_sync=2 lag=0 failover_ready=0"
@@ -119,7 +119,7 @@ def test_an_obstacle_is_a_warning_that_says_why(failover: dict[str, str], senten
     ]
 
 
-def test_without_an_obstacle_all_is_well() -> None:
+def test_status_is_ok_without_failover_blocker() -> None:
     status = telling({"n1": "", "n2": ""})
     assert evaluate_status(status).line().startswith("FOOD OK - n1 is primary, 2 of 2 in sync | ")
     assert evaluate_status(status).perfdata["failover_ready"] == 1 and "Failover: ready" in describe(status)
@@ -127,19 +127,19 @@ def test_without_an_obstacle_all_is_well() -> None:
 
 
 @pytest.mark.parametrize("failover", [None, "what?", {"n1": 7, 3: "x"}])
-def test_an_older_or_odd_daemon_is_not_taken_for_ready_or_blocked(failover: Any) -> None:
+def test_legacy_or_malformed_failover_status_is_neither_ready_nor_blocked(failover: Any) -> None:
     status = telling(failover)
     assert evaluate_status(status).line() == "FOOD OK - n1 is primary, 2 of 2 in sync | members=2 in_sync=2 lag=0"
     assert "Failover" not in describe(status) and summary(status)["failover"] == {"ready": None, "obstacles": []}
 
 
-def test_an_obstacle_cannot_break_the_line() -> None:
+def test_failover_blocker_text_cannot_break_output_line() -> None:
     line = evaluate_status(telling({"n1": "a\nb | c=1 \x1b[2J"})).line()
     assert line.isprintable() and line.count("|") == 1
 
 
 def test_status_says_first_that_pacemaker_promotes_nobody() -> None:
-    """Also if a node does not answer, and might be the primary for all that foodctl knows."""
+    """This also holds if a node does not reply, so that foodctl cannot rule out that it is the primary."""
     why = "ready, but Pacemaker promotes nobody: see pcs constraint"
     status = Status(None, {A: {"node": "n2", "self": {"why": f"in sync; {why}", "unpromoted": why}}, B: None})
     assert describe(status).startswith(f"Nobody is primary: nothing can be written.\nn2 is {why}.\n\n")
@@ -150,7 +150,7 @@ def test_status_says_first_that_pacemaker_promotes_nobody() -> None:
     ("renew", "end", "level", "text"),
     [(1, 31, 0, ""), (-1, 29, 1, "n1: etcd_cert expires on 2"), (-31, -1, 2, "n1: etcd_cert expired on 2")],
 )
-def test_a_certificate_near_its_end(renew: int, end: int, level: int, text: str) -> None:
+def test_expiring_certificate_raises_level(renew: int, end: int, level: int, text: str) -> None:
     times = [int(time.time()) + days * 86_400 + 3_600 for days in (renew, end)]
     expiries = {"etcd_cert": times, "odd": [1, "2"], "far": [0, 2**60]}
     health = evaluate_status(Status(A, {A: {**primary(ITSELF).answers[A], "expiries": expiries}}))
@@ -158,8 +158,8 @@ def test_a_certificate_near_its_end(renew: int, end: int, level: int, text: str)
     assert health.line().endswith(f"certificate_days={end}")
 
 
-def test_the_check_says_each_trouble_once():
-    """A node may report the same text as two kinds of trouble, and the primary may report it as an obstacle, too."""
+def test_check_reports_each_condition_once():
+    """A node may report one text under two kinds of condition, and the primary may repeat it as a failover blocker."""
     troubles = [["gateway", "no port"], ["score", "no port"], ["score", "crm_master fails"]]
     info = {"node": "n1", "role": "primary", "members": [ITSELF, member("n2", troubles=troubles)]}
     status = Status(A, {A: {**info, "failover": {"n1": "n2: crm_master fails", "n2": ""}}})

@@ -1,4 +1,4 @@
-"""foodctl's arguments, streams and files as people type and save them."""
+"""Tests for foodctl's handling of arguments, streams and files in the forms that people type and save."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class Pipe(io.BytesIO):
         return False
 
 
-# --- No success for what was not done ---
+# --- Never report success for work that was not done ---
 
 
 def members(*rows):
@@ -234,10 +234,10 @@ def test_a_locale_that_lacks_a_character_fails_no_command(foodctl, monkeypatch, 
         assert (b"\\u2026" if "--help" in given else b"\\u20ac") in output.buffer.getvalue()
 
 
-# --- An older primary ---
+# --- A legacy primary ---
 
 
-def test_list_works_while_the_primary_knows_no_pages(foodctl, cluster, monkeypatch):
+def test_list_works_with_primary_that_lacks_pagination(foodctl, cluster, monkeypatch):
     for key in ("a/1", "a/2", "a/3", "b"):
         foodctl("put", key, "v")
     forms = [[], ["a/", "--limit", "2"], ["--from", "a/2", "--to", "b"], ["--from", "a/2", "--limit", "1"]]
@@ -275,7 +275,7 @@ def test_a_backup_is_read_however_it_was_saved(form, read_bytes, monkeypatch):
 
 @pytest.mark.parametrize("terminal", [False, True])
 def test_the_lines_of_a_backup_are_what_json_makes_of_its_rows(terminal):
-    """Released versions wrote them so, and the checksum covers every byte."""
+    """Released versions wrote these exact lines, and the checksum covers every byte."""
     odd = [
         *(bytes([number]) for number in range(129)),
         b'{"a": "\\n"}\n',
@@ -403,7 +403,7 @@ def test_corosync_conf_is_read_however_it_was_saved(tmp_path, save):
 
 @pytest.fixture
 def configured(tmp_path, monkeypatch):
-    """Writes the cluster's configuration, and passes the same parameters to the agent."""
+    """Return a function that writes parameters to a fake CIB and passes the same ones to the agent."""
     monkeypatch.setattr(endpoints, "PACEMAKER_CIB", f"{tmp_path}/cib")
     monkeypatch.setattr(endpoints, "COROSYNC_CONF", f"{tmp_path}/conf")
     (tmp_path / "conf").write_text(COROSYNC)

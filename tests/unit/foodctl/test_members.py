@@ -1,4 +1,4 @@
-"""`foodctl member` takes one step after the other, each from the status of that moment."""
+"""Tests for `foodctl member`, which derives each step from the current cluster status."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ LATE = row("n3", "new", voting=False, lag=IN_SYNC_ENTRIES + 1)
     [
         ("add", [SILENT], WaitStep("n3 does not answer: food must run there")),
         ("add", [LEARNER], ChangeStep("add", "n3", "new")),
-        ("add", [LATE], ChangeStep("add", "n3", "new")),  # the primary says how far behind
+        ("add", [LATE], ChangeStep("add", "n3", "new")),  # the primary reports the lag
         ("add", [VOTER], Done("n3 is already a member, with its current store")),
         ("remove", [VOTER], ChangeStep("remove", "n3", "old")),
         ("remove", [GONE, LEARNER], ChangeStep("remove", "n3", "old")),
@@ -78,7 +78,7 @@ LATE = row("n3", "new", voting=False, lag=IN_SYNC_ENTRIES + 1)
         ("replace", [SILENT], WaitStep("n3 does not answer: food must run there")),
     ],
 )
-def test_each_step_follows_from_what_is_there(op: str, rows: list[dict[str, Any]], step: Any) -> None:
+def test_next_step_follows_from_membership(op: str, rows: list[dict[str, Any]], step: Any) -> None:
     assert next_step(op, "n3", view(*rows, row("n1", "s1"))) == step
 
 
@@ -105,7 +105,7 @@ def test_the_meaning_of_a_member_list_is_explained() -> None:
 
 
 class Scripted(Client):
-    """Status and answers as a test wants them, one after the other."""
+    """A fake client that returns scripted statuses and replies in order."""
 
     def __init__(self, looks: list[Status], answers: list[Members | FoodError]):
         self.looks, self.answers = looks, answers
@@ -158,7 +158,7 @@ def test_a_disk_that_was_replaced_a_moment_ago_is_noticed() -> None:
     "error",
     [Behind("n3 is 9 entries behind: wait", 9), ListChanged("list 5"), Unavailable("moved"), OutcomeUnknown("moved")],
 )
-def test_a_refusal_that_time_may_end_is_waited_for(error: FoodError) -> None:
+def test_transient_refusal_is_retried(error: FoodError) -> None:
     done = Members(5, [("n3", "new")])
     client = Scripted([look(LEARNER)], [error, done])
     said: list[str] = []
@@ -168,7 +168,7 @@ def test_a_refusal_that_time_may_end_is_waited_for(error: FoodError) -> None:
 
 
 def test_a_member_of_two_that_is_just_starting_is_waited_for() -> None:
-    """The refusal, which speaks of fencing, was reported at once."""
+    """Regression: the refusal, which mentions fencing, was reported immediately."""
     silent, done = Silent("n2 is silent: make sure it is off", "n2"), Members(5, [("n3", "new")])
     said: list[str] = []
     assert change(Scripted([look(LEARNER)], [silent, silent, done]), "add", "n3", False, 5, said.append) == done
@@ -179,8 +179,8 @@ def test_a_member_of_two_that_is_just_starting_is_waited_for() -> None:
         change(Scripted([look(VOTER)], [silent]), "remove", "n3", False, 5, print)
 
 
-def test_a_list_that_is_not_committed_is_not_done() -> None:
-    """The primary's list leaves n3 out already. But n3 has not heard of it, and may still go on alone."""
+def test_uncommitted_membership_is_not_reported_as_done() -> None:
+    """The primary's membership already excludes n3, but n3 has not learned that and may still continue alone."""
     rows = [row("n1", "s1"), row("n3", "old", voting=False, answers=False)]
     pending = Status(A, {A: {"self": {"member_list": 5, "member_list_pending": True}, "members": rows}})
     why = "list 5 is not committed yet: no answer from n3; .* confirm n3, which can lose .* foodctl member survive"
@@ -207,7 +207,7 @@ def test_a_refusal_is_reported_at_once() -> None:
         change(client, "remove", "n3", False, 5, print)
 
 
-def test_nothing_to_do_is_done() -> None:
+def test_adding_existing_member_succeeds_without_change() -> None:
     assert change(Scripted([look(VOTER)], []), "add", "n3", False, 5, print) == Done(
         "n3 is already a member, with its current store"
     )
@@ -246,13 +246,13 @@ LAST_STORE = Code.LAST_STORE(nodes="n2, n3", here="n1").text
         ),
     ],
 )
-def test_waiting_ends_and_says_what_is_missing(status: Status, why: str) -> None:
+def test_wait_times_out_and_reports_what_is_missing(status: Status, why: str) -> None:
     with pytest.raises(Unavailable) as raised:
         change(Scripted([status], []), "remove", "n3", False, 0, print)
     assert str(raised.value) == f"{why}; run the same command again to continue"
 
 
-def test_a_long_wait_says_now_and_then_how_much_longer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_wait_periodically_reports_remaining_time(monkeypatch: pytest.MonkeyPatch) -> None:
     slept: list[float] = []
     monkeypatch.setattr(members, "time", SimpleNamespace(monotonic=lambda: float(len(slept)), sleep=slept.append))
     told: list[str] = []
@@ -264,7 +264,7 @@ def test_a_long_wait_says_now_and_then_how_much_longer(monkeypatch: pytest.Monke
     ]
 
 
-# --- Founding ---
+# --- Bootstrap ---
 
 
 def unfounded(*rows: dict[str, Any], why: str = "waiting for n3") -> dict[str, Any]:
@@ -272,7 +272,7 @@ def unfounded(*rows: dict[str, Any], why: str = "waiting for n3") -> dict[str, A
 
 
 @pytest.mark.parametrize(("quiet_s", "reasons"), [(0, ["n1: waiting for n3; n2: ?"]), (600, [])])
-def test_every_named_node_is_told_where_it_answers(
+def test_bootstrap_request_goes_to_endpoint_of_each_named_node(
     monkeypatch: pytest.MonkeyPatch, quiet_s: int, reasons: list[str]
 ) -> None:
     monkeypatch.setattr("food.foodctl.members.BOOTSTRAP_QUIET_S", quiet_s)
@@ -287,7 +287,7 @@ def test_every_named_node_is_told_where_it_answers(
     assert said == ["n1 accepted the request", "n2 accepted the request", *reasons]
 
 
-def test_a_node_that_refuses_is_named_and_those_that_were_told() -> None:
+def test_bootstrap_refusal_names_node_and_those_that_accepted() -> None:
     client = Scripted([Status(None, {A: unfounded(row("n2", "s", endpoint="x:1"))})], [Members(0, []), Refused("no")])
     with pytest.raises(Refused, match="n2: no; already accepted by n1: name every node of Corosync's list instead"):
         bootstrap_cluster(client, ["n1", "n2"], False, 5, print)
@@ -296,21 +296,21 @@ def test_a_node_that_refuses_is_named_and_those_that_were_told() -> None:
         bootstrap_cluster(client, ["n1"], False, 5, print)
 
 
-def test_a_node_that_nobody_knows_and_a_cluster_that_does_not_answer() -> None:
+def test_bootstrap_fails_for_unknown_node_or_silent_cluster() -> None:
     with pytest.raises(Refused, match="the address of n8, n9 is not known"):
         bootstrap_cluster(Scripted([Status(None, {A: unfounded()})], []), ["n1", "n8", "n9"], False, 5, print)
     with pytest.raises(Unavailable, match="no node answered: a:1"):
         bootstrap_cluster(Scripted([Status(None, {A: None})], []), ["n1"], False, 5, print)
 
 
-def test_what_is_founded_already_is_done_or_refused() -> None:
+def test_repeated_bootstrap_succeeds_only_with_same_members() -> None:
     ruling = look(row("n1", "s1"), row("n2", "s2"), number=1)
     assert bootstrap_cluster(Scripted([ruling], []), ["n2", "n1"], False, 5, print).number == 1
     with pytest.raises(Refused, match="already bootstrapped: member list 1 is n1, n2"):
         bootstrap_cluster(Scripted([ruling], []), ["n1"], False, 5, print)
 
 
-def test_founding_without_a_known_node_needs_yes() -> None:
+def test_bootstrap_that_omits_known_node_needs_yes() -> None:
     looks = [Status(None, {A: unfounded(row("n1", "s1"), row("n3", "", False, False), {"node": 7})})]
     with pytest.raises(Refused, match="bootstrap an empty cluster without n3: add --yes if none of them ever held its"):
         bootstrap_cluster(Scripted(looks, []), ["n1"], False, 5, print)
@@ -318,13 +318,13 @@ def test_founding_without_a_known_node_needs_yes() -> None:
     assert bootstrap_cluster(client, ["n1"], True, 5, lambda text: None).number == 1
 
 
-def test_founding_with_a_name_that_is_nearly_right_says_which_is_meant() -> None:
+def test_bootstrap_suggests_name_for_misspelled_node() -> None:
     looks = [Status(None, {A: unfounded(row("n1", "s1"))})]
     with pytest.raises(Refused, match="there is no node N1: did you mean n1"):
         bootstrap_cluster(Scripted(looks, []), ["N1"], True, 5, print)
 
 
-def test_waiting_for_the_founding_ends() -> None:
+def test_bootstrap_wait_times_out() -> None:
     client = Scripted([Status(None, {A: unfounded(why="ready")}), Status(None, {A: None})], [Members(0, [])])
     with pytest.raises(OutcomeUnknown, match="no node answers; run the same command again"):
         bootstrap_cluster(client, ["n1"], False, 0, print)
@@ -337,7 +337,7 @@ def with_data(node: str) -> dict[str, object]:
     return {"node": node, "self": {"member_list": 1}}
 
 
-def test_the_only_node_left_gives_the_others_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_survive_removes_other_members(monkeypatch: pytest.MonkeyPatch) -> None:
     left, told = Status(None, {A: with_data("n2"), B: {"node": "n1"}}), list[str]()
     client = Scripted([left, left, look(row("n2", "s"), number=9)], [])
     monkeypatch.setattr(client, "survive", lambda endpoint: ["n1"] if endpoint == A else None)
@@ -363,7 +363,7 @@ def test_a_command_group_typed_alone_lists_its_commands(group: str, capsys: pyte
     assert f"\n    {'status' if group == 'auth' else 'list'} " in err
 
 
-def test_nobody_is_given_up_by_mistake() -> None:
+def test_survive_refuses_unsafe_or_unconfirmed_requests() -> None:
     with pytest.raises(Refused, match="several nodes have data: n1, n2; stop food on all but the one"):
         survive(Scripted([Status(None, {A: with_data("n1"), B: with_data("n2")})], []), True, 5, print)
     with pytest.raises(Refused, match="writes that n1 lacks will be lost: add --yes"):
@@ -380,7 +380,7 @@ def test_nobody_is_given_up_by_mistake() -> None:
         (partial(survive, sure=True), Status(None, {A: with_data("n2")}), None),
     ],
 )
-def test_a_change_that_may_have_begun_is_not_reported_as_none(
+def test_change_that_may_have_begun_is_reported_as_unknown(
     act: Callable[..., object], first: Status, answer: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Client, "survive", lambda client, endpoint: ["n1"])
@@ -389,18 +389,18 @@ def test_a_change_that_may_have_begun_is_not_reported_as_none(
         act(client, wait_s=0, warn=print)
 
 
-# --- Answers ---
+# --- Replies ---
 
 
 @pytest.mark.parametrize("answer", [None, [1, "c"], [1, "c", [7]], [1, "c", [["n1"]]]])
-def test_an_answer_that_is_no_list_is_not_understood(answer: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_malformed_membership_reply_is_protocol_error(answer: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     with Client([A]) as client:
         monkeypatch.setattr(client, "_run", lambda request: answer)
         with pytest.raises(ProtocolError):
             client.change_members(1, "add", "n1", "s")
 
 
-def test_the_answer_names_the_nodes_that_are_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_survive_reply_lists_removed_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     with Client([A]) as client:
         monkeypatch.setattr(client, "_run", lambda request: ["n1"] if request.op == "survive" else None)
         assert client.survive(A) == ["n1"]
@@ -409,7 +409,7 @@ def test_the_answer_names_the_nodes_that_are_given_up(monkeypatch: pytest.Monkey
             client.survive(A)
 
 
-def test_a_list_is_understood(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_membership_reply_is_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
     with Client([A]) as client:
         monkeypatch.setattr(client, "_run", lambda request: [2, "c", [["n1", "s1"]]])
         assert client.change_members(1, "add", "n1", "s1") == Members(2, [("n1", "s1")])
@@ -439,7 +439,7 @@ def test_list_shows_voters_and_learners(status: Callable[[Status], None], capsys
     ]
 
 
-def test_list_without_a_primary_a_founding_or_an_answer(
+def test_list_without_primary_bootstrap_or_reply(
     status: Callable[[Status], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
     status(
@@ -492,7 +492,7 @@ def test_the_timeout_may_stand_before_or_after_the_command(
 
 @pytest.mark.parametrize("op", ["add", "replace"])
 def test_a_node_that_corosync_does_not_know_is_refused_at_once(op: str) -> None:
-    """This waited for five minutes."""
+    """Regression: this waited for five minutes."""
     client = Scripted([look(row("n1", "s1"), SILENT)], [])
     with pytest.raises(Refused, match=r"^there is no node n9: Corosync knows n1, n3"):
         change(client, op, "n9", False, 0, print)

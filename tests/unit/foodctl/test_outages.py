@@ -1,4 +1,4 @@
-"""During an outage the doctor never says "safe", and `check` and the doctor name the cause."""
+"""Tests that the doctor never reports "safe" during an outage, and that `check` and the doctor name the cause."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ def test_there_is_no_outage_before_the_first_start_or_of_a_disabled_clone(quorum
 
 
 @pytest.mark.parametrize(("nodes", "right"), [(("promoted", "unpromoted"), "n1"), (("unpromoted", "promoted"), "n2")])
-def test_of_two_different_keys_those_of_pacemakers_primary_are_kept(nodes: tuple[str, str], right: str) -> None:
+def test_keys_of_pacemakers_primary_win_if_two_nodes_differ(nodes: tuple[str, str], right: str) -> None:
     facts = cluster(*nodes)
     for node in ("n1", "n2"):
         facts.cib.transient[node] = {"food-keys": f"keys {node} from /etc/key", "food-state": "reworded"}
@@ -197,7 +197,7 @@ def test_check_asks_pacemaker_only_where_it_can(uid, words, pacemaker, named, mo
 
 
 def test_check_reads_pacemaker_while_it_still_waits_for_food(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise an outage would take it beyond its time limit."""
+    """Otherwise the check would exceed its time limit during an outage."""
     limits: queue.Queue[float] = queue.Queue()
     facts = cluster("unpromoted", "off")
     monkeypatch.setattr(diagnosis, "read_cluster", lambda tool_s: limits.put(tool_s) or facts)

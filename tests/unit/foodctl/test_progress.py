@@ -1,4 +1,4 @@
-"""Progress on standard error: one line on a terminal, a few in a log, none in cron's mail."""
+"""Tests for progress output on standard error: one line on a terminal, a few in a log, none in cron's mail."""
 
 import os
 import pty
@@ -15,7 +15,7 @@ from food.foodctl.progress import ERASE, Progress, duration
 
 @pytest.fixture
 def work(monkeypatch):
-    """Does so much in each second."""
+    """Return a function that reports the given amounts of work to a Progress, one per virtual second."""
     now = [0.0]
     monkeypatch.setattr(progress, "monotonic", lambda: now[0])
     monkeypatch.setattr(progress, "MAILERS", ())  # cron may run these tests
@@ -72,7 +72,7 @@ def test_cron_gets_nothing_to_mail(parent, logged, shown, tmp_path):
     job = (
         "from food.foodctl import progress as p; p.LOG_EVERY_S = 0; p.ANCESTORS_MAX = 2; p.Progress('saved', 2).add(1)"
     )
-    os.symlink("/bin/sh", tmp_path / parent)  # a process is called as the file that it was started by
+    os.symlink("/bin/sh", tmp_path / parent)  # a process is named after the file that started it
     line = f"""sh -c '"$0" -c "$1"; exit' "$@" {"2> log; cat log >&2" if logged else ""}; exit"""
     argv = [tmp_path / parent, "-c", line, "", sys.executable, job]
     environment = os.environ | {"PYTHONPATH": str(ROOT)}

@@ -1,4 +1,4 @@
-"""etcd's JSON as encoders write it, PEM files as people save them, and the errors that the gateway tells apart."""
+"""Tests for the gateway's inputs: variants of etcd's JSON, PEM files as people save them, and the daemon's errors."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_a_body_is_read_however_its_file_was_saved(form):
     assert message["key"] == b"k"
 
 
-def test_nesting_is_called_nesting():
+def test_excessive_nesting_is_reported_as_such():
     with pytest.raises(InvalidMessage, match="nested too deeply"):
         json_api.parse_body(PUT_METHOD, b"[" * 100_000)
     with pytest.raises(InvalidCommand, match="nested too deeply"):
@@ -105,7 +105,7 @@ REFUSED = {
 
 
 def refusal(command):
-    """The daemon's answer, and the session that remembers it."""
+    """Run a command that is refused, and return the error code, its fields and the session that caches the result."""
     machine = Machine(2)
     session = machine("open").value
     try:
@@ -115,7 +115,7 @@ def refusal(command):
 
 
 @pytest.mark.parametrize("reason", REFUSED)
-def test_the_gateway_goes_by_the_reason_and_by_the_text_only_without_one(reason, monkeypatch):
+def test_gateway_uses_reason_and_falls_back_to_text(reason, monkeypatch):
     monkeypatch.setattr(transaction, "CHANGED_KEYS_MAX", 0)
     code, fields, session = refusal(REFUSED[reason])
     assert fields["reason"] == reason and Session.unpack(session.pack()) == session

@@ -1,6 +1,7 @@
-"""The gateway answers as etcd does: random requests go to both, and every answer, error and event is equal.
+"""Differential tests: random requests go to the gateway and a model of etcd, and all results and events must match.
 
-Behind the gateway are the core's state and watches, without processes. food/gateway/README.md lists where food differs.
+The gateway runs on the core's state machine and watches, without processes. food/gateway/README.md lists where food
+differs.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ async def test_an_older_daemon_cannot_count_at_a_revision(services: Services, st
 
 
 async def rows_read_for_a_page(services: Services, state: StateDaemons, counts: bool) -> list[Counter[str]]:
-    """At the newest revision, and at the same one after a write."""
+    """Return how many rows and keys a limited range reads, at the newest revision and again after a write.
+
+    `counts` says whether the daemon supports counting at a past revision.
+    """
     gateway, query = Gateway(Api(services, lambda node, address: address)), state.state.query
     for number in range(1_200):
         revision = await state.write("put", b"%04d" % number, b"")

@@ -1,7 +1,8 @@
-"""Seeded worlds beside the model of etcd, with answers of megabytes, calls that wait, and outages of up to a minute.
+"""Seeded scenarios against the etcd model, with large responses, blocking calls and outages of up to a minute.
 
-An answer is the model's. Only in an outage may it be "no leader", if nothing was executed, or "timed out". A lock's
-waiter gets its turn and knows it, or has left the queue. A watch gets every event, and outlasts a failover.
+Every response must match the model. Only during an outage may it be "no leader" (if nothing was executed) or "timed
+out". A lock's waiter either acquires the lock and is notified, or has left the queue. A watch receives every event and
+survives a failover.
 """
 
 import asyncio
@@ -44,7 +45,7 @@ class World:
         return self.seen
 
     async def watch(self):
-        """Like etcd's clients, it goes on after the last revision that it has got."""
+        """Watch all keys, and resume after the last received revision as etcd's clients do."""
         while True:
             start = self.told[-1][0].mod_revision + 1 if self.told else 2
             keys = {"key": plain(b"\0"), "range_end": plain(TO_END), "start_revision": start, "prev_kv": True}
@@ -102,7 +103,7 @@ class World:
                 self.model.do(Put(key_of(lease), lease=lease))
 
     async def give_up_joining(self, lease):
-        """The gateway may still write its key, but then deletes it."""
+        """Cancel a lock call during an outage. The gateway may still write its key, but then deletes it."""
         revision = self.state.state.revision
         await asyncio.sleep(self.r.choice([0.1, 8]))
         self.queue.pop(lease).cancel()

@@ -1,4 +1,4 @@
-"""Numeric addresses are told from names, and this machine's own from others."""
+"""Tests for recognizing numeric and loopback addresses."""
 
 from __future__ import annotations
 

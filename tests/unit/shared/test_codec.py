@@ -1,4 +1,4 @@
-"""Received frames are unpacked within limits, or refused with a reason."""
+"""Tests that received frames are unpacked within limits, or refused with a reason."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_a_frame_above_the_limit_is_refused() -> None:
     [
         b"",
         b"\xc1",  # never used
-        b"\xdd\xff\xff\xff\xff",  # an array of four milliards, torn
+        b"\xdd\xff\xff\xff\xff",  # a truncated array of four billion items
         b"\xdc\x00",
         b"\xc6\x7f\xff\xff\xff",
         b"\xc0\xc0",  # two values
@@ -73,7 +73,7 @@ def test_a_value_that_msgpack_cannot_carry_is_refused_with_a_reason(value: Any) 
         pack(value)
 
 
-def test_a_frame_has_nothing_of_one_that_failed_and_no_large_buffer_is_kept() -> None:
+def test_failed_pack_leaves_no_residue_and_large_buffer_is_dropped() -> None:
     with pytest.raises(InvalidFrame):
         pack([b"half", {1, 2}])
     assert pack([1]) == b"\x91\x01"

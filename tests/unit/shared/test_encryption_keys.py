@@ -1,4 +1,4 @@
-"""The CURVE keys are derived from the cluster's secret, and nothing shows them by accident."""
+"""Tests that the CURVE keys are derived from the cluster's secret, and are never printed by accident."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A connection that ends while its messages wait to be read does not end the process.
+"""Tests that a process survives when a connection closes while its messages are still unread.
 
-libzmq would end it, if it were asked to send heartbeats. So each test is a process of its own.
+libzmq would abort the process if heartbeats were enabled, so each test runs in a separate process.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from food.client.keyring import Keyring
 from food.daemon.net.transport import Transport
 
 HERE, PORT = "127.0.2.3", 19_920
-OVERDUE_S = 1.2  # longer than any heartbeat's interval that food has had
+OVERDUE_S = 1.2  # longer than any heartbeat interval that food has used
 
 
 def fill(socket: zmq.Socket[bytes], *route: bytes) -> None:
-    """Sends until the other end's queue, the kernel's buffers and the own queue are full."""
+    """Send until the peer's queue, the kernel's buffers and the local queue are full."""
     socket.setsockopt(zmq.SNDTIMEO, 300)
     with pytest.raises(zmq.Again):
         while True:
@@ -64,7 +64,7 @@ def a_client_that_does_not_read(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("process", [a_daemon_that_does_not_read, a_client_that_does_not_read])
-def test_a_connection_that_ends_while_its_messages_wait_ends_no_process(process: Callable[[Path], None]) -> None:
+def test_process_survives_connection_closed_with_unread_messages(process: Callable[[Path], None]) -> None:
     with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as directory:
         running = multiprocessing.get_context("spawn").Process(target=process, args=(Path(directory),))
         running.start()

@@ -1,4 +1,4 @@
-"""A log line goes where it can be read, and a log that cannot be written never stops the process."""
+"""Tests that log lines reach a readable destination, and that an unwritable log never blocks the process."""
 
 from __future__ import annotations
 

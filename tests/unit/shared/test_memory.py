@@ -1,4 +1,4 @@
-"""Finding the daemon's memory limit."""
+"""Tests for detecting the daemon's memory limit and usage."""
 
 import gc
 import mmap
@@ -30,7 +30,7 @@ def limit_with(tmp_path, monkeypatch):
     return limit_with
 
 
-def test_the_least_limit_of_all_enclosing_cgroups_counts(limit_with):
+def test_lowest_limit_of_enclosing_cgroups_applies(limit_with):
     files = {"a/b/memory.max": "max", "a/b/memory.high": 300 * MIB, "a/memory.max": 200 * MIB, "c/memory.max": MIB}
     assert limit_with("0::/a/b\n", "/", "cgroup2 cgroup2 rw", files) == 200 * MIB
     assert limit_with("0::/a/b\n", "/", "cgroup2 cgroup2 rw", {"a/memory.max": "max"}) == 300 * MIB
@@ -62,13 +62,13 @@ def test_resource_limits_count(monkeypatch):
     assert memory.limits().memory == 40 * MIB
 
 
-def test_what_is_left_goes_by_the_nearest_limit():
+def test_headroom_follows_nearest_limit():
     assert Limits(1000, 500, UNLIMITED).headroom(MemoryUsage(resident=300, data=450, addresses=900)) == 50
 
 
 def test_the_use_grows_with_what_is_allocated():
     gc.collect()
     before = memory.current_usage()
-    with mmap.mmap(-1, 40 * MIB, mmap.MAP_PRIVATE) as held:  # the heap may have as much free
+    with mmap.mmap(-1, 40 * MIB, mmap.MAP_PRIVATE) as held:  # use mmap, because the heap may have this much free
         held[::4096] = bytes(len(held) // 4096)
         assert all(after - was > len(held) // 2 for after, was in zip(memory.current_usage(), before, strict=True))

@@ -1,4 +1,4 @@
-"""Hashes of passwords."""
+"""Tests for password hashing and verification."""
 
 import hashlib
 
@@ -26,7 +26,7 @@ def test_nothing_matches_without_a_known_hash(stored):
 
 @pytest.fixture
 def from_etcd(tmp_path):
-    """Of the password rootpw."""
+    """Return etcd's bcrypt hash of the password "rootpw"."""
     with sample("history-auth-3.5", tmp_path)[0].open("rb") as file:
         return read(file, "it").users[b"root"].password
 

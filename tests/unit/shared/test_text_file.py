@@ -1,4 +1,4 @@
-"""Small text files are read however they were saved, up to their limit, and a refusal names the true cause."""
+"""Tests for reading small text files: any encoding or line ending, a size limit, and accurate error messages."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_a_refusal_names_the_cause(tmp_path, data, words):
         read_text(str(tmp_path / "file"), 1024)
 
 
-def test_nothing_is_read_or_waited_for_without_end(tmp_path):
+def test_endless_or_blocking_files_are_refused(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     for path, words in (("/dev/zero", "larger than"), (tmp_path / "pipe", "it is a pipe"), (tmp_path, "Is a dir")):
         with pytest.raises(UnreadableFile, match=words):

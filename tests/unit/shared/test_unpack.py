@@ -1,4 +1,4 @@
-"""Malformed msgpack is refused without losing memory, even by versions of msgpack that never free what they refuse."""
+"""Tests that refusing malformed msgpack leaks only bounded memory, even with msgpack versions that leak on errors."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ print("bounded")
 
 @only_long
 def test_refusing_the_same_data_many_times_takes_no_memory() -> None:
-    """Also with Debian's msgpack, if it is installed: that one lost 8 MB each time."""
+    """Debian's msgpack is also tested, if it is installed: that version leaked 8 MB per refusal."""
     debian = shutil.which("python3", path="/usr/bin") or sys.executable
     has_msgpack = subprocess.run([debian, "-c", "import msgpack"], capture_output=True, check=False).returncode == 0
     for python in {sys.executable, debian if has_msgpack else sys.executable}:

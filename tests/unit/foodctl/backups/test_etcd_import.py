@@ -1,4 +1,4 @@
-"""What foodctl finds in a snapshot of etcd, before it asks any cluster."""
+"""Tests for how foodctl validates an etcd snapshot and plans its import, without a cluster."""
 
 import io
 import json
@@ -122,14 +122,14 @@ def test_a_backup_for_etcd_says_once_that_an_import_is_unfinished(tmp_path, caps
         ({"roles": {b"r": [Permission(0, b"%01000d" % n, b"") for n in range(600)]}}, "users and roles take"),
     ],
 )
-def test_what_else_does_not_fit(snapshot, change, words):
+def test_other_import_blockers_are_reported(snapshot, change, words):
     changed = replace(snapshot, **{"auth_enabled": False} | change)
     [obstacle] = Contents(changed, [], True, True).blockers
     assert words in obstacle.text
     assert bool(Contents(changed, [], False, True).blockers) == ("--no-users" not in obstacle.text)
 
 
-def test_odd_permissions_allow_what_they_did(snapshot):
+def test_unusual_permissions_keep_their_meaning(snapshot):
     given = [(0, b"", b"\0"), (1, b"\0", b"\0"), (0, b"", b""), (2, b"z", b"a"), (1, b"k", b"")]
     roles, holder = {b"r": [Permission(*one) for one in given]}, {b"u": User(b"", [b"r", b"deleted"])}
     found = Contents(replace(snapshot, auth_enabled=False, roles=roles, users=holder), [], True, True).users
@@ -137,7 +137,7 @@ def test_odd_permissions_allow_what_they_did(snapshot):
     users.Table.unpack(pack(found.for_loading()))
 
 
-def test_protected_keys_are_not_laid_open(snapshot):
+def test_import_does_not_leave_protected_keys_unprotected(snapshot):
     saved, own = Contents(snapshot, [], True, True).users, NO_USERS._replace(roles={"own": []})
     assert loads_users(saved, NO_USERS, False) and not loads_users(saved, own._replace(enabled=True), False)
     with pytest.raises(etcd_import.Refused, match="--no-users"):
@@ -164,7 +164,7 @@ def test_a_file_that_is_ahead_of_the_clock_gets_a_margin(now_s):
 
 
 @pytest.mark.parametrize("size", [0, 5, 30_000])
-def test_a_pipe_loses_no_byte_to_the_look_at_it(size):
+def test_format_detection_loses_no_bytes_of_pipe(size):
     data, (reading, writing) = os.urandom(size), os.pipe()
     os.write(writing, data)
     os.close(writing)
@@ -176,7 +176,7 @@ def test_a_pipe_loses_no_byte_to_the_look_at_it(size):
 def test_an_import_that_was_done_without_users_does_not_claim_them(
     tmp_path, capsys, monkeypatch, snapshot, came_meanwhile
 ):
-    """`came_meanwhile`: the end of an interrupted run is applied only after this one has looked at the users."""
+    """With `came_meanwhile`, an interrupted run's final step is applied just after this run has read the users."""
     tables = iter([NO_USERS, Contents(snapshot, [], True, True).users if came_meanwhile else NO_USERS])
 
     def import_step(*_):

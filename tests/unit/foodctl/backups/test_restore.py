@@ -1,4 +1,4 @@
-"""foodctl restore: many keys in a transaction, none overwritten, and an interrupted one goes on."""
+"""Tests for foodctl restore: it batches keys, overwrites none, and resumes after an interruption."""
 
 import json
 from itertools import count
@@ -25,7 +25,7 @@ def cluster():
 
 @pytest.fixture
 def run(cluster, tmp_path, capsys):
-    """Restores a backup of these rows. Returns the exit code and the answer."""
+    """Return a function that restores a backup of the given rows and returns the exit code and the JSON output."""
 
     def run(rows, *words):
         with open(tmp_path / "backup", "wb") as file:
@@ -42,7 +42,7 @@ def stored(cluster):
     return {key: row.value for key, row in cluster.state.rows.items()}
 
 
-def test_keys_go_many_at_a_time_and_prefixes_are_left_out(cluster, run):
+def test_keys_are_batched_and_excluded_prefixes_are_skipped(cluster, run):
     assert run(ROWS, "--without", "01", "--without", "0599") == (0, {"written": 499, "present": 0, "left_out": 101})
     assert stored(cluster) == dict(ROWS[:100] + ROWS[200:599])
     assert len({row.revision for row in cluster.state.rows.values()}) < 50
@@ -58,7 +58,7 @@ def test_no_key_is_overwritten_whether_it_is_in_the_backup_or_between_its_keys(c
     assert revisions == {key: cluster.state.rows[key].revision for key in there}
 
 
-def test_more_keys_may_lie_between_two_of_the_backup_than_a_compare_takes(cluster, run, monkeypatch):
+def test_restore_succeeds_if_existing_keys_exceed_compare_limit(cluster, run, monkeypatch):
     monkeypatch.setattr("food.core.state.transaction.COMPARED_KEYS_MAX", 100)
     assert run(ROWS)[0] == 0
     assert run([(b"/", b"first"), (b"z", b"last")], "--missing") == (0, {"written": 2, "present": 0})
@@ -109,7 +109,7 @@ def test_wherever_it_is_interrupted_the_same_command_finishes_it(cluster, run):
     assert codes == {(False, False), (True, False), (True, True)}
 
 
-def test_it_notices_other_writers_and_readers_but_not_itself(cluster, run, monkeypatch):
+def test_restore_detects_other_clients_but_not_itself(cluster, run, monkeypatch):
     noticed, on_round, info = [], RestoreThrottle.on_round, cluster._info
     monkeypatch.setattr(RestoreThrottle, "on_other_writes", lambda _, now_s: noticed.append(now_s))
     monkeypatch.setattr(restore, "READER_CHECK_EVERY_S", 0.0)
@@ -123,7 +123,10 @@ def test_it_notices_other_writers_and_readers_but_not_itself(cluster, run, monke
 
 
 def settled(pace, usual_s, key_s, others, start_s=0.0):
-    """Keys in a round, once the pace has settled in a cluster where a write takes `usual_s`, and each key `key_s`."""
+    """Return the keys per round once the throttle has converged.
+
+    A round takes `usual_s` plus `key_s` for each key. `others` says whether other clients are writing.
+    """
     now_s, keys = start_s, []
     for _ in range(200):
         keys.append(-(-pace.bytes // KEY_BYTES))
@@ -135,7 +138,7 @@ def settled(pace, usual_s, key_s, others, start_s=0.0):
     return max(keys[-20:])
 
 
-def test_rounds_are_as_large_as_other_clients_can_bear():
+def test_round_size_adapts_to_other_clients():
     pace = RestoreThrottle()
     assert settled(pace, 0.001, 2e-5, others=False) == ROUND_BYTES_MAX // KEY_BYTES
     assert 12 <= settled(pace, 0.001, 2e-5, others=True) <= 18, "a write takes 1.3 times as long"

@@ -1,7 +1,7 @@
 """Seeded chains of backup and restore, across formats, options, users, quotas and interruptions.
 
-They are judged by the promises of food/foodctl/backups/restore_plan.py, and by nothing that foodctl says of itself.
-`Chain` follows keys and revisions. `AccessChain` follows who may do what.
+The oracle is the guarantees in food/foodctl/backups/restore_plan.py, not foodctl's own output. `Chain` tracks keys and
+revisions. `AccessChain` tracks access rights.
 """
 
 import os
@@ -151,7 +151,7 @@ class Chain:
         return self.keys, self.users, state.revision, {*state.leases}
 
 
-def test_no_promise_is_broken(tmp_path_factory):
+def test_restore_guarantees_hold_in_random_chains(tmp_path_factory):
     seen = Counter()
     with standing_in(1) as cluster:
         for seed in range(SEED, SEED + CHAINS):
@@ -161,7 +161,7 @@ def test_no_promise_is_broken(tmp_path_factory):
 
 
 @pytest.mark.parametrize("kind", ["food", "etcd"])
-def test_an_unfinished_restore_can_be_given_up_and_bars_no_other_in_an_empty_cluster(tmp_path, kind):
+def test_unfinished_restore_can_be_aborted_and_does_not_block_empty_cluster(tmp_path, kind):
     with standing_in(1) as cluster:
         chain = Chain(0, cluster, tmp_path)
         chain.found("none")
@@ -204,7 +204,7 @@ YEAR_MS = 365 * 86_400_000
 
 
 def access_of(users):
-    """Return everything that lets somebody in, as a set."""
+    """Return the set of all roles, credentials and settings that grant access."""
     found = {(name, "role", role) for name, user in users.users.items() for role in user.roles}
     found |= {(name, "credential", one) for name, user in users.users.items() for one in (user.password, *user.keys)}
     return found | (set() if users.enabled else {"users are off"})
@@ -244,7 +244,7 @@ class AccessChain:
         self.given = after if self.users.empty else (self.given | (after - before)) - (before - after)
 
     def foodctl(self, caller, *words, requests=None):
-        """Return the exit code. After so many requests no further one arrives, as if foodctl had been killed."""
+        """Run foodctl and return its exit code. Refuse everything after `requests` requests, as if it were killed."""
         print("root:" if caller is ROOT else "shared:", *words, f"({requests} requests)")
         self.cluster.caller = caller
         self.cluster.faults.extend([] if requests is None else ["ok"] * requests + ["refused"] * 99)
@@ -412,7 +412,7 @@ def test_a_role_that_the_operator_has_granted_since_the_backup_stays(access_chai
         assert chain.leave(way, SHARED, file, None) == 0 and SHARED_IS_ROOT in access_of(chain.users)
 
 
-def test_users_that_the_cluster_refuses_leave_no_mark(access_chain):
+def test_refused_users_leave_no_restore_marker(access_chain):
     chain = access_chain
     chain.bootstrap()
     chain.cluster.local.environment = chain.cluster.local.environment._replace(plaintext=True)

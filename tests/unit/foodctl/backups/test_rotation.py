@@ -1,4 +1,4 @@
-"""Backups on a schedule: which files stay, and what the node is told."""
+"""Tests for scheduled backups: which files the rotation keeps, and which status is recorded for the node."""
 
 import errno
 import fcntl
@@ -32,9 +32,9 @@ class Series:
         self.directory.mkdir()
 
     def run(self):
-        """The exit code, and the new files."""
+        """Run a scheduled backup, and return the exit code and the set of new files."""
         before = self.files
-        self.client.raise_revision(self.cluster.state.revision + 1)  # so that files of one second differ
+        self.client.raise_revision(self.cluster.state.revision + 1)  # makes file names unique within one second
         words = ["backup", "--keep=2", "--overdue-h=26", str(self.directory)]
         return main(["--endpoints", self.cluster.endpoints[0], *words]), self.files - before
 
@@ -60,7 +60,7 @@ def series(tmp_path, monkeypatch):
         yield Series(cluster, client, tmp_path)
 
 
-def test_it_keeps_the_newest_and_all_that_it_has_not_made(series):
+def test_rotation_keeps_newest_backups_and_foreign_files(series):
     _, (first,) = series.run()
     others = {first.with_name(name) for name in (first.name + ".keep", first.name[:-9] + "xx.backup", "notes")}
     for other in others:
@@ -70,7 +70,7 @@ def test_it_keeps_the_newest_and_all_that_it_has_not_made(series):
     assert not series.trouble(25) and "overdue" in series.trouble(27)
 
 
-def test_an_emptied_or_refounded_store_rotates_no_good_backup_away(series, capsys):
+def test_emptied_or_rebootstrapped_store_does_not_rotate_good_backups_away(series, capsys):
     good = series.run()[1] | series.run()[1]
     series.client.delete_all("")
     assert [series.run()[0] for _ in range(4)] == [0] * 4
@@ -82,7 +82,7 @@ def test_an_emptied_or_refounded_store_rotates_no_good_backup_away(series, capsy
     assert [series.run()[0] for _ in range(3)] == [0] * 3 and good < series.files
 
 
-def test_a_backup_that_fails_deletes_nothing_leaves_nothing_and_is_told(series):
+def test_failed_backup_changes_no_files_and_is_reported(series):
     good = series.run()[1] | series.run()[1]
     for fault, words in (
         (mock.patch.object(Writer, "finish", side_effect=OSError(28, "No space left on device")), "No space left"),
@@ -132,7 +132,7 @@ def test_an_ignored_setting_stops_the_rotation_but_not_the_backup(series, tmp_pa
 
 
 @pytest.mark.parametrize("words", [["collect"], ["backup"], ["backup", "--format=etcd"]])
-def test_other_large_files_leave_the_store_its_space(series, words, capsys):
+def test_other_large_files_respect_disk_reserve(series, words, capsys):
     disk = SimpleNamespace(f_frsize=2**20, f_blocks=10_000, f_bavail=512)
     with (
         mock.patch("os.fstatvfs", return_value=disk),

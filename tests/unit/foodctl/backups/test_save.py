@@ -1,4 +1,4 @@
-"""foodctl backup, check-backup and restore: equal keys afterwards, and no damaged file is taken for a good one."""
+"""Tests for foodctl backup, check-backup and restore: keys survive a round trip, and damaged files are detected."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
     assert foodctl(cluster, "restore", file) == 6
     assert "the cluster has 4 keys: a backup is restored into an empty one" in capsys.readouterr().err
     with standing_in() as new:
-        new.state.log_version = 2  # since it allows a raise of the revision
+        new.state.log_version = 2  # this version allows raising the revision
         assert foodctl(new, "restore", file) == 0
         assert capsys.readouterr().out == "4 keys written\n"
         assert {key: row.value for key, row in new.state.rows.items()} == KEYS
@@ -68,7 +68,7 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
         assert min(row.revision for row in newer.state.rows.values()) > max(first), "a client may remember those"
 
 
-def test_a_backup_begins_again_when_the_primary_has_changed(
+def test_backup_restarts_after_primary_change(
     cluster: FakeCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(exports, "CHUNK_BYTES", 1)
@@ -108,8 +108,8 @@ def test_without_any_node_there_is_nothing_to_save(
     assert "food must run on the node whose keys are to be saved" in capsys.readouterr().err
 
 
-def test_a_backup_needs_no_links(cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The file system of a USB stick has none."""
+def test_backup_works_without_hard_links(cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The file system of a USB stick does not support hard links."""
 
     def link(*_: object) -> None:
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
@@ -120,12 +120,12 @@ def test_a_backup_needs_no_links(cluster: FakeCluster, tmp_path: Path, monkeypat
     assert foodctl(cluster, "check-backup", str(file)) == 0 and list(tmp_path.iterdir()) == [file]
 
 
-def test_backup_and_restore_tell_how_far_they_are(
+def test_backup_and_restore_report_progress(
     cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(progress, "LOG_EVERY_S_MAX", 0.0)
     monkeypatch.setattr(progress, "LOG_EVERY_S", 0.0)
-    cluster.state.log_version = 2  # since it allows a raise of the revision
+    cluster.state.log_version = 2  # this version allows raising the revision
     assert foodctl(cluster, "backup", str(tmp_path / "backup")) == 0
     assert "foodctl: saved 2 of 4 keys (50 %), about " in capsys.readouterr().err
     assert foodctl(cluster, "restore", "--missing", str(tmp_path / "backup")) == 0
@@ -133,10 +133,10 @@ def test_backup_and_restore_tell_how_far_they_are(
     assert "foodctl: checked 4 of 4 keys (100 %)\n" in told and "foodctl: restored 4 of 4 keys (100 %)\n" in told
 
 
-def test_a_restore_that_nobody_watches_any_more_goes_on(
+def test_restore_continues_after_stderr_is_closed(
     cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its messages go to a pipe whose reader has ended, as with `2>&1 | head`."""
+    """Messages go to a pipe whose reader has exited, as with `2>&1 | head`."""
     file = str(tmp_path / "backup")
     monkeypatch.setattr(progress, "LOG_EVERY_S_MAX", 0.0)
     monkeypatch.setattr(progress, "LOG_EVERY_S", 0.0)
@@ -172,8 +172,8 @@ def test_a_backup_outlasts_an_output_that_stalls(cluster: FakeCluster, monkeypat
 
 
 def test_a_restore_reads_a_pipe(cluster: FakeCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """It reads the backup twice, and a pipe gives it only once."""
-    cluster.state.log_version = 2  # since it allows a raise of the revision
+    """A restore reads the backup twice, but a pipe can be read only once."""
+    cluster.state.log_version = 2  # this version allows raising the revision
     assert foodctl(cluster, "backup", str(tmp_path / "backup")) == 0
     with subprocess.Popen(["cat", tmp_path / "backup"], stdout=subprocess.PIPE) as cat:
         assert foodctl(cluster, "restore", "--missing", f"/dev/fd/{cat.stdout.fileno()}") == 0
@@ -181,7 +181,7 @@ def test_a_restore_reads_a_pipe(cluster: FakeCluster, tmp_path: Path, capsys: py
 
 
 @pytest.mark.parametrize("kind", ["food", "etcd"])
-def test_the_copy_of_a_pipe_leaves_the_store_its_space(
+def test_copy_of_pipe_respects_disk_reserve(
     cluster: FakeCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     assert foodctl(cluster, "backup", "--format", kind, str(tmp_path / "backup")) == 0
@@ -192,7 +192,7 @@ def test_the_copy_of_a_pipe_leaves_the_store_its_space(
     assert "512 MiB must stay free for food's store; set TMPDIR" in capsys.readouterr().err
 
 
-def test_a_backup_gets_its_name_once_it_is_whole(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_backup_gets_final_name_only_when_complete(cluster: FakeCluster, tmp_path: Path) -> None:
     file, named = tmp_path / "backup", list[bool]()
     with Client(cluster.endpoints) as client:
         cluster.faults.extend(["ok", "refused"])

@@ -1,4 +1,4 @@
-"""Reads of single keys share queries, but neither their users, their errors nor an older state."""
+"""Tests for batching single-key reads: calls share queries, but never a user, an error or outdated data."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from food.gateway.proto.errors import DENIED, NO_LEADER, UNKNOWN, EtcdError
 
 
 class Asked:
-    """Notes each request as (user, stale, keys), and holds its answer back until `go` is set."""
+    """A spy that records each read as (user, stale, keys) and delays its reply until `go` is set."""
 
     def __init__(self, state):
         self.requests, self.go, self.error, self.is_older = [], asyncio.Event(), None, False
@@ -43,14 +43,14 @@ class Asked:
         return [one.args if isinstance(one, BaseException) else [row[1] for row in one[0]] for one in found]
 
     async def sizes(self, *keys):
-        """Of the requests that these keys take."""
+        """Read these keys concurrently, and return the number of keys in each resulting request."""
         self.requests.clear()
         await self.results([*map(self.begin, keys)])
         return [len(keys) for _, _, keys in self.requests]
 
 
 @served
-async def test_calls_of_one_turn_share_queries_and_each_gets_its_own_key(services, state):
+async def test_calls_of_one_iteration_share_queries_and_each_gets_its_own_key(services, state):
     keys, asked = [b"%d" % number for number in range(200)], Asked(state)
     for key in keys[:-1]:
         await state.write("put", key, b"v" + key)
@@ -60,7 +60,7 @@ async def test_calls_of_one_turn_share_queries_and_each_gets_its_own_key(service
 
 
 @served
-async def test_a_call_never_joins_a_query_that_has_left(services, state):
+async def test_call_never_joins_query_already_sent(services, state):
     asked = Asked(state)
     await state.write("put", b"k", b"old")
     early = [asked.begin(b"k"), asked.begin(b"k")]
@@ -70,7 +70,7 @@ async def test_a_call_never_joins_a_query_that_has_left(services, state):
 
 
 @served
-async def test_users_share_nothing_nor_do_old_and_new_data(services, state):
+async def test_batches_are_separated_by_user_and_staleness(services, state):
     asked = Asked(state)
     calls = [(b"1", b"a", False), (b"2", b"b", False), (b"3", b"a", True), (b"4", b"a", False)]
     await asked.results([asked.begin(*call) for call in calls])
@@ -85,7 +85,7 @@ async def test_a_denial_concerns_only_its_own_call(services, state):
 
 
 @served
-async def test_without_a_primary_nobody_waits_twice(services, state):
+async def test_no_leader_error_fails_whole_batch_without_retry(services, state):
     asked = Asked(state)
     asked.error = NO_LEADER
     assert await asked.results([asked.begin(b"k") for _ in range(3)]) == [NO_LEADER] * 3
@@ -102,7 +102,7 @@ async def test_a_large_value_is_read_alone_for_as_long_as_it_is_large(services, 
 
 
 @served
-async def test_an_older_daemon_is_asked_for_each_key(services, state):
+async def test_legacy_daemon_gets_one_query_per_key(services, state):
     asked = Asked(state)
     asked.is_older = True
     assert await asked.results([asked.begin(b"k")]) == [[]]
@@ -110,7 +110,7 @@ async def test_an_older_daemon_is_asked_for_each_key(services, state):
 
 
 @served
-async def test_clients_that_give_up_pile_up_no_more_than_the_bound(services, state):
+async def test_cancelled_calls_count_against_in_flight_limit(services, state):
     asked = Asked(state)
     tasks = [asked.begin(b"k") for _ in range(gets.IN_FLIGHT_MAX)]
     await turns()

@@ -1,4 +1,4 @@
-"""The header `hasleader`, and what waits through a failover, in virtual time."""
+"""Tests, in virtual time, for the `hasleader` header and for calls that wait through a failover."""
 
 import asyncio
 import json
@@ -64,7 +64,7 @@ def test_a_waiting_call_that_needs_a_leader_ends_where_there_is_no_majority(path
 
 @pytest.mark.parametrize("path", WAITING)
 @pytest.mark.parametrize(("members", "seconds"), [(3, 200), (2, 28)])
-def test_it_outlasts_a_failover_even_if_it_begins_in_one(path, members, seconds):
+def test_waiting_call_survives_failover_even_if_started_during_it(path, members, seconds):
     async def test(api, state):
         await held_lock(state)
         sockets = [call(api, path)]
@@ -83,7 +83,7 @@ def test_it_outlasts_a_failover_even_if_it_begins_in_one(path, members, seconds)
     in_virtual_time(members, test)
 
 
-def test_a_client_that_has_not_asked_is_never_told_to_give_its_watch_up():
+def test_watch_without_hasleader_ends_with_retryable_error():
     async def test(api, state):
         socket = call(api, "watch", hasleader=False)
         await asyncio.sleep(5)
@@ -122,7 +122,7 @@ def test_renewals_and_writes_wait_in_a_failover(path, members, hasleader, second
 
 
 @pytest.mark.parametrize("others_answer", [True, False])
-def test_while_its_own_daemon_is_down_the_gateway_goes_by_the_others(others_answer):
+def test_gateway_uses_other_daemons_status_while_its_own_is_down(others_answer):
     async def test(api, state):
         await asyncio.sleep(2)
         healthy = await state.status()

@@ -1,4 +1,4 @@
-"""What a gateway says about its cluster, and what its process may do."""
+"""Tests for what a gateway reports about its cluster, and for its open file limit."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def test_the_hash_changes_with_the_state(services: Services, state: StateD
     assert len(hashes) == 4 and max(hashes) < 2**32
 
 
-def test_as_many_connections_as_the_system_allows() -> None:
+def test_open_file_limit_is_raised_to_hard_limit() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft, 1024), hard))

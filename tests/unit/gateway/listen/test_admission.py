@@ -1,4 +1,4 @@
-"""Who is turned away: local users, web pages, withdrawn certificates, and every call at metrics_port."""
+"""Tests for access control: local users, web pages, revoked certificates, and API calls at metrics_port."""
 
 from __future__ import annotations
 
@@ -48,7 +48,10 @@ def either_loop(request, monkeypatch):
 
 
 def connect(port, address=V4, uid=None, source=None):
-    """A socket belongs to the file system uid of the thread that makes it."""
+    """Return a connected socket owned by `uid`.
+
+    A socket belongs to the file system uid of the thread that creates it.
+    """
     libc = ctypes.CDLL(None)
     libc.setfsuid(os.geteuid() if uid is None else uid)
     try:
@@ -63,7 +66,7 @@ def connect(port, address=V4, uid=None, source=None):
 
 
 def ask(client, path="/v3/kv/put", body='{"key":"YQ=="}', **headers):
-    """The status and the body. The socket stays open."""
+    """Send an HTTP request, and return the status and the body. The socket stays open."""
     lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
     verb = "POST" if body else "GET"
     client.sendall(f"{verb} {path} HTTP/1.1\r\n{lines}Content-Length: {len(body)}\r\n\r\n{body}".encode())
@@ -78,7 +81,7 @@ def once(client, *args, **headers):
 
 
 def grpc(client, *headers, path=PUT):
-    """The trailers of a put of the key a."""
+    """Put the key "a" over gRPC, close the socket, and return the trailers."""
     block, decoder = Encoder().encode(sorted([*grpc_fields(path), *headers])), Decoder()
     call = frame(frames.HEADERS, frames.END_HEADERS, 1, block) + frame(frames.DATA, 1, 1, b"\0\0\0\0\3\n\1a")
     with client, client.makefile("rb") as stream:
@@ -118,7 +121,7 @@ def test_only_root_and_the_group_are_served(address, either_loop, capfd):
 
 
 @as_root
-def test_a_supplementary_group_counts_and_a_slow_directory_holds_up_nobody_else(either_loop, monkeypatch):
+def test_supplementary_group_counts_and_slow_lookup_blocks_nobody_else(either_loop, monkeypatch):
     groups, answers = [os.getegid()], threading.Event()
     monkeypatch.setattr(os, "getgrouplist", lambda name, gid: answers.wait(2 * HANG_TIMEOUT_S) and [gid, *groups])
     monkeypatch.setattr(local_users, "REMEMBER_S", 0)
@@ -138,7 +141,7 @@ def test_a_supplementary_group_counts_and_a_slow_directory_holds_up_nobody_else(
 @as_root
 @pytest.mark.parametrize("address", [V4, V6])
 @pytest.mark.parametrize("end", ["closed", "reset", "reused", "listening"])
-def test_a_socket_that_is_gone_is_not_taken_for_roots(address, end):
+def test_closed_socket_is_not_attributed_to_root(address, end):
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with contextlib.ExitStack() as stack:
         server = stack.enter_context(socket.create_server((address, 0), family=family))
@@ -158,7 +161,7 @@ def test_a_socket_that_is_gone_is_not_taken_for_roots(address, end):
 
 
 @as_root
-def test_a_port_that_changes_hands_during_the_question_is_not_trusted(monkeypatch):
+def test_port_reused_during_owner_lookup_is_not_trusted(monkeypatch):
     owner = local_users.socket_uid
     with socket.create_server((V4, 0)) as server, connect(server.getsockname()[1], V4, NOBODY, (V4, 0)) as client:
 
@@ -174,14 +177,14 @@ def test_a_port_that_changes_hands_during_the_question_is_not_trusted(monkeypatc
             assert local_users.peer_uid(ours) is None
 
 
-def test_if_the_kernel_does_not_tell_nobody_is_served(monkeypatch, capfd):
+def test_all_clients_are_refused_if_kernel_cannot_identify_owner(monkeypatch, capfd):
     monkeypatch.setattr(local_users, "NETLINK_SOCK_DIAG", 999)
     status, text = visit(lambda port: once(connect(port)), local="group")
     assert status == 403 and "the kernel cannot identify the owner" in text
     assert "trouble: etcd_local=group, but the kernel" in capfd.readouterr().err
 
 
-def test_beyond_the_bound_on_connections_a_client_is_told_so(monkeypatch):
+def test_client_beyond_connection_limit_gets_explanation(monkeypatch):
     monkeypatch.setattr("food.gateway.memory.budget.CONNECTIONS_MAX", 1)
 
     def client(port):
@@ -206,7 +209,7 @@ def test_refused_users_do_not_crowd_out_the_others(monkeypatch):
 
 
 @as_root
-def test_plaintext_does_not_open_a_closed_port(monkeypatch):
+def test_plaintext_does_not_lift_access_restriction(monkeypatch):
     monkeypatch.setattr(listeners, "is_loopback", lambda address: address == V4)
 
     def client(port):
@@ -221,12 +224,12 @@ def test_plaintext_does_not_open_a_closed_port(monkeypatch):
 
 
 @pytest.mark.parametrize("host", ["", "127.0.0.1", "10.0.0.1:2379", "[::1]:2379", "::1", "LocalHost.:1", "n1"])
-def test_hosts_that_no_web_page_has(host):
+def test_local_host_headers_are_accepted(host):
     assert is_local_host(host, {"localhost", "n1"})
 
 
 @pytest.mark.parametrize("host", ["page.example", "localhost.example:2379", "127.0.0.1.example", "n1.example", "n2"])
-def test_hosts_that_a_web_page_may_have(host):
+def test_host_headers_of_possible_web_pages_are_rejected(host):
     assert not is_local_host(host, {"localhost", "n1"})
 
 
@@ -303,7 +306,7 @@ def client_context(files, who="client", version=ssl.TLSVersion.TLSv1_3):
 
 
 def served(port, context, address=V4, session=None):
-    """Without a context, the client speaks no TLS."""
+    """Return whether a put succeeds. Without a context, the client does not use TLS."""
     with contextlib.suppress(OSError, http.client.HTTPException), connect(port, address) as plain:
         return once(context.wrap_socket(plain, session=session) if context else plain)[0] == 200
     return False
@@ -351,7 +354,7 @@ def test_tls_12_is_served_on_request_and_with_good_ciphers_only(allowed, files):
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_a_withdrawn_certificate_loses_its_connections(version, files, tmp_path, monkeypatch, either_loop, capfd):
+def test_revoked_certificate_loses_its_connections(version, files, tmp_path, monkeypatch, either_loop, capfd):
     monkeypatch.setattr(listeners, "LOAD_EVERY_S", 0.02)
     crl = revoke(files, tmp_path)
     context, other = client_context(files, version=version), client_context(files, "node")
@@ -374,8 +377,8 @@ def test_a_withdrawn_certificate_loses_its_connections(version, files, tmp_path,
     visit(client, **closed(files, crl=str(crl), tls12=True))
 
 
-def test_a_withdrawn_authority_takes_its_certificates_along(files, tmp_path):
-    """`client` may sign, too."""
+def test_revoking_ca_revokes_certificates_it_issued(files, tmp_path):
+    """The `client` certificate can also sign, so it serves as an intermediate CA here."""
     new = ["req", "-x509", "-key", "node.key", "-subj", "/CN=below", "-CA", "client.pem", "-CAkey", "client.key"]
     below = subprocess.check_output(["openssl", *new], cwd=files)
     (files / "below.pem").write_bytes(below + (files / "client.pem").read_bytes())
@@ -394,7 +397,7 @@ def test_a_withdrawn_authority_takes_its_certificates_along(files, tmp_path):
     assert not visit(lambda port: served(port, context), **options)
 
 
-def test_without_its_revocation_list_the_port_stays_shut(files, capfd):
+def test_port_stays_closed_without_its_revocation_list(files, capfd):
     assert not visit(lambda port: port_is_open(port), **closed(files, crl=f"{files}/missing"))
     assert f"trouble: etcd_crl {files}/missing cannot be used: No such file" in capfd.readouterr().err
 
@@ -420,7 +423,7 @@ def test_revocation_lists_are_read_as_openssl_reads_them(files, tmp_path):
             x509.revoked_serials(wrong)
 
 
-def test_the_certificates_ends_are_metrics_and_an_expired_one_is_told(files: Path, monkeypatch, capfd):
+def test_certificate_expiry_is_a_metric_and_logged_once_passed(files: Path, monkeypatch, capfd):
     (end,) = x509.expiry_times((files / "node.pem").read_bytes())
     renew = end - 2 * x509.DAY_S / 4
     assert tls.expiries(f"{files}/node.pem", f"{files}/ca.pem", time.time())["etcd_cert"] == (renew, end)

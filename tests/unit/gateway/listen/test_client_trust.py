@@ -1,4 +1,4 @@
-"""Clients lose their access when etcd_crl lists one of their authorities, or etcd_ca no longer has one."""
+"""Tests that clients lose access when etcd_crl lists one of their CAs, or when one is removed from etcd_ca."""
 
 import asyncio
 import contextlib
@@ -48,7 +48,7 @@ def pki(tmp_path_factory):
 
 
 class Site:
-    """A gateway's files, and clients of it."""
+    """A helper that writes a gateway's TLS files, runs the gateway, and creates client contexts."""
 
     def __init__(self, pki, directory):
         self.pki, self.directory, self.loads = pki, directory, 0
@@ -128,7 +128,10 @@ def is_admitted(port, context, **options):
 
 
 def has_access_after(change, site, port, chain):
-    """Return whether a client keeps its access. Every kind of its connections must agree, and nobody else loses any."""
+    """Apply `change`, and return whether the client with this certificate chain keeps its access.
+
+    Assert that all kinds of its connections agree, and that another client is unaffected.
+    """
     modern, old = site.client(chain), site.client(chain, TLS12)
     with contextlib.ExitStack() as stack:
 

@@ -1,4 +1,4 @@
-"""Which certificates get in, what is said of the others, and clients that speak otherwise than the port expects."""
+"""Tests for TLS handshakes: accepted certificates, logged refusals, protocol mismatches and half-closed sockets."""
 
 import contextlib
 import http.client
@@ -55,7 +55,7 @@ def options(pki, ca):
 
 
 def get(port, pki, name, path="/version", trusts="ca", newest=ssl.TLSVersion.TLSv1_3):
-    """The page; empty if the client is refused."""
+    """Fetch `path` over HTTPS, and return the body, or an empty string if the client is refused."""
     context = ssl.create_default_context(cafile=pki / f"{trusts}.pem")
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.maximum_version = newest
@@ -93,7 +93,7 @@ def test_each_refused_handshake_is_counted_and_each_cause_logged_once(pki, eithe
 
 
 @pytest.mark.parametrize(("withdrawn", "served"), [("node", True), ("upper", False)])
-def test_an_authority_that_was_withdrawn_counts_however_far_up_it_is(pki, tmp_path, withdrawn, served):
+def test_revoked_ca_is_detected_at_any_depth_of_chain(pki, tmp_path, withdrawn, served):
     crl = revoke(pki, tmp_path, withdrawn)
     assert bool(visit(lambda port: get(port, pki, "good"), **options(pki, "all"), crl=str(crl))) == served
 
@@ -117,7 +117,7 @@ def sent_and_closed(port, requests):
         return file.read()
 
 
-def test_a_client_that_has_closed_its_sending_side_gets_its_answers_but_waits_for_no_lock(either_loop):
+def test_half_closed_client_gets_responses_but_does_not_wait_for_lock(either_loop):
     def client(port):
         assert sent_and_closed(port, post(b"kv/put", b'{"key": "YS8x"}') * 3).count(b"200 OK") == 3
         assert not sent_and_closed(port, post(b"lock/lock", b'{"name": "YQ=="}'))

@@ -1,4 +1,4 @@
-"""Who comes in: JSON and gRPC at one port, and elsewhere than on loopback only with a certificate."""
+"""Tests for the listeners: JSON and gRPC share a port, and non-loopback addresses require a certificate."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from food.gateway.transport.frames import PREFACE
 
 @pytest.fixture(params=["uvloop", "asyncio"], autouse=True)
 def either_event_loop(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each has sockets and TLS of its own making."""
+    """Run each test on both event loops, because each has its own socket and TLS implementation."""
     if request.param == "asyncio":
         monkeypatch.setitem(sys.modules, "uvloop", None)
     with contextlib.closing(new_event_loop()) as loop:
@@ -90,7 +90,7 @@ def test_a_refusal_names_what_food_has_instead() -> None:
     assert "foodctl member" in api.unknown_method_error("/etcdserverpb.Cluster/MemberAdd").text
 
 
-def test_without_a_module_the_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_module_error_names_package(monkeypatch: pytest.MonkeyPatch) -> None:
     def client(port: int) -> None:
         connection = http.client.HTTPConnection(LOOPBACK, port, timeout=HANG_TIMEOUT_S)
         connection.request("GET", "/metrics")
@@ -182,7 +182,7 @@ def test_half_sent_bodies_take_bounded_memory_and_hinder_nobody(monkeypatch: pyt
     visit(client)
 
 
-def test_a_client_that_does_not_read_is_not_answered_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_responses_to_client_that_does_not_read_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     answered = 0
 
     def answer(*args: Any) -> bytes:
@@ -197,7 +197,8 @@ def test_a_client_that_does_not_read_is_not_answered_for_ever(monkeypatch: pytes
             connection.sendall(b"GET /version HTTP/1.1\r\n\r\n" * 1_000)
             time.sleep(0.5)
             assert answered < 200
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # no goodbye
+            # Close with a TCP reset.
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     visit(client)
 
@@ -221,7 +222,7 @@ def test_an_error_in_a_watch_has_the_fields_that_patroni_reads(monkeypatch: pyte
     visit(client)
 
 
-def test_a_long_list_is_packed_in_parts() -> None:
+def test_long_list_is_encoded_in_chunks() -> None:
     keys = [{"key": str(number)} for number in range(2 * responses.PACKED_KEYS_MAX + 1)]
     found = {"header": {"revision": "7"}, "kvs": keys, "more": True}
     assert responses.encode_json(found) == json.dumps(found, separators=(",", ":")).encode()
@@ -238,7 +239,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize(("who", "admitted"), [("client", True), ("stranger", False), ("", False)])
-def test_elsewhere_clients_need_a_certificate(
+def test_non_loopback_clients_need_certificate(
     who: str, admitted: bool, certificates: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listeners, "is_loopback", lambda address: False)
@@ -267,7 +268,7 @@ def test_elsewhere_clients_need_a_certificate(
         assert answer[1]["members"][0]["clientURLs"][0].startswith("https://")
 
 
-def test_silent_strangers_give_way_to_clients(certificates: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_handshakes_are_evicted_for_real_clients(certificates: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listeners, "is_loopback", lambda address: False)
     monkeypatch.setattr(listeners, "HANDSHAKES_MAX", 3)
     monkeypatch.setattr(listeners, "HANDSHAKE_S", 600.0)
@@ -354,7 +355,7 @@ def test_a_client_that_is_not_admitted_any_more_cannot_resume_its_session(
     visit(client, ca=str(tmp_path / "ca.pem"), **paths)
 
 
-def test_without_usable_certificates_this_node_is_served_and_the_fault_told(
+def test_unusable_certificate_is_reported_and_loopback_is_still_served(
     certificates: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(listeners, "LOAD_EVERY_S", 0.02)
@@ -387,7 +388,7 @@ def test_without_usable_certificates_this_node_is_served_and_the_fault_told(
     visit(client, addresses=other, ca=str(certificates / "ca.pem"), **paths)
 
 
-def test_without_a_certificate_nobody_elsewhere_is_heard(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_non_loopback_address_is_not_served_without_certificate(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listeners, "is_loopback", lambda address: False)
 
     def client(port: int) -> None:
@@ -397,9 +398,7 @@ def test_without_a_certificate_nobody_elsewhere_is_heard(monkeypatch: pytest.Mon
     visit(client)
 
 
-def test_the_gateway_does_not_go_on_without_its_port_for_tls(
-    certificates: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_gateway_exits_if_tls_listener_fails(certificates: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def fail(self: Listeners, listener: socket.socket, *_: object) -> None:
         listener.close()
         raise MemoryError

@@ -1,4 +1,4 @@
-"""The memory that all clients' large calls share."""
+"""Tests for the memory budget that all clients' large calls share."""
 
 import asyncio
 
@@ -13,7 +13,7 @@ from food.shared.memory import UNLIMITED, Limits, MemoryUsage
 
 @pytest.fixture
 def run(monkeypatch):
-    """With a budget of 32 MiB, and 200 MiB of real memory."""
+    """Yield a function that runs a test in virtual time, with a budget of 32 MiB and 200 MiB of available memory."""
     monkeypatch.setattr(budget.memory, "current_usage", lambda: MemoryUsage(0, 0, 0))
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         yield lambda test: runner.run(test(Budget(Limits(256 * MIB, UNLIMITED, UNLIMITED), lambda: 56 * MIB)))
@@ -27,7 +27,10 @@ class Connection:
 
 
 async def holding(shared, *sizes, connection=None):
-    """A call that goes on until it is cancelled, unless it is refused."""
+    """Start a call that charges these sizes to the budget, and return its task.
+
+    The task runs until it is cancelled, or returns the error's arguments if a charge is refused.
+    """
 
     async def call():
         budget.begin_call(Account(shared, (connection or Connection()).abort), 4)
@@ -43,7 +46,7 @@ async def holding(shared, *sizes, connection=None):
     return task
 
 
-def test_calls_share_it_one_goes_beyond_and_small_ones_are_free(run):
+def test_calls_share_budget_one_may_exceed_it_and_small_ones_are_free(run):
     async def test(shared):
         calls = [await holding(shared, MIB) for _ in range(10)]
         assert [call.done() and call.result() for call in calls] == [False] * 9 + [budget.BUSY]
@@ -57,7 +60,7 @@ def test_calls_share_it_one_goes_beyond_and_small_ones_are_free(run):
     run(test)
 
 
-def test_who_never_reads_its_answer_gives_way(run):
+def test_connection_that_never_reads_its_response_is_aborted(run):
     async def test(shared):
         connection = Connection()
         await holding(shared, 20 * MIB, connection=connection)

@@ -1,4 +1,4 @@
-"""The quick way to encode a range's keys gives the same bytes as the general one."""
+"""Tests that the fast path for encoding a range's keys produces the same bytes as the general encoder."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -80,7 +80,7 @@ def some_message(r: Random, schema: Schema, depth: int = 4) -> Message:
 
 
 @pytest.mark.parametrize("name", SCHEMAS)
-def test_what_is_written_can_be_read(name: str) -> None:
+def test_encoded_message_is_decoded_unchanged(name: str) -> None:
     schema = SCHEMAS[name]
     for seed in range(20):
         message = some_message(Random(seed), schema)
@@ -115,7 +115,7 @@ def test_a_message_that_nests_too_deep_is_refused() -> None:
         ("RangeRequest", "28ffffffffffffffffff01 308180808010", {"sort_order": -1, "sort_target": 1}),
     ],
 )
-def test_protobufs_rules_for_what_few_encoders_write(name, data, fields):
+def test_unusual_but_valid_protobuf_is_decoded(name, data, fields):
     assert decode(SCHEMAS[name], bytes.fromhex(data)) == SCHEMAS[name].defaults | fields
 
 
@@ -128,7 +128,7 @@ def test_protobufs_rules_for_what_few_encoders_write(name, data, fields):
         ("PutRequest", "7e"),
         ("PutRequest", "1a0107"),  # the lease as bytes: the key would be stored without it
         ("PutRequest", "0801"),
-        ("RequestOp", "1201 1807"),  # the number lies behind the end of its message
+        ("RequestOp", "1201 1807"),  # the number lies beyond the end of its message
         ("RequestOp", "1202 0a0161"),
         ("WatchCreateRequest", "2a0180 01"),
         ("NameRequest", "0a01ff"),

@@ -1,4 +1,4 @@
-"""Calls without a task on a connection. test_like_etcd.py compares their answers with those of the ordinary way."""
+"""Tests for the fast path, which serves calls without a task. test_like_etcd.py compares it with the normal path."""
 
 import asyncio
 
@@ -27,7 +27,7 @@ def answered(wire):
 
 
 @served
-async def test_hundreds_of_gets_of_one_connection_are_under_way_at_once(services, state):
+async def test_hundreds_of_gets_on_one_connection_run_concurrently(services, state):
     wire, read, sizes = wire_to(services), state.read, []
     state.read = lambda op, *args, stale: sizes.append(len(args)) or read(op, *args)
     for stream in range(1, 1_000, 2):
@@ -54,7 +54,7 @@ async def test_a_client_that_does_not_read_holds_few_values_and_gets_all_later(s
 
 
 @served
-async def test_a_write_is_given_up_with_its_stream(services, state):
+async def test_write_is_cancelled_with_its_stream(services, state):
     wire, cancelled = wire_to(services), []
     state.start = lambda request, done: lambda: cancelled.append(request.op)
     wire.call(1, PUT, KEY)
@@ -64,7 +64,7 @@ async def test_a_write_is_given_up_with_its_stream(services, state):
 
 
 @served
-async def test_an_update_that_fails_gets_the_key_and_inherits_nothing_from_another_call(services, state):
+async def test_failed_update_returns_key_and_inherits_no_context(services, state):
     await state.write("put", b"k", b"old")
     wire, start, write, patient = wire_to(services), state.start, state.write, []
 
@@ -85,7 +85,7 @@ async def test_an_update_that_fails_gets_the_key_and_inherits_nothing_from_anoth
     assert patient == [True, False]
 
 
-def test_the_answer_to_a_put_is_written_out_rightly_for_revisions_of_every_length():
+def test_put_response_is_encoded_correctly_for_revisions_of_every_length():
     for revision in (2**bits - less for bits in range(1, 63) for less in (0, 1)):
         header = {"cluster_id": 2**64 - 1, "member_id": 2**64 - 1, "revision": revision, "raft_term": revision}
         ran = {"header": header, "succeeded": True, "responses": [{"response_put": {"header": {"revision": revision}}}]}

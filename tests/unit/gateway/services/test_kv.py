@@ -1,4 +1,4 @@
-"""Reads of many pages, and answers that are read after the write, while the store changes or has no primary."""
+"""Tests for multi-page reads, transactions and large deletions while the store changes or has no primary."""
 
 from __future__ import annotations
 
@@ -37,9 +37,7 @@ def compacted_after_each_page(state: StateDaemons, times: int) -> None:
 
 
 @served
-async def test_a_read_begins_again_if_somebody_compacts_between_its_pages(
-    services: Services, state: StateDaemons
-) -> None:
+async def test_read_restarts_after_compaction_between_pages(services: Services, state: StateDaemons) -> None:
     for number in range(PAGE_KEYS + 1):
         revision = await state.write("put", b"k%05d" % number, b"")
     compacted_after_each_page(state, 2)
@@ -54,8 +52,8 @@ async def test_a_read_begins_again_if_somebody_compacts_between_its_pages(
 
 
 @served
-async def test_a_write_whose_answer_is_lost_is_not_called_undone(services: Services, state: StateDaemons) -> None:
-    """Etcd's clients take "no leader" for "was not executed"."""
+async def test_executed_write_is_not_reported_as_unexecuted(services: Services, state: StateDaemons) -> None:
+    """etcd's clients interpret "no leader" as "not executed"."""
     await put_keys(state, range(3))
 
     async def no_primary(op: str, *args: Any, stale: bool = False) -> Any:
@@ -68,7 +66,7 @@ async def test_a_write_whose_answer_is_lost_is_not_called_undone(services: Servi
 
 
 @served
-async def test_no_compaction_can_take_the_megabytes_that_a_transaction_has_deleted(services, state):
+async def test_deleted_values_are_returned_without_separate_read(services, state):
     for number in range(4):
         await state.write("put", b"k%d" % number, bytes(1_000_000))
     state.read = None
@@ -90,7 +88,7 @@ async def test_a_transaction_that_only_reads_stays_out_of_the_log_and_is_as_stal
 
 
 @served
-async def test_an_older_daemon_gets_it_as_a_write(services, state):
+async def test_legacy_daemon_gets_read_only_transaction_as_write(services, state):
     for code, fields in (
         ("bad_request", {"text": "a query is get [key]"}),
         ("denied", {"text": "the user 'app' needs the role root for this", "reason": "permission"}),
@@ -104,7 +102,7 @@ async def test_an_older_daemon_gets_it_as_a_write(services, state):
 
 @pytest.fixture(autouse=True)
 def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A command may change 40 keys, and a large deletion deletes 20 at a time."""
+    """Limit a command to 40 changed keys, and a large deletion to 20 keys per command."""
     monkeypatch.setattr(transaction, "CHANGED_KEYS_MAX", 40)
     monkeypatch.setattr(kv, "PART_KEYS", 20)
 
@@ -134,9 +132,7 @@ async def test_a_large_deletion_is_done_in_parts(services: Services, state: Stat
 
 
 @served
-async def test_a_large_deletion_that_fails_in_the_middle_is_not_called_undone(
-    services: Services, state: StateDaemons
-) -> None:
+async def test_partial_large_deletion_is_not_reported_as_unexecuted(services: Services, state: StateDaemons) -> None:
     await put_keys(state, range(50))
     with pytest.raises(EtcdError, match="do it in parts"):
         await services.kv.delete_range(request("DeleteRangeRequest", **ALL, prev_kv=True))

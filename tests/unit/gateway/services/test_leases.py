@@ -1,4 +1,4 @@
-"""Leases as clients of etcd see them: they count a lease's time from the answer on, and food from the question."""
+"""Tests for the Lease service. etcd's clients count a TTL from the response, whereas food counts from the request."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from food.gateway.services import leases
 
 
 @pytest.mark.parametrize(("asleep_s", "ttl_s"), [(0.0, 10), (0.4, 10), (3.5, 7), (60.0, 0)])
-def test_time_that_has_passed_before_the_answer_is_taken_off(
+def test_time_elapsed_before_response_is_subtracted_from_ttl(
     asleep_s: float, ttl_s: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The machine may sleep while the answer is under way."""
+    """The machine may be suspended while the reply is in flight."""
     clock = iter([100.0, 100.0 + asleep_s])
     monkeypatch.setattr(leases, "now_s", lambda: next(clock))
 
@@ -33,7 +33,7 @@ def test_time_that_has_passed_before_the_answer_is_taken_off(
 
 
 @served
-async def test_renewals_of_a_stream_go_on_together_and_are_answered_in_order(services, state):
+async def test_renewals_of_stream_run_concurrently_and_are_answered_in_order(services, state):
     count, answers = 3 * leases.RENEWALS_MAX, {}
 
     async def renew(op, number, stale):

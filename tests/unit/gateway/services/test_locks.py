@@ -1,4 +1,4 @@
-"""The services Lock and Election, over the core's state."""
+"""Tests for the Lock and Election services, on top of the core's state machine."""
 
 from __future__ import annotations
 
@@ -59,8 +59,8 @@ async def test_a_lock_goes_from_one_to_the_next_in_order(locks: Locks, state: St
 
 
 @with_locks
-async def test_who_gives_up_at_the_last_moment_leaves_the_queue_as_well(locks: Locks, state: StateDaemons) -> None:
-    """Its key is at the front already, and it only reads it once more."""
+async def test_waiter_cancelled_at_last_moment_leaves_queue(locks: Locks, state: StateDaemons) -> None:
+    """The waiter's key is already first in the queue, and only its final read is pending."""
     read, last_read = state.read, asyncio.Event()
 
     async def stand_still(op: str, *args: Any, stale: bool = False) -> Any:
@@ -77,7 +77,7 @@ async def test_who_gives_up_at_the_last_moment_leaves_the_queue_as_well(locks: L
 
 
 @with_locks
-async def test_who_gives_up_or_loses_its_lease_leaves_the_queue(locks: Locks, state: StateDaemons) -> None:
+async def test_waiter_that_cancels_or_loses_its_lease_leaves_queue(locks: Locks, state: StateDaemons) -> None:
     first = await locks.lock({"name": b"l", "lease": 1})
     second, third = (asyncio.create_task(locks.lock({"name": b"l", "lease": lease})) for lease in (2, 3))
     await has_keys(state, 3)
@@ -149,7 +149,7 @@ async def test_an_observer_is_told_if_values_were_compacted(locks: Locks, state:
 
 
 @with_locks
-async def test_who_leads_no_more_may_resign_and_ends_nobody_elses_term(locks: Locks, state: StateDaemons) -> None:
+async def test_resign_by_former_leader_does_not_end_current_term(locks: Locks, state: StateDaemons) -> None:
     former = (await locks.campaign({"name": b"e", "lease": 1, "value": b"former"}))["leader"]
     await locks.resign({"leader": former})
     await locks.campaign({"name": b"e", "lease": 1, "value": b"present"})
@@ -158,7 +158,7 @@ async def test_who_leads_no_more_may_resign_and_ends_nobody_elses_term(locks: Lo
 
 
 @with_locks
-async def test_who_waits_looks_again_if_the_history_was_lost(locks: Locks, state: StateDaemons) -> None:
+async def test_waiter_reads_again_after_compaction(locks: Locks, state: StateDaemons) -> None:
     first = await locks.lock({"name": b"l", "lease": 1})
     known, lost = state.watch, asyncio.Event()
 
@@ -172,7 +172,7 @@ async def test_who_waits_looks_again_if_the_history_was_lost(locks: Locks, state
     await state.write("put", b"other", b"")
     original = locks._watches.history.start_revision
 
-    async def later(**how) -> int:  # other changes come between the waiter's look and its watch
+    async def later(**how) -> int:  # other changes occur between the waiter's read and its watch
         await state.write("put", b"other", b"")
         return await original(**how)
 
@@ -184,7 +184,7 @@ async def test_who_waits_looks_again_if_the_history_was_lost(locks: Locks, state
 
 
 @with_locks
-async def test_a_call_that_ends_late_takes_no_lock_from_a_later_one(locks: Locks, state: StateDaemons) -> None:
+async def test_late_cancellation_does_not_release_lock_of_later_call(locks: Locks, state: StateDaemons) -> None:
     """The client lost its connection to one node, and got the lock at another one."""
     first = await locks.lock({"name": b"l", "lease": 1})
     lost = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
@@ -200,7 +200,7 @@ async def test_a_call_that_ends_late_takes_no_lock_from_a_later_one(locks: Locks
 
 
 @with_locks
-async def test_who_is_refused_while_it_waits_has_left_the_queue(locks: Locks, state: StateDaemons) -> None:
+async def test_denied_waiter_leaves_queue(locks: Locks, state: StateDaemons) -> None:
     await locks.lock({"name": b"l", "lease": 1})
     second = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
     await has_keys(state, 2)
@@ -212,12 +212,12 @@ async def test_who_is_refused_while_it_waits_has_left_the_queue(locks: Locks, st
 
 
 @with_locks
-async def test_who_gives_up_at_once_leaves_no_key_but_keeps_its_lock(locks: Locks, state: StateDaemons) -> None:
+async def test_immediately_cancelled_call_leaves_no_key_but_keeps_held_lock(locks: Locks, state: StateDaemons) -> None:
     await locks.lock({"name": b"l", "lease": 1})
     for lease in (1, 2):
         applied = state.state.applied
         call = asyncio.create_task(locks.lock({"name": b"l", "lease": lease}))
-        while state.state.applied == applied:  # its first transaction is executed, but the answer is not there yet
+        while state.state.applied == applied:  # until its first transaction is executed but not yet answered
             await asyncio.sleep(0)
         call.cancel()
         await asyncio.wait([call])
@@ -227,7 +227,7 @@ async def test_who_gives_up_at_once_leaves_no_key_but_keeps_its_lock(locks: Lock
 
 @contextmanager
 def outage(locks, state):
-    """Yields the refusals so far."""
+    """Fail all reads and writes with "no leader", and yield a list that collects the refused operations."""
     refused = []
 
     async def refuse(op, *_, **__):
@@ -261,7 +261,7 @@ async def test_waiters_outlast_a_failover_and_keep_their_places(locks, state):
 
 
 @with_locks
-async def test_who_gives_up_in_an_outage_leaves_the_queue_after_it(locks, state):
+async def test_waiter_cancelled_during_outage_leaves_queue_afterwards(locks, state):
     waiter = await holder_and_waiter(locks, state)
     with outage(locks, state) as refused:
         waiter.cancel()
@@ -270,7 +270,7 @@ async def test_who_gives_up_in_an_outage_leaves_the_queue_after_it(locks, state)
 
 
 @with_locks
-async def test_a_node_that_stays_cut_off_lets_its_waiters_go(locks, state):
+async def test_waiters_fail_if_node_stays_isolated(locks, state):
     waiter = await holder_and_waiter(locks, state)
     limits = mock.patch.multiple(locks_module, OUTAGE_S_MAX=0.01, TIMEOUT_S=0.01)
     with limits, outage(locks, state), pytest.raises(EtcdError, match="no leader"):

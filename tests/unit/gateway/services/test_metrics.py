@@ -1,4 +1,4 @@
-"""What /metrics says of a daemon in trouble, from its own status answer: the alerts depend on these values."""
+"""Tests for the /metrics values that alerts depend on, derived from a daemon's real status reply."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def one_of_two(members: MemberList) -> Replica:
 
 
 def page(replica: Replica, transport: Transport, now_ms: int = 0) -> dict[str, float]:
-    """The values on the page, by name and labels."""
+    """Render /metrics for the replica, and return the values by name and labels."""
 
     async def read() -> bytes:
         daemons = StateDaemons().as_daemons()
@@ -75,7 +75,7 @@ def test_a_healthy_node_gives_no_alarm(transport: Transport) -> None:
     assert [found[name] for name in alarms] == [0] * 5
 
 
-def test_one_of_two_nodes_that_goes_on_alone(transport: Transport) -> None:
+def test_continuing_alone_is_reported(transport: Transport) -> None:
     found = page(one_of_two(ALONE), transport)
     assert (found["food_alone"], found["food_members"]) == (1, 1)
 
@@ -100,20 +100,20 @@ def test_only_the_primary_says_whether_a_failover_would_work(transport: Transpor
     }
 
 
-def test_a_disk_that_is_nearly_full(transport: Transport) -> None:
+def test_nearly_full_disk_is_reported(transport: Transport) -> None:
     replica = one_of_two(BOTH)
     replica.environment = replica.environment._replace(no_space="no space: 200 MiB are left")
     assert page(replica, transport)["food_no_space"] == 1
 
 
-def test_another_node_with_a_state_that_differs(transport: Transport) -> None:
+def test_diverged_member_is_reported(transport: Transport) -> None:
     replica = one_of_two(BOTH)
     replica.step(N2, Digest(((1, 0xABC),), True), 0)
     assert page(replica, transport)["food_members_differing"] == 1
 
 
 @pytest.mark.parametrize(("reason", "name"), [("OTHER_KEY", OTHER_KEY), ("NOT_ADMITTED", NOT_ADMITTED)])
-def test_a_client_with_a_wrong_key(transport: Transport, reason: str, name: str) -> None:
+def test_client_with_wrong_key_is_counted(transport: Transport, reason: str, name: str) -> None:
     transport.authenticator._count(ConnectionRefusal[reason], "from 10.0.0.7 on the clients' port")
     assert page(one_of_two(BOTH), transport)[name] == 1
 

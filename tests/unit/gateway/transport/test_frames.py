@@ -1,4 +1,4 @@
-"""Invalid frames and headers are refused as RFC 9113 and 7541 say, and valid but rare ones are served."""
+"""Tests that invalid frames and headers are refused per RFC 9113 and 7541, and that rare but valid ones are served."""
 
 from __future__ import annotations
 
@@ -174,7 +174,7 @@ def cases(by_code):
 
 @pytest.mark.parametrize(("code", "data"), cases(OF_THE_CONNECTION))
 @running
-async def test_an_error_of_the_connection_ends_it(code, data):
+async def test_connection_error_closes_connection(code, data):
     wire = Wire(put=UNARY)
     wire.connection.receive(data)
     kind, _, payload = wire.take()[-1]
@@ -191,7 +191,7 @@ async def test_a_connection_begins_with_the_preface_and_settings(data):
 
 @pytest.mark.parametrize(("code", "data"), cases(OF_THE_STREAM))
 @running
-async def test_an_error_of_a_stream_ends_only_that_and_nothing_is_executed(code, data):
+async def test_stream_error_resets_only_that_stream_and_executes_nothing(code, data):
     waiter = Waiter()
     wire = Wire(put=waiter.method, good=UNARY)
     wire.connection.receive(data)
@@ -203,7 +203,7 @@ async def test_an_error_of_a_stream_ends_only_that_and_nothing_is_executed(code,
 
 @pytest.mark.parametrize("name", RARE)
 @running
-async def test_what_is_rare_but_valid_is_served_in_any_pieces(name):
+async def test_rare_but_valid_frames_are_served_byte_by_byte(name):
     wire = Wire(put=UNARY)
     for byte in RARE[name]:
         wire.connection.receive(bytes([byte]))
@@ -211,7 +211,7 @@ async def test_what_is_rare_but_valid_is_served_in_any_pieces(name):
 
 
 @running
-async def test_frames_that_cross_a_refusal_are_dropped_but_change_the_table():
+async def test_frames_of_refused_stream_are_dropped_but_update_hpack_table():
     wire = Wire(put=UNARY)
     wire.connection.receive(wire.headers(1, "/lost") + frame(DATA, 0, 1, KEY))
     wire.connection.receive(wire.block(1, [("a", "b")], END_HEADERS | END_STREAM))
@@ -221,7 +221,7 @@ async def test_frames_that_cross_a_refusal_are_dropped_but_change_the_table():
 
 
 @running
-async def test_a_client_that_goes_on_after_its_answer_is_stopped_only_later(monkeypatch):
+async def test_client_that_keeps_sending_after_response_is_reset_later(monkeypatch):
     monkeypatch.setattr(http2_streams, "LINGER_S", 0.001)
     wire = Wire()
     wire.connection.receive(b"".join(wire.headers(stream, "/lost") for stream in (1, 3, 5)))
@@ -248,7 +248,7 @@ async def test_a_client_may_not_send_beyond_its_window():
 
 
 @running
-async def test_headers_that_a_few_bytes_make_too_long_get_a_status():
+async def test_headers_too_large_after_decompression_get_431():
     wire = Wire(put=UNARY)
     wire.send(1, [*FIELDS, *[("a", "b" * 3_000)] * 30], KEY)
     assert wire.take()[0] == (HEADERS, 1, {":status": "431"}) and not wire.closed
@@ -268,7 +268,7 @@ async def test_a_window_may_become_negative():
 async def test_a_smaller_table_of_the_client_is_confirmed():
     wire = Wire(put=UNARY)
     wire.connection.receive(setting(1, 0))
-    wire.decoder.max_allowed_table_size = 0  # so it raises unless the next block says so
+    wire.decoder.max_allowed_table_size = 0  # the decoder raises unless the next block confirms the size
     for stream in (1, 3):
         wire.call(stream, "/put", b"\n\1a")
         assert (await wire.answer())["grpc-status"] == "0"

@@ -1,4 +1,4 @@
-"""gRPC's own rules: whole messages, gzip and deadlines."""
+"""Tests for gRPC's message framing, gzip compression and deadlines."""
 
 from __future__ import annotations
 
@@ -78,13 +78,13 @@ async def test_gzip_is_inflated(size):
     wire = Wire(put=UNARY, echo=ECHO)
     wire.send(1, [*grpc_fields("/put"), GZIP], zipped(size))
     assert decode(SCHEMAS["PutResponse"], (await wire.answer())["body"], 5)["header"]["revision"] == size
-    wire.send(3, [*grpc_fields("/echo"), GZIP], zipped(size) + prefixed(KEY))  # each message says whether it is
+    wire.send(3, [*grpc_fields("/echo"), GZIP], zipped(size) + prefixed(KEY))  # compression is flagged per message
     found = await wire.answer()
     assert (found["grpc-status"], found["body"]) == ("0", prefixed(b"") * 2)
 
 
 @running
-async def test_few_calls_at_a_time_have_a_large_inflated_message():
+async def test_concurrent_large_decompressed_messages_are_limited():
     waiter, body = Waiter(), zipped(100_000)
     wire = Wire(wait=waiter.method, put=UNARY)
     for stream in range(1, 61, 2):

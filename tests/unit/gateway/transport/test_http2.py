@@ -1,4 +1,4 @@
-"""Calls over HTTP/2: their answers, the windows, and the memory that they take."""
+"""Tests for calls over HTTP/2: responses, flow control and memory use."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ async def test_answers_a_call() -> None:
 
 
 @running
-async def test_knows_each_call_though_clients_send_headers_as_numbers() -> None:
-    """The numbers of the same headers change whenever the client has sent a new one."""
+async def test_indexed_headers_are_routed_correctly() -> None:
+    """The HPACK indexes of the same headers shift whenever the client sends a new header."""
     wire = Wire(put=UNARY)
     paths = ["/put", "/put", "/put", "/lost", "/put", "/put", "/lost", "/lost", "/put", "/new", "/put", "/lost"]
     for number, path in enumerate(paths):
@@ -52,7 +52,7 @@ async def test_knows_each_call_though_clients_send_headers_as_numbers() -> None:
 
 
 @running
-async def test_tells_etcds_errors() -> None:
+async def test_etcd_errors_become_grpc_statuses() -> None:
     wire = Wire(put=UNARY)
     wire.call(1, "/put")
     wire.call(3, "/elsewhere")
@@ -63,7 +63,7 @@ async def test_tells_etcds_errors() -> None:
 
 
 @running
-async def test_sends_no_more_than_the_client_takes() -> None:
+async def test_sending_respects_client_window() -> None:
     wire = Wire(window=20_000, large=Method(PUT, SCHEMAS["PutResponse"], unary=large))
     wire.call(1, "/large")
     await turns()
@@ -76,7 +76,7 @@ async def test_sends_no_more_than_the_client_takes() -> None:
 
 
 @running
-async def test_a_large_answer_takes_time_in_proportion() -> None:
+async def test_large_response_takes_linear_time() -> None:
     async def larger(request: Message) -> Message:
         return {"prev_kv": {"value": bytes(20_000_000)}}
 
@@ -89,7 +89,7 @@ async def test_a_large_answer_takes_time_in_proportion() -> None:
 
 
 @running
-async def test_the_loop_goes_on_while_a_large_answer_is_converted() -> None:
+async def test_event_loop_runs_while_large_response_is_converted() -> None:
     begun, went_on = threading.Event(), threading.Event()
 
     class Rows(list[Message]):
@@ -125,14 +125,14 @@ async def test_a_small_answer_overtakes_a_large_one() -> None:
     for stream, path in ((1, "/large"), (3, "/large"), (5, "/put")):
         wire.call(stream, path, encode(PUT, {"key": b"a"}))
         await turns()
-    wire.take()  # after the first answer, the connection has room for a part of the second one only
+    wire.take()  # after the first response, the connection window fits only a part of the second
     wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(100_000)))
     streams = [stream for kind, stream, _ in wire.take() if kind == frames.DATA]
     assert streams[0] == 5 and set(streams[1:]) == {3}
 
 
 @running
-async def test_a_client_gets_no_room_for_more_requests_than_are_taken() -> None:
+async def test_window_is_not_replenished_until_requests_are_consumed() -> None:
     taken = asyncio.Event()
 
     async def wait(requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
@@ -154,7 +154,7 @@ async def test_a_client_gets_no_room_for_more_requests_than_are_taken() -> None:
 
 @running
 async def test_half_sent_messages_take_bounded_memory_and_hinder_nobody() -> None:
-    """Two clients begin 20 messages of 1 MB each, and end none; there is room for 4."""
+    """Two clients each start 20 messages of 1 MB and finish none. The buffers hold 4."""
     methods: dict[str, Any] = {"put": UNARY, "echo": Method(PUT, EVENTS, streaming=echo)}
     shared = RequestBuffers(4_000_000)
     wires = [Wire(shared=shared, **methods) for _ in range(2)]
@@ -197,7 +197,7 @@ async def test_a_stream_goes_both_ways() -> None:
     for number in (7, 8):
         message = encode(PUT, {"lease": number})
         data = b"\0" + len(message).to_bytes(4, "big") + message
-        for byte in data:  # a message may come in any pieces
+        for byte in data:  # a message may be split at any byte
             wire.connection.receive(frame(frames.DATA, 0, 1, bytes([byte])))
         await turns()
         assert wire.take()[-1] == (frames.DATA, 1, b"\0\0\0\0\2\x10" + bytes([number]))
@@ -255,7 +255,7 @@ def test_calls_wait_while_their_client_does_not_read_large_answers(window: int) 
 
 
 @running
-async def test_a_client_that_goes_away_ends_its_calls() -> None:
+async def test_disconnect_or_reset_cancels_calls() -> None:
     ended = asyncio.Event()
 
     async def wait(requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:

@@ -1,4 +1,4 @@
-"""JSON and the pages are the same over both versions of HTTP; and the rules of HTTP/1 (RFC 9112)."""
+"""Tests that the JSON API and HTTP endpoints behave alike over HTTP/1 and HTTP/2, and that HTTP/1 follows RFC 9112."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def connected(api):
 
 
 async def by_http1(api, verb, path, body=b"", **headers):
-    """The status, the body and the headers, as Python's client reads them."""
+    """Send an HTTP/1.1 request, and return the status, body and headers as Python's client parses them."""
     socket, fields = connected(api), {"host": "localhost", "connection": "close", "content-length": len(body)}
     lines = "".join(f"{name}: {value}\r\n" for name, value in (fields | headers).items())
     socket.connection.receive(f"{verb} {path} HTTP/1.1\r\n{lines}\r\n".encode() + body)
@@ -79,7 +79,7 @@ async def report(api, state, status):
 
 @either
 @running
-async def test_a_success_was_executed_and_nothing_else(ask):
+async def test_only_successful_requests_are_executed(ask):
     api, _ = await whole_api()
     for verb, path, headers, status in (
         ("GET", "/v3/kv/put", {}, 405),
@@ -154,7 +154,7 @@ async def test_a_refused_body_is_not_executed_while_the_refusal_waits():
 
 @pytest.mark.parametrize("window", [0, 65_535])
 @running
-async def test_nothing_is_kept_of_a_strangers_streams(window):
+async def test_streams_of_rejected_client_are_not_retained(window):
     wire = Wire(window=window, put=UNARY)
     wire.connection.peer.rejection_reason = "not in the group"
     wire.connection.receive(wire.block(1, grpc_fields("/v3/put")[:3]) + frame(DATA, 0, 1, KEY))
@@ -162,7 +162,7 @@ async def test_nothing_is_kept_of_a_strangers_streams(window):
 
 
 @running
-async def test_http2_says_when_to_continue():
+async def test_http2_sends_100_continue():
     wire = Wire(put=UNARY)
     wire.connection.receive(wire.block(1, [*grpc_fields("/v3/put")[:3], ("expect", "100-continue")]))
     assert wire.take() == [(HEADERS, 1, {":status": "100"})]
@@ -180,7 +180,7 @@ PAGES = (
 
 @either
 @running
-async def test_the_health_pages_follow_the_daemon(ask):
+async def test_health_endpoints_follow_daemon_status(ask):
     api, state = await whole_api()
     good = api.identity.status
     for status, passing in (
@@ -267,7 +267,7 @@ async def statuses(data, piece):
 
 @pytest.mark.parametrize("name", KEPT)
 @running
-async def test_http1_takes_every_valid_form_in_any_pieces(name):
+async def test_http1_accepts_every_valid_form_however_it_is_split(name):
     for piece in (1, 100_000):
         assert await statuses(KEPT[name] * 2, piece) == ([200, 200], False)
 

@@ -1,4 +1,4 @@
-"""What logins cost."""
+"""Tests for the number of password checks that logins cause."""
 
 import asyncio
 from unittest import mock
@@ -11,7 +11,7 @@ from food.shared import passwords
 
 
 async def burst(services, state, attempts):
-    """The answers, and how many hashes were made for them."""
+    """Run these logins concurrently, and return the results and the number of password checks."""
     if not state.state.access.table.enabled:
         for change, *args in ("add_user", "root", b"right"), ("grant_role", "root", "root"), ("enable",):
             await state.write("auth", change, args)
@@ -32,6 +32,6 @@ async def test_a_right_password_is_checked_once_and_only_until_it_is_changed(ser
 
 
 @served
-async def test_unknown_names_share_no_check_and_too_many_are_told_to_come_again(services, state):
+async def test_unknown_names_share_no_check_and_excess_logins_get_unavailable(services, state):
     answers, made = await burst(services, state, [(f"u{number}", "guess") for number in range(logins.WAITING_MAX + 1)])
     assert made == logins.WAITING_MAX and answers[-1].code == UNAVAILABLE

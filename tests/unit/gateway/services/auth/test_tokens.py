@@ -1,4 +1,4 @@
-"""Tokens: every gateway of the cluster takes one until its end, and none takes another."""
+"""Tests for tokens: every gateway of the cluster accepts one until it expires, and none accepts an invalid one."""
 
 import asyncio
 from random import Random
@@ -19,7 +19,7 @@ def gateway(secret=b"secret", cluster="c"):
     return made
 
 
-def test_a_token_names_its_user_until_its_end(monkeypatch):
+def test_token_identifies_its_user_until_expiry(monkeypatch):
     monkeypatch.setattr(tokens, "time", SimpleNamespace(time=lambda: 1_000))
     token, other = gateway().issue("é" * 64, 7), gateway()
     assert other.caller(token, "certificate") == other.caller(f"Bearer {token}", None)
@@ -48,13 +48,13 @@ def test_use_at_any_gateway_extends_a_token_and_no_restart_revives_one(monkeypat
                 for daemon in daemons:
                     daemon.merge(one.expiries.pack(), now)
                     one.expiries.merge(daemon.pack(), now)
-        if r.random() < 0.1:  # a node restarts, and its gateway asks before it serves
+        if r.random() < 0.1:  # a node restarts, and its gateway fetches the expiries before it serves
             at = r.randrange(3)
             gateways[at], daemons[at] = gateway(), TokenExpiries()
             gateways[at].expiries.merge(daemons[at - 1].pack(), now)
 
 
-def test_the_table_of_ends_is_bounded_and_takes_nothing_else(monkeypatch):
+def test_expiry_table_is_bounded_and_ignores_invalid_input(monkeypatch):
     monkeypatch.setattr(token_expiry, "TOKENS_MAX", 2)
     table = TokenExpiries({b"%012d" % end: end for end in (5, 30, 10, 20)})
     for other in (None, b"cut off", [1], "x" * 20):
@@ -62,7 +62,7 @@ def test_the_table_of_ends_is_bounded_and_takes_nothing_else(monkeypatch):
     assert sorted(table.values()) == [20, 30]
 
 
-def test_no_other_token_counts():
+def test_altered_or_foreign_tokens_are_invalid():
     own = gateway()
     token = own.issue("alice", 7)
     changed = [token[:at] + "AB"[token[at] == "A"] + token[at + 1 :] for at in range(len(token) - 4)]

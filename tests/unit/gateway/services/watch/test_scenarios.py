@@ -1,8 +1,8 @@
-"""Watches through the gateway in seeded worlds: each change comes once and in order, or the watch is "compacted".
+"""Seeded scenarios for gateway watches: each change arrives once and in order, or the watch is "compacted".
 
-Members restart, freeze, are cut off, get snapshots and lose history files; revisions are compacted and jump; gateways
-restart; clients read slowly. tests/support/checked_watches.py also requires that no member could have served a watch
-that is cancelled, and that no progress report is ahead of an event or behind one.
+Members restart, freeze, become isolated, receive snapshots and lose history files. Revisions are compacted and jump,
+gateways restart, and clients read slowly. tests/support/checked_watches.py also requires that no member could have
+served a cancelled watch, and that no progress report is ahead of an event or behind one.
 """
 
 from __future__ import annotations
@@ -162,7 +162,7 @@ class World:
 
 
 def live(seed, seen):
-    """Raises Violation."""
+    """Run the scenario for one seed, counting its events in `seen`. Raise Violation if an invariant is broken."""
 
     async def run(directory):
         world, crashes = World(directory, seed, seen), []
@@ -194,11 +194,11 @@ def test_each_change_comes_once_and_in_order_or_the_watch_is_compacted(first):
     assert seen["events"] > 10 * seen["compacted"], "most watches are served"
 
 
-# --- The worlds find mistakes ---
+# --- The scenarios detect injected defects ---
 
 
 def present_keys_stand_in_for_a_lost_revision(patch):
-    """A watch from the revision just before the history gets what was put then, and so misses what was deleted."""
+    """Inject a defect: serve the revision just before the history from the stored keys, which misses deletions."""
     missed = History.missed
 
     async def shortcut(self, keys, after, prev_kv):

@@ -1,4 +1,4 @@
-"""Watches that lag, that come late, or whose clients do not read."""
+"""Tests for the Watch service: compaction, start revisions, progress, slow clients and large revisions."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def running(test: Callable[[Watches, StateDaemons], Awaitable[None]]) -> Callabl
 
 
 def watch(on: Watches, count: int = 1, **fields: Any) -> AsyncGenerator[Message, None]:
-    """`count` equal watches in one stream."""
+    """Open a stream with `count` identical watches."""
 
     async def requests() -> AsyncIterator[Message]:
         for _ in range(count):
@@ -91,8 +91,8 @@ async def test_a_deletion_just_before_the_history_is_not_passed_over(on: Watches
 
 
 @running
-async def test_who_reads_again_after_compacted_can_watch(on: Watches, state: StateDaemons) -> None:
-    """Patroni watches from the revision at which it has read, included."""
+async def test_client_can_watch_after_rereading_on_compacted(on: Watches, state: StateDaemons) -> None:
+    """Patroni starts its watch at the revision of its read, inclusive."""
     revision = await state.write("put", b"k/old", b"1")
     state.state.recent = RecentChanges(revision)
     for _ in range(3):
@@ -126,7 +126,7 @@ async def test_a_watch_of_one_key_from_a_revision_that_was_skipped_is_cancelled(
 
 
 @running
-async def test_if_an_older_primary_refuses_the_empty_revision_the_client_is_slowed_down(on, state):
+async def test_client_is_throttled_if_legacy_primary_refuses_empty_revision(on, state):
     revision = await state.write("put", b"k/old", b"1")
     state.state.recent = RecentChanges(revision)
 
@@ -142,7 +142,7 @@ async def test_if_an_older_primary_refuses_the_empty_revision_the_client_is_slow
 
 
 @running
-async def test_a_waiter_hears_of_an_unlock_that_came_before_it_was_back(on: Watches, state: StateDaemons) -> None:
+async def test_waiter_sees_unlock_that_happened_before_it_reconnected(on: Watches, state: StateDaemons) -> None:
     """Go's Mutex watches the key before its own from the revision of its read, at which that key may have been put."""
     revision = await state.write("put", b"lock", b"mine")
     state.state.recent = RecentChanges(await state.write("put", b"other", b""))
@@ -173,10 +173,8 @@ async def test_a_watch_is_told_compacted_if_another_node_knows_more_than_the_pri
 
 
 @running
-async def test_who_waits_for_the_end_of_one_key_goes_on_after_a_rolling_restart(
-    on: Watches, state: StateDaemons
-) -> None:
-    """Each node's history begins anew. Go's Mutex.Lock and Election.Campaign would fail."""
+async def test_single_key_watch_survives_rolling_restart(on: Watches, state: StateDaemons) -> None:
+    """A restart resets each node's history. A cancellation would make Go's Mutex.Lock and Election.Campaign fail."""
     revision = await state.write("put", b"lock", b"mine")
     for number in range(3):
         state.state.recent = RecentChanges(await state.write("put", b"other", b"%d" % number))
@@ -336,7 +334,7 @@ async def delete_many(state, count):
 
 @running
 async def test_a_large_deletion_comes_in_fragments_with_all_previous_values(on: Watches, state: StateDaemons) -> None:
-    """They do not fit into a daemon's answer."""
+    """The previous values do not fit into one reply from the daemon."""
     revision = await delete_many(state, 20)
     stream = watch(on, **PREFIX, start_revision=revision, prev_kv=True, fragment=True)
     assert (await anext(stream))["created"]
@@ -363,7 +361,7 @@ async def test_without_fragments_a_revision_is_one_response_of_bounded_size(on: 
     assert ["prev_kv" in event for event in (await anext(stream))["events"]] == [True] * 19 + [False] * 3
 
 
-def test_a_revision_beyond_a_daemons_answer_cancels_only_the_watches_that_it_is_too_large_for(monkeypatch):
+def test_oversized_revision_cancels_only_affected_watches(monkeypatch):
     monkeypatch.setattr(core_watches, "REPLY_BYTES_MAX", 1_500)
 
     async def test(on, state):
@@ -383,8 +381,8 @@ def test_a_revision_beyond_a_daemons_answer_cancels_only_the_watches_that_it_is_
 
 
 @running
-async def test_if_no_primary_answers_watches_end_so_that_clients_go_on(on: Watches, state: StateDaemons) -> None:
-    """At "no leader", Go's and Java's clients would give them up for good."""
+async def test_watches_end_with_retryable_error_if_no_primary_replies(on: Watches, state: StateDaemons) -> None:
+    """On "no leader", the Go and Java clients would abandon their watches permanently."""
     stream = watch(on, key=b"k")
     assert (await anext(stream))["created"]
 
@@ -392,7 +390,7 @@ async def test_if_no_primary_answers_watches_end_so_that_clients_go_on(on: Watch
         raise Unavailable
 
     state.watch = nobody  # type: ignore[method-assign]  # replaced
-    await state.write("put", b"other", b"")  # ends the question that is under way
+    await state.write("put", b"other", b"")  # completes the request in flight
     for one in (stream, watch(on, key=b"k")):
         with pytest.raises(EtcdError, match="etcdserver: server stopped"):
             await anext(one)
@@ -407,7 +405,7 @@ async def test_a_new_watch_at_a_node_that_lags_misses_nothing(on: Watches, state
     for _ in range(3):
         revision = await state.write("put", b"k", b"1")
     await until(lambda: on.feed.after >= revision)
-    await settled()  # until it waits for what comes behind this revision
+    await settled()  # until the feed waits for changes after this revision
     await first.aclose()
 
     async def now(resumed: bool) -> int:
@@ -417,7 +415,7 @@ async def test_a_new_watch_at_a_node_that_lags_misses_nothing(on: Watches, state
     assert await events(watch(on, key=b"k"), 1) == [(b"k", b"1")]
 
 
-def test_watches_of_other_keys_and_ranges_are_not_looked_at(monkeypatch):
+def test_unrelated_watches_are_not_scanned(monkeypatch):
     asked, news = [], Watcher.pending_events
     monkeypatch.setattr(Watcher, "pending_events", lambda self, batch: asked.append(self) or news(self, batch))
 
@@ -435,6 +433,6 @@ def test_watches_of_other_keys_and_ranges_are_not_looked_at(monkeypatch):
 
 
 def test_watches_at_a_node_that_is_cut_off_end_within_5_s() -> None:
-    """Its daemon reports progress for isolation_ms, and the question that follows is repeated for FOLLOW_S."""
+    """The daemon reports progress for isolation_ms, and the gateway then retries its next request for FOLLOW_S."""
     isolation_ms = BY_NAME["isolation_ms"].default
     assert type(isolation_ms) is int and isolation_ms / 1000 + watch_history.FOLLOW_S < 5

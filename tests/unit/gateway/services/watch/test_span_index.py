@@ -1,11 +1,11 @@
-"""The index finds every range that holds a key."""
+"""Tests that SpanIndex finds every range that contains a key."""
 
 from random import Random
 
 from food.gateway.services.watch.span_index import SpanIndex
 
 
-def test_it_finds_what_a_look_at_every_range_finds():
+def test_index_finds_everything_that_linear_scan_finds():
     r, index, spans = Random(1), SpanIndex(), {}
 
     def key():
