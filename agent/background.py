@@ -43,7 +43,10 @@ def schedule_job(name: str, job: "Callable[[str], None]", argument: str) -> None
 
 
 def serve_job(name: str, job: "Callable[[str], None]", argument: str) -> None:
-    """Queue a request for the job, and serve the queue unless another process does."""
+    """Queue a run of `job(argument)`, replacing any queued run, and execute the queued runs in this process.
+
+    If another process already executes the job called `name`, return and leave the run to that process.
+    """
     os.umask(0o022)  # Pacemaker's is stricter, and the daemon's user must be able to enter the directory
     try:
         os.mkdir(RUN_DIRECTORY)
@@ -70,12 +73,15 @@ def is_job_queued(name: str) -> bool:
 
 
 def job_path(name: str, suffix: str) -> str:
-    """Return a path beside the resource's run directory, which does not exist before the first successful start."""
+    """Return the path of a background job's lock or queue file.
+
+    It lies beside the resource's run directory, which does not exist before the first successful start.
+    """
     return f"{RUN_DIRECTORY}/.{resource_name()}.{name}.{suffix}"
 
 
 def pacemaker_cli(*argv: str, timeout_s: float = CLI_TIMEOUT_S) -> str | None:
-    """Run one of Pacemaker's tools. Return its output whatever its exit status, or None if it timed out."""
+    """Run a Pacemaker CLI tool. Return its output whatever its exit status, "" if it cannot run, None on timeout."""
     os.environ["PATH"] = f"{os.environ.get('PATH') or SYSTEM_PATH}:{SYSTEM_PATH}"
     reading, writing = os.pipe()
     files = [(os.POSIX_SPAWN_DUP2, writing, 1), (os.POSIX_SPAWN_OPEN, 2, os.devnull, os.O_WRONLY, 0)]

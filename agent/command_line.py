@@ -21,7 +21,10 @@ def systemd_unit() -> str:
 
 
 def identity_arguments() -> list[str]:
-    """Return the arguments that begin every command line. restart.py relies on their order in a running guardian."""
+    """Return the arguments that name the resource, its run directory and this node.
+
+    They begin every `food` command line, and restart.py relies on their order.
+    """
     name, node = resource_name(), crm_meta("on_node")
     return ["--id", name, "--run-dir", f"{RUN_DIRECTORY}/{name}", *(["--node", node] if node else [])]
 
@@ -39,7 +42,7 @@ def parameter_arguments() -> list[str]:
 
 
 def extra_arguments() -> list[str]:
-    """Split and check the parameter `args`. Raises OcfError."""
+    """Split the resource parameter `args` as a shell would. Raises OcfError for bad quoting or a forbidden option."""
     text = parameter("args")
     if not text:
         return []
@@ -58,7 +61,10 @@ def extra_arguments() -> list[str]:
 
 
 def misplaced_parameter_error() -> str:
-    """Describe the first parameter that external=true requires in the systemd unit instead, or return ""."""
+    """Return an error message if a resource parameter is set that external=true does not allow, else "".
+
+    With external=true, systemd starts the daemon, so such parameters belong in its unit.
+    """
     for name, *_ in PARAMETERS:
         if name not in ALLOWED_WITH_EXTERNAL and parameter(name):
             option = "" if name == "args" else f"--{name.replace('_', '-')} "
@@ -81,7 +87,10 @@ def split_reloadable(arguments: list[str]) -> tuple[dict[str, str], list[str]]:
 
 
 def reloadable_settings() -> dict[str, str | None]:
-    """Return the settings for a running daemon. For None, the configuration file or the default applies."""
+    """Return the values of the parameters that a running daemon can reload, by name.
+
+    An unset parameter has the value None: the configuration file or the default applies.
+    """
     if is_external_configured():
         return {name: parameter(name) or None for name in RELOADABLE if name in ALLOWED_WITH_EXTERNAL}
     return {**dict.fromkeys(RELOADABLE), **split_reloadable(parameter_arguments())[0]}  # `args` may set them, too

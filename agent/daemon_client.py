@@ -40,7 +40,7 @@ NOTIFY_LISTS = {  # the daemon's name for each list of nodes: Pacemaker's curren
 
 
 class NotReady(OcfError):
-    """The daemon replied, but a monitor would fail. It may need more time."""
+    """The daemon replied with an error or an invalid reply. During a start, it may just need more time."""
 
 
 class RequestTimeout(OcfError):
@@ -58,7 +58,7 @@ class DaemonKilled(DaemonNotRunning):
 def request(
     action: str, timeout_s: float, is_killed: "Callable[[], bool] | None" = None, **fields: object
 ) -> tuple[int, str]:
-    """Send one request, and return the daemon's OCF exit code and reason.
+    """Send the daemon a request for `action` with extra `fields`, and return its OCF exit code and reason.
 
     Raises DaemonNotRunning, OcfError, and DaemonKilled as soon as `is_killed()` is true.
     """
@@ -92,7 +92,7 @@ def request(
 def request_without_libraries(
     message: dict[str, object], cause: Exception, timeout_s: float, is_killed: "Callable[[], bool] | None"
 ) -> tuple[int, str]:
-    """Send a monitor request as JSON, using only the standard library. Fail any other request.
+    """Send the daemon a monitor request as JSON, because pyzmq or msgpack is broken. Fail any other request.
 
     A broken check must not make Pacemaker stop a healthy daemon, which could not even start again. The role still comes
     from the daemon itself, so a hung one fails its monitor. The daemon reports the fault in food-state.

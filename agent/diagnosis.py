@@ -11,7 +11,10 @@ REASON_TIMEOUT_S = 0.2  # the guardian needs a moment to notice the daemon's dea
 
 
 def recorded_reason() -> str:
-    """Return the guardian's record of why the daemon exited, or ""."""
+    """Return why the daemon exited, as recorded by the guardian (its supervisor), or "".
+
+    While the guardian runs and has recorded nothing, this blocks for up to 0.2 s.
+    """
     deadline = time.monotonic() + REASON_TIMEOUT_S
     while True:
         try:
@@ -31,7 +34,7 @@ def crash_reason() -> str:
 
 
 def inferred_reason() -> str:
-    """Infer why the daemon is not running when the guardian has recorded no reason."""
+    """Infer from the run directory why the daemon is not running, when its supervisor has recorded no reason."""
     try:
         is_full = os.statvfs(run_path("")).f_bfree == 0
     except OSError:

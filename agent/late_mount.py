@@ -25,7 +25,10 @@ def retry_if_mount_missing(guardian_stderr: str) -> None:
 
 
 def clean_up_when_mounted(mount: str) -> None:
-    """Wait for the mount, then clean up the resource. Yield to the job of any later failed start."""
+    """Wait until `mount` is mounted, then run `crm_resource --cleanup` so that Pacemaker retries the start.
+
+    Give up after a day, if the daemon runs, or if a later failed start has queued this job again.
+    """
     deadline = time.monotonic() + MOUNT_TIMEOUT_S
     while not is_mounted(mount):
         if time.monotonic() > deadline or is_daemon_running() or is_job_queued(MOUNT_JOB):

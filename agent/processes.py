@@ -130,10 +130,11 @@ def signal_holder(lock: str, pid: int | None, signal: int) -> None:
 
 
 def belongs_to_food(lock: str, pid: int) -> bool:
-    """Check a PID from a lock file. Without this, the daemon's user could make root kill any process.
+    """Return whether `pid`, read from the lock file `lock`, is a process that may hold that lock.
 
-    That user can write to the daemon's lock file and replace the others. A file's owner proves nothing either way:
-    after a change of `user`, food asks the operator to run `chown -R`.
+    This checks its environment, command line or user. Otherwise the daemon's user could make root kill any process,
+    because that user can write or replace every lock file. A file's owner proves nothing: after a change of `user`,
+    food asks the operator to run `chown -R`.
     """
     if lock == RESTART_LOCK:
         return f"\0OCF_RESOURCE_INSTANCE={os.environ['OCF_RESOURCE_INSTANCE']}\0" in "\0" + read_proc(pid, "environ")

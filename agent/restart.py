@@ -50,7 +50,7 @@ CANCEL_TIMEOUT_S = 2.0  # for a killed process to release its lock
 
 
 def outdated_arguments() -> str:
-    """Describe how the guardian was started if a start would differ now. Otherwise return ""."""
+    """Describe the running instance's arguments if non-reloadable parameters have changed since, else return ""."""
     is_external = is_guardian_external()
     if is_external != is_external_configured():
         return f"external=true, started by {systemd_unit()}" if is_external else "external=false"
@@ -66,7 +66,11 @@ def outdated_arguments() -> str:
 
 
 def restart_or_fail_if_outdated(monitor_code: int) -> None:
-    """Restart an outdated backup node, or fail the monitor so that Pacemaker restarts the instance."""
+    """If non-reloadable parameters have changed, restart an unpromoted instance in the background.
+
+    For any other `monitor_code`, or if that is impossible, raise OcfError so that Pacemaker restarts the instance. Do
+    nothing for an unmanaged resource.
+    """
     arguments = outdated_arguments()
     # Pacemaker itself restarts an unmanaged resource once it is managed again.
     if arguments and is_managed() and not (monitor_code in UNPROMOTED_CODES and begin_restart()):
@@ -92,9 +96,10 @@ def is_managed() -> bool:
 
 
 def begin_restart() -> bool:
-    """Begin a restart in the background, and return whether that worked.
+    """Begin restarting the instance in the background for new parameters, and return whether it began.
 
-    Waits until the old guardian has exited and deleted its score. Otherwise Pacemaker might promote this node now.
+    Waits until the old guardian (the daemon's supervisor) has exited and deleted its promotion score. Otherwise
+    Pacemaker might promote this node now.
     """
     guardian = lock_holder(GUARDIAN_LOCK)
     if is_manual_run() or is_external_configured() or is_guardian_external() or not fork_restart():
@@ -105,7 +110,10 @@ def begin_restart() -> bool:
 
 
 def fork_restart() -> bool:
-    """Run the restart in its own process, because it may take longer than this action's timeout."""
+    """Fork a process that restarts the instance with new parameters, and return whether that worked.
+
+    The restart may take longer than this action's timeout.
+    """
     remove_run_file(RESTART_LOCK)
     try:
         lock = os.open(run_path(RESTART_LOCK), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
@@ -122,7 +130,10 @@ def fork_restart() -> bool:
 
 
 def restart_instance(lock: int) -> None:
-    """Stop and start the instance, each with the last start's timeout. The lock is held until the daemon is ready."""
+    """Stop the instance and start it with the current parameters. If that fails, record why and stop it.
+
+    Each step gets the last start action's timeout. `lock`, the restart lock's descriptor, is held throughout.
+    """
     os.pwrite(lock, b"%d" % os.getpid(), 0)
     environment = "\0" + read_proc(lock_holder(GUARDIAN_LOCK), "environ")  # inherited from the start action
     start_timeout_ms = environment.partition(f"\0{TIMEOUT_VARIABLE}=")[2].partition("\0")[0]
@@ -153,7 +164,10 @@ def wait_for_restart() -> None:
 
 
 def cancel_restart() -> None:
-    """Kill a restart in progress. Like any killed start, it leaves no guardian that a stop would miss."""
+    """Kill the background process that restarts the instance for new parameters, if there is one.
+
+    Like any killed start, it leaves no process that a stop would miss.
+    """
     deadline = time.monotonic() + min(CANCEL_TIMEOUT_S, timer.remaining_s() * MARGIN_FRACTION)
     while is_restarting() and time.monotonic() < deadline:
         signal_holder(RESTART_LOCK, lock_holder(RESTART_LOCK), SIGKILL)

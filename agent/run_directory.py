@@ -81,5 +81,5 @@ def is_guardian_running() -> bool:
 
 
 def is_guardian_external() -> bool:
-    """Return whether a guardian is running that Pacemaker did not start, and so must not stop."""
+    """Return whether the guardian (the daemon's supervisor) runs and was started outside Pacemaker."""
     return "external" in (lock_fields(GUARDIAN_LOCK) or ())

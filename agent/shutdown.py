@@ -29,7 +29,10 @@ def stop_instance() -> None:
 
 
 def terminate_processes(kill_at: float) -> None:
-    """Send SIGTERM to the guardian, which stops its daemon first. Send SIGKILL to both at `kill_at`."""
+    """Send SIGTERM to the guardian (the daemon's supervisor), and wait until it and the daemon have exited.
+
+    Send SIGKILL to both at the monotonic time `kill_at`. Raises OcfError if the action's time runs out.
+    """
     is_external, first_guardian = is_guardian_external(), lock_holder(GUARDIAN_LOCK)
     terminated = 0
     while True:
@@ -52,7 +55,7 @@ def terminate_processes(kill_at: float) -> None:
 
 
 def release_external(deadline: float) -> bool:
-    """Detach an adopted daemon from this resource, and return whether that worked.
+    """Detach a daemon that systemd started from this resource, leaving it running. Return whether that worked.
 
     If it did not, for example because the daemon is dead, the caller must terminate it. systemd then starts a new one.
     """
@@ -68,7 +71,10 @@ def release_external(deadline: float) -> bool:
 
 
 def clear_attributes() -> None:
-    """Delete the node attributes that a killed guardian left. A stopped instance must not keep its promotion score."""
+    """Delete the promotion score and node attributes that a killed guardian (the daemon's supervisor) left.
+
+    Retries for a while, and then only prints a warning.
+    """
     deadline = time.monotonic() + min(CLEAR_TIMEOUT_S, timer.remaining_s())
     while has_run_file("attributes"):
         try:

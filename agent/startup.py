@@ -121,7 +121,7 @@ def wait_until_ready(check_guardian: "Callable[[bool], bool]", query_daemon: "Ca
 
 
 def confirm_ready(timeout_s: float) -> None:
-    """Raise unless a monitor would succeed.
+    """Send the daemon a monitor request, and raise NotReady unless it reports a healthy instance.
 
     Demotes a primary, because the cluster assumes that a start ends unpromoted. A manual start leaves the role alone,
     because the cluster does not learn of it.
@@ -161,7 +161,7 @@ def adopt_instance() -> None:
 
 
 class ExternalGuardian:
-    """The guardian that systemd has started, is about to start, or restarts after we terminate it."""
+    """A tracker of the guardian (the daemon's supervisor) that systemd runs, used while a start waits for it."""
 
     def __init__(self) -> None:
         self.deadline = time.monotonic() + UNIT_START_TIMEOUT_S
@@ -189,7 +189,7 @@ class ExternalGuardian:
 
 
 def request_adoption(timeout_s: float) -> None:
-    """Attach an external daemon to this resource, and confirm that it is ready."""
+    """Ask a daemon that systemd started to attach itself to this resource. Raises NotReady unless it is ready."""
     # The guardian accepts the request only while this file names the resource. A stop removes the file, which voids
     # any request that arrives late.
     try:

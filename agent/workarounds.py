@@ -25,7 +25,7 @@ NEXT_START_TIMEOUT_S, NEXT_START_POLL_S = 60.0, 0.2  # for the start that may fo
 
 
 def masked_code_of_dead_primary() -> int | None:
-    """Return the code that hides a dead primary from a monitor while its role moves, or None to report the failure.
+    """Return a healthy OCF code for a dead primary's monitor during a failover, or None to report the failure.
 
     After a failed monitor, Pacemaker restarts the instance before it promotes another node. So while the file `moving`
     exists, report "promoted" until the demote, and then "running" until another node's promote has begun. The guardian
@@ -42,11 +42,11 @@ def masked_code_of_dead_primary() -> int | None:
 
 
 def masked_code_of_killed_primary() -> int:
-    """Return the code that hides a killed primary, which a hung disk keeps from exiting, from a monitor.
+    """Return a healthy OCF code for the monitor of a primary that was killed but is stuck on a hung disk.
 
     After a failed monitor, Pacemaker stops the instance before it promotes another node, and that stop would hang.
 
-    Versions: all, for the same reason.
+    Versions: all; the scheduler orders every promote after the clone's stops and starts.
     Test: test_the_role_moves_away_from_a_disk_that_hangs in test_hanging_disk.py
     """
     return OCF_SUCCESS if has_run_file("demoted") else OCF_RUNNING_PROMOTED
@@ -62,7 +62,7 @@ def is_recently_killed_primary() -> bool:
 
 
 def mark_demoted() -> None:
-    """Tell the guardian of a dead primary, and later monitors, that Pacemaker has demoted it."""
+    """Create the file `demoted`, which tells the supervisor and later monitors that the dead daemon was demoted."""
     try:
         write_run_file("demoted")
     except OSError:
@@ -98,10 +98,10 @@ def clear_stale_fail_count(node: str) -> None:
 
 
 def delete_stale_history(node: str) -> None:
-    """Delete two kinds of false entries from the operation history in the CIB. This runs after a stop.
+    """After a stop, delete forever-pending monitors and never-expiring failures from the node's history in the CIB.
 
-    No Pacemaker command removes only these. Never delete `_last_0`: in a two-node cluster, the peer reads it as proof
-    of this stop.
+    Deleting such a failure also refreshes the resource. No Pacemaker command removes only these entries. Never delete
+    `_last_0`: in a two-node cluster, the peer reads it as evidence of this stop.
     """
     name = resource_name()
     entries = f'/cib/status/node_state[@uname="{node}"]/lrm/*/lrm_resource[@id="{name}"]/lrm_rsc_op'

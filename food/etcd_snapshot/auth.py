@@ -38,6 +38,7 @@ class Auth(NamedTuple):
 def for_etcd(table: Sequence[Any]) -> Auth:
     """Convert food's user table from its wire format to etcd's representation.
 
+    food's built-in user `shared`, which stands for the clients' shared key, is dropped.
     A user whose password hash etcd cannot verify gets no password, so nobody can log in with one as that user.
     """
     enabled, _, users, roles = table

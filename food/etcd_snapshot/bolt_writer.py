@@ -50,7 +50,10 @@ def count_pages(buckets: Buckets) -> int:
 
 
 def make_pages(buckets: Buckets, fetch: Fetch, count: int) -> Iterator[bytes]:
-    """Yield the pages of a bbolt file with these buckets. `count` must be their `count_pages` result."""
+    """Yield the pages of a bbolt file with these buckets. `count` must be their `count_pages` result.
+
+    `fetch(handle, size)` loads each value that an item gives only as a handle.
+    """
     for number in (0, 1):
         meta = Meta(MAGIC, FORMAT, PAGE_BYTES, 0, count - 1, 0, FREE_LIST_PAGE, count, transaction=number)
         yield (PAGE_HEADER.pack(number, META, 0, 0) + meta.pack()).ljust(PAGE_BYTES, b"\0")
@@ -104,9 +107,10 @@ class _Plan:
                 yield from self._add_page(self._page(BRANCH, orphans, _size(orphans)), levels, level + 1)
 
     def _add_page(self, page: _Page, levels: list[list[Item]], level: int) -> Iterator[_Page]:
-        """Yield a page, and then any branch pages that it fills up.
+        """Add a page to the tree at `level` (0 for leaves). Yield it, and then any parent branch pages that it fills.
 
-        At least CHILDREN_MIN children are held back for the last branch of each level.
+        `levels` holds, for each level, the pages that have no parent yet. A few of them are always held back, so that
+        the level's last branch page gets at least two children.
         """
         yield page
         if level == len(levels):

@@ -95,7 +95,11 @@ class Snapshot:
             yield key, size, lease
 
     def rows(self) -> Iterator[Row]:
-        """Yield the rows in key order. Raise InvalidSnapshot if the file has changed since it was validated."""
+        """Yield (key, value, mod revision, create revision, version, lease) in key order, reading values from the file.
+
+        Raise InvalidSnapshot if a value's length or CRC differs from when the file was validated. Other changes to the
+        file are not detected.
+        """
         for key in self._keys:
             at, size, crc, revision, created, version, lease = _ENTRY.unpack(self._index[key])
             value = self._file.read_up_to(at, size)
@@ -112,6 +116,7 @@ def has_snapshot_magic(beginning: bytes) -> bool:
 def read(file: IO[bytes], name: str, need_hash: bool = True, progress: Progress | None = None) -> Snapshot:
     """Validate and index the snapshot in a regular file, starting at the file's current position.
 
+    With `need_hash`, a file without a trailing SHA-256 is rejected. `progress` is called with (done, total).
     Raise InvalidSnapshot, with a message that begins with `name`, if it cannot be used.
     """
     source = _File(file, name)
@@ -202,7 +207,11 @@ def _revision(revision_key: bytes) -> int:
 def _keys(
     changes: Iterator[Element], leases: dict[int, int], name: str, progress: Callable[[int], None]
 ) -> tuple[int, dict[bytes, bytes]]:
-    """Replay the key bucket, and return the last revision and an index with an _ENTRY for each live key."""
+    """Replay the key bucket's changes, and return the last revision and an index of the keys that still exist.
+
+    The index maps each key to its packed metadata and its value's position in the file. Raise CorruptFile for an
+    inconsistent change, and InvalidSnapshot if the index would need too much memory.
+    """
     index: dict[bytes, bytes] = {}
     revision = index_bytes = done = 0
     for count, (_, revision_key, record, at) in enumerate(changes):

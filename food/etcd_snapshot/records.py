@@ -73,7 +73,7 @@ def as_number(value: object) -> int:
 
 
 def parse_key_value(record: bytes) -> tuple[bytes, Span, int, int, int, int]:
-    """Decode etcd's KeyValue record into the fields of a `Row`, with the value's offsets instead of the value.
+    """Decode etcd's KeyValue record into (key, value offsets, mod revision, create revision, version, lease).
 
     A deletion's record has only the key. Raise CorruptFile if the record is malformed.
     """

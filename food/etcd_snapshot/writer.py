@@ -32,7 +32,11 @@ class Writer:
     """
 
     def __init__(self, revision: int, leases: Mapping[int, int], users: Sequence[Any] = ()):
-        """Start a snapshot. `leases` maps IDs to TTLs in seconds; `users` is food's user table in wire format."""
+        """Start a snapshot of the data at `revision`. The snapshot's own revision is `revision + 1`.
+
+        The extra, empty revision keeps a watcher of the restored etcd from missing the last deletions. `leases` maps
+        IDs to TTLs in seconds, and `users` is food's table of users and roles in wire format.
+        """
         self._small = {records.FOOD: {records.MADE: int(time.time()).to_bytes(8)}}  # buckets
         if users:
             self._small[records.FOOD][records.TABLE] = msgpack.packb(users)
@@ -47,7 +51,7 @@ class Writer:
         self._spool.close()
 
     def add(self, rows: Iterable[Sequence[Any]]) -> None:
-        """Add rows of the form `records.Row`, in any order."""
+        """Add rows of (key, value, mod revision, create revision, version, lease), in any order."""
         assert not self._pages, "the file was measured already"
         for key, value, revision, created, version, lease in rows:
             assert 1 <= created <= revision < self.revision and version >= 1 and key
@@ -99,9 +103,10 @@ def writer_from_export(
     pieces: Iterable[Iterable[Any]],
     users: Sequence[Any] = (),
 ) -> Writer:
-    """Return a Writer filled with all chunks of an export. The caller must close it.
+    """Return a snapshot Writer filled from an export (all of food's keys at `revision`). The caller must close it.
 
-    `keys` is the export's announced key count, and each lease is [ID, TTL in ms].
+    `pieces` yields the rows in batches, and `keys` is their expected total. Each lease is [ID, TTL in ms], and `users`
+    is food's table of users and roles in wire format.
     """
     with ExitStack() as stack:
         seconds = {number: -(-ms // 1000) for number, ms in leases}

@@ -22,7 +22,7 @@ class AdaptiveTimeout:
 
     @property
     def working_s(self) -> float:
-        """A sufficient timeout for any tool that does not hang, based on recent successful runs."""
+        """A timeout in seconds that suffices for any CLI tool that does not hang, based on recent successful runs."""
         return min(TIMEOUT_FACTOR * self._worked_s, LIMIT_S_MAX)
 
     @property

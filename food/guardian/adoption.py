@@ -2,9 +2,9 @@
 
 A resource adopts the daemon when it starts, and releases it when it stops. Until then the guardian knows no resource.
 
-The agent's start action leaves a ticket, the file `adopting`, and
-asks the guardian through the daemon. Renaming that file to `adopted` is the adoption. Because a rename is atomic, a
-start that was killed leaves nothing half done, and neither does a stop after it, which removes the ticket.
+The agent's start action leaves a ticket, the file `adopting`, and asks the guardian through the daemon. Renaming that
+file to `adopted` is the adoption. Because a rename is atomic, a start that was killed leaves nothing half done, and
+neither does a stop after it, which removes the ticket.
 
 A guardian that finds `adopted` when it starts knows that its predecessor was killed, and clears its Pacemaker state.
 """
@@ -46,7 +46,10 @@ class Adoption:
         self._files.remove("adopted")
 
     def adopt(self) -> str | None:
-        """Assign the daemon to the resource named in the agent's ticket file. Return an error message, or None."""
+        """Attach a daemon that systemd started to a Pacemaker resource. Return an error message, or None on success.
+
+        The agent's start action names the resource in the file `adopting`.
+        """
         if self._reconciler.adopted:
             return None
         if self._reconciler.phase == "stopping":
@@ -77,7 +80,10 @@ class Adoption:
         return None
 
     def release(self) -> None:
-        """Detach the running daemon from its resource, after its score and attributes have been deleted."""
+        """Detach a daemon that systemd started from its Pacemaker resource, and leave it running.
+
+        Call this after its promotion score and node attributes have been deleted.
+        """
         self._log("notice", f"released by resource {self._instance.resource}")
         self._instance.resource, self.cleanup_pending = "", False
         self._files.remove_attribute_names()

@@ -160,7 +160,7 @@ class CliRunner:
                 self._reconciler.on_job_cancelled(job)
 
     def kill_overdue(self, now: float) -> None:
-        """Kill the tools that exceeded their timeout. Their jobs finish normally, in `on_child_exit`."""
+        """Kill the tools that exceeded their timeout. Their results are reported once the processes are reaped."""
         for _, tool in self._running:
             if now >= tool.deadline:
                 tool.kill()

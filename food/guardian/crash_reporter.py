@@ -29,7 +29,10 @@ class CrashReporter:
         self._last_sent = b""
 
     def start(self, now: float, take_over: Callable[[socket.socket], int]) -> None:
-        """Fork the crash reporter, which calls `take_over` and exits with the returned status. May raise OSError."""
+        """Fork the crash reporter, a standby process that takes over if the guardian is killed. May raise OSError.
+
+        The child calls `take_over` with its socket to the guardian, and exits with the returned status.
+        """
         self.start_at = now + RESTART_S
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         pid = os.fork()
@@ -46,7 +49,10 @@ class CrashReporter:
         self.pid, self._pipe, self._last_sent = pid, ours, b""
 
     def send_state(self, handover: bytes) -> None:
-        """Send the crash reporter the state that it needs if the guardian dies now, unless that is unchanged."""
+        """Send the guardian's serialized state to the standby process that takes over if the guardian is killed.
+
+        An unchanged state is not sent again, and a failed send is left to the next call.
+        """
         if self._pipe is not None and handover != self._last_sent:
             try:
                 self._pipe.send(handover)
@@ -60,7 +66,7 @@ class CrashReporter:
         self.pid, self._pipe = 0, None
 
     def stop(self) -> None:
-        """Kill and reap the crash reporter when the guardian exits cleanly."""
+        """Kill and reap the standby process, so that it does not take over when the guardian exits cleanly."""
         if self.pid:
             os.kill(self.pid, signal.SIGKILL)
             os.waitpid(self.pid, 0)

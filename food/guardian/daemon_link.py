@@ -98,7 +98,10 @@ class DaemonLink:
             self.handle_request(message, now)
 
     def handle_request(self, message: ToGuardian, now: float) -> None:
-        """Validate and dispatch one numbered request. The daemon runs as another user and is not trusted."""
+        """Validate and dispatch a request from the daemon, such as one to set the promotion score or node attributes.
+
+        Raises ValueError if it is malformed. The daemon runs as another user and is not trusted.
+        """
         number = message["order"]
         if not isinstance(number, int):
             raise ValueError("order is not a number")
@@ -213,9 +216,10 @@ class DaemonLink:
         self._daemon.send(packet)
 
     def send_replies(self, paused_s: float) -> None:
-        """Send the daemon the queued replies, any significant pause, and the results of peer checks and status polls.
+        """Send the daemon the queued replies to its requests, and the results of the cluster queries that it asked for.
 
-        `paused_s` is how long the machine was paused since the last call.
+        `paused_s` is how long the machine may have been paused since the last call. A pause that is long enough to get
+        this node fenced is reported, too.
         """
         outbox = self._reconciler.outbox
         for number, error in outbox.replies:

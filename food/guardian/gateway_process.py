@@ -79,7 +79,10 @@ class GatewayProcess:
         self._log("info", f"started the etcd gateway as process {self.pid}")
 
     def on_exit(self, status: int, wanted: Sequence[str], now: float) -> None:
-        """Handle the gateway's exit, which is a failure unless the desired command line `wanted` has changed."""
+        """Handle the gateway's exit. It counts as a failure, and delays the restart, if it ran with the argv `wanted`.
+
+        Otherwise the gateway was killed on purpose, because its command line has changed.
+        """
         self._read_errors(now)
         os.close(self._errors)
         self.pid = 0

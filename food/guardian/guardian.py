@@ -158,7 +158,10 @@ class Guardian:
         self.load_leftover_state()  # after the cleanup, which waits for the tools' lock
 
     def load_leftover_state(self) -> None:
-        """Acquire the tools' lock, and load the names of attributes that an earlier guardian may have left."""
+        """Load the names of the node attributes that an earlier guardian may have left in Pacemaker.
+
+        This also acquires the shared lock that CLI subprocesses inherit, by which a later guardian detects orphans.
+        """
         self.cli_runner.lock = acquire_shared_lock(self.files.file(locks.TOOLS_LOCK))
         self.files.load_attribute_names(prefixes(self.identity, self.instance.resource))
         self.reconciler.attributes.restore_names(self.files.attributes)
@@ -396,7 +399,10 @@ class Guardian:
     # Crash reporter
 
     def maintain_crash_reporter(self, now: float) -> None:
-        """Start the crash reporter if it is needed, and send it the current state."""
+        """Keep a standby process ready to take over if this guardian is killed, and send it the current state.
+
+        It is started only once the daemon is up.
+        """
         if self.reconciler.phase == "up" and not self.crash_reporter.pid:
             if now < self.crash_reporter.start_at:
                 return
@@ -407,16 +413,19 @@ class Guardian:
         self.crash_reporter.send_state(self.handover())
 
     def handover(self) -> bytes:
-        """Serialize the state that the crash reporter needs to take over from this guardian."""
+        """Serialize the state that a standby process needs to take over if this guardian is killed.
+
+        That is the daemon's role, why it died, the node attributes to set after its death, and whether to stop.
+        """
         reconciler = self.reconciler
         return json.dumps(
             [reconciler.role, reconciler.reason, reconciler.attributes.exit_attributes, self.stop_requested]
         ).encode()
 
     def take_over(self, guardian: socket.socket) -> int:
-        """Run the crash reporter process: wait for the guardian to die, then take its place. Return the exit status.
+        """Wait in the forked standby process for the guardian to die, then take its place. Return the exit status.
 
-        With `external`, systemd starts another guardian, so this only clears the score and the attributes.
+        If systemd started the guardian, it starts another, so this only deletes the promotion score and attributes.
         """
         handover = self.handover()
         os.close(self.cli_runner.lock)  # otherwise this process would look like an orphaned tool
@@ -432,9 +441,10 @@ class Guardian:
         return self.work(lambda: self.inherit(handover))
 
     def inherit(self, handover: bytes) -> None:
-        """Restore a killed guardian's state in the crash reporter, and start the recovery of its daemon.
+        """Restore a killed guardian's state from `handover`, in the standby process that takes its place.
 
-        The kernel kills the daemon together with its guardian.
+        The kernel kills the daemon together with its guardian. This waits for that exit, and then starts to delete the
+        promotion score and to report the failure to Pacemaker.
         """
         locks.write_holder(self.lock, os.getpid())
         role, reason, exit_values, stop_requested = json.loads(handover)
@@ -465,13 +475,20 @@ class Guardian:
         self.link.send_hello(self.parameters, keys, self.conditions())
 
     def conditions(self) -> list[Condition]:
-        """Return the guardian's health conditions: about parameters, gateway, node list and bootstrap record."""
+        """Return the health problems that the guardian has found, for the daemon to show to operators.
+
+        They concern the parameters, scheduled backups, the etcd gateway, Corosync's node list, and the file which
+        records that this node has had data.
+        """
         nodes = self.reconciler.nodes
         node_list_error = Code.START_WOULD_FAIL(detail=nodes.refusal) if nodes.refusal else None
         return [*self.refused, *filter(None, [self.gateway.condition, node_list_error, self.had_store.condition])]
 
     def reloaded(self, changed: dict[str, object]) -> dict[str, str]:
-        """Return the arguments for all reloadable parameters, given the agent's values in `changed`."""
+        """Return a value for every reloadable parameter: the agent's from `changed`, or "" if it is unset.
+
+        If systemd started the guardian, an unset parameter falls back to the original command line.
+        """
         fallback = self.given if self.external else {}
         return {name: str(changed.get(name) or fallback.get(name) or "") for name in RELOADABLE}
 
@@ -502,7 +519,7 @@ class Guardian:
         self.link.send_settings(parameters, keys)
 
     def report_invalid_parameters(self, conditions: list[Condition]) -> None:
-        """Store the conditions about invalid parameters for food-state, and log those that are new."""
+        """Replace the warnings about parameters that the node attribute food-state shows, and log the new ones."""
         for condition in conditions:
             if condition not in self.refused:
                 self.log("error", condition.text)

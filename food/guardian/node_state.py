@@ -18,7 +18,7 @@ Elements = list[tuple[str, dict[str, str]]]
 
 
 class FencingRecord:
-    """One node's fencing history: checksums of the successful events, and the time of a final failed attempt."""
+    """One node's fencing history: a checksum per successful event, and when the latest attempt failed, if it did."""
 
     __slots__ = ("failed", "succeeded")
 
@@ -139,22 +139,27 @@ class NodeState:
     def has_stopped(self, resource: str) -> bool:
         """Return whether Pacemaker knows that the resource's instance on this node has terminated.
 
-        That is so if the last operation was a successful stop, or a probe that found nothing after the node returned.
-        In maintenance mode, Pacemaker neither fences a node nor starts anything there.
+        That is so if the last operation was a successful stop. A probe that returned "not running" also counts, but
+        only while the node is online, or after it was shut down cleanly or fenced. Such a probe may be the only
+        evidence in maintenance mode, where Pacemaker neither fences a node nor starts anything there.
         """
         return self._last(resource) == ("stop", "0", "0") or self._probed(resource) == OCF_NOT_RUNNING
 
     def probe_found_stopped(self, resource: str) -> bool:
-        """Return whether a probe found the resource not running on this node, or Pacemaker has no reason to probe it.
+        """Return whether a probe found the resource stopped or not installed here, or Pacemaker skips its probe.
 
-        A node that has just joined has no operations at all yet, whatever runs there.
+        A probe counts as skipped if the node is online and has operations of other resources only. A node that has just
+        joined has no operations at all yet, whatever runs there.
         """
         if self._probed(resource) in (OCF_NOT_RUNNING, OCF_NOT_INSTALLED):
             return True
         return self.online and not self._last(resource)[0] and bool(self._operations)
 
     def _probed(self, resource: str) -> str:
-        """Return the probe's OCF exit status, or "" if the last operation was no probe or the node is lost."""
+        """Return the OCF exit status of the resource's last operation if that was a probe, else "".
+
+        The result is also "" unless the node is online, or was shut down cleanly or fenced.
+        """
         operation, code, _ = self._last(resource)
         return code if operation == "monitor" and (self.online or self.left) else ""
 
@@ -212,7 +217,10 @@ class Membership:
         return self._number(f"runtime.members.{state.id}.join_count")
 
     def pause_threshold_s(self) -> float | None:
-        """Return the longest pause that cannot get this node fenced (T9); None if Corosync's timeouts are unknown."""
+        """Return the longest pause of this machine that is too short for Corosync to lose it and get it fenced (T9).
+
+        The result is in seconds, or None if Corosync's timeouts are unknown.
+        """
         threshold_ms = pause_threshold_ms(self._values)
         return None if threshold_ms is None else threshold_ms / 1000
 

@@ -144,7 +144,10 @@ def get_history(instance: Instance, since: int) -> Argv:
 
 
 def parse_history(status: int, output: str) -> tuple[bool, bool]:
-    """Return (success, healthy) for `get_history`. Healthy means that Pacemaker does not know of the failure yet."""
+    """Parse the result of cibadmin's query for a failure-free operation history into (success, healthy).
+
+    Healthy means that the query matched, so Pacemaker does not know of the instance's failure yet.
+    """
     return status in (EXIT_OK, EXIT_NO_SUCH), status == EXIT_OK
 
 

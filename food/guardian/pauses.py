@@ -39,8 +39,9 @@ class PauseDetector:
         self._clocks, self._lead = clocks, read_lead()
 
     def by_hardware_clock(self) -> float:
-        """Return the seconds of pause that only the hardware clock shows since the last call.
+        """Return how long the machine was paused since the last call, in seconds, going by the hardware clock.
 
+        That is what this clock has gained on the monotonic one. A small gain or an unreadable clock gives 0.
         Reading that clock can take milliseconds, so do not call this in every loop iteration.
         """
         if (lead := read_lead()) is None:
@@ -55,17 +56,23 @@ class PauseDetector:
 
 
 class RecentPauses:
-    """Recent pauses below the threshold, kept in case a reload of corosync.conf has lowered the threshold.
+    """Recent pauses of the machine that seemed too short to get this node fenced.
 
-    Each peer check reads the threshold again. Invariant: a pause is forgotten only after it was compared with the
-    threshold from a check that began after it. That is the second check to end, because checks do not overlap.
+    They are kept because a reload of corosync.conf may have lowered the threshold for that. Each peer check (a query of
+    the other node's cluster state) reads the threshold again. Invariant: a pause is forgotten only after it was
+    compared with the threshold from a check that began after it. That is the second check to end, because checks do not
+    overlap.
     """
 
     def __init__(self) -> None:
         self._since_check_s = self._before_check_s = 0.0  # the longest pauses since the last check, and before it
 
     def take_reportable(self, paused_s: float, threshold_s: float, *, check_ended: bool) -> float:
-        """Record a pause. Return the longest one that exceeds the threshold and was not returned yet, or 0."""
+        """Record a pause of the machine. Return the longest unreported pause if it exceeds `threshold_s`, else 0.
+
+        `check_ended` says that the threshold was just read from Corosync again. A shorter pause is forgotten after two
+        such readings.
+        """
         self._since_check_s = max(self._since_check_s, paused_s)
         longest_s = max(self._since_check_s, self._before_check_s)
         if longest_s > threshold_s:

@@ -76,7 +76,7 @@ class Reconciler:
     """The state machine that schedules the controllers' jobs and tracks the daemon's life cycle.
 
     With `external`, the daemon was started outside Pacemaker. Then the guardian tells Pacemaker nothing, and reports no
-    failure, except while a resource has adopted the daemon.
+    failure, except between a resource's start action (the adoption) and its stop action (the release).
     """
 
     def __init__(
@@ -181,7 +181,10 @@ class Reconciler:
         self.default_score.set_peers(self._other_members if role == "primary" else [])
 
     def members_changed(self, voters: list[str], needed: int, away: list[str]) -> None:
-        """Pass on the other members' node names, and how many voters are needed to continue without this node."""
+        """Record the other members' node names, and how many `voters` are needed to continue without this node.
+
+        `away` names the remaining members, which do not count toward that number.
+        """
         self.stalls.members_changed(voters, needed)
         self._other_members = [*voters, *away]
         self.default_score.set_peers(self._other_members if self.role == "primary" else [])
@@ -202,7 +205,7 @@ class Reconciler:
     def request_attributes(
         self, number: int, attributes: dict[str, str | None], exit_attributes: dict[str, str] | None = None
     ) -> None:
-        """Request node attributes for the daemon. `exit_attributes` are set after the daemon dies."""
+        """Handle the daemon's request `number` to set node attributes. `exit_attributes` are set only after it dies."""
         if self._accepts(number):
             self.attributes.request(number, attributes, exit_attributes or {})
 
@@ -219,7 +222,11 @@ class Reconciler:
             self.cluster_status.request(number)
 
     def request_release(self, number: int, now: float) -> None:
-        """Start detaching the daemon from its resource. Reply once score and attributes are deleted, or on timeout."""
+        """Start detaching a daemon that systemd started from its Pacemaker resource, leaving it running.
+
+        The daemon's request `number` gets its reply once the promotion score and node attributes are deleted, or an
+        error on timeout.
+        """
         if not self.adopted or self.phase == "stopping":
             self.outbox.reply(number)
             return
@@ -227,9 +234,10 @@ class Reconciler:
         self._clear(now)
 
     def _accepts(self, number: int) -> bool:
-        """Return whether the daemon's request may be passed on to Pacemaker. If not, reply with an error.
+        """Return whether the daemon's request `number` may be passed on to Pacemaker. If not, reply with an error.
 
-        The daemon may send a request before it learns of a stop or a release. Nothing would delete what it sets then.
+        It is rejected if the daemon belongs to no resource, is dead, or is being stopped or detached from its resource.
+        The daemon may send a request before it learns of that, and nothing would delete what it sets then.
         """
         if not self.adopted:
             self.outbox.reply(number, "no resource has adopted this daemon")
@@ -248,13 +256,16 @@ class Reconciler:
     # Adoption, release and stop
 
     def adopt(self) -> None:
-        """Mark the daemon as adopted by a resource. Its next requests determine the desired state in Pacemaker."""
+        """Mark a daemon that systemd started as attached to a Pacemaker resource, so that its requests are accepted."""
         self.adopted = True
         self.score.reset()
         self.default_score.reset()
 
     def release_completed(self, now: float) -> bool:
-        """Finish a pending release if it is done or timed out, and return whether it has just succeeded."""
+        """Finish detaching the daemon from its resource, if that is pending, and return whether it has just succeeded.
+
+        This replies to the daemon once the promotion score and node attributes are deleted, or that has timed out.
+        """
         if self._release is None:
             return False
         done = self.is_cleared(now)
@@ -284,7 +295,7 @@ class Reconciler:
 
     @property
     def withdrawing(self) -> bool:
-        """Whether a stop or release is in progress, which removes this node's score and attributes from Pacemaker."""
+        """Whether score and attributes are being deleted, to stop the daemon or detach it from its resource."""
         return self.phase == "stopping" or self._release is not None
 
     def is_cleared(self, now: float) -> bool:
@@ -305,7 +316,11 @@ class Reconciler:
     # The daemon's death
 
     def must_kill(self, now: float) -> bool:
-        """Update the stall tracking and return whether the daemon must be killed now. Returns True only once."""
+        """Return whether the daemon must be killed now, because it stalled, cannot start or does not exit.
+
+        Returns True only once. This also updates the stall tracking. Before a running daemon is killed, it schedules
+        the deletion of the promotion score and the attribute writes that announce the death.
+        """
         is_alive = self.daemon_alive and not self._killed
         watched = is_alive and self.phase == "up" and self.adopted  # otherwise peers' scores cannot be queried
         self.stalls.update(watched and self.watchdog.stalled(now), now)
@@ -353,7 +368,7 @@ class Reconciler:
         return self.phase == "dead" and self.role == "primary" and not self._role_moved
 
     def role_moved(self, now: float) -> None:
-        """Record that Pacemaker has demoted the dead primary, and reschedule the failure report."""
+        """Record that Pacemaker has demoted the dead primary, and delay `crm_resource --fail` for the promote."""
         if self.awaits_role_move():
             self._role_moved = True
             self.failure_report.role_moved(now)
@@ -368,8 +383,8 @@ class Reconciler:
         """Return the most urgent job that may run now, or None, and mark it as running.
 
         The caller must run it, and then call `on_job_done` or `on_job_cancelled`. One tool runs at a time, with four
-        exceptions: during a stop or release, for the score of a dead or stalled daemon, for the kinds in RUN_BESIDE,
-        and while the running tool is overdue.
+        exceptions: while the score and attributes are being deleted for a stop, for the score of a dead or stalled
+        daemon, for job kinds that delay no others (RUN_BESIDE), and while the running tool is overdue.
         """
         busy = any(job.kind not in RUN_BESIDE and not self._is_overdue(job, now) for job in self._running)
         for job in self._due_jobs(now):
@@ -426,9 +441,10 @@ class Reconciler:
         kind.on_result(job, JobResult(worked, value, status, error), now)
 
     def is_obsolete(self, job: Job, now: float) -> bool:
-        """Return whether a running job must be killed because it conflicts with a deletion.
+        """Return whether a running CLI job must be killed because it would undo or delay a cleanup.
 
-        Such a job sets what is to be deleted, or reports the failure of an instance that is being stopped.
+        That is any job that sets something or reports a failure while the daemon is being stopped or detached from its
+        resource, and an overdue write of a promotion score that is now to be deleted.
         """
         if job.kind == "set_score" and self.score.desired is None and self._is_overdue(job, now):
             return True
@@ -450,7 +466,10 @@ class Reconciler:
     # Time
 
     def wake_at(self, now: float) -> float:
-        """Return when the loop must wake up even without an event. A tool's exit wakes it for jobs that are blocked."""
+        """Return the monotonic time at which the main loop must wake up even without an event.
+
+        Jobs that wait for a running tool need no timer, because that tool's exit wakes the loop.
+        """
         times = [now + SLEEP_S_MAX, *(since + BASE_TIMEOUT_S for since in self._running.values())]
         for controller in self._controllers:
             times += controller.wake_times()

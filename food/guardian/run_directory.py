@@ -64,7 +64,10 @@ class RunDirectory:
             self._replace("reason", text.encode(errors="replace")[:REASON_BYTES_MAX])
 
     def write_moving(self, now: float) -> None:
-        """Create the `moving` marker, which stops monitors from delaying failover by reporting the dead primary."""
+        """Create the file `moving` with the time `now`, to say that the primary has died and a failover is in progress.
+
+        While it exists, the agent's monitors hide the failure, because reporting it would delay the promotion.
+        """
         try:
             self._replace("moving", b"%.3f" % now)
         except OSError:
@@ -98,8 +101,9 @@ class RunDirectory:
     # Adoption ticket
 
     def read_ticket(self, name: str) -> tuple[str, str] | None:
-        """Read an adoption ticket and return (resource, Pacemaker's node name or ""), or None if there is none.
+        """Return (resource name, node name or "") from the file `name`, or None if it cannot be read.
 
+        The agent's start action writes this ticket file to claim a daemon that systemd started for its resource.
         Raises ValueError if the file is malformed.
         """
         try:
@@ -113,7 +117,10 @@ class RunDirectory:
             raise ValueError(f"{name} in {self.path} is malformed: {error}") from None
 
     def consume_ticket(self) -> None:
-        """Adopt the daemon by renaming `adopting` to `adopted`. Raises OSError if the agent has removed the ticket."""
+        """Accept a resource's claim to the daemon, by renaming the agent's file `adopting` to `adopted`.
+
+        Raises OSError if a stop action has removed the file.
+        """
         os.rename(self.file("adopting"), self.file("adopted"))
 
     # Names of attributes

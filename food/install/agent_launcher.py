@@ -59,7 +59,11 @@ if sys.version_info < (3, 11) and sys.argv[1:] not in (["start"], ["validate-all
 
 
 def with_launcher(agent: str, python: str) -> str:
-    """Return the agent's source with the shell launcher prepended. `agent` must not include its shebang line."""
+    """Return the agent's source wrapped in a shell launcher, as one file that both sh and Python can run.
+
+    The launcher starts the agent with the interpreter `python`, and prints the OCF metadata itself. This runs the agent
+    once to obtain that metadata. `agent` must not include its shebang line.
+    """
     metadata = subprocess.check_output([sys.executable, "-I", "-", "meta-data"], input=agent, encoding="utf-8")
     substitutions = {"metadata": shlex.quote(metadata), "python": shlex.quote(python), "loader": shlex.quote(LOADER)}
     substitutions |= {"spare_patterns": " ".join(SPARE_PYTHONS), "spare_tuple": repr(SPARE_PYTHONS)}

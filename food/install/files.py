@@ -47,7 +47,7 @@ LOCAL = Layout("/usr/local", "/usr/local/lib/food", packaged=False)
 
 
 def installed_paths(layout: Layout) -> Iterator[tuple[str, str]]:
-    """Yield (path below SOURCE, installed path) for every file except the library and the commands."""
+    """Yield (path in the source tree, installed path) for every file except the library and the commands."""
     units, shared = f"{layout.prefix}/lib/systemd/system", f"{layout.prefix}/share"
     for unit in ("food@.service", "food-backup@.service", "food-backup@.timer"):
         yield f"deploy/{unit}", f"{units}/{unit}"
@@ -80,10 +80,11 @@ def version() -> str:
 
 
 def put(root: Path, layout: Layout, python: str, version: str) -> None:
-    """Write food's files below `root`, replacing each one atomically because food may be running.
+    """Install food's files below `root`, to be run by the interpreter `python`. food may be running meanwhile.
 
     All files are staged beside their destinations first, so a full or read-only file system leaves the old installation
-    intact.
+    intact. Single files are then replaced atomically. The Python package is not: it is briefly missing between two
+    renames.
     """
     first_line = f"#!{python} -Es\n"
     # Read before the library is replaced, which may be where they come from.
@@ -118,7 +119,11 @@ def put(root: Path, layout: Layout, python: str, version: str) -> None:
 
 
 def remove(root: Path, *, shared_with_package: bool) -> None:
-    """Remove what `put` writes for LOCAL. The files below /usr/lib have the same paths in a package, and may stay."""
+    """Remove the files that `food install` writes below `root`, and its directories if they are then empty.
+
+    The files in /usr/lib (the agent and the firewalld services) have the same paths in a deb or RPM package. They are
+    removed only if `shared_with_package` is true.
+    """
     paths = [
         place
         for _, place in reversed([*installed_paths(LOCAL)])
@@ -137,7 +142,10 @@ def remove(root: Path, *, shared_with_package: bool) -> None:
 
 
 def _put_library(library: Path, layout: Layout, python: str, version: str) -> None:
-    """Copy the Python package to a directory beside the installed one, and then swap the two."""
+    """Replace the installed Python package in `library` with a copy of this one, stamped with `version`.
+
+    The copy is prepared beside the installed one, and byte-compiled unless it is for a distribution's package.
+    """
     final, fresh, old = library / "food", library / "food.new", library / "food.old"
     copies = {path: path.relative_to(PACKAGE) for path in (*PACKAGE.rglob("*.py"), PACKAGE / "py.typed")}
     if not layout.packaged:  # for `food install --remove`, when the checkout or pip's food is gone

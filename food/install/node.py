@@ -49,7 +49,11 @@ def install(interpreter: str) -> Iterator[str]:
 
 
 def remove() -> Iterator[str]:
-    """Uninstall food from this node, keeping its data, and yield messages for the operator."""
+    """Uninstall food from this node, keeping its data, and yield messages for the operator.
+
+    Raises Refused while food runs. The user food is deleted unless data remains. If a deb or RPM package of food is
+    installed, only what `food install` added beside it is removed, even while food runs.
+    """
     if _has_package():
         files.remove(ROOT, shared_with_package=False)
         _reload_systemd()

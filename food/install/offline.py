@@ -48,7 +48,10 @@ def main(wheel_directory: str) -> int:
 
 
 def _install(libraries: dict[Path, bytes]) -> bool:
-    """Install food unless the node already has exactly these files. Return whether anything changed."""
+    """Install food from `libraries` (the wheels' files, by path), and return whether anything changed.
+
+    Do nothing if the node already has exactly these files. Otherwise also delete unused virtual environments.
+    """
     previous = _installed_environment()
     environment = next((path for path in _environments() if _matches(path, libraries)), None)
     if environment and environment == previous and _is_up_to_date(environment):
@@ -67,7 +70,7 @@ def _install(libraries: dict[Path, bytes]) -> bool:
 
 @contextmanager
 def _lock_home() -> Iterator[None]:
-    """Create HOME, and keep other installations out of it."""
+    """Create /opt/food and lock it for the `with` block. Raises Refused if another installation holds the lock."""
     HOME.mkdir(parents=True, exist_ok=True)
     descriptor = os.open(HOME, os.O_RDONLY | os.O_DIRECTORY)
     try:
@@ -100,7 +103,7 @@ def _environments() -> list[Path]:
 
 
 def _matches(environment: Path, libraries: dict[Path, bytes]) -> bool:
-    """Return whether an environment is for this Python, and holds exactly these libraries."""
+    """Return whether a virtual environment is for this Python, and holds exactly these library files."""
     return (
         (environment / "pyvenv.cfg").is_file()
         and os.path.realpath(environment / INTERPRETER) == os.path.realpath(sys.executable)
@@ -131,7 +134,10 @@ def _install_command(environment: Path) -> list[str]:
 
 
 def _is_up_to_date(environment: Path) -> bool:
-    """Return whether the node has all that the environment's `food install` would create."""
+    """Return whether the node already has the user and files that this virtual environment's `food install` creates.
+
+    Raises Refused if the environment's Python cannot run food.
+    """
     if not ((environment / SUCCESS_MARKER).exists() and node.has_user_and_data_directory()):
         return False
     python.check(str(environment / INTERPRETER), node.USER)  # do not report success if the daemon cannot start
@@ -147,7 +153,7 @@ def _is_up_to_date(environment: Path) -> bool:
 
 
 def _installed_environment() -> Path | None:
-    """Return the environment whose Python the installed command `food` names in its first line."""
+    """Return the virtual environment named in the shebang line of the installed `food` command, or None."""
     try:
         script = Path(files.LOCAL.prefix, "bin/food").read_bytes()
     except FileNotFoundError:
@@ -156,7 +162,7 @@ def _installed_environment() -> Path | None:
 
 
 def _running_environments() -> set[Path]:
-    """Return the environments whose Python some process runs."""
+    """Return the virtual environments in /opt/food that a running process was started from."""
     commands = []
     for path in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # the process has exited

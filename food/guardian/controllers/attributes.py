@@ -45,9 +45,10 @@ class AttributeController(Controller):
         return len({*self._desired, *names}) <= ATTRIBUTES_MAX
 
     def request(self, number: int, attributes: dict[str, str | None], exit_attributes: dict[str, str]) -> None:
-        """Accept the daemon's desired attributes and its exit attributes, and reply immediately.
+        """Store the node attributes that the daemon wants, and reply to its request `number` before they are written.
 
-        The reply does not wait for the writes, because nothing depends on them except on the exit attributes.
+        A value of None deletes the attribute. `exit_attributes` are written only after the daemon has died, to tell the
+        peer so. The reply is an error if there are too many attributes.
         """
         if not self.has_capacity(attributes | exit_attributes):
             self._outbox.reply(number, f"more than {ATTRIBUTES_MAX} attributes")
@@ -58,7 +59,7 @@ class AttributeController(Controller):
 
     @property
     def names(self) -> list[str]:
-        """The names of all attributes that may be set. The guardian records them in the run directory first."""
+        """The names of all node attributes that may be set, now or after the daemon's death."""
         return [*{name: text for name, text in (self._desired | self.exit_attributes).items() if text is not None}]
 
     def on_names_persisted(self) -> None:
@@ -78,7 +79,7 @@ class AttributeController(Controller):
         return self._persist_backoff.persistent_error or self._backoff.persistent_error
 
     def daemon_died(self) -> None:
-        """Schedule the exit attributes as urgent writes, because the peer may be waiting for proof of the exit."""
+        """Schedule urgent writes of the node attributes that announce the daemon's death, which the peer may await."""
         self._desired.update(self.exit_attributes)
         self._urgent = self.exit_attributes
 
@@ -87,9 +88,9 @@ class AttributeController(Controller):
         self._observed = dict.fromkeys(names, UNKNOWN)
 
     def clear(self) -> None:
-        """Schedule the deletion of all attributes except the proof of the daemon's exit (`food-ended`).
+        """Schedule the deletion of all node attributes except `food-ended`, which shows that the daemon has exited.
 
-        That proof stays for a primary that has not checked its peer yet. The next daemon deletes it.
+        That one stays for a primary on the other node that has not read it yet. The next daemon deletes it.
         """
         proofs = {name for name in self._urgent if name.endswith("-ended")}
         self._desired = dict.fromkeys(name for name in [*self._desired, *self._observed] if name not in proofs)
@@ -128,13 +129,16 @@ class AttributeController(Controller):
                 yield Job("set_attribute", name, value)
 
     def urgent_writes(self, now: float) -> Iterator[Job]:
-        """Yield the writes of exit attributes, which do not wait for the promoted role to settle."""
+        """Yield the pending writes of the node attributes that announce the daemon's death.
+
+        Unlike other attribute writes, these are not delayed while Pacemaker may be promoting or demoting.
+        """
         yield from (job for job in self.writes(now) if job.name in self._urgent)
 
     def jobs(self, now: float) -> Iterator[Job]:
         """Yield pending attribute writes, or else the next check of an attribute against the CIB.
 
-        Writes wait until the promoted role has settled, but at most WAIT_S_MAX.
+        Writes are delayed while Pacemaker may be promoting or demoting, but for at most WAIT_S_MAX seconds.
         """
         if now < self._backoff.at:
             return

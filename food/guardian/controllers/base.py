@@ -28,7 +28,7 @@ LOST = object()  # the CIB lost a value that attrd still has: it must be deleted
 
 
 class Job:
-    """One invocation of a CLI tool. `kind` is a key of the reconciler's table of job kinds."""
+    """One invocation of a CLI tool. `kind` names the operation, such as "set_score"."""
 
     __slots__ = ("kind", "name", "value", "why")
 
@@ -123,17 +123,26 @@ class Backoff:
 
 
 class Controller:
-    """Base class of controllers. The reconciler's table of job kinds names the method that handles each result."""
+    """Base class of controllers, which each yield the CLI jobs that maintain or query one part of the cluster.
+
+    The reconciler's table of job kinds names the method that handles each result.
+    """
 
     def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
 
     def writes(self, now: float) -> Iterable[Job]:
-        """Return the due jobs that write the desired state to Pacemaker. Only these run during a stop or release."""
+        """Return the due CLI jobs that write the desired state to Pacemaker.
+
+        Only these run while the daemon is being stopped or detached from its resource.
+        """
         return ()
 
     def jobs(self, now: float) -> Iterable[Job]:
-        """Return the due jobs other than `writes`, most urgent first. Called only if nothing more urgent is due."""
+        """Return the due CLI jobs, most urgent first, except for those that the method `writes` returns.
+
+        This is called only if nothing more urgent is due.
+        """
         return ()
 
     def on_job_started(self, job: Job, now: float) -> None:

@@ -45,7 +45,7 @@ class ClusterStatusController(Controller):
         self._backoff = Backoff("asking Pacemaker whether it would promote this node", outbox)
 
     def request(self, number: int) -> None:
-        """Schedule a cluster status poll and reply immediately. `take_results` returns the result later."""
+        """Schedule a run of crm_mon, and acknowledge the daemon's request `number` without waiting for it."""
         self._wanted = True
         self._outbox.reply(number)
 
@@ -66,7 +66,7 @@ class ClusterStatusController(Controller):
             self._results.append(None)
 
     def take_results(self) -> list[ClusterStatus | None]:
-        """Return and clear the poll results not yet sent to the daemon. None stands for a failed poll."""
+        """Return and clear the crm_mon summaries not yet sent to the daemon. None stands for a failed run."""
         results, self._results = self._results, []
         return results
 

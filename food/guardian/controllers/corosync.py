@@ -161,7 +161,7 @@ class NodeListController(Controller):
     # Node list
 
     def describe_wait(self) -> str:
-        """Return why the first node list is not available for the daemon yet, or "" if no cause is known."""
+        """Return why Corosync's node list cannot be read or resolved yet, or "" if no cause is known."""
         if self.error or self.addresses:
             return self.error
         return next(map(self._unresolvable, self._unresolved()), "")
@@ -193,7 +193,11 @@ class NodeListController(Controller):
         return f"Corosync's node address {host!r} cannot be resolved{family}"
 
     def _links(self, node: Node) -> str:
-        """Return a node's addresses, separated by commas. Corosync's come first, as the first working link is used."""
+        """Return a node's IP addresses, separated by commas.
+
+        The address that Corosync uses on each link comes first, because the first working address is used. Any
+        addresses of the other IP family follow.
+        """
         links = [self._resolved.get(host, [host]) for host in node.hosts]
         return ",".join(dict.fromkeys([*(link[0] for link in links), *(link[-1] for link in links)]))
 

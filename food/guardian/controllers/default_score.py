@@ -19,10 +19,10 @@ CHECK_S = 60.0  # an operator may push a configuration that lacks the default sc
 
 
 class DefaultScoreController(Controller):
-    """Controller that reads the permanent promotion scores and writes only the missing ones.
+    """Controller that gives nodes a permanent promotion score of -INFINITY, which applies when they have no other.
 
-    It waits until the promoted role has settled, because these scores are part of the configuration, and every
-    configuration change makes Pacemaker abort its transition.
+    It writes only missing scores, and waits while Pacemaker may be promoting or demoting. These scores are part of the
+    configuration, and every configuration change makes Pacemaker abort its transition.
     """
 
     def __init__(
@@ -39,7 +39,7 @@ class DefaultScoreController(Controller):
         self._backoff = Backoff("writing the permanent promotion score", outbox)
 
     def set_peers(self, others: list[str]) -> None:
-        """Set the other nodes whose default scores this node maintains.
+        """Set the other nodes whose permanent promotion score this node keeps at -INFINITY.
 
         The primary does this for all members, because their nodes may be off or run a legacy version.
         """
@@ -48,7 +48,10 @@ class DefaultScoreController(Controller):
         self._others = others
 
     def reset(self) -> None:
-        """Restart the checks, because the next resource that adopts the daemon may have a different name."""
+        """Start checking the nodes' permanent promotion scores from the beginning.
+
+        This is needed when a resource takes over a daemon that systemd started, because its name may be different.
+        """
         self._to_check, self._missing, self._check_at = [], "", 0.0
 
     # Jobs
@@ -82,7 +85,10 @@ class DefaultScoreController(Controller):
         self._finish_node(job.name, result, now)
 
     def _finish_node(self, node: str, result: JobResult, now: float) -> None:
-        """Move on to the next node. A failure does not block the other nodes, and is retried in the next round."""
+        """Finish checking or writing the permanent promotion score of `node`, and move on to the next node.
+
+        A failure does not block the other nodes, and is retried in the next pass over all nodes.
+        """
         self._missing = ""
         self._to_check = [other for other in self._to_check if other != node]
         if not result.succeeded:

@@ -40,7 +40,7 @@ class FailureReportController(Controller):
     # Requests
 
     def request(self, number: int, why: str, now: float) -> None:
-        """Schedule an immediate failure report that the daemon requested for itself."""
+        """Schedule an immediate `crm_resource --fail` for this instance, for the daemon's request `number`."""
         self._requests.append(number)
         self._report(why, now, 0.0)
 
@@ -49,14 +49,14 @@ class FailureReportController(Controller):
         self._report(why, now, {"primary": ROLE_MOVE_LIMIT_S, "candidate": CANDIDATE_DELAY_S}.get(role, 0.0))
 
     def role_moved(self, now: float) -> None:
-        """Postpone the failure report after Pacemaker demoted the dead primary, so that it can promote another node.
+        """Postpone `crm_resource --fail` after Pacemaker demoted the dead primary, so it can promote another node.
 
         Usually a monitor finds the failure meanwhile. One that runs before the promote leaves it to this report.
         """
         self.at = now + ROLE_MOVE_LIMIT_S
 
     def cancel(self, why: str) -> None:
-        """Cancel the pending failure report, and reply to the daemon's waiting requests with the error `why`."""
+        """Cancel the pending `crm_resource --fail`, and reply to the daemon's waiting requests with the error `why`."""
         self.at, self._in_history = None, False
         self._reply(why)
 
@@ -75,7 +75,7 @@ class FailureReportController(Controller):
     # Jobs
 
     def jobs(self, now: float) -> Iterator[Job]:
-        """Yield the due failure report, preceded by a query whether Pacemaker still considers the instance healthy.
+        """Yield the due `crm_resource --fail` job, or first a query whether Pacemaker considers the instance healthy.
 
         A failure that a monitor has found would count twice. And after its own restart or `pcs resource cleanup`,
         Pacemaker remembers nothing until it has probed the node again. A failure that is reported in between gets the

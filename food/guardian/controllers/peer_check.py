@@ -41,8 +41,9 @@ class PeerCheckController(Controller):
         self._backoff = Backoff("checking the peer's state in Pacemaker", outbox)
 
     def request(self, number: int, node: str, began: Moment | None = None) -> None:
-        """Start a peer check of `node` unless one is in progress, and reply immediately.
+        """Start reading the fencing history, CIB state and Corosync membership of `node`, unless a check is running.
 
+        The daemon's request `number` is acknowledged at once.
         The result appears in `Outbox.peer_checks` and echoes `began`, the daemon's timestamp for the check. A check in
         progress keeps its own timestamp: if every request restarted it, a slow check would never finish.
         """
@@ -130,8 +131,10 @@ class PeerCheckController(Controller):
 
 
 def parse_store_attribute(text: str) -> tuple[Process | None, str]:
-    """Parse the food-store attribute into the daemon process that it names and its state: "external", "ended" or "".
+    """Parse the node attribute food-store into (process, state).
 
+    The process is the daemon's (store ID, start number), or None if the text names none. The state is "external"
+    (started outside Pacemaker), "ended" (exited) or "".
     The daemon writes the attribute: `store_text` in food/daemon/status.py.
     """
     store, _, rest = text.partition(", start ")

@@ -61,7 +61,11 @@ class ScoreController(Controller):
     # Requests
 
     def request(self, number: int, score: int | None, why: str, now: float) -> None:
-        """Set the desired promotion score (None deletes it). Reply to the request once the score is written."""
+        """Set the desired promotion score (None deletes it), and reply to the daemon's request `number` later.
+
+        The reply is sent once the score is written or a newer request replaces it, or as an error if writes keep
+        failing.
+        """
         self._reply(None)  # the previous request is superseded
         self._attributes.defer_writes(now)
         if score != self.desired:
@@ -75,7 +79,10 @@ class ScoreController(Controller):
             self._check_at = min(self._check_at, max(now, self._written_at + CHECK_FIRST_S))
 
     def request_clear_if_replaceable(self, number: int, why: str, now: float) -> None:
-        """Start polling the peers, and delete this node's score once a peer has a score and no ban."""
+        """Start polling the peers, and delete this node's promotion score once a peer has a score and no ban.
+
+        The daemon's request `number` is acknowledged at once.
+        """
         self._reply(None)
         self._attributes.defer_writes(now)
         self._clear_if_replaceable, self._ask_at, self._to_ask, self._peer_score = True, now, [], None
@@ -83,7 +90,10 @@ class ScoreController(Controller):
         self._outbox.reply(number)
 
     def set_stall_mark(self, stalled: bool) -> None:
-        """Add or remove the stall mark, which lowers the score by one. Other guardians see it, but it moves no role."""
+        """Lower the desired promotion score by one while the daemon is stalled, and restore it afterwards.
+
+        This mark tells other nodes of the stall, but is too small to make Pacemaker promote another node.
+        """
         if stalled and isinstance(self.desired, int) and has_stall_mark(self.desired - 1):
             self._unmarked, self.desired, self._mismatches = self.desired, self.desired - 1, 0
         elif not stalled and self._unmarked is not None:
@@ -104,7 +114,10 @@ class ScoreController(Controller):
         self.observed = UNKNOWN
 
     def reset(self) -> None:
-        """Stop managing the score until the daemon's next request, after an adoption or a release."""
+        """Forget the desired and observed promotion score, and leave the score alone until the daemon's next request.
+
+        Call this when a daemon that systemd started is attached to a resource or detached from it.
+        """
         self.desired = self.observed = UNKNOWN
         self._unmarked = None
 
@@ -214,7 +227,10 @@ class ScoreController(Controller):
             self._to_ask.pop(0)
 
     def on_peer_ban(self, job: Job, result: JobResult, now: float) -> None:
-        """Delete this node's score unless the peer that showed a score is banned. A failed query counts as no ban."""
+        """Handle crm_mon's output: delete this node's promotion score unless the peer that could take over is banned.
+
+        A failed query counts as no ban.
+        """
         if not self._clear_if_replaceable or self._peer_score is None:
             return
         node, shown, self._peer_score = self._to_ask.pop(0), self._peer_score, None

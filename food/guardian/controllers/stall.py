@@ -59,7 +59,10 @@ class StallController(Controller):
         self._voters, self._needed = voters, max(1, needed)
 
     def update(self, stalled: bool, now: float) -> None:
-        """Start or stop tracking a stall, and set the score's stall mark accordingly. Call in every loop iteration."""
+        """Record whether the daemon is stalled, and lower its promotion score by one while it is, to tell the peers.
+
+        Call this in every loop iteration.
+        """
         if stalled != self.stalled:
             if self._spared and not self._watchdog.stalled(now):
                 self._outbox.log("notice", "the daemon runs again")
@@ -78,7 +81,11 @@ class StallController(Controller):
     # Jobs
 
     def jobs(self, now: float) -> Iterator[Job]:
-        """Yield the next query during a stall: the bans, then this node's own mark, then each peer's score."""
+        """Yield the next query that helps decide whether other nodes could replace the stalled daemon.
+
+        A primary reads the bans first. Then this node's promotion score is read until the CIB shows it marked as
+        stalled, and then each peer's score.
+        """
         if (
             not self.stalled
             or self._asking
@@ -129,7 +136,12 @@ class StallController(Controller):
             self._promotion_blocked = all(node["ban"] or not node["managed"] for node in found)
 
     def on_checked(self, job: Job, result: JobResult, now: float) -> None:
-        """Count a node's score in the current round. If the query failed, the node counts as unable to continue."""
+        """Handle a node's promotion score, read to decide whether other nodes could replace the stalled daemon.
+
+        A peer counts as able to continue if it has a non-negative score that is not marked as stalled. After a failed
+        query it does not. This node's own score is not counted: it only shows whether its stall mark has reached the
+        CIB.
+        """
         if job is not self._asking:
             return  # the query belongs to an earlier stall
         self._asking = None

@@ -46,7 +46,7 @@ class Watchdog:
         self._stopped_at = now
 
     def stalled(self, now: float) -> bool:
-        """Return whether heartbeats have been missing for half of the timeout, which is before any guardian kills."""
+        """Return whether the daemon has sent no heartbeat for half of `watchdog_ms`, the timeout for killing it."""
         self._stalled = self._stalled or now >= self.stalls_at()
         return self._stalled
 

@@ -18,7 +18,11 @@ WRITE_AGAIN_S = 10.0
 
 class BootstrapRecord:
     def __init__(self, location_path: str, run_dir: str) -> None:
-        """Choose the record's path, next to the store location record `location_path` (empty for a trial instance)."""
+        """Choose the path of the file which records that this node has had data of a bootstrapped cluster.
+
+        It lies next to `location_path`, the file that records the data directory. If that is empty, as for an instance
+        with a custom run directory, it lies in `run_dir`.
+        """
         self._location_path = location_path
         # The fallback in the run directory lasts until the next boot. It serves trial instances and an unwritable /etc.
         self._fallback_path = os.path.join(run_dir, "founded")
@@ -29,9 +33,10 @@ class BootstrapRecord:
         self.condition: Condition | None = None  # for food-state
 
     def load(self, data_dir: str) -> None:
-        """Load the record, and write it if it is missing. May block on the disk.
+        """Read the file which records whether this node has had cluster data, and write it if it is missing.
 
-        Call this at startup, before the store's location is recorded and before a store is created.
+        This may block on the disk. Call it at startup, before the data directory's location is recorded and before a
+        database is created.
         """
         records = [path for path in (self._path, self._fallback_path) if os.path.lexists(path)]
         founded = {path: read(path).get("founded") is not False for path in records}  # a damaged file means yes
@@ -43,13 +48,19 @@ class BootstrapRecord:
             self._on_write_result(self._write())
 
     def persist_if_due(self, now: float) -> None:
-        """Write the record in a child process if a write is due. Call this repeatedly; it does not block."""
+        """Record on disk that this node has had cluster data, if it has and that is not recorded yet.
+
+        A child process does the write, so this does not block. Call it repeatedly: a failed write is retried.
+        """
         if self.had_store and not self._written and not self._writer.is_running and now >= self._write_at:
             with contextlib.suppress(OSError):  # the next call tries again
                 self._writer.start(self._write)
 
     def on_child_exit(self, pid: int, now: float) -> bool:
-        """Handle a child's exit, and return whether it was the process that wrote the record."""
+        """Return whether `pid` was the child that records on disk that this node has had cluster data.
+
+        If that write failed, this sets a health condition and schedules a retry.
+        """
         result = self._writer.on_child_exit(pid)
         if result is not None:
             self._write_at = now + WRITE_AGAIN_S
@@ -57,7 +68,10 @@ class BootstrapRecord:
         return result is not None
 
     def _write(self) -> str:
-        """Write the record, falling back to the run directory. Return WRITTEN, or the error for the main path."""
+        """Write the file which records whether this node has had cluster data. Return "written" or an error message.
+
+        After an error, the file is written to the run directory instead, and the error is still returned.
+        """
         with contextlib.suppress(OSError):  # `write` reports the error
             os.makedirs(os.path.dirname(self._path), exist_ok=True)
         result = write(self._path, {"founded": self.had_store})

@@ -102,7 +102,7 @@ class LastGoodParameters:
     def choose(self, given: Mapping[str, object]) -> EffectiveParameters:
         """Resolve the parameters and read the secret, replacing invalid reloadable values with the last good ones.
 
-        This does not read the configuration file again.
+        `given` holds the command-line arguments. The configuration file is not read again.
         """
         errors: dict[str, ValueError] = {}
 
@@ -126,7 +126,10 @@ class LastGoodParameters:
         return EffectiveParameters(parameters, secret, refused)
 
     def persist(self, parameters: Mapping[str, Value], now: float) -> None:
-        """Save changed values as the last good ones, in a child process. Call this repeatedly."""
+        """Save the reloadable parameters and the configuration file's content as the fallback for invalid values.
+
+        A child process writes them, and only if they have changed. Call this repeatedly.
+        """
         encrypted = parameters["plaintext"] != INSECURE  # otherwise the key file is untested
         values = self._values | {name: parameters[name] for name in PERSISTED if encrypted or name != "key_file"}
         config = valid_values(self._config, KEPT_OF_CONFIG)

@@ -33,9 +33,10 @@ class StartCheck:
     def begin_if_due(
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None, now: float
     ) -> None:
-        """Start the check in a child process if it is due.
+        """If it is due, fork a periodic check of whether a restart of food would fail or use different settings.
 
-        `given` holds the parameters that a start would get now; `running` and `keys` are those in use.
+        `given` holds the parameters that a start would get now. `running` and `keys` are the parameters and encryption
+        keys in use. The check also looks for a failed scheduled backup.
         """
         if now >= self._at and not self._task.is_running:
             self._at, self._is_outdated = now + EVERY_S, False
@@ -43,11 +44,17 @@ class StartCheck:
                 self._task.start(lambda: _pack(self._conditions(given, running, keys) + _backup_conditions(running)))
 
     def expedite(self) -> None:
-        """Make the next check due now and discard the running check's result, because the parameters have changed."""
+        """Make the check of whether food could restart due now, because the parameters have changed.
+
+        The result of a check that is already running is discarded.
+        """
         self._at, self._is_outdated = 0.0, True
 
     def on_child_exit(self, pid: int) -> list[Condition] | None:
-        """Return the conditions that the check found, or None if `pid` is not its process or has no current result."""
+        """Return the health problems found by the child process that checked whether food could restart.
+
+        Return None if `pid` is another process, or if the check was killed or used outdated parameters.
+        """
         result = self._task.on_child_exit(pid)
         return [Condition.parse(*pair) for pair in json.loads(result)] if result and not self._is_outdated else None
 

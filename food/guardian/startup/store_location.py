@@ -23,7 +23,10 @@ class NotMounted(InvalidParameter):
 
 
 def location_file(resource: str, run_dir: str) -> str:
-    """Return the path of the store location record, or "" for a trial instance (one with a custom run directory)."""
+    """Return the path of the file that records where the data directory is, or "" if `run_dir` is not the default.
+
+    A custom run directory marks a trial instance, which keeps no such file.
+    """
     return f"/etc/food/{resource}.place" if run_dir == resolve_parameters({"id": resource}, {})["run_dir"] else ""
 
 
