@@ -1,4 +1,4 @@
-"""Whether there is room for a write, with other writes under way."""
+"""Tests for admitting writes against the quota while other writes are in flight."""
 
 from random import Random
 
@@ -44,7 +44,7 @@ class Store:
         self.local.append([Entry(self.local.log.last.index + 1, Epoch(1, "a"), kind, data)])
 
     def propose(self, *args, **session):
-        """The refusal's code, or 0."""
+        """Propose a command, and return the refusal's code, or 0 if it was admitted."""
         packed = command(*args, **session)
         if refusal := self.admission.check_write(packed, *self.local.state.check(packed)):
             return refusal.status
@@ -86,7 +86,7 @@ def full(store):
     return store
 
 
-def test_the_last_byte_is_taken_and_no_more(store):
+def test_quota_is_enforced_to_the_byte(store):
     assert store.write("put", b"a", bytes(QUOTA - KEY + 1)) == "no_space"
     assert store.write("put", b"a", bytes(QUOTA - KEY)) == 0
     assert [store.write(*args) for args in (("put", b"b", b""), ("cas", b"b", 0, b""))] == ["no_space"] * 2
@@ -127,27 +127,27 @@ def test_what_may_grow_is_refused(full, args):
     assert full.propose(*args) == "no_space"
 
 
-def test_writes_under_way_count_and_are_waited_for(store):
+def test_writes_in_flight_count_against_the_quota(store):
     assert store.propose("cas", b"a", 7, bytes(50_000)) == 0
     assert store.propose("put", b"b", bytes(50_000)) == "busy" and not store.quota.full
     assert store.commit()[0].status == "compare"
     assert store.propose("put", b"b", bytes(50_000)) == 0
 
 
-def test_overwrites_under_way_take_no_room(store):
+def test_overwrites_in_flight_need_no_space(store):
     store.write("put", b"a", bytes(50_000))
     assert [store.propose("put", b"a", bytes(50_000)) for _ in range(100)] == [0] * 100
     store.commit(store.local.commit + 10)
     assert store.propose("put", b"b", bytes(20_000)) == 0
 
 
-def test_a_deleted_key_that_is_about_to_come_back_leaves_no_room(full):
+def test_deletion_frees_no_space_if_a_put_of_the_key_is_in_flight(full):
     assert (full.propose("del", b"a"), full.propose("put", b"a", bytes(10_000))) == (0, 0)
     full.commit(full.local.commit + 1)
     assert full.propose("put", b"c", bytes(10_000)) == "busy"
 
 
-def test_one_deletion_makes_room_once(full):
+def test_space_freed_by_a_deletion_is_used_only_once(full):
     assert full.propose(*txn(["del", b"a"], put(b"c", 10_000))) == 0
     assert full.propose(*txn(["del", b"a"], put(b"d", 10_000))) == "busy"
     assert full.propose("put", b"a", bytes(10_000)) == "busy"
@@ -170,14 +170,14 @@ def test_a_write_that_may_have_been_executed_is_never_refused(store, lacking):
         store.local.environment = store.local.environment._replace(no_space="no space")
     assert store.propose(*first, session=session, seq=1) == store.propose(*second, session=session, seq=2) == 0
     assert store.propose(*third, session=session, seq=3) == store.propose(*third) == "no_space"
-    assert store.propose(*third, session=1, seq=1) == 0  # its session is gone, and knew what became of it
+    assert store.propose(*third, session=1, seq=1) == 0  # its session is gone, so the outcome is unknown
     assert store.propose("raise", 0) == 0
     assert [result.status for result in store.commit()] == [0, 0, 0, "session", 0]
     assert [*store.local.state.rows] == [b"a", b"b"]
     assert store.write("del", b"a", session=session, seq=3) == 0, "the refused write has not used its seq"
 
 
-def test_a_write_that_came_out_of_order_must_find_room_when_it_is_repeated(store):
+def test_retry_of_an_out_of_order_write_is_checked_against_the_quota(store):
     store.propose("open")
     session = store.commit()[0].value
     assert store.write("put", b"a", bytes(10_000), session=session, seq=2) == "order"
@@ -186,7 +186,7 @@ def test_a_write_that_came_out_of_order_must_find_room_when_it_is_repeated(store
 
 
 @pytest.mark.parametrize("quota", [QUOTA, QUOTA // 2])
-def test_an_application_fails_over_after_a_flood_has_used_what_it_may(full, quota):
+def test_leader_election_works_after_a_flood_of_small_keys(full, quota):
     full.set_quota(quota)
     assert full.write("put", b"a", bytes(10_010)) == 0
     flood = 0
@@ -197,7 +197,7 @@ def test_an_application_fails_over_after_a_flood_has_used_what_it_may(full, quot
     assert (full.write("grant", 2, 5_000), full.write(*txn(put(b"leader", 10, 2)))) == (0, 0)
 
 
-def test_the_reserve_has_an_end(full):
+def test_reserve_is_bounded(full):
     granted = [full.write("grant", number, 5_000) for number in range(2, 20)]
     assert granted.count(0) == RESERVE // LEASE_BYTES and granted[-1] == "no_space"
 
@@ -213,7 +213,7 @@ def test_the_reserve_counts_from_the_size_at_which_the_quota_was_lowered(store):
 
 @pytest.mark.parametrize("seed", range(10))
 def test_no_order_of_writes_and_commits_takes_the_store_beyond_its_quota(store, seed):
-    """All growth is too large for the reserve."""
+    """Every write that grows the store is too large for the reserve."""
     rng, local, largest, answers = Random(seed), store.local, 0, set()
     for _ in range(600):
         (one, other), size = rng.sample([b"%d" % n for n in range(12)], 2), rng.choice((5_000, 10_000, 20_000))

@@ -1,4 +1,4 @@
-"""A backup's side of an epoch: it commits and acknowledges only what matches, not all that it holds."""
+"""Tests for the backup role: it commits and acknowledges only entries that match the primary's log."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ FOUNDING = Entry(1, ONE, Kind.MEMBERS, pack_members(LIST))
 
 @pytest.fixture
 def local() -> ReplicaState:
-    """Committed up to 1. Holds 2 and 3 of epoch 1, which the new primary may replace."""
+    """Return a replica state with commit index 1, and entries 2 and 3 of epoch 1 that a new primary may replace."""
     own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2"), 1_000))
     own.append([FOUNDING, put_entry(2), put_entry(3)])
     own.advance(1)
@@ -132,7 +132,7 @@ def test_rounds_are_echoed_and_never_go_back(local: ReplicaState, backup: Backup
     assert acked(local, backup).round == 5
 
 
-def test_one_ack_a_turn(local: ReplicaState, backup: Backup) -> None:
+def test_one_ack_per_iteration(local: ReplicaState, backup: Backup) -> None:
     for index in (4, 5, 6):
         epoch = ONE if index == 4 else TWO
         backup.on_append(Append(TWO, Position(epoch, index - 1), (put_entry(index, TWO),), 1), 0)
@@ -153,7 +153,7 @@ def test_an_old_heartbeat_does_not_lower_what_is_matched_or_committed(local: Rep
 
 @pytest.fixture
 def pieces(monkeypatch: pytest.MonkeyPatch) -> list[Chunk]:
-    """A snapshot at 9 of four pieces or more."""
+    """Return the chunks of a snapshot at index 9; there are more than four."""
     monkeypatch.setattr(snapshot_module, "CHUNK_BYTES_MAX", 10)
     state = State()
     for index in range(1, 9):
@@ -168,7 +168,7 @@ def pieces(monkeypatch: pytest.MonkeyPatch) -> list[Chunk]:
     return found
 
 
-def test_pieces_are_asked_for_one_by_one_and_installed_whole(
+def test_chunks_are_asked_for_one_by_one_and_installed_whole(
     local: ReplicaState, backup: Backup, pieces: list[Chunk]
 ) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 9), 9, 0), 0)
@@ -185,7 +185,7 @@ def test_pieces_are_asked_for_one_by_one_and_installed_whole(
     assert len(local.state.rows) == 8
 
 
-def test_after_a_large_piece_the_next_is_asked_for_before_the_save(local, backup, pieces, monkeypatch) -> None:
+def test_after_a_large_chunk_the_next_is_asked_for_before_the_save(local, backup, pieces, monkeypatch) -> None:
     backup.on_chunk(pieces[0], 1)
     sent(local)
     monkeypatch.setattr("food.core.fetcher.OVERLAP_BYTES", 1)
@@ -196,7 +196,7 @@ def test_after_a_large_piece_the_next_is_asked_for_before_the_save(local, backup
     assert [fetch for _, fetch in ready.fetch] == [FetchChunk(TWO, pieces[1].at, 2)] and not ready.send
 
 
-def test_a_piece_that_comes_twice_or_early_is_ignored(local: ReplicaState, backup: Backup, pieces: list[Chunk]) -> None:
+def test_a_chunk_that_comes_twice_or_early_is_ignored(local: ReplicaState, backup: Backup, pieces: list[Chunk]) -> None:
     for number in (0, 1, 1, 3, 2, 2):
         backup.on_chunk(pieces[number], 1)
     assert [message.number for message in sent(local) if isinstance(message, FetchChunk)] == [1, 2, 3]
@@ -212,10 +212,10 @@ def test_a_donor_may_send_a_snapshot_from_its_beginning_again(
     assert local.commit == 9
 
 
-def test_a_newer_snapshot_that_begins_in_the_turn_of_an_installation_waits(
+def test_newer_snapshot_waits_in_the_iteration_of_an_installation(
     local: ReplicaState, backup: Backup, pieces: list[Chunk]
 ) -> None:
-    """That turn's save still needs the staged pieces."""
+    """That iteration's save still needs the staged chunks."""
     for chunk in pieces:
         backup.on_chunk(chunk, 1)
     backup.on_chunk(pieces[0]._replace(at=Position(TWO, 12)), 1)
@@ -226,7 +226,7 @@ def test_a_newer_snapshot_that_begins_in_the_turn_of_an_installation_waits(
     assert sent(local)[-1] == FetchChunk(TWO, Position(TWO, 12), 1)
 
 
-def test_a_piece_of_another_snapshot_is_not_mixed_in(local: ReplicaState, backup: Backup, pieces: list[Chunk]) -> None:
+def test_a_chunk_of_another_snapshot_is_not_mixed_in(local: ReplicaState, backup: Backup, pieces: list[Chunk]) -> None:
     other = pieces[1]._replace(at=Position(TWO, 10))
     backup.on_chunk(pieces[0], 1)
     backup.on_chunk(other, 1)
@@ -255,7 +255,7 @@ def test_a_damaged_snapshot_is_asked_for_again(local: ReplicaState, backup: Back
     assert local.commit == 1
 
 
-def test_a_header_that_is_none_is_refused(local: ReplicaState, backup: Backup) -> None:
+def test_invalid_snapshot_header_is_refused(local: ReplicaState, backup: Backup) -> None:
     backup.on_chunk(Chunk(TWO, Position(TWO, 9), 0, False, b"\x01"), 0)
     assert any("refused" in event for _, event in local.take_ready(0).log_lines)
     assert backup.matched == 1

@@ -1,4 +1,4 @@
-"""A node that had a store takes part in a founding only by command (PROTOCOL.md, M7)."""
+"""Tests that a node that had a store takes part in a bootstrap only by command (PROTOCOL.md, M7)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def why(stage: ScriptedSimulation, name: str) -> str:
 
 
 @pytest.mark.parametrize(("size", "had"), [(1, ["n1"]), (2, ["n1", "n2"]), (2, ["n1"]), (2, ["n2"]), (3, ["n3"])])
-def test_nothing_is_founded_even_if_pacemaker_promotes(size: int, had: list[str]) -> None:
+def test_nothing_is_bootstrapped_even_if_pacemaker_promotes(size: int, had: list[str]) -> None:
     stage = emptied(size, *had)
     for name in stage.names:
         if name in had:
@@ -38,7 +38,7 @@ def test_nothing_is_founded_even_if_pacemaker_promotes(size: int, had: list[str]
     assert not any(node.running.local.log.members for node in stage.nodes)
 
 
-def test_it_is_founded_once_every_such_node_was_told() -> None:
+def test_bootstrap_proceeds_once_every_emptied_node_got_the_command() -> None:
     stage = emptied(2, "n1", "n2")
     stage.set_bootstrap_nodes("n1", "n1", "n2")
     stage.run(1_000)
@@ -58,7 +58,7 @@ def test_a_refused_command_is_no_consent() -> None:
     assert "not founding" in why(stage, "n1")
 
 
-def test_it_offers_no_list_of_nodes_that_an_older_food_would_found_with() -> None:
+def test_emptied_node_sends_no_node_list_that_a_legacy_node_could_bootstrap_with() -> None:
     stage = emptied(2, "n2")
     stage.node("n1").running.promote(stage.now, stage.now + 1_000)
     stage.run_iteration("n1")
@@ -69,7 +69,7 @@ def test_it_offers_no_list_of_nodes_that_an_older_food_would_found_with() -> Non
     assert stage.deliver_next("n2", "n1", Sealed).nodes == HAD_STORE
 
 
-def test_a_single_emptied_node_is_never_told_to_found_and_is_filled_again() -> None:
+def test_single_emptied_node_catches_up_and_is_never_advised_to_bootstrap() -> None:
     stage = bootstrapped(3)
     stage.node("n3").crash()
     stage.node("n3").wipe()

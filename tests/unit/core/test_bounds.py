@@ -1,4 +1,4 @@
-"""What the core holds besides the state is bounded by the node's room, and a snapshot needs no room for two states."""
+"""Tests that the core's buffers fit the memory budget, and that a snapshot needs no memory for two states."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def write(stage: ScriptedSimulation, value: bytes, *among: str) -> None:
 
 
 def behind() -> ScriptedSimulation:
-    """n3 has old keys, and needs a snapshot."""
+    """Return a cluster in which n3 has outdated keys and needs a snapshot."""
     stage = bootstrapped(3, 3)
     stage.send("n1", "grant", 7, 60_000)
     stage.send("n1", "txn", [], [["put", b"-leased", b"", 7]], [])
@@ -110,7 +110,7 @@ def test_the_snapshot_is_read_only_after_the_old_rows_are_gone(monkeypatch: pyte
     assert seen == [(0, node.running.local.commit, [("n1", Fetch)])]
 
 
-def test_what_arrives_with_the_last_piece_sees_a_whole_state() -> None:
+def test_read_that_arrives_with_the_last_chunk_sees_a_complete_state() -> None:
     stage = behind()
     give(stage.node("n3"), default_quota=1)
     stage.tick()
@@ -141,7 +141,7 @@ def test_a_crash_around_the_installation_leaves_one_of_the_two_states(point: str
     assert is_level(stage)
 
 
-def test_a_snapshot_that_is_only_staged_is_checked_all_the_same() -> None:
+def test_snapshot_that_is_only_staged_is_still_verified() -> None:
     stage = behind()
     node = stage.node("n3")
     give(node, default_quota=1)
@@ -170,7 +170,7 @@ def test_a_candidate_leads_with_a_snapshot_from_its_disk() -> None:
 # --- Views ---
 
 
-def test_exports_that_keep_too_much_are_given_up_the_largest_first() -> None:
+def test_exports_that_retain_too_much_are_aborted_largest_first() -> None:
     stage = bootstrapped(1, 3)
     write(stage, bytes(1_000))
     give(stage.node("n1"), views=10_000)
@@ -195,7 +195,7 @@ def test_a_snapshot_that_keeps_too_much_begins_again() -> None:
     assert is_level(stage) and logged(stage, "receiving a snapshot") == 2
 
 
-# --- The log, and one turn's answers ---
+# --- The log, and the replies of one iteration ---
 
 
 def test_a_small_node_keeps_a_small_log_and_takes_no_entries_beyond_it() -> None:
@@ -209,7 +209,7 @@ def test_a_small_node_keeps_a_small_log_and_takes_no_entries_beyond_it() -> None
     assert stage.result(asked[-1]).status == "busy" and log.size < 22_000
 
 
-def test_one_turn_copies_few_values_and_later_turns_the_others() -> None:
+def test_large_replies_are_spread_over_several_iterations() -> None:
     stage = bootstrapped(1, 3)
     node = stage.node("n1")
     give(node, replies=4 * 2_500)
@@ -232,7 +232,7 @@ def test_one_turn_copies_few_values_and_later_turns_the_others() -> None:
     assert all(result.status == 0 and repr(bytes(1_000)) in repr(result.value) for result in answers)
 
 
-def test_history_and_kept_log_give_way_to_a_state_that_is_too_large() -> None:
+def test_history_and_log_budgets_shrink_for_an_oversized_state() -> None:
     budget = MemoryBudget.of(400 * MIB)
     assert budget.for_state_size(budget.default_quota) == budget
     some, much = (budget.for_state_size(budget.default_quota + mib * MIB) for mib in (10, 100))

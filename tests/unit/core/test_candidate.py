@@ -1,4 +1,7 @@
-"""A candidate's steps: ask, seal, adopt the best log, count again. First with real nodes, then one alone."""
+"""Tests for the candidate's steps: poll, seal, adopt the best log, and recount.
+
+The first tests use simulated clusters; the rest drive a single candidate.
+"""
 
 from __future__ import annotations
 
@@ -48,18 +51,18 @@ def promise(stage: ScriptedSimulation, name: str) -> int:
 
 
 def leaderless(size: int = 3) -> ScriptedSimulation:
-    """n1 was primary and has been demoted. No message is on its way."""
+    """Return a cluster whose primary n1 was demoted, with no message in flight."""
     stage = bootstrapped(size)
     stage.demote("n1")
     stage.drop()
     return stage
 
 
-# --- Founding ---
+# --- Bootstrap ---
 
 
 def founding(size: int) -> tuple[ScriptedSimulation, InFlight]:
-    """n1 makes the first member list, for which it needs every node. Returns n2's seal, which was not delivered."""
+    """Start a bootstrap on n1, which needs every node. Return the simulation and n2's undelivered Sealed message."""
     stage = ScriptedSimulation(size)
     stage.run(1_000)
     order(stage, "n1", 1_000)
@@ -68,7 +71,7 @@ def founding(size: int) -> tuple[ScriptedSimulation, InFlight]:
     return stage, stage.intercept("n2", "n1", Sealed)
 
 
-def test_founding_needs_every_node_once() -> None:
+def test_bootstrap_needs_every_node_once() -> None:
     stage = ScriptedSimulation(3)
     stage.run(1_000, "n1", "n2")
     assert "waiting for n3" in stage.node("n1").running.desired_score.why
@@ -79,7 +82,7 @@ def test_founding_needs_every_node_once() -> None:
     assert promise(stage, "n1") == promise(stage, "n2") == 0
 
 
-def test_founding_makes_list_one_of_those_who_answered() -> None:
+def test_bootstrap_creates_membership_1_from_the_nodes_that_replied() -> None:
     stage = bootstrapped(3)
     members = stage.node("n3").running.local.log.members
     assert members
@@ -88,7 +91,7 @@ def test_founding_makes_list_one_of_those_who_answered() -> None:
     assert all(node.running.local.log.members == members for node in stage.nodes)
 
 
-def test_a_promise_does_not_end_blankness() -> None:
+def test_store_with_only_a_promise_can_still_bootstrap() -> None:
     stage = ScriptedSimulation(2)
     stage.run(1_000)
     order(stage, "n1", 300)
@@ -102,7 +105,7 @@ def test_a_promise_does_not_end_blankness() -> None:
     assert stage.role("n2") == "primary"
 
 
-def test_nodes_with_different_lists_do_not_found() -> None:
+def test_nodes_with_different_lists_do_not_bootstrap() -> None:
     stage = ScriptedSimulation(2)
     stage.node("n2").change_environment(nodes=("n1", "n2", "n3"))
     order(stage, "n1")
@@ -110,7 +113,7 @@ def test_nodes_with_different_lists_do_not_found() -> None:
     assert "n2 has another node list" in failure(stage, "n1")
 
 
-def test_two_disks_of_one_node_do_not_found() -> None:
+def test_two_disks_of_one_node_do_not_bootstrap() -> None:
     stage, sealed = founding(3)
     stage.node("n1").take((sealed.sender._replace(store="n2.2"), sealed.message))
     stage.deliver_late(sealed)
@@ -119,7 +122,7 @@ def test_two_disks_of_one_node_do_not_found() -> None:
     assert failure(stage, "n1") == "promotion timed out: waiting for a majority (sealing)"
 
 
-def test_a_store_that_has_a_log_by_now_does_not_found() -> None:
+def test_a_store_that_has_a_log_by_now_does_not_bootstrap() -> None:
     stage, sealed = founding(2)
     assert isinstance(sealed.message, Sealed)
     sealed.message = sealed.message._replace(last=Position(Epoch(1, "n2.1"), 3))
@@ -130,7 +133,7 @@ def test_a_store_that_has_a_log_by_now_does_not_found() -> None:
     assert failure(stage, "n1") == "promotion timed out: the newer log of n2 did not arrive"
 
 
-def test_a_lone_member_that_has_restarted_waits_for_a_slow_look() -> None:
+def test_restarted_sole_member_waits_for_a_slow_peer_check() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.restart("n1")
@@ -152,10 +155,10 @@ def test_a_cluster_of_one() -> None:
     assert answer.value == [b"a", 1]
 
 
-# --- Asking ---
+# --- Polling ---
 
 
-def test_asking_promises_nothing() -> None:
+def test_polling_promises_nothing() -> None:
     stage = bootstrapped(3)
     order(stage, "n3")
     asked = [wired for wired in stage.wire if isinstance(wired.message, Poll)]
@@ -199,7 +202,7 @@ def test_answers_of_an_earlier_round_do_not_count() -> None:
     assert promise(stage, "n3") == 1
 
 
-def test_questions_are_repeated() -> None:
+def test_polls_are_repeated() -> None:
     stage = bootstrapped(3)
     order(stage, "n3")
     stage.drop()
@@ -211,7 +214,7 @@ def test_questions_are_repeated() -> None:
 
 
 def sealed_by_n1(size: int = 3, ms: int = 5_000) -> ScriptedSimulation:
-    """n3 is a candidate, and has the seal of n1."""
+    """Return a cluster in which n3 is a candidate and has n1's seal."""
     stage = leaderless(size)
     order(stage, "n3", ms)
     stage.flow_until("n3", "n1", Seal)
@@ -227,7 +230,7 @@ def test_the_own_promise_is_durable_before_a_seal_leaves() -> None:
     assert stage.node("n3").disk.promise == Epoch(2, "n3.1")
 
 
-def test_the_number_is_above_every_promise_heard() -> None:
+def test_new_epoch_exceeds_every_reported_promise() -> None:
     stage = bootstrapped(3)
     stage.promote("n2", "n1", "n2")
     stage.run(300, "n1", "n2")
@@ -286,7 +289,7 @@ def test_a_failed_promotion_names_the_members_that_did_not_seal() -> None:
 
 
 def lagging_n3() -> ScriptedSimulation:
-    """n3 lacks what n1 and n2 committed, and n1 has died."""
+    """Return a cluster in which n1 has crashed, and n3 lacks entries that n1 and n2 committed."""
     stage = bootstrapped(3)
     for value in (b"a", b"b", b"c"):
         stage.propose("n1", value)
@@ -353,7 +356,7 @@ def test_another_donor_is_asked_when_one_falls_silent() -> None:
 
 
 def fetching_n3() -> tuple[ScriptedSimulation, InFlight]:
-    """n3 has asked n2 for its log. Returns the answer, which was not delivered."""
+    """Let n3 fetch n2's log. Return the simulation and the undelivered reply."""
     stage = lagging_n3()
     order(stage, "n3")
     stage.flow_until("n3", "n2", Fetch, "n2", "n3")
@@ -376,8 +379,8 @@ def test_a_donor_that_is_only_slow_gets_more_time() -> None:
     assert stage.values("n3")[:4] == ["list", b"a", b"b", b"c"]
 
 
-def test_a_piece_that_does_not_fit_what_was_matched_is_not_adopted() -> None:
-    with limited(small=True):  # so that each piece has one entry
+def test_chunk_that_conflicts_with_matched_entries_is_not_adopted() -> None:
+    with limited(small=True):  # so that each chunk has one entry
         stage, first = fetching_n3()
         stage.deliver_late(first)
         stage.deliver_next("n3", "n2", Fetch)
@@ -391,7 +394,7 @@ def test_a_piece_that_does_not_fit_what_was_matched_is_not_adopted() -> None:
     assert stage.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
 
 
-def test_pieces_count_from_the_donor_that_was_asked_only() -> None:
+def test_chunks_count_from_the_donor_that_was_asked_only() -> None:
     stage, piece = fetching_n3()
     other = stage.node("n1").disk.member
     assert isinstance(piece.message, FetchReply)
@@ -421,7 +424,7 @@ def test_a_donor_that_compacted_gives_a_snapshot() -> None:
         assert stage.node("n3").running.local.state.rows[b"k"].value == b"29"
 
 
-def test_a_learner_cannot_be_primary_and_says_so_before_it_disturbs() -> None:
+def test_promoted_learner_fails_without_disturbing_the_primary() -> None:
     stage = bootstrapped(3)
     assert stage.change("n1", "n1.1", "n2.1") is None
     stage.run(500)
@@ -443,7 +446,7 @@ def test_a_candidate_that_finds_itself_removed_fails() -> None:
     assert "not in member list 2" in failure(stage, "n4")
 
 
-def test_an_empty_store_beside_a_founded_cluster_does_not_disturb() -> None:
+def test_an_empty_store_beside_a_bootstrapped_cluster_does_not_disturb() -> None:
     stage = bootstrapped(3)
     stage.node("n3").wipe()
     stage.start("n3")
@@ -490,9 +493,9 @@ def test_every_size_elects_and_writes_and_elects_again(size: int) -> None:
     assert len({node.running.local.state.hash for node in stage.nodes}) == 1
 
 
-def test_a_list_in_a_half_adopted_log_decides_nothing() -> None:
-    """The other half may undo it."""
-    with limited(small=True):  # so that each piece has one entry
+def test_membership_in_a_partly_adopted_log_decides_nothing() -> None:
+    """The rest of the log may undo that membership change."""
+    with limited(small=True):  # so that each chunk has one entry
         stage = bootstrapped(4)
         stage.node("n4").crash()
         for stores in (("n1.1", "n2.1", "n3.1"), ("n1.1", "n2.1", "n3.1", "n4.1")):
@@ -522,7 +525,10 @@ def barrier(index: int, epoch: Epoch) -> Entry:
 
 
 class Driven:
-    """Store a of five. Only entry 1 is committed, and epoch 4 is promised to e. It has asked the others."""
+    """A candidate on store a of five that has just polled its peers.
+
+    Only entry 1 is committed, and epoch 4 is promised to e.
+    """
 
     def __init__(self, *entries: Entry) -> None:
         self.local = ReplicaState(
@@ -542,7 +548,7 @@ class Driven:
             self.candidate.on_poll_reply(member, said, now_ms)
 
     def sealing(self) -> Driven:
-        """Two others have answered, and its own promise is durable."""
+        """Advance to the sealing step: two peers have replied, and the candidate's own promise is durable."""
         self.answer(B, C)
         assert self.candidate.epoch == OWN
         self.candidate.on_saved(START_MS)
@@ -559,12 +565,12 @@ class Driven:
         return self.local.take_ready(0).send
 
     def fetched(self) -> list[tuple[str, int]]:
-        """The nodes that it asked for entries, and behind which index."""
+        """Return (node, index) for each Fetch sent since the outbox was last drained."""
         return [(node, message.after) for node, message in self.sent() if isinstance(message, Fetch)]
 
 
 def test_nothing_counts_towards_a_promise_that_is_not_durable_here() -> None:
-    """Even if all others sealed: after a crash this candidate would not know of the epoch."""
+    """Even if all peers have sealed, this candidate would not know of the epoch after a crash."""
     own = Driven()
     own.answer(B, C)
     for member in (B, C, D, E):
@@ -583,7 +589,7 @@ def test_a_refusal_is_outbid_even_if_others_have_not_heard_of_it() -> None:
     assert own.candidate.epoch == Epoch(9, "a")
 
 
-def test_a_refusal_by_an_older_promise_is_late_and_says_nothing() -> None:
+def test_refusal_with_an_older_promise_is_ignored() -> None:
     own = Driven().sealing()
     own.candidate.on_refused(Refused(E4, False), START_MS)
     assert own.candidate.epoch == OWN
@@ -599,7 +605,7 @@ def test_of_two_that_refuse_each_other_the_greater_store_asks_again_at_once() ->
 
 
 def gives_up(own: Driven, at_ms: int, why: str) -> None:
-    """It fails at that time, and not before."""
+    """Assert that the candidate fails at `at_ms` with the reason `why`, and not earlier."""
     own.candidate.tick(at_ms - 1)
     assert own.candidate.failed is None
     own.candidate.tick(at_ms)
@@ -620,13 +626,13 @@ def test_seals_are_repeated_until_the_deadline() -> None:
 
 
 def test_a_candidate_that_loses_its_majority_while_sealing_fails_soon() -> None:
-    """Pacemaker restarts the daemons that died only after this promote has ended."""
+    """Pacemaker restarts dead daemons only after this promotion has finished."""
     own = Driven().sealing()
     own.sealed(B, Position(E2, 3))
     gives_up(own, START_MS + ISOLATION_MS, "isolated: no answer from n3, n4, n5 (sealing)")
 
 
-def test_a_list_that_arrives_late_has_the_same_time_for_its_majority() -> None:
+def test_late_membership_gets_the_full_timeout_to_reach_its_majority() -> None:
     own = Driven().sealing()
     for member in (B, C):
         own.sealed(member, Position(E2, 3))
@@ -644,7 +650,7 @@ def test_a_candidate_that_reaches_no_majority_fails_soon() -> None:
     gives_up(own, START_MS + ISOLATION_MS, "isolated: no answer from n3, n4, n5 (asking)")
 
 
-def test_after_a_refusal_that_time_begins_again() -> None:
+def test_refusal_restarts_the_isolation_timeout() -> None:
     own = Driven().sealing()
     for member in (B, C):
         own.sealed(member, Position(E2, 3))  # for the former epoch: they no longer count
@@ -676,7 +682,7 @@ def test_a_donor_is_kept_until_its_log_is_here_and_then_the_next_better_one_foll
     assert own.local.log.last == Position(E4, 2)
 
 
-def test_a_piece_that_comes_twice_asks_for_nothing_twice() -> None:
+def test_a_chunk_that_comes_twice_asks_for_nothing_twice() -> None:
     own = Driven().sealing()
     own.sealed(B, Position(E2, 4))
     own.piece(B, Position(E1, 1), barrier(2, E2))
@@ -685,7 +691,7 @@ def test_a_piece_that_comes_twice_asks_for_nothing_twice() -> None:
     assert own.fetched() == []
 
 
-def test_a_donor_has_its_time_to_answer() -> None:
+def test_donor_is_replaced_only_after_its_timeout() -> None:
     own = Driven().sealing()
     own.sealed(B, Position(E2, 3))
     own.sealed(C, Position(E2, 2))
@@ -697,7 +703,7 @@ def test_a_donor_has_its_time_to_answer() -> None:
     assert own.fetched() == [("n2", 1)], "it is the only better one: it is asked once more"
 
 
-def test_a_piece_that_nobody_asked_for_is_ignored() -> None:
+def test_a_chunk_that_nobody_asked_for_is_ignored() -> None:
     own = Driven().sealing()
     own.piece(B, Position(E1, 1), barrier(2, E2))
     own.candidate.on_chunk(B, Chunk(OWN, Position(E2, 9), 0, False, b""), START_MS)

@@ -1,4 +1,4 @@
-"""Commits that stand still: food/core/commit_stall.py."""
+"""Tests for commit stalls (food/core/commit_stall.py)."""
 
 import pytest
 from simulator.scripted import bootstrapped
@@ -11,7 +11,7 @@ UNREACHED = "writes wait: entries do not reach {}; check the network's MTU, and 
 
 
 def without_entries(stage, ms, *names):
-    """Time passes, and all messages but those with entries flow."""
+    """Advance time, and deliver all messages except those that carry entries."""
     for _ in range(ms // 100):
         stage.tick(*names, ms=100)
         while stage.wire:
@@ -30,7 +30,7 @@ def stuck(size, *names):
     return stage, replica
 
 
-def test_one_of_two_says_why_and_keeps_its_role_until_the_entry_arrives():
+def test_primary_of_two_reports_the_stall_and_keeps_its_role():
     stage, n1 = stuck(2)
     assert (n1.commit_stall.why.text, n1.desired_score.score) == (UNREACHED.format("n2"), 1000)
     stage.run(500)
@@ -45,14 +45,14 @@ def test_silent_members_are_named_as_such():
     )
 
 
-def test_members_that_get_further_move_no_role(monkeypatch):
+def test_primary_keeps_its_role_while_backups_make_progress(monkeypatch):
     stage, n1 = stuck(3)
     monkeypatch.setattr(n1.donor, "snapshot_progress", lambda store: stage.now)
     without_entries(stage, 2_000)
     assert (n1.commit_stall.why.text, n1.desired_score.score) == ("writes wait: n2, n3 must catch up first", 1000)
 
 
-def test_one_of_three_offers_its_role_and_lets_another_go_first():
+def test_primary_of_three_yields_its_role():
     stage, n1 = stuck(3)
     assert n1.desired_score == (None, Code.ENTRIES_NOT_DELIVERED(nodes="n2, n3"), True)
     stage.demote("n1")
@@ -62,7 +62,7 @@ def test_one_of_three_offers_its_role_and_lets_another_go_first():
     assert n1.desired_score.score, "nobody has taken the role"
 
 
-def test_it_offers_nothing_to_a_member_that_needs_it_for_a_majority():
+def test_primary_does_not_yield_if_it_is_needed_for_a_majority():
     stage = bootstrapped(3)
     stage.node("n2").crash()
     stage.propose("n1", b"large")
@@ -71,7 +71,7 @@ def test_it_offers_nothing_to_a_member_that_needs_it_for_a_majority():
     assert (n1.commit_stall.why.text, n1.desired_score.score) == (UNREACHED.format("n3"), 1000)
 
 
-def test_it_offers_nothing_to_members_that_pacemaker_would_not_promote():
+def test_primary_does_not_yield_to_nodes_that_pacemaker_would_not_promote():
     stage, n1 = stuck(3)
     for name in "n2", "n3":
         stage.node(name).change_environment(promotion_blocker=Code.BLOCKED_NEVER_LEADS(node=name))
@@ -80,7 +80,7 @@ def test_it_offers_nothing_to_members_that_pacemaker_would_not_promote():
 
 
 @pytest.mark.parametrize(("after_ms", "offers_at_first"), [(0, False), (FORGET_MS, True)])
-def test_an_offer_that_has_not_helped_is_repeated_later(after_ms, offers_at_first):
+def test_yielding_that_did_not_help_is_repeated_later(after_ms, offers_at_first):
     stage, n1 = stuck(3)
     stage.demote("n1")
     stage.tick(ms=after_ms)

@@ -1,4 +1,7 @@
-"""States are compared at indexes that all members pass. One that diverged stops voting, and no other."""
+"""Tests for divergence detection: members compare state hashes at common indexes.
+
+Only a member whose state diverged stops voting.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,7 @@ def store(stage: ScriptedSimulation, name: str) -> str:
 
 
 def written(size: int) -> ScriptedSimulation:
-    """A cluster with one key, on every disk."""
+    """Return a cluster that has one key on every disk."""
     stage = bootstrapped(size)
     stage.propose("n1", b"a")
     stage.run(2_000)
@@ -62,8 +65,8 @@ def test_equal_states_change_nothing() -> None:
 
 
 @pytest.mark.parametrize("name", ["n1", "n3"], ids=["the primary", "a backup"])
-def test_a_store_that_differs_from_the_majority_is_given_up(name: str) -> None:
-    """Even the primary. The others hold everything that was acknowledged."""
+def test_store_that_differs_from_the_majority_is_quarantined(name: str) -> None:
+    """This applies to the primary too: the other members hold every acknowledged write."""
     stage = written(3)
     stage.flip(name)
     stage.propose("n1", b"b", key=b"another")
@@ -112,7 +115,7 @@ def test_the_others_report_which_node_differs() -> None:
 
 @pytest.fixture
 def two() -> ScriptedSimulation:
-    """n1 leads. n2's state differs, and n2 knows it."""
+    """Return a pair in which n1 is primary, and n2 knows that its own state differs."""
     stage = written(2)
     stage.flip("n2")
     stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
@@ -133,7 +136,7 @@ def test_a_backup_that_differs_from_the_primary_stops_voting(two: ScriptedSimula
     assert len(stage.values("n2")) == 3, "it still receives the log"
 
 
-def test_it_neither_seals_nor_is_promoted_nor_answers_stale_reads(two: ScriptedSimulation) -> None:
+def test_diverged_member_refuses_seals_promotion_and_stale_reads(two: ScriptedSimulation) -> None:
     stage = two
     replica(stage, "n2").promote(stage.now, stage.now + 5_000)
     assert replica(stage, "n2").failure == replica(stage, "n2").divergence.reason.text
@@ -151,7 +154,7 @@ def test_it_neither_seals_nor_is_promoted_nor_answers_stale_reads(two: ScriptedS
     assert not [wired for wired in stage.wire if isinstance(wired.message, Sealed)]
 
 
-def test_a_seal_that_comes_all_the_same_is_not_answered(two: ScriptedSimulation) -> None:
+def test_diverged_member_ignores_a_seal(two: ScriptedSimulation) -> None:
     stage = two
     replica(stage, "n1").peers.not_voting.clear()
     stage.demote("n1")
@@ -177,7 +180,7 @@ def test_a_candidate_whose_state_diverged_gives_up() -> None:
     assert replica(stage, "n2").failure == replica(stage, "n2").divergence.reason.text
 
 
-def test_it_is_healed_by_an_empty_store_and_member_replace(two: ScriptedSimulation) -> None:
+def test_diverged_member_is_repaired_by_an_empty_store_and_member_replace(two: ScriptedSimulation) -> None:
     stage = two
     stage.propose("n1", b"b")
     stage.run(500)
@@ -194,14 +197,14 @@ def test_it_is_healed_by_an_empty_store_and_member_replace(two: ScriptedSimulati
     assert replica(stage, "n2").local.state.rows == replica(stage, "n1").local.state.rows
 
 
-def test_it_does_not_count_for_a_new_member_list(two: ScriptedSimulation) -> None:
+def test_diverged_member_does_not_count_for_a_new_membership(two: ScriptedSimulation) -> None:
     stage = two
     members = replica(stage, "n1").local.log.members
     assert members
     assert not replica(stage, "n1").peers.recent(stage.now, 1_500)
 
 
-def test_equal_again_it_votes_again(two: ScriptedSimulation) -> None:
+def test_member_votes_again_once_states_match(two: ScriptedSimulation) -> None:
     stage = two
     stage.flip("n2", value=b"a")
     stage.run(500 + HOLD_MS)
@@ -238,7 +241,7 @@ def test_a_third_member_decides_between_the_two() -> None:
         assert not replica(stage, "n3").divergence.reason
 
 
-def test_if_all_differ_the_backups_stop_voting_and_no_store_is_given_up() -> None:
+def test_backups_stop_voting_and_no_store_is_quarantined_if_all_states_differ() -> None:
     stage = written(3)
     stage.now += 2 * RECENT_MS  # digests from before they differed are too old by now
     stage.flip("n2", value=b"x")
@@ -249,7 +252,7 @@ def test_if_all_differ_the_backups_stop_voting_and_no_store_is_given_up() -> Non
     assert [store(stage, name) for name in stage.names] == ["n1.1", "n2.1", "n3.1"]
 
 
-def test_a_learner_that_differs_from_the_majority_gives_its_store_up() -> None:
+def test_learner_that_differs_from_the_majority_is_quarantined() -> None:
     stage = written(3)
     stage.node("n3").wipe()
     stage.start("n3")
@@ -281,7 +284,7 @@ def test_under_load_states_are_compared_at_common_indexes(monkeypatch: pytest.Mo
 
 
 def member(*hashes: tuple[int, int]) -> ReplicaState:
-    """n1 of five members, with these state hashes; the last one is its current state's."""
+    """Return the state of n1, one of five members, with these (index, hash) pairs; the last is current."""
     members = MemberList(1, "cluster", (N1, N2, N3, N4, N5))
     log = Log(entries=[Entry(1, E1, Kind.MEMBERS, pack_members(members))])
     found = ReplicaState(
@@ -298,7 +301,7 @@ def digest(*hashes: tuple[int, int], votes: bool = True) -> Digest:
 
 
 def test_the_newest_index_that_decides_counts() -> None:
-    """An old difference is over if the states are equal now, and an old match excuses no difference now."""
+    """Only the newest common index counts: it overrides both an older difference and an older match."""
     divergence = Divergence(member((4, HERE), (8, HERE)), -START_MS)
     assert divergence.on_digest(N2, digest((4, THERE), (8, HERE)), None, 0) is None
     assert divergence.on_digest(N3, digest((4, THERE), (8, HERE)), None, 0) is None
@@ -318,7 +321,7 @@ def test_a_minority_outvotes_nobody() -> None:
     assert set(divergence.differing) == {"n2", "n3", "n4", "n5"}
 
 
-def test_a_process_that_has_just_started_is_not_ended() -> None:
+def test_newly_started_process_is_not_terminated() -> None:
     divergence = Divergence(member((8, HERE)), 0)
     for other in (N2, N3, N4):
         assert divergence.on_digest(other, digest((8, THERE)), None, START_MS - 1) is None
@@ -349,7 +352,7 @@ def test_without_a_common_index_nothing_is_known() -> None:
 
 
 def test_a_difference_from_the_primary_must_last() -> None:
-    """If it passes, it is forgotten, and the time begins again."""
+    """A difference that disappears is forgotten, and the timeout restarts."""
     divergence = Divergence(member((8, HERE)), -START_MS)
     divergence.on_digest(N2, digest((8, THERE)), N2, 0)
     divergence.on_digest(N2, digest((8, THERE)), N2, TIEBREAK_TIMEOUT_MS - 1)
@@ -364,7 +367,7 @@ def test_a_difference_from_the_primary_must_last() -> None:
     assert not divergence.digest().votes
 
 
-def test_a_digest_of_other_indexes_does_not_end_it() -> None:
+def test_digest_of_other_indexes_does_not_clear_a_divergence() -> None:
     divergence = Divergence(member((8, HERE)), -START_MS)
     divergence.on_digest(N2, digest((8, THERE)), N2, 0)
     divergence.on_digest(N2, digest((8, THERE)), N2, TIEBREAK_TIMEOUT_MS)
@@ -411,8 +414,8 @@ def test_a_snapshot_discards_the_former_states_hashes() -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_only_wrong_states_are_ever_given_up(seed: int) -> None:
-    """A minority's states are changed at random while entries flow. The majority serves on, and the others recover."""
+def test_only_corrupted_states_are_quarantined(seed: int) -> None:
+    """A minority's states are corrupted at random during writes. The majority keeps serving, and the rest recover."""
     rng = Random(seed)
     with limited(small=rng.random() < 0.5):
         stage = written(rng.choice((3, 3, 4, 5)))
@@ -436,11 +439,11 @@ def test_only_wrong_states_are_ever_given_up(seed: int) -> None:
     assert sum(stage.role(name) == "primary" for name in stage.names) == 1
 
 
-# --- The rules left out on purpose ---
+# --- Seeded defects ---
 
 
 def the_odd_backup_is_set_aside() -> None:
-    test_a_store_that_differs_from_the_majority_is_given_up("n3")
+    test_store_that_differs_from_the_majority_is_quarantined("n3")
 
 
 def a_backup_of_two_stops_acknowledging() -> None:
@@ -454,7 +457,7 @@ def a_backup_of_two_stops_sealing() -> None:
     stage = written(2)
     stage.flip("n2")
     stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
-    test_a_seal_that_comes_all_the_same_is_not_answered(stage)
+    test_diverged_member_ignores_a_seal(stage)
 
 
 LEFT_OUT: tuple[tuple[Callable[[], None], str], ...] = (
@@ -467,14 +470,14 @@ LEFT_OUT: tuple[tuple[Callable[[], None], str], ...] = (
 
 
 @pytest.mark.parametrize(("script", "defect"), LEFT_OUT, ids=[defect for _, defect in LEFT_OUT])
-def test_a_rule_left_out_is_noticed(script: Callable[[], None], defect: str) -> None:
+def test_seeded_defect_is_detected(script: Callable[[], None], defect: str) -> None:
     script()
     with DEFECTS[defect](), pytest.raises(AssertionError):
         script()
 
 
 def test_a_key_forgotten_while_it_is_applied_is_noticed_by_the_others() -> None:
-    """Without the simulator's own checks: the members find it out by themselves."""
+    """The simulator's own checks are disabled for n1, so the members must detect the divergence themselves."""
     with DEFECTS["a_key_forgotten_on_one_node"]():
         stage = written(3)
         stage.watch.flipped.add("n1.1")

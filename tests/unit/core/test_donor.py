@@ -1,4 +1,4 @@
-"""A donor sends pieces of the log, or a snapshot to one reader at a time, and keeps the log behind it."""
+"""Tests for the donor, which sends log entries, or a snapshot to one reader at a time, and retains the log after it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ AT = Position(EPOCH, 20)
 
 @pytest.fixture
 def local(monkeypatch: pytest.MonkeyPatch) -> ReplicaState:
-    """Twenty committed entries, of which 1 to 10 are compacted away. Snapshots have many pieces."""
+    """Return a replica state with 20 committed entries, of which 1 to 10 are compacted. Snapshot chunks are small."""
     monkeypatch.setattr(snapshot_module, "CHUNK_BYTES_MAX", 30)
     own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2", "n3"), 1_000))
     puts = [
@@ -48,7 +48,7 @@ def given(local: ReplicaState) -> list[tuple[str, Any]]:
 
 
 def chunk_for(local: ReplicaState, node: str) -> Chunk | None:
-    """The piece that was just sent to that node, or None."""
+    """Return the chunk that was just sent to `node`, or None."""
     sent = given(local)
     if not sent:
         return None
@@ -58,7 +58,7 @@ def chunk_for(local: ReplicaState, node: str) -> Chunk | None:
     return found
 
 
-def test_entries_that_are_here(local: ReplicaState, donor: Donor) -> None:
+def test_fetch_returns_entries_from_the_log(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 10), 0)
     ((node, piece),) = given(local)
     assert node == "n2"
@@ -67,7 +67,7 @@ def test_entries_that_are_here(local: ReplicaState, donor: Donor) -> None:
     assert [entry.index for entry in piece.entries] == list(range(11, 23))
 
 
-def test_pieces_of_the_log_are_bounded(local: ReplicaState, donor: Donor, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunks_of_the_log_are_bounded(local: ReplicaState, donor: Donor, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 1)
     donor.on_fetch(B, Fetch(EPOCH, 12), 0)
     ((_, piece),) = given(local)
@@ -76,7 +76,7 @@ def test_pieces_of_the_log_are_bounded(local: ReplicaState, donor: Donor, monkey
 
 @pytest.mark.parametrize(("size", "sent"), [(100_000, 41), (10_000, 64), (1_500_000, 2)])
 def test_large_entries_are_sent_several_at_a_time(local: ReplicaState, donor: Donor, size: int, sent: int) -> None:
-    """Or a few clients would write faster than a backup can fetch."""
+    """Otherwise a few clients could write faster than a backup can fetch."""
     data = bytes(size)
     donor.on_fetch(B, Fetch(EPOCH, 21), 0)
     given(local)
@@ -120,7 +120,7 @@ def read_to_the_end(local: ReplicaState, donor: Donor, reader: Member, now_ms: i
     assert chunk
 
 
-def test_the_reader_that_was_turned_away_first_is_served_next(local: ReplicaState, donor: Donor) -> None:
+def test_first_rejected_reader_is_served_next(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     given(local)
     donor.on_fetch(C, Fetch(EPOCH, 0), 1)
@@ -134,7 +134,7 @@ def test_the_reader_that_was_turned_away_first_is_served_next(local: ReplicaStat
     read_to_the_end(local, donor, D, 6)
 
 
-def test_a_silent_reader_loses_its_turn_and_the_next_one_has_more_time(local: ReplicaState, donor: Donor) -> None:
+def test_silent_reader_is_replaced_and_the_next_gets_a_longer_timeout(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     given(local)
     donor.on_fetch(C, Fetch(EPOCH, 0), READER_TIMEOUT_MS)
@@ -143,7 +143,7 @@ def test_a_silent_reader_loses_its_turn_and_the_next_one_has_more_time(local: Re
     assert not given(local)
 
 
-def test_a_reader_that_lost_the_last_piece_gets_it_again(local: ReplicaState, donor: Donor) -> None:
+def test_a_reader_that_lost_the_last_chunk_gets_it_again(local: ReplicaState, donor: Donor) -> None:
     read_to_the_end(local, donor, B, 0)
     number = 1
     while True:
@@ -155,7 +155,7 @@ def test_a_reader_that_lost_the_last_piece_gets_it_again(local: ReplicaState, do
         number = chunk.number + 1
 
 
-def test_a_reader_that_asks_for_an_unexpected_piece_begins_anew(local: ReplicaState, donor: Donor) -> None:
+def test_a_reader_that_asks_for_an_unexpected_chunk_begins_anew(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     for number in (1, 2, 3):
         donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, number), 0)
@@ -202,7 +202,7 @@ def slow(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def served(local: ReplicaState, donor: Donor, now_ms: int) -> list[str]:
-    """The nodes whose waiting requests are answered now."""
+    """Retry the deferred requests, and return the nodes that got a reply."""
     for sender, fetch in donor.take_deferred_requests():
         if isinstance(fetch, Fetch):
             donor.on_fetch(sender, fetch, now_ms)
@@ -225,7 +225,7 @@ def test_entries_are_sent_within_the_budget(local: ReplicaState, slow: None, mon
     assert not donor.take_deferred_requests()
 
 
-def test_pieces_of_a_snapshot_are_sent_within_the_budget(local: ReplicaState, slow: None) -> None:
+def test_chunks_of_a_snapshot_are_sent_within_the_budget(local: ReplicaState, slow: None) -> None:
     donor = Donor(local)
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 0)
@@ -277,7 +277,9 @@ def test_a_reader_that_would_have_to_begin_again_is_exempt_from_the_budget(
 
 @pytest.fixture
 def holds_at(local: ReplicaState, donor: Donor, monkeypatch: pytest.MonkeyPatch):
-    """Whether a large write waits while so much of the reader's memory is used."""
+    """Return a function that tells whether a large write is delayed when a given percentage of the reader's log budget
+    is used.
+    """
 
     def holds(percent: int) -> bool:
         monkeypatch.setattr(replica_state, "KEEP_FOR_READER_BYTES", 100 * local.log.size // percent)
@@ -317,7 +319,7 @@ def test_large_writes_wait_as_long_as_a_reader_loads_its_snapshot(local, donor, 
         assert holds_at(80) and not holds_at(70)
 
 
-def test_an_earlier_reader_that_falls_silent_ends_no_wait_for_the_present_one(local, donor, holds_at) -> None:
+def test_timeout_of_an_earlier_reader_keeps_backpressure_for_the_current_one(local, donor, holds_at) -> None:
     read_to_the_end(local, donor, C, 0)
     send_all(local, donor, SOURCE_IDLE_MS)
     donor.tick(SOURCE_IDLE_MS + 1)
@@ -325,7 +327,7 @@ def test_an_earlier_reader_that_falls_silent_ends_no_wait_for_the_present_one(lo
 
 
 @pytest.mark.parametrize("end", ["has all", "asks no more", "gets no answer", "dies"])
-def test_after_its_snapshot_a_reader_gains_on_the_writers(local, donor, holds_at, end) -> None:
+def test_backpressure_lets_a_reader_catch_up_after_its_snapshot(local, donor, holds_at, end) -> None:
     send_all(local, donor, 0)
     donor.on_fetch(B, Fetch(EPOCH, 20), 0)
     donor.on_ack("b", 20, 0)
@@ -359,7 +361,7 @@ def test_a_reader_that_fetches_beyond_its_snapshot_has_installed_it(local, donor
     assert not holds_at(80)
 
 
-def test_a_large_piece_is_not_sent_again_while_it_may_be_on_its_way(local: ReplicaState, donor: Donor) -> None:
+def test_a_large_chunk_is_not_sent_again_while_it_may_be_in_flight(local: ReplicaState, donor: Donor) -> None:
     local.append([Entry(23, EPOCH, Kind.COMMAND, bytes(1024 * 1024))])
     for now_ms, copies in ((0, 1), (300, 0), (1_800, 0), (2_100, 1)):
         donor.on_fetch(B, Fetch(EPOCH, 22), now_ms)

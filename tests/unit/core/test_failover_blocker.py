@@ -1,4 +1,4 @@
-"""What a node tells the others about why it could not take over."""
+"""Tests for the failover blocker that a node reports to its peers."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from simulator.scripted import bootstrapped
 from food.conditions.catalog import Code
 
 
-def test_a_backup_names_what_keeps_it_from_leading_and_a_primary_ignores_its_full_disk() -> None:
+def test_backup_reports_its_blocker_and_primary_ignores_its_full_disk() -> None:
     stage = bootstrapped(3)
     for node in stage.nodes:
         node.running.environment = node.running.environment._replace(no_space="no space: 3 MiB are left")

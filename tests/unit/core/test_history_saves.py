@@ -1,4 +1,4 @@
-"""The history reaches the store before the state's tables do, and no turn saves much of it."""
+"""Tests that the history is saved before the state tables, in bounded steps."""
 
 import pytest
 from support.blank import blank
@@ -23,7 +23,7 @@ def commit(local, kind, data):
 
 @pytest.fixture
 def local(monkeypatch):
-    """It has just deleted its keys, each of which fills a block, by one small command."""
+    """Return a replica state in which one small command has just deleted all keys, each of which fills a block."""
     monkeypatch.setattr(replica_state, "HISTORY_SAVE_BYTES", 45_000)
     own = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2), LARGE._replace(history=160_000))
     commit(own, Kind.MEMBERS, pack_members(MemberList(1, "c", (ME,))))
@@ -35,7 +35,7 @@ def local(monkeypatch):
     return own
 
 
-def test_a_large_deletion_is_saved_in_several_turns_and_the_tables_wait(local):
+def test_a_large_deletion_is_saved_in_several_iterations_and_the_tables_wait(local):
     saves = []
     for now_ms in range(2 * FLUSH_MS, 2 * FLUSH_MS + 3):
         saves.append(local.take_ready(now_ms).save)
@@ -45,7 +45,7 @@ def test_a_large_deletion_is_saved_in_several_turns_and_the_tables_wait(local):
     assert all(save.history.follows for save in saves)
 
 
-def test_the_tables_do_not_wait_for_ever(local):
+def test_the_tables_do_not_wait_forever(local):
     local._postponed = 1_000
     save = local.take_ready(2 * FLUSH_MS).save
     assert save.changes and save.history == (14, False, [], [], 14)

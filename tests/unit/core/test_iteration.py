@@ -1,4 +1,4 @@
-"""The end of a turn: publish, save, send. And what a crash in between leaves behind."""
+"""Tests for the end of a loop iteration (publish, save, send), and for crashes between these steps."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Recorder:
 
 
 def alone() -> tuple[Replica, Recorder]:
-    """A cluster with one member, which is primary."""
+    """Return the primary of a single-member cluster, and its recording shell."""
     disk = Disk(ME)
     replica = Replica(ReplicaState(disk.recover(), "incarnation", Environment(("n1",), 1_000)), 0)
     shell = Recorder(disk)
@@ -81,8 +81,8 @@ def alone() -> tuple[Replica, Recorder]:
     return replica, shell
 
 
-def test_a_founding_of_one_takes_one_turn() -> None:
-    """Its three rounds are promise, barrier and commit, because each counts only after its save."""
+def test_single_node_bootstrap_takes_one_iteration() -> None:
+    """It needs three rounds (promise, barrier, commit), because each counts only after its save."""
     replica, shell = alone()
     assert replica.role == "primary"
     assert shell.take()[:2] == ["save", "publish Heartbeat"]
@@ -98,7 +98,7 @@ def test_entries_are_published_before_the_save_and_answers_leave_after_it() -> N
     assert shell.take() == ["publish Append", "save", "answer w 0"]
 
 
-def test_all_of_a_turn_shares_one_save() -> None:
+def test_writes_of_one_iteration_share_one_save() -> None:
     replica, shell = alone()
     shell.take()
     for number in range(20):
@@ -110,7 +110,7 @@ def test_all_of_a_turn_shares_one_save() -> None:
     assert sum(step.startswith("answer") for step in steps) == 20
 
 
-def test_a_turn_without_changes_saves_nothing() -> None:
+def test_an_iteration_without_changes_saves_nothing() -> None:
     replica, shell = alone()
     replica.tick(5_000)
     finish_iteration(replica, shell, 5_000)
@@ -159,16 +159,16 @@ def test_messages_about_two_epochs_leave_after_both_promises() -> None:
     assert shell.disk.promise == Epoch(2, "c")
 
 
-def test_an_answer_to_a_question_needs_no_save() -> None:
+def test_poll_reply_needs_no_save() -> None:
     replica, shell = backup()
     answer = ["send PollReply", "send Digest"]
-    for expected in (["save", *answer], answer):  # the first save notes the start itself
+    for expected in (["save", *answer], answer):  # the first save records the start itself
         replica.step(OTHER, Poll("incarnation", 1), 0)
         finish_iteration(replica, shell, 0)
         assert shell.take() == expected
 
 
-def test_after_a_failed_save_nothing_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_is_sent_after_a_failed_save(monkeypatch: pytest.MonkeyPatch) -> None:
     replica, shell = backup()
 
     def fail(save: Save) -> None:
@@ -181,7 +181,7 @@ def test_after_a_failed_save_nothing_leaves(monkeypatch: pytest.MonkeyPatch) -> 
     assert shell.take() == []
 
 
-def test_a_turn_that_does_not_come_to_rest_is_a_bug(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_iteration_with_too_many_saves_fails_an_assertion(monkeypatch: pytest.MonkeyPatch) -> None:
     replica, shell = backup()
 
     def restless(now_ms: int) -> Ready:
@@ -197,7 +197,7 @@ def test_a_turn_that_does_not_come_to_rest_is_a_bug(monkeypatch: pytest.MonkeyPa
     ("point", "durable", "published"),
     [("publish", 1, 0), ("save", 1, 1), ("saved", 2, 1)],
 )
-def test_a_crash_inside_the_turn_of_a_primary(point: str, durable: int, published: int) -> None:
+def test_a_crash_inside_the_iteration_of_a_primary(point: str, durable: int, published: int) -> None:
     stage = bootstrapped(3)
     stage.node("n1").armed = point
     stage.propose("n1", b"a")
@@ -222,7 +222,7 @@ def test_the_disk_of_the_simulator_reads_back_what_was_saved() -> None:
     assert after.starts == before.starts + 1
 
 
-def test_the_next_piece_of_a_snapshot_may_be_asked_for_before_the_save() -> None:
+def test_the_next_chunk_of_a_snapshot_may_be_asked_for_before_the_save() -> None:
     replica, shell = alone()
     shell.take()
     replica.local.outbox.ready.fetch.append(("n2", FetchChunk(replica.local.promise, replica.local.log.last, 1)))

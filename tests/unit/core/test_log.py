@@ -1,4 +1,4 @@
-"""The log in memory: no holes, no falling epochs, and the last member list rules, committed or not."""
+"""Tests for the in-memory log: no gaps, no decreasing epochs, and the latest membership applies, committed or not."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_holes_and_falling_epochs_are_bugs() -> None:
         log.append([command(6, ONE)])
 
 
-def test_an_equal_position_is_here_or_not() -> None:
+def test_has_matches_both_epoch_and_index() -> None:
     log = long_log()
     assert log.has(Position(ONE, 3))
     assert log.has(Position(TWO, 5))
@@ -56,7 +56,7 @@ def test_an_equal_position_is_here_or_not() -> None:
     assert not log.has(Position(TWO, 6))
 
 
-def test_the_last_list_rules_from_its_append() -> None:
+def test_latest_membership_applies_once_appended() -> None:
     log = long_log()
     assert (log.members, log.members_index) == (SECOND, 4)
     assert log.members_at(3) == FIRST
@@ -64,7 +64,7 @@ def test_the_last_list_rules_from_its_append() -> None:
     assert log.members_at(0) is None
 
 
-def test_truncation_undoes_a_list() -> None:
+def test_truncation_undoes_a_membership() -> None:
     log = long_log()
     log.truncate(4)
     assert (log.members, log.members_index) == (FIRST, 1)
@@ -81,7 +81,7 @@ def test_what_was_compacted_cannot_be_cut() -> None:
         log.truncate(3)
 
 
-def test_compaction_keeps_position_and_list() -> None:
+def test_compaction_keeps_position_and_membership() -> None:
     log = long_log()
     log.compact(3)
     assert log.base == Position(ONE, 3)
@@ -128,7 +128,7 @@ def test_an_equal_epoch_continues_the_log_whichever_object_it_is() -> None:
     assert log.last == Position(TWO, 6)
 
 
-def test_a_log_that_was_not_founded_is_never_compacted() -> None:
+def test_a_log_that_was_not_bootstrapped_is_never_compacted() -> None:
     log = Log(entries=[command(1)])
     with pytest.raises(AssertionError, match="founded"):
         log.compact(1)
@@ -147,7 +147,7 @@ def test_its_size_is_that_of_the_entries_it_holds() -> None:
     assert log.appended_bytes == one + 3 * ENTRY_BYTES + 2 + 3 + 4, "even if some of it was removed"
 
 
-def test_which_entries_fit_into_so_many_bytes() -> None:
+def test_compaction_index_respects_the_byte_limit() -> None:
     log = Log(entries=[members(1, FIRST), *(command(index, data=bytes(100)) for index in (2, 3, 4))])
     log.compact(1)
     each = ENTRY_BYTES + 100
@@ -160,7 +160,7 @@ def test_which_entries_fit_into_so_many_bytes() -> None:
     assert log.compaction_index(0, 2) == 3, "it looks at no more than two"
 
 
-def test_a_piece_is_bounded_and_never_empty() -> None:
+def test_a_chunk_is_bounded_and_never_empty() -> None:
     log = Log(entries=[members(1, FIRST), *(command(index, data=b"x" * 100) for index in range(2, 12))])
     assert [len(log.after(1, 3 * 116 - 1)), len(log.after(1, 3 * 116))] == [2, 3]
     assert len(log.after(1, 1)) == 1
@@ -177,7 +177,7 @@ def test_a_snapshot_keeps_a_suffix_that_continues_it() -> None:
     assert log.last == Position(TWO, 5)
 
 
-def test_a_snapshot_keeps_a_suffix_of_a_log_whose_front_is_gone() -> None:
+def test_snapshot_keeps_a_suffix_of_a_compacted_log() -> None:
     log = long_log()
     log.compact(2)
     assert [entry.index for entry in log.reset(Position(ONE, 3), FIRST)] == [4, 5]
@@ -208,7 +208,7 @@ def test_member_lists_survive_packing() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x91" * 1_015 + b"\xc0", b"\x91" * 5_000, b"\xdd\x00\x01\x00\x00"])
-def test_what_is_no_msgpack_is_refused_with_a_text(data: bytes) -> None:
+def test_invalid_msgpack_is_refused_with_a_message(data: bytes) -> None:
     with pytest.raises(ValueError, match=r"\w{5}"):
         unpack_members(data)
 
@@ -222,7 +222,7 @@ def test_names_of_stores() -> None:
 
 
 @pytest.mark.parametrize(("away", "replaces"), [(("n2",), ()), ((), ("former",)), (("n2",), ("former",))])
-def test_a_list_keeps_who_is_away_and_what_it_replaces(away: tuple[str, ...], replaces: tuple[str, ...]) -> None:
+def test_packing_preserves_away_and_replaces(away: tuple[str, ...], replaces: tuple[str, ...]) -> None:
     members = MemberList(3, "cluster", (Member("n1", "a"),), away, replaces)
     assert unpack_members(pack_members(members)) == members
 
@@ -230,6 +230,8 @@ def test_a_list_keeps_who_is_away_and_what_it_replaces(away: tuple[str, ...], re
 @pytest.mark.parametrize(
     ("number", "away", "replaces"), [(-1, ["n2"], []), (3, ["n2", 7], []), (3, ["n2"], [7]), (3, [7, "n2"], ["former"])]
 )
-def test_a_malformed_list_of_two_members_is_refused(number: int, away: list[object], replaces: list[object]) -> None:
+def test_a_malformed_membership_of_two_members_is_refused(
+    number: int, away: list[object], replaces: list[object]
+) -> None:
     with pytest.raises(ValueError, match="not a member list"):
         unpack_members(msgpack.packb([number, "cluster", [["n1", "a"]], away, replaces]))

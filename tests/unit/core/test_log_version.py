@@ -1,4 +1,4 @@
-"""The log's version: new operations come into use once every member knows them, and an older food touches nothing."""
+"""Tests for the log version: new operations need support on every member, and an older release changes nothing."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_a_made_up_operation_is_refused_until_every_member_knows_it() -> None:
 
 
 def test_while_a_member_is_away_the_version_stays() -> None:
-    """It may come back with an older food."""
+    """The absent member may return with an older release."""
     stage = bootstrapped(3)
     stage.update("n3", 2)
     stage.node("n2").crash()
@@ -89,7 +89,7 @@ def test_while_a_member_is_away_the_version_stays() -> None:
     assert stage.node("n1").running.local.state.log_version == 1
 
 
-def test_a_member_that_starts_again_says_anew_what_it_knows() -> None:
+def test_restarted_member_announces_its_supported_version_again() -> None:
     stage = bootstrapped(3)
     for name in ("n2", "n3"):
         stage.update(name, 2)
@@ -101,8 +101,8 @@ def test_a_member_that_starts_again_says_anew_what_it_knows() -> None:
     assert [*peers.log_versions] == ["n3.1"]
 
 
-def test_what_a_node_knows_may_arrive_before_its_first_question() -> None:
-    """Otherwise a new cluster would refuse newer operations until the nodes have asked each other once more."""
+def test_supported_version_may_arrive_before_the_first_poll() -> None:
+    """Otherwise a new cluster would refuse newer operations until the next poll."""
     replica = Replica(ReplicaState(blank(ME), "nonce", Environment(("n1", "n2"), 1_000, log_version=2)), 0)
     other = Member("n2", "b")
     replica.step(other, SupportedVersion(2), 0)
@@ -110,7 +110,7 @@ def test_what_a_node_knows_may_arrive_before_its_first_question() -> None:
     assert replica.peers.log_versions == {"b": 2}
 
 
-def test_a_node_that_is_too_old_for_the_log_says_so_and_its_store_stays_as_it_is() -> None:
+def test_node_too_old_for_the_log_raises_and_leaves_its_store_unchanged() -> None:
     local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
     local.take_ready(0)
     with pytest.raises(
@@ -120,7 +120,7 @@ def test_a_node_that_is_too_old_for_the_log_says_so_and_its_store_stays_as_it_is
     assert not local.log.last.index and local.take_ready(0).save is None
 
 
-def test_neither_does_it_take_a_snapshot_that_is_too_new() -> None:
+def test_snapshot_with_an_unsupported_version_is_refused() -> None:
     donor = Machine(log_version=NEXT).state
     local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
     local.take_ready(0)
@@ -132,7 +132,7 @@ def test_neither_does_it_take_a_snapshot_that_is_too_new() -> None:
     assert local.take_ready(0).save is None
 
 
-def test_an_older_food_does_not_start_on_such_a_store() -> None:
+def test_older_release_does_not_start_on_a_newer_log() -> None:
     state = Machine().state
     log = blank(ME).log
     log.append([FOUNDING, NEWER, put_entry(3)])
@@ -140,7 +140,7 @@ def test_an_older_food_does_not_start_on_such_a_store() -> None:
         ReplicaState(Recovered(ME, 2, NO_EPOCH, log, 1, state, {}), "nonce", Environment(("n1",), 1_000, log_version=2))
 
 
-def test_what_is_no_version_is_refused() -> None:
+def test_invalid_version_is_refused() -> None:
     assert unpack_version(b"9" * 9) == 999_999_999
     for data in (b"", b"-1", b"two", b"1" * 10):
         with pytest.raises(ValueError, match="not a version of the log"):

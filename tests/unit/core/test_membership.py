@@ -1,4 +1,4 @@
-"""Operators change members: what the primary checks before it appends the next list, and when it answers."""
+"""Tests for membership changes: what the primary checks before it appends one, and when it replies."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def refusal(stage: ScriptedSimulation, asked: str) -> str:
 
 
 def with_new_disk(name: str = "n3") -> ScriptedSimulation:
-    """n3 has lost its disk. With its new one it is a learner, and has caught up."""
+    """Return a cluster in which `name` lost its disk, and has caught up as a learner on a new one."""
     stage = settled()
     stage.node(name).wipe()
     stage.node(name).start()
@@ -49,7 +49,7 @@ def with_new_disk(name: str = "n3") -> ScriptedSimulation:
 # --- Requests ---
 
 
-def test_a_request_is_a_change_or_nothing() -> None:
+def test_valid_request_is_parsed() -> None:
     assert parse(["add", 3, "n4", "s4", False]) == MembershipChange(3, "add", Member("n4", "s4"), False)
     assert parse(["remove", 3, "n4", "s4", True]) == MembershipChange(3, "remove", Member("n4", "s4"), True)
 
@@ -68,7 +68,7 @@ def test_a_request_is_a_change_or_nothing() -> None:
         ["add", 1, "n1", "s", False, 1],
     ],
 )
-def test_what_is_no_change_is_none(body: list[Any]) -> None:
+def test_invalid_request_is_parsed_as_none(body: list[Any]) -> None:
     assert parse(body) is None
 
 
@@ -78,7 +78,7 @@ def test_what_is_no_change_is_none(body: list[Any]) -> None:
 def test_a_member_is_removed_and_answered_once_that_is_committed() -> None:
     stage = settled()
     asked = stage.command("n1", "remove", "n3.1")
-    assert listed(stage) == ("n1.1", "n2.1")  # the new list rules from its append
+    assert listed(stage) == ("n1.1", "n2.1")  # the new membership applies once it is appended
     assert stage.result(asked) is None
     stage.flow("n1", "n2")
     result = stage.result(asked)
@@ -116,7 +116,7 @@ def test_a_lost_disk_is_replaced_in_two_steps() -> None:
 
 
 def test_one_of_two_is_not_removed_while_it_may_be_alive() -> None:
-    """It may rightly go on alone after the end of this node, and would lack what was written without it."""
+    """n2 may legitimately continue alone after n1 terminates, and would lack the writes made without it."""
     stage = settled(2)
     stage.node("n2").crash()
     stage.run(2_000)
@@ -124,7 +124,7 @@ def test_one_of_two_is_not_removed_while_it_may_be_alive() -> None:
     assert "n2 is silent" in refused and "pcs stonith confirm n2" in refused and "member survive" in refused
 
 
-# --- Retries harm nothing ---
+# --- Retries are idempotent ---
 
 
 def test_a_change_that_is_made_already_is_answered_as_done() -> None:
@@ -134,7 +134,7 @@ def test_a_change_that_is_made_already_is_answered_as_done() -> None:
     again = stage.command("n1", "remove", "n3.1", number=1)
     result = stage.result(again)
     assert result and result.status == 0 and result.value.number == 2
-    assert len(stage.values("n1")) == 2  # one list from the founding, one from the change
+    assert len(stage.values("n1")) == 2  # one list from the bootstrap, one from the change
 
 
 def test_a_late_repetition_does_not_undo_what_was_done_since() -> None:
@@ -194,7 +194,7 @@ def test_the_primary_does_not_remove_itself_by_its_nodes_former_name() -> None:
     assert "move the role first" in refusal(stage, stage.command("n1", "remove", "n1.1", force=True))
 
 
-def test_no_list_that_could_not_commit_whatever_force_says() -> None:
+def test_membership_that_could_not_commit_is_refused_even_with_force() -> None:
     stage = settled()
     stage.node("n3").crash()
     stage.run(2_000, "n1", "n2")
@@ -203,7 +203,7 @@ def test_no_list_that_could_not_commit_whatever_force_says() -> None:
     assert listed(stage) == STORES
 
 
-def test_nobody_is_added_to_a_list_that_could_not_commit() -> None:
+def test_nobody_is_added_to_a_membership_that_could_not_commit() -> None:
     stage = settled(4)
     stage.command("n1", "remove", "n4.1")
     stage.run(500)
@@ -257,7 +257,7 @@ def test_a_learner_that_is_behind_is_not_added_even_by_force(monkeypatch: pytest
 
 
 def test_a_learner_that_has_acknowledged_nothing_is_not_added() -> None:
-    """Its food may be too old for this log. Writes would wait for it, and it could not be removed again."""
+    """Its release may be too old for this log. Writes would wait for it, and it could not be removed again."""
     stage = awaiting()
     stage.set_bootstrap_nodes("n1", "n1")
     stage.run(1_000, "n1")
@@ -273,7 +273,7 @@ def test_a_learner_that_has_acknowledged_nothing_is_not_added() -> None:
     assert listed(stage) == ("n1.1", "n3.1")
 
 
-def test_a_list_of_members_that_lag_waits_for_them_or_for_force(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_change_that_depends_on_lagging_members_needs_force(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(members, "IN_SYNC_ENTRIES", 2)
     stage = settled()
     for number in range(4):
@@ -289,7 +289,7 @@ def test_a_list_of_members_that_lag_waits_for_them_or_for_force(monkeypatch: pyt
 
 
 def test_a_learner_counts_for_nothing() -> None:
-    """It counts neither for writes nor for reads nor for seals."""
+    """A learner counts toward no quorum: not for writes, reads or seals."""
     stage = settled()
     stage.command("n1", "remove", "n3.1")
     stage.run(500)
@@ -307,18 +307,18 @@ def test_a_learner_counts_for_nothing() -> None:
     assert "no answer from n1" in str(replica(stage, "n2").failure)
 
 
-# --- Founding with fewer ---
+# --- Bootstrap with a subset of the nodes ---
 
 
 def awaiting() -> ScriptedSimulation:
-    """Three nodes are in Corosync's list, and n3 has never been started."""
+    """Return a cluster with three nodes in Corosync's list, of which n3 is down."""
     stage = ScriptedSimulation(3)
     stage.node("n3").crash()
     stage.run(1_000, "n1", "n2")
     return stage
 
 
-def test_two_of_three_found_by_command_and_the_third_is_added() -> None:
+def test_two_of_three_bootstrap_by_command_and_the_third_is_added() -> None:
     stage = awaiting()
     assert "waiting for n3" in replica(stage, "n1").desired_score.why
     for name in ("n1", "n2"):
@@ -337,7 +337,7 @@ def test_two_of_three_found_by_command_and_the_third_is_added() -> None:
     assert listed(stage, "n3") == STORES
 
 
-def test_one_node_founds_alone() -> None:
+def test_one_node_bootstraps_alone() -> None:
     stage = awaiting()
     stage.set_bootstrap_nodes("n1", "n1")
     stage.run(1_000, "n1")
@@ -345,7 +345,7 @@ def test_one_node_founds_alone() -> None:
     assert listed(stage) == ("n1.1",)
 
 
-def test_a_founder_that_was_not_given_the_names_prevents_the_founding() -> None:
+def test_a_bootstrap_node_that_was_not_given_the_names_prevents_bootstrap() -> None:
     stage = awaiting()
     stage.set_bootstrap_nodes("n1", "n1", "n2")
     stage.run(1_000, "n1", "n2")
@@ -355,7 +355,7 @@ def test_a_founder_that_was_not_given_the_names_prevents_the_founding() -> None:
     assert replica(stage, "n1").failure == "n2 has another node list than n1, n2: not bootstrapping"
 
 
-def test_another_empty_node_prevents_the_founding_until_it_is_named_too() -> None:
+def test_another_empty_node_prevents_bootstrap_until_it_is_named_too() -> None:
     stage = awaiting()
     for name in ("n1", "n2"):
         stage.set_bootstrap_nodes(name, "n1", "n2")
@@ -378,14 +378,14 @@ def test_a_node_refuses_if_it_was_not_named_has_a_log_or_does_not_know_a_name() 
     assert "n1 has a log" in refusal(stage, stage.set_bootstrap_nodes("n1", "n1"))
 
 
-def test_an_awaited_founder_is_named() -> None:
+def test_an_awaited_bootstrap_node_is_named() -> None:
     stage = awaiting()
     stage.set_bootstrap_nodes("n1", "n1", "n2")
     stage.run(3_000, "n1")
     assert replica(stage, "n1").desired_score.why == "first start needs n1, n2: waiting for n2"
 
 
-def test_named_founders_are_forgotten_at_a_restart_or_if_they_leave_corosync() -> None:
+def test_named_bootstrap_nodes_are_forgotten_at_a_restart_or_if_they_leave_corosync() -> None:
     stage = awaiting()
     stage.set_bootstrap_nodes("n1", "n1", "n2")
     assert replica(stage, "n1").local.bootstrap.nodes == ("n1", "n2")
@@ -395,7 +395,7 @@ def test_named_founders_are_forgotten_at_a_restart_or_if_they_leave_corosync() -
     assert replica(stage, "n1").local.bootstrap.nodes == ("n1", "n2", "n3")
 
 
-def test_a_list_travels_as_number_cluster_and_members() -> None:
+def test_membership_is_encoded_as_number_cluster_and_members() -> None:
     from food.shared.codec import pack, unpack
 
     answered = MemberList(2, "c", (Member("n1", "s1"),))

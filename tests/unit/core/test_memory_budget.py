@@ -1,4 +1,4 @@
-"""How a node's memory is shared out."""
+"""Tests for how a node's memory budget is divided."""
 
 import pytest
 
@@ -34,7 +34,7 @@ def test_a_history_that_does_not_fit_leaves_half_to_the_state():
     assert (budget.history // MIB, budget.quota // MIB) == (114, 104)
 
 
-def test_history_and_log_give_way_while_memory_is_short_and_the_quota_stays():
+def test_low_memory_mode_shrinks_history_and_log_but_not_the_quota():
     short = MemoryBudget.of(256 * MIB).for_low_memory()
     assert (short.history // MIB, short.kept_log // MIB, short.log // MIB) == (4, 4, 36)
     assert short.quota == MemoryBudget.of(256 * MIB).quota

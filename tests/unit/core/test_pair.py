@@ -1,4 +1,7 @@
-"""Two members: one goes on alone after the end of the other, never both, and never one that missed writes."""
+"""Tests for two-member clusters: one member continues alone after the peer terminates.
+
+Both never do, and neither does a member that missed writes.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ def replica(stage: ScriptedSimulation, name: str) -> Replica:
 
 
 def members(stage: ScriptedSimulation, name: str) -> tuple[list[str], tuple[str, ...]]:
-    """The nodes of the ruling list, and those that are away."""
+    """Return the nodes of the current membership, and those that are away."""
     found = replica(stage, name).local.log.members
     assert found
     return [member.node for member in found.members], found.away
@@ -38,7 +41,7 @@ def members(stage: ScriptedSimulation, name: str) -> tuple[list[str], tuple[str,
 
 
 @pytest.mark.parametrize("how", ["fenced", "stopped"])
-def test_a_primary_goes_on_alone_once_its_backup_has_ended(how: str) -> None:
+def test_primary_continues_alone_once_its_backup_has_terminated(how: str) -> None:
     stage = paired()
     stage.node("n2").crash()
     stage.propose("n1", b"waits")
@@ -69,7 +72,7 @@ def test_a_backup_is_promoted_and_waits_for_the_proof() -> None:
 
 
 def test_a_promotion_fails_with_its_reason_while_fencing_is_disabled() -> None:
-    """Pacemaker orders it before the backup's score is gone. No proof can come, so the deadline is not awaited."""
+    """Pacemaker promotes before the backup's score is cleared. No proof can arrive, so it fails before the deadline."""
     stage = paired()
     stage.node("n1").crash()
     stage.run(1_000, "n2")
@@ -83,7 +86,7 @@ def test_a_promotion_fails_with_its_reason_while_fencing_is_disabled() -> None:
     assert members(stage, "n2") == (["n1", "n2"], ())
 
 
-def test_the_returned_node_is_a_member_again_by_itself() -> None:
+def test_returned_node_rejoins_automatically() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.propose("n1", b"alone")
@@ -96,8 +99,8 @@ def test_the_returned_node_is_a_member_again_by_itself() -> None:
     assert b"alone" in stage.values("n2")
 
 
-def test_a_node_returns_only_once_its_process_is_shown() -> None:
-    """If it died before, its end could not be proven, and the other one could not write any more."""
+def test_node_rejoins_only_once_pacemaker_shows_its_process() -> None:
+    """If it died earlier, its termination could not be proven, and the peer could no longer write."""
     stage = paired()
     stage.power_off("n2", "n1")
     stage.start("n2")
@@ -114,7 +117,7 @@ def test_a_node_returns_only_once_its_process_is_shown() -> None:
     assert members(stage, "n1") == (["n1", "n2"], ()), "some processes are never shown"
 
 
-def test_a_new_disk_on_the_returned_node_is_taken_in_as_well() -> None:
+def test_returned_node_rejoins_with_a_new_disk() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.node("n2").wipe()
@@ -144,7 +147,7 @@ def test_a_member_that_gets_the_name_of_a_node_that_is_away_does_not_count_twice
     assert replica(stage, "n1").local.voters == ("n1.1", "n3.1")
 
 
-def test_a_returned_node_that_does_not_follow_is_left_out_again() -> None:
+def test_rejoining_node_that_does_not_follow_is_removed_again() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.start("n2")
@@ -181,7 +184,7 @@ def test_a_node_that_returns_first_waits_for_the_other() -> None:
     assert stage.role("n2") == "backup"
 
 
-def test_the_end_of_a_former_process_does_not_count_for_the_next_one() -> None:
+def test_termination_of_a_former_process_does_not_count_for_the_next() -> None:
     stage = paired()
     stage.restart("n1")
     stage.run(300)
@@ -190,8 +193,8 @@ def test_the_end_of_a_former_process_does_not_count_for_the_next_one() -> None:
     assert replica(stage, "n2").pair.membership_without_peer(stage.node("n2").now) is None
 
 
-def test_a_question_of_a_newer_process_ends_a_pair() -> None:
-    """An answer of the former process may still be on its way."""
+def test_poll_from_a_newer_process_ends_the_pairing() -> None:
+    """A reply from the former process may still be in flight."""
     stage = paired()
     assert replica(stage, "n2").pair.paired_peer()
     stage.tick("n2", ms=300)
@@ -206,7 +209,7 @@ def test_a_question_of_a_newer_process_ends_a_pair() -> None:
     assert replica(stage, "n2").pair.paired_peer() is None
 
 
-def test_an_end_counts_only_if_that_process_was_shown_before() -> None:
+def test_termination_counts_only_if_the_process_was_seen_running() -> None:
     stage = bootstrapped(2)
     stage.run(500)
     stage.node("n2").crash()
@@ -218,7 +221,7 @@ def test_an_end_counts_only_if_that_process_was_shown_before() -> None:
 
 
 def test_an_older_fencing_proves_nothing() -> None:
-    """A node that was rebooted learns of old fencings later than of the present state."""
+    """A rebooted node may learn of old fencings only after it has seen the current state."""
     stage = bootstrapped(2)
     stage.run(500)
     pair, now = replica(stage, "n1").pair, stage.node("n1").now
@@ -234,7 +237,7 @@ def test_an_older_fencing_proves_nothing() -> None:
     assert pair.termination_cause(peer) == "fenced"
 
 
-def test_a_guardian_says_that_its_daemon_has_ended() -> None:
+def test_guardians_termination_report_is_a_proof() -> None:
     stage = paired()
     stage.node("n2").crash()
     stage.run(1_000, "n1")
@@ -244,8 +247,8 @@ def test_a_guardian_says_that_its_daemon_has_ended() -> None:
     assert members(stage, "n1") == (["n1"], ("n2",))
 
 
-def test_a_process_that_is_stopped_in_order_says_so_itself() -> None:
-    """Pacemaker had not shown it yet."""
+def test_goodbye_after_a_clean_stop_is_a_proof() -> None:
+    """Pacemaker has not shown the process as running yet."""
     stage = bootstrapped(2)
     stage.run(500)
     stage.node("n2").stop()
@@ -254,15 +257,15 @@ def test_a_process_that_is_stopped_in_order_says_so_itself() -> None:
     assert members(stage, "n1") == (["n1"], ("n2",))
 
 
-def test_the_end_of_a_copy_does_not_prove_that_of_the_true_process() -> None:
-    """n3's machine was a clone of n2's, and its food was the same start of the same store."""
+def test_termination_of_a_clone_proves_nothing_about_the_original() -> None:
+    """n3 is a clone of n2's machine, and its daemon has the same store ID and start number."""
     stage = paired()
     replica(stage, "n1").pair.on_goodbye(Member("n3", "n2.1"), Goodbye("1-copy"), stage.now)
     stage.run(1_500, "n1")
     assert members(stage, "n1") == (["n1", "n2"], ())
 
 
-def test_food_that_was_started_by_hand_is_not_shown() -> None:
+def test_manually_started_daemon_does_not_count_as_seen_running() -> None:
     stage = bootstrapped(2)
     stage.run(500)
     pair, now = replica(stage, "n1").pair, stage.node("n1").now
@@ -270,8 +273,8 @@ def test_food_that_was_started_by_hand_is_not_shown() -> None:
     assert not pair.can_take_over()
 
 
-def test_another_store_on_its_node_proves_the_end_of_a_process() -> None:
-    """A node runs one food at a time."""
+def test_another_store_on_the_same_node_proves_termination() -> None:
+    """A node runs one instance at a time."""
     stage = paired()
     stage.node("n2").wipe()
     stage.start("n2")
@@ -286,7 +289,7 @@ def test_another_store_on_its_node_proves_the_end_of_a_process() -> None:
 # --- Changes of members ---
 
 
-def test_a_change_under_way_does_not_wait_for_a_node_that_has_ended() -> None:
+def test_pending_change_does_not_wait_for_a_terminated_node() -> None:
     stage = bootstrapped(3)
     stage.command("n1", "remove", "n3.1")
     stage.run(500)
@@ -315,7 +318,7 @@ def two_and_a_learner() -> ScriptedSimulation:
 
 
 def goes_on_alone(stage: ScriptedSimulation, name: str, other: str) -> None:
-    """With every acknowledged write."""
+    """Report `other` as terminated, promote `name`, and assert that it writes alone and kept the earlier write."""
     stage.run(1_000, name)
     stage.show_terminated(name, other)
     stage.promote(name, name)
@@ -326,8 +329,8 @@ def goes_on_alone(stage: ScriptedSimulation, name: str, other: str) -> None:
 
 
 @pytest.mark.parametrize("reaches", [["n1", "n3"], ["n1"]], ids=["n3 has the list", "only n1 has it"])
-def test_a_member_is_added_beside_a_cut_link(reaches: list[str]) -> None:
-    """n1 and n3 are a majority of the new list, but n2 may go on alone after n1's end, and later die itself."""
+def test_adding_a_member_during_a_partition_needs_both_former_members(reaches: list[str]) -> None:
+    """n1 and n3 are a majority of the new membership, but n2 may continue alone after n1 terminates, and then die."""
     stage = two_and_a_learner()
     asked = stage.command("n1", "add", "n3.1")
     stage.drop("n1", "n2")
@@ -344,7 +347,7 @@ def test_a_member_is_added_beside_a_cut_link(reaches: list[str]) -> None:
     assert stage.role("n1") != "primary", "n2 may have written alone"
 
 
-def test_the_primary_restarts_while_it_removes_a_member_beside_a_cut_link() -> None:
+def test_primary_restarts_while_removing_a_member_during_a_partition() -> None:
     stage = paired()
     asked = stage.command("n1", "remove", "n2.1")
     stage.drop()
@@ -360,7 +363,7 @@ def test_the_primary_restarts_while_it_removes_a_member_beside_a_cut_link() -> N
     assert stage.role("n1") != "primary"
 
 
-def test_a_removal_under_way_is_committed_once_that_member_has_ended() -> None:
+def test_pending_removal_commits_once_that_member_has_terminated() -> None:
     stage = paired()
     asked = stage.command("n1", "remove", "n2.1")
     stage.drop()
@@ -375,7 +378,7 @@ def test_a_removal_under_way_is_committed_once_that_member_has_ended() -> None:
 
 @pytest.mark.parametrize(("op", "store"), [("remove", "n2.1"), ("add", "n3.1")])
 def test_the_primary_keeps_its_score_while_a_change_waits_for_the_other_member(op: str, store: str) -> None:
-    """Else Pacemaker promotes the other one, which cannot lead, and fences nobody until that promote has failed."""
+    """Otherwise Pacemaker promotes the peer, which cannot lead, and fences nobody until that promotion fails."""
     stage = two_and_a_learner()
     stage.command("n1", op, store)
     stage.drop()
@@ -395,7 +398,7 @@ def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
 
 
 def test_a_node_that_is_away_is_not_removed_while_one_of_two_is_silent() -> None:
-    """That list could never be committed, and would keep the other one from going on alone."""
+    """That membership could never commit, and would keep the remaining member from continuing alone."""
     stage = two_and_a_learner()
     stage.node("n2").crash()
     stage.run(1_000, "n1", "n3")
@@ -454,10 +457,10 @@ def test_a_node_that_is_away_can_be_removed_for_good() -> None:
     assert "foodctl member add n2" in replica(stage, "n2").desired_score.why
 
 
-# --- A list of one, after a restart ---
+# --- A sole voter after a restart ---
 
 
-def test_a_list_of_one_asks_before_it_leads() -> None:
+def test_sole_voter_checks_its_peer_before_it_leads() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.node("n1").crash()
@@ -472,7 +475,7 @@ def test_a_list_of_one_asks_before_it_leads() -> None:
     assert stage.role("n1") == "primary"
 
 
-def test_a_promotion_that_waits_for_the_other_node_says_so_when_it_fails() -> None:
+def test_failed_promotion_names_the_peer_that_it_waited_for() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.restart("n1")
@@ -481,7 +484,7 @@ def test_a_promotion_that_waits_for_the_other_node_says_so_when_it_fails() -> No
     assert "n2 may hold newer writes" in (replica(stage, "n1").failure or "")
 
 
-def test_a_list_of_one_leads_once_the_other_has_answered() -> None:
+def test_sole_voter_leads_once_the_peer_has_replied() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.command("n1", "remove", "n2.1")
@@ -493,8 +496,8 @@ def test_a_list_of_one_leads_once_the_other_has_answered() -> None:
     assert replica(stage, "n1").pair.leadership_blocker(stage.now) is None
 
 
-def test_a_list_of_one_does_not_lead_beside_a_newer_list() -> None:
-    """A disk that was restored from the time alone."""
+def test_sole_voter_cannot_lead_if_peer_has_newer_membership() -> None:
+    """n1's disk is restored from an image that was taken while it ran alone."""
     stage = paired()
     stage.power_off("n2", "n1")
     stage.node("n1").image = stage.node("n1").disk.copy()
@@ -519,10 +522,10 @@ def replica_waits(stage: ScriptedSimulation) -> str:
     return restored.pair.leadership_blocker(0)
 
 
-# --- Looks ---
+# --- Peer checks ---
 
 
-def test_looks_are_frequent_while_the_other_one_is_silent_and_rare_after_long() -> None:
+def test_peer_checks_are_frequent_while_the_peer_is_silent_and_slow_down_later() -> None:
     stage = paired()
     pair = replica(stage, "n1").pair
     stage.cluster.answers = False
@@ -545,9 +548,9 @@ def test_looks_are_frequent_while_the_other_one_is_silent_and_rare_after_long() 
     assert pair.node_to_check(later + PEER_CHECK_IDLE_MS) == "n2"
 
 
-def test_a_list_of_one_looks_at_each_of_many_silent_nodes_in_time() -> None:
+def test_sole_voter_checks_each_of_many_silent_nodes_in_time() -> None:
     stage = ScriptedSimulation(8)
-    stage.cluster.answers = False  # the test does
+    stage.cluster.answers = False  # the test supplies the peer check results
     for name in stage.names[1:]:
         stage.node(name).crash()
     stage.set_bootstrap_nodes("n1", "n1")
@@ -562,8 +565,8 @@ def test_a_list_of_one_looks_at_each_of_many_silent_nodes_in_time() -> None:
             assert pair.leadership_blocker(now - ABSENT_MS) is None
 
 
-def test_a_returned_node_does_not_delay_the_looks_that_a_promotion_waits_for() -> None:
-    """Two of five nodes have food. Both restart after one of them was alone, and that one must lead again."""
+def test_returned_node_does_not_delay_the_peer_checks_for_a_promotion() -> None:
+    """Two of five nodes run food. Both restart after one of them was alone, and that one must lead again."""
     stage = ScriptedSimulation(5)
     stage.cluster.answers = False
     for name in stage.names[2:]:
@@ -588,8 +591,8 @@ def test_a_returned_node_does_not_delay_the_looks_that_a_promotion_waits_for() -
 
 
 @pytest.mark.parametrize("after_ms", [0, 1_000], ids=["answers", "silent"])
-def test_the_member_that_is_being_removed_does_not_delay_those_looks_either(after_ms: int) -> None:
-    """The primary restarts before its list of one is committed, so it is paired and must ask all nodes as well."""
+def test_member_being_removed_does_not_delay_peer_checks(after_ms: int) -> None:
+    """The primary restarts before its single-voter membership commits, so it is paired and must check all nodes."""
     stage = bootstrapped(4)
     stage.cluster.answers = False
     for name in ("n4", "n3"):
@@ -642,8 +645,8 @@ def test_an_acknowledgement_of_the_list_is_needed_to_return() -> None:
 # --- The other disk is lost for good ---
 
 
-def test_an_operator_gives_the_other_disk_up() -> None:
-    """What both had is not lost with n1's disk, and no client sees a revision or a session's number twice."""
+def test_survive_command_starts_a_new_cluster_without_the_lost_disk() -> None:
+    """Writes that both had survive the loss of n1's disk, and no revision or session ID is reused."""
     stage = paired()
     numbered_from = replica(stage, "n2").local.state.session_base
     stage.node("n1").crash()
@@ -665,7 +668,7 @@ def test_an_operator_gives_the_other_disk_up() -> None:
 
 
 def test_a_node_that_had_not_returned_yet_can_survive_as_well() -> None:
-    """n1 wrote alone, and its disk is lost before n2 was a member again. n2 follows the list that leaves it out."""
+    """n1 wrote alone and lost its disk before n2 rejoined. n2 has the membership that excludes it."""
     stage = paired()
     stage.power_off("n2", "n1")
     stage.start("n2")
@@ -683,7 +686,7 @@ def test_a_node_that_had_not_returned_yet_can_survive_as_well() -> None:
 
 
 def given_up() -> ScriptedSimulation:
-    """n1 is off, and n2 leads a cluster of its own by command."""
+    """Return a pair in which n1 is off, and n2 leads a new cluster after `member survive`."""
     stage = paired()
     stage.node("n1").crash()
     stage.restart("n2")
@@ -695,7 +698,7 @@ def given_up() -> ScriptedSimulation:
     return stage
 
 
-def test_a_member_that_still_has_data_is_not_given_up() -> None:
+def test_survive_is_refused_while_the_peer_has_data() -> None:
     stage = paired()
     replica(stage, "n2").survive("backup", stage.node("n2").now)
     replica(stage, "n1").survive("primary", stage.node("n1").now)
@@ -724,7 +727,7 @@ def test_a_disk_that_was_moved_says_which_node_to_remove_first() -> None:
     assert answer and answer.status == "refused" and "remove it from Corosync's list first" in answer.value["text"]
 
 
-def test_who_needs_no_other_member_gives_none_up() -> None:
+def test_survive_is_refused_if_no_other_member_is_needed() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.run(1_000, "n1")
@@ -734,8 +737,8 @@ def test_who_needs_no_other_member_gives_none_up() -> None:
     assert answer and answer.value["text"] == "n1 needs no other member to continue"
 
 
-def test_a_primary_gives_the_other_disk_up_while_its_writes_wait() -> None:
-    """There is no fencing, so the other one's end is never proven."""
+def test_primary_can_survive_while_its_writes_wait() -> None:
+    """There is no fencing, so the peer's termination is never proven."""
     stage = paired()
     stage.node("n2").crash()
     stage.propose("n1", b"waits")
@@ -750,8 +753,8 @@ def test_a_primary_gives_the_other_disk_up_while_its_writes_wait() -> None:
     assert replica(stage, "n1").local.state.revision > 10**9
 
 
-def test_a_primary_gives_the_other_disk_up_while_its_removal_waits() -> None:
-    """The newest list names nobody else, but it cannot be committed without the other one."""
+def test_primary_can_survive_while_a_removal_waits() -> None:
+    """The latest membership has no other member, but cannot commit without the peer."""
     stage = paired()
     stage.node("n2").crash()
     stage.command("n1", "remove", "n2.1")
@@ -765,7 +768,7 @@ def test_a_primary_gives_the_other_disk_up_while_its_removal_waits() -> None:
     assert stage.write_status(b"later") == 0
 
 
-def test_a_new_disk_does_not_keep_the_old_one_from_being_given_up() -> None:
+def test_peer_with_a_new_disk_does_not_block_survive() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.propose("n1", b"alone")
@@ -781,8 +784,8 @@ def test_a_new_disk_does_not_keep_the_old_one_from_being_given_up() -> None:
     assert answer and answer.value == ["n1"]
 
 
-def test_a_member_that_was_given_up_comes_back_in_time() -> None:
-    """It has data, so it was not lost: nobody may lead without it."""
+def test_survive_is_cancelled_if_the_peer_returns_before_the_promotion() -> None:
+    """The peer has data, so it was not lost, and no node may lead without it."""
     stage = paired()
     stage.node("n1").crash()
     stage.restart("n2")
@@ -795,7 +798,7 @@ def test_a_member_that_was_given_up_comes_back_in_time() -> None:
     assert members(stage, "n2") == (["n1", "n2"], ())
 
 
-def test_a_new_disk_gets_a_snapshot_from_who_gave_the_old_one_up() -> None:
+def test_new_disk_gets_a_snapshot_after_survive() -> None:
     """The log still begins with the former cluster's name, which the new store would take for its own."""
     stage = given_up()
     stage.node("n1").wipe()
@@ -806,7 +809,7 @@ def test_a_new_disk_gets_a_snapshot_from_who_gave_the_old_one_up() -> None:
     assert members(stage, "n1") == (["n1", "n2"], ())
 
 
-def test_who_goes_on_alone_still_knows_who_was_given_up_and_who_is_away() -> None:
+def test_continuing_alone_keeps_the_replaced_cluster_and_the_away_list() -> None:
     stage = given_up()
     stage.node("n1").wipe()
     stage.start("n1")
@@ -818,8 +821,8 @@ def test_who_goes_on_alone_still_knows_who_was_given_up_and_who_is_away() -> Non
     assert found.replaces[0].startswith("n1.1-")
 
 
-def test_a_store_that_was_given_up_has_nothing_newer() -> None:
-    """It runs, and belongs to the former cluster. Whoever gave it up leads after a restart all the same."""
+def test_store_of_the_replaced_cluster_does_not_block_leadership() -> None:
+    """n1 runs, but belongs to the former cluster. The survivor can still lead after a restart."""
     stage = given_up()
     stage.restart("n2")
     own = replica(stage, "n2")
@@ -832,7 +835,7 @@ def test_a_store_that_was_given_up_has_nothing_newer() -> None:
 # --- What ends with a leadership ---
 
 
-def test_a_promise_to_a_candidate_that_died_does_not_stop_writes_for_ever() -> None:
+def test_a_promise_to_a_candidate_that_died_does_not_stop_writes_forever() -> None:
     """n2 promised its own epoch, and died before n1 learned of it. It comes back, and refuses n1's epoch."""
     stage = paired()
     stage.node("n2").running.promote(stage.now, stage.now + 1_500)
@@ -851,7 +854,7 @@ def test_a_promise_to_a_candidate_that_died_does_not_stop_writes_for_ever() -> N
 
 
 def test_a_list_that_another_primary_committed_is_not_undone() -> None:
-    """n1 took n2 back in, then n2 led and committed that list. n1 leads again, and does not know of the commit."""
+    """n1 let n2 rejoin, then n2 led and committed that membership. n1 leads again, unaware of the commit."""
     stage = paired()
     stage.power_off("n2", "n1")
     stage.start("n2")

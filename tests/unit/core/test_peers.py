@@ -1,4 +1,4 @@
-"""What a node knows of the others by asking them; and how a store that was copied or rolled back is recognised."""
+"""Tests for peer polls, and for detecting a store that was copied or rolled back."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_the_smaller_group_belongs_to_another_cluster() -> None:
     assert peers.foreign_store_condition(2_501, 1_500) is None, "they have gone"
 
 
-# --- Questions and answers ---
+# --- Polls and replies ---
 
 
 def answer(peers: Peers, **more: Any) -> PollReply:
@@ -66,7 +66,7 @@ def peers() -> Peers:
     return found
 
 
-def test_questions_are_frequent_until_a_majority_has_answered(peers: Peers) -> None:
+def test_polls_are_frequent_until_a_majority_has_answered(peers: Peers) -> None:
     peers._local.take_ready(0)
     peers.tick(1_000 + STARTUP_POLL_INTERVAL_MS - 1)
     assert not peers._local.take_ready(0).send
@@ -74,7 +74,7 @@ def test_questions_are_frequent_until_a_majority_has_answered(peers: Peers) -> N
     assert peers._local.take_ready(0).send == [("n2", Poll(peers._local.incarnation, 2))]
 
 
-def test_questions_never_stop(peers: Peers) -> None:
+def test_polls_never_stop(peers: Peers) -> None:
     peers.on_poll_reply(OTHER, answer(peers))
     peers._local.take_ready(0)
     peers.tick(1_000 + POLL_INTERVAL_MS - 1)
@@ -83,13 +83,13 @@ def test_questions_never_stop(peers: Peers) -> None:
     assert peers._local.take_ready(0).send == [("n2", Poll(peers._local.incarnation, 2))]
 
 
-def test_an_answer_is_as_recent_as_its_question(peers: Peers) -> None:
+def test_reply_is_only_as_recent_as_its_poll(peers: Peers) -> None:
     peers.on_poll_reply(OTHER, answer(peers))
     assert set(peers.recent(1_500, 500)) == {"b"}
     assert not peers.recent(1_501, 500)
 
 
-def test_answers_to_another_incarnation_or_to_no_question_do_not_count(peers: Peers) -> None:
+def test_replies_to_another_incarnation_or_an_unknown_round_are_ignored(peers: Peers) -> None:
     peers.on_poll_reply(OTHER, answer(peers, incarnation="former"))
     peers.on_poll_reply(OTHER, answer(peers, round=99))
     assert not peers.known
@@ -138,7 +138,7 @@ def test_an_incarnation_is_saved_before_any_peer_hears_of_it() -> None:
 
 @pytest.fixture
 def older() -> ScriptedSimulation:
-    """Three members. n2 is down, and its store is as it was before its last start."""
+    """Return a cluster of three in which n2 is down, with its store rolled back to before its last start."""
     stage = bootstrapped(3)
     stage.node("n2").image = stage.node("n2").disk.copy()
     stage.restart("n2")
@@ -160,7 +160,7 @@ def test_an_older_copy_cannot_catch_up_by_restarting(older: ScriptedSimulation) 
 
 
 def test_an_older_copy_cannot_catch_up_by_answering_before_it_asks(older: ScriptedSimulation) -> None:
-    """It was restarted often enough, and is asked before any answer has reached it."""
+    """The copy has restarted often enough, and is polled before it has received any reply."""
     stage = older
     for _ in range(5):
         stage.node("n2").start()
@@ -185,7 +185,7 @@ def test_a_rolled_back_store_must_not_vote() -> None:
     store = stage.node("n3").disk.member.store
     stage.tick("n3")
     stage.flow_only_polls()
-    assert stage.node("n3").disk.member.store != store  # it was given up, and an empty one takes its place
+    assert stage.node("n3").disk.member.store != store  # it was quarantined and replaced by an empty one
 
 
 def test_a_peer_that_does_not_vote_counts_as_absent(peers: Peers) -> None:

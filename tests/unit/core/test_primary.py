@@ -1,4 +1,4 @@
-"""A primary's side of an epoch: append, publish, count, answer."""
+"""Tests for the primary role: appending, publishing, counting acknowledgements and replying."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def list_of(stores: str, number: int = 1) -> MemberList:
 
 
 class Led:
-    """Store a leads epoch 2. The last entry of its log is from epoch 1, and not committed."""
+    """A primary on store a in epoch 2, which inherited an uncommitted entry from epoch 1."""
 
     def __init__(self, stores: str = "abc") -> None:
         self.local = ReplicaState(blank(MEMBERS[0]), "incarnation", Environment(("n1", "n2", "n3"), 1_000))
@@ -40,14 +40,14 @@ class Led:
         self.answers: list[tuple[Any, Any]] = []
 
     def ready(self, now_ms: int = 0) -> Ready:
-        """What `finish_iteration` gets at its next look, without the save."""
+        """Publish and return the next Ready, as `finish_iteration` does, without confirming the save."""
         self.primary.publish(now_ms)
         ready = self.local.take_ready(now_ms)
         self.answers += [(request, result.status) for request, result in ready.replies]
         return ready
 
     def turn(self, now_ms: int = 0) -> list[Ready]:
-        """A whole `finish_iteration`."""
+        """Run the equivalent of `finish_iteration`, and return each Ready."""
         found = [self.ready(now_ms)]
         while found[-1].save:
             self.primary.on_saved(now_ms)
@@ -115,7 +115,7 @@ def test_without_space_only_commands_that_need_none_are_accepted(led: Led) -> No
 # --- Counting ---
 
 
-def test_it_counts_itself_only_after_its_save() -> None:
+def test_primary_counts_itself_only_after_its_save() -> None:
     led = Led()
     assert led.ready().save
     led.ack("b", 3)
@@ -133,7 +133,7 @@ def test_the_backups_alone_may_be_a_majority() -> None:
 
 
 @pytest.mark.parametrize(("stores", "needed"), [("ab", 1), ("abc", 1), ("abcd", 2), ("abcde", 2)])
-def test_a_majority_must_hold_it(stores: str, needed: int) -> None:
+def test_commit_needs_a_majority(stores: str, needed: int) -> None:
     led = Led(stores)
     led.turn()
     for count, store in enumerate(stores[1:], 1):
@@ -176,7 +176,7 @@ def test_a_write_is_answered_once_committed_and_applied(led: Led) -> None:
     assert led.local.state.rows[b"k"].value == b"v"
 
 
-def test_writes_of_one_turn_go_out_together(led: Led) -> None:
+def test_writes_of_one_iteration_go_out_together(led: Led) -> None:
     for number in range(3):
         led.primary.propose(number, put())
     ready = led.ready()
@@ -194,7 +194,7 @@ def test_appends_are_bounded(led: Led, monkeypatch: pytest.MonkeyPatch) -> None:
     assert [append.prev.index for append in appends] == [3, 4, 5]
 
 
-def test_a_bad_command_never_enters_the_log(led: Led) -> None:
+def test_invalid_command_never_enters_the_log(led: Led) -> None:
     led.primary.propose("w", b"\xc1")
     led.ready()
     assert led.answers == [("w", "bad_request")]
@@ -240,7 +240,7 @@ def test_a_draining_primary_takes_no_writes_and_still_commits(led: Led) -> None:
     assert led.answers == [("late", "not_primary"), ("w", 0)]
 
 
-def test_the_end_of_a_lease_does_not_hit_the_next_one_with_its_number(led: Led) -> None:
+def test_lease_expiry_does_not_revoke_a_new_lease_with_the_same_id(led: Led) -> None:
     led.local.state.log_version = 2
     led.primary.propose("first", command("grant", 7, 1_000))
     led.turn()
@@ -296,7 +296,7 @@ def test_a_read_does_not_join_a_round_in_flight(led: Led) -> None:
     assert led.answers == [("first", 0), ("second", 0)]
 
 
-def test_reads_of_one_turn_share_a_round(led: Led) -> None:
+def test_reads_of_one_iteration_share_a_round(led: Led) -> None:
     for number in range(3):
         led.primary.read(number, "get", [b"k"], 0)
     led.ready()
@@ -330,7 +330,7 @@ def test_a_read_is_not_served_once_a_newer_epoch_is_promised(led: Led) -> None:
     assert led.answers == []
 
 
-def test_a_read_that_no_majority_confirms_says_so(led: Led) -> None:
+def test_unconfirmed_read_fails_with_no_quorum(led: Led) -> None:
     led.primary.read("r", "get", [b"k"], 0)
     led.ready(0)
     led.ready(READ_MS_MAX)
@@ -339,7 +339,7 @@ def test_a_read_that_no_majority_confirms_says_so(led: Led) -> None:
     assert led.answers == [("r", "no_quorum")]
 
 
-def test_long_lists_take_several_turns(led: Led, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_lists_take_several_iterations(led: Led, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a failover many clients may list all keys at once."""
     monkeypatch.setattr(iteration_budget, "WORK_MAX", 1)
     for key in (b"a", b"b"):
@@ -400,7 +400,7 @@ def test_when_a_majority_was_last_heard() -> None:
 # --- Member list ---
 
 
-def test_a_list_rules_from_its_append_and_is_saved_before_it_is_published(led: Led) -> None:
+def test_membership_applies_once_appended_and_is_saved_before_it_is_published(led: Led) -> None:
     assert led.primary.change_members(list_of("abcd", 2)) is None
     led.primary.propose("w", put())
     assert led.local.voters == ("a", "b", "c", "d")
@@ -410,7 +410,7 @@ def test_a_list_rules_from_its_append_and_is_saved_before_it_is_published(led: L
     assert ready.save
 
 
-def test_a_list_differs_by_one_store(led: Led) -> None:
+def test_a_membership_differs_by_one_store(led: Led) -> None:
     for wrong in (
         list_of("abcde", 2),
         list_of("abc", 2),
@@ -425,7 +425,7 @@ def test_a_list_differs_by_one_store(led: Led) -> None:
     assert led.local.log.last.index == 3
 
 
-def test_a_list_waits_for_the_former_one(led: Led) -> None:
+def test_a_membership_waits_for_the_former_one(led: Led) -> None:
     assert led.primary.change_members(list_of("abcd", 2)) is None
     refused = led.primary.change_members(list_of("abcde", 3))
     assert refused
@@ -437,7 +437,7 @@ def test_a_list_waits_for_the_former_one(led: Led) -> None:
     assert led.primary.change_members(list_of("abcde", 3)) is None
 
 
-def test_a_list_waits_for_the_barrier() -> None:
+def test_a_membership_waits_for_the_barrier() -> None:
     led = Led()
     led.turn()
     refused = led.primary.change_members(list_of("ab", 2))
@@ -451,7 +451,7 @@ def test_the_primary_does_not_remove_itself(led: Led) -> None:
     assert "cannot remove itself" in refused
 
 
-def test_the_list_after_a_list_of_two_needs_both(led: Led) -> None:
+def test_change_from_two_members_needs_both(led: Led) -> None:
     assert led.primary.change_members(list_of("ab", 2)) is None
     led.turn()
     led.ack("b", 4)

@@ -1,4 +1,4 @@
-"""Which promotion score a node shows: the cases one by one, then real nodes, then the hysteresis."""
+"""Tests for the promotion score: individual cases, simulated clusters, and hysteresis."""
 
 from __future__ import annotations
 
@@ -200,7 +200,7 @@ def score_of(stage: ScriptedSimulation, name: str) -> DesiredScore:
 # --- Real nodes, driven by hand ---
 
 
-def test_all_level_members_are_in_sync() -> None:
+def test_up_to_date_members_get_the_in_sync_score() -> None:
     stage = bootstrapped(3)
     stage.run(2_000)
     assert [score_of(stage, name).score for name in stage.names] == [1000, 100, 100]
@@ -237,7 +237,7 @@ def test_a_learner_has_no_score() -> None:
     assert score_of(stage, "n3") == DesiredScore(None, Code.LEARNER(number=2, command="foodctl member add n3"))
 
 
-def test_a_backup_that_lacks_the_newest_list_has_no_score() -> None:
+def test_a_backup_that_lacks_the_newest_membership_has_no_score() -> None:
     stage = bootstrapped(4)
     stage.run(1_000)
     assert stage.change("n1", "n1.1", "n2.1", "n3.1") is None
@@ -252,8 +252,8 @@ def test_a_backup_that_lacks_the_newest_list_has_no_score() -> None:
     assert "knows a newer member list" in score_of(stage, "n4").why
 
 
-def test_a_list_known_only_to_the_member_it_removes_blocks_nobody() -> None:
-    """Only n4 received it before the primary's disk was lost."""
+def test_a_membership_known_only_to_the_member_it_removes_blocks_nobody() -> None:
+    """Only n4 received the new membership before the primary's disk was lost."""
     stage = bootstrapped(4)
     stage.run(1_000)
     assert stage.change("n1", "n1.1", "n2.1", "n3.1") is None
@@ -294,7 +294,7 @@ def test_a_backup_that_catches_up_may_be_promoted_but_is_not_preferred() -> None
     assert score_of(stage, "n3").score == 10
 
 
-def test_a_cut_off_primary_gives_its_score_up_only_while_another_shows_one() -> None:
+def test_an_isolated_primary_clears_its_score_only_while_another_shows_one() -> None:
     stage = bootstrapped(3)
     stage.run(1_000)
     stage.run(1_500, "n1")
@@ -304,7 +304,7 @@ def test_a_cut_off_primary_gives_its_score_up_only_while_another_shows_one() -> 
     assert stage.role("n1") == "primary"
 
 
-def test_before_the_founding_every_node_is_awaited_by_name() -> None:
+def test_before_bootstrap_every_node_is_awaited_by_name() -> None:
     stage = ScriptedSimulation(3)
     stage.run(300, "n1", "n2")
     assert score_of(stage, "n1") == DesiredScore(None, Code.BOOTSTRAP_NEEDS_ALL(missing="n3"))
@@ -312,7 +312,7 @@ def test_before_the_founding_every_node_is_awaited_by_name() -> None:
     assert score_of(stage, "n1").score == 10
 
 
-def test_before_the_founding_all_need_the_same_node_list() -> None:
+def test_before_bootstrap_all_need_the_same_node_list() -> None:
     stage = ScriptedSimulation(2)
     stage.node("n2").change_environment(nodes=("n1", "n2", "n9"))
     stage.run(300)
@@ -330,7 +330,7 @@ def test_the_first_score_of_a_process_comes_at_once() -> None:
     assert hysteresis.current == TEN
 
 
-def test_a_score_is_lowered_at_once_and_raised_only_when_deserved_for_a_while() -> None:
+def test_score_is_lowered_at_once_and_raised_after_a_hold_time() -> None:
     hysteresis = Hysteresis()
     hysteresis.update(HUNDRED, 0, at_once=False)
     hysteresis.update(TEN, 10, at_once=False)
@@ -349,7 +349,7 @@ def test_after_a_change_of_role_the_score_follows_at_once() -> None:
     assert hysteresis.current == HUNDRED
 
 
-def test_a_score_that_is_deserved_only_now_and_then_is_not_shown() -> None:
+def test_intermittently_higher_score_is_not_shown() -> None:
     hysteresis = Hysteresis()
     hysteresis.update(TEN, 0, at_once=False)
     for now_ms in range(10, 10 * HOLD_MS, HOLD_MS // 2):
@@ -358,7 +358,7 @@ def test_a_score_that_is_deserved_only_now_and_then_is_not_shown() -> None:
     assert hysteresis.current == TEN
 
 
-def test_a_wavering_score_is_raised_to_the_least_it_deserved() -> None:
+def test_flapping_score_is_raised_to_its_minimum() -> None:
     hysteresis = Hysteresis()
     hysteresis.update(TEN, 0, at_once=False)
     hysteresis.update(NONE, 1, at_once=False)
@@ -367,7 +367,7 @@ def test_a_wavering_score_is_raised_to_the_least_it_deserved() -> None:
     assert hysteresis.current == TEN
 
 
-def test_the_time_to_come_back_doubles_with_each_loss() -> None:
+def test_hold_time_doubles_with_each_loss() -> None:
     hysteresis = Hysteresis()
     hysteresis.update(TEN, 0, at_once=False)
     now_ms = 0

@@ -1,4 +1,4 @@
-"""The history of promotions: every node learns from the barrier who took over from whom, and why."""
+"""Tests for the promotion history: each barrier tells every node who took over from whom, and why."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ def promote(stage: ScriptedSimulation, name: str) -> None:
 
 
 def last(stage: ScriptedSimulation) -> Promotion:
-    """The last promotion. All nodes that run know the same ones."""
+    """Return the latest promotion, and assert that all running nodes have the same history."""
     found = {node.running.local.promotions for node in stage.nodes if node.up}
     assert len(found) == 1
     return found.pop()[-1]
 
 
-def test_a_move() -> None:
+def test_role_move_is_recorded() -> None:
     stage = bootstrapped(3)
     stage.node("n1").running.demote(stage.now, 100)
     stage.run(150)
@@ -72,14 +72,14 @@ def test_all_nodes_lost_their_power() -> None:
     assert (found.former, found.why, found.unserved_ms) == ("", "", -1)
 
 
-def test_one_of_two_members_goes_on_alone() -> None:
+def test_one_of_two_members_continues_alone() -> None:
     stage = paired()
     stage.power_off("n1", "n2")
     promote(stage, "n2")
     assert stage.node("n2").running.local.promotions[-1][1:4] == ("n2", "n1", "fenced")
 
 
-def test_any_node_is_asked_for_it() -> None:
+def test_any_node_serves_the_history() -> None:
     stage = bootstrapped(3)
     stage.node("n1").running.demote(stage.now, 100)
     stage.run(150)
@@ -109,5 +109,5 @@ def test_a_log_that_is_applied_again_adds_nothing() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x01", b"\x95\x01\x01\x01\x01\x01"])
-def test_what_another_version_wrote_is_passed_over(data: bytes) -> None:
+def test_unreadable_barrier_data_is_skipped(data: bytes) -> None:
     assert with_barrier((), barrier(7, data)) == ()

@@ -1,4 +1,4 @@
-"""The evidence that another node's process has ended, and what an answer of that process erases."""
+"""Tests for proofs that a peer's process has terminated, and for replies that invalidate them."""
 
 import pytest
 from simulator.false_reports import both_have_written_alone, left_behind, reported
@@ -47,18 +47,18 @@ def ended(proofs):
         (FENCED._replace(node="n3"), ""),
     ],
 )
-def test_only_what_is_new_since_the_showing_proves_an_end(look, how):
+def test_only_evidence_newer_than_the_baseline_proves_termination(look, how):
     assert ended(after(RUNS, look)) == how
 
 
-def test_a_guardians_word_of_a_former_process_says_nothing_of_the_next():
+def test_guardians_report_of_a_former_process_does_not_apply_to_the_next():
     later = ProcessId("store", 4)
     proofs = after(RUNS, RUNS._replace(process=later, former=PROCESS))
     assert ended(proofs) == "stopped" and proofs.has_said_goodbye("n2", PROCESS)
     assert proofs.seen_running("n2", later) and not proofs.termination_cause("n2", later)
 
 
-def test_nothing_is_shown_without_an_operation():
+def test_process_is_not_seen_running_without_an_operation():
     assert not after(RUNS._replace(operation=None)).seen_running("n2", PROCESS)
 
 
@@ -67,7 +67,7 @@ def test_a_pushed_status_with_a_former_process_costs_no_proof():
 
 
 @pytest.mark.parametrize("look", [STOPPED, FENCED], ids=["stopped", "fenced"])
-def test_an_answer_erases_what_is_older_than_its_question(look):
+def test_reply_invalidates_evidence_older_than_its_poll(look):
     proofs = after(RUNS, look)
     how = ended(proofs)
     assert proofs.on_poll_reply("n2", PROCESS, 5) == "" and ended(proofs) == how, "it may have answered before its end"
@@ -78,7 +78,7 @@ def test_an_answer_erases_what_is_older_than_its_question(look):
     assert ended(proofs) == "fenced", "the operator has confirmed a fencing"
 
 
-def test_what_is_newer_than_the_question_stays():
+def test_evidence_newer_than_the_poll_is_kept():
     proofs = after(RUNS, FENCED)
     proofs.on_peer_check(FENCED._replace(fenced=(1, 2, 3)), 7)
     assert proofs.on_poll_reply("n2", PROCESS, 6) == "fenced"
@@ -86,7 +86,7 @@ def test_what_is_newer_than_the_question_stays():
     assert ended(proofs) == "fenced"
 
 
-def test_a_join_before_an_answer_is_no_reboot():
+def test_a_join_before_a_reply_is_no_reboot():
     proofs = after(RUNS, RUNS._replace(joins=2), RUNS._replace(joins=None))
     proofs.on_poll_reply("n2", PROCESS, 6)
     proofs.on_peer_check(FENCED._replace(lost=False, joins=2), 6)
@@ -116,7 +116,7 @@ def why(stage, name):
 
 
 def test_a_proof_that_was_not_used_restarts_nobody():
-    """Else a backup's false proof would cost a healthy primary."""
+    """Otherwise a backup's false proof would take down a healthy primary."""
     stage = paired()
     for fenced in (7, 8):
         reported(stage, "n2", "n1", fenced)
@@ -145,8 +145,8 @@ def test_after_an_early_report_the_state_names_the_remedy():
     assert pair(stage, "n1").is_alone_without("n2")
 
 
-def test_who_was_left_behind_is_not_taken_in_before_it_has_restarted():
-    """An older food does not understand that it is told so."""
+def test_evicted_node_rejoins_only_after_a_restart():
+    """An older release does not understand the eviction verdict."""
     stage = left_behind()
     for _ in range(40):
         stage.tick()
@@ -165,7 +165,7 @@ def test_who_was_left_behind_is_not_taken_in_before_it_has_restarted():
     assert "restart" not in pair(stage, "n1").false_proof_warning(stage.now).text
 
 
-def test_who_was_left_behind_ends_with_the_reason():
+def test_evicted_node_exits_with_the_reason():
     stage = left_behind()
     stage.drop()
     stage.tick("n2", ms=300)
@@ -175,8 +175,8 @@ def test_who_was_left_behind_ends_with_the_reason():
         stage.node("n2").running.step(answer.sender, answer.message, stage.now)
 
 
-def test_last_words_after_a_fencing_show_that_it_was_false():
-    """Who was left behind may end before it has answered any question."""
+def test_goodbye_after_a_fencing_exposes_a_false_report():
+    """The evicted node may exit before it has replied to any poll."""
     stage = left_behind()
     stage.drop()
     stage.node("n2").stop()
@@ -186,8 +186,8 @@ def test_last_words_after_a_fencing_show_that_it_was_false():
     )
 
 
-def test_a_resumed_primary_gives_way_to_the_other_one_when_that_returns():
-    """That one has restarted, and knows of no false report. But it refuses the older epoch."""
+def test_resumed_primary_steps_down_when_the_peer_returns():
+    """The peer has restarted and knows of no false report, but it refuses the older epoch."""
     stage = left_behind()
     stage.node("n1").crash()
     stage.node("n2").hear_of_pause(stage.node("n2").incarnation, 5.0)
@@ -207,7 +207,7 @@ def test_both_stop_if_both_have_written_alone():
 
 
 @pytest.mark.parametrize(("name", "other"), [("n1", "n2"), ("n2", "n1")], ids=["primary", "backup"])
-def test_after_a_pause_only_a_later_answer_pairs(name, other):
+def test_after_a_pause_only_a_later_reply_restores_the_pairing(name, other):
     stage = paired()
     pair(stage, name).on_pause(4.0)
     stage.run(2_000, name)
@@ -237,7 +237,7 @@ def test_a_store_that_answers_is_not_replaced():
     assert "n2.1" not in n1.peers.replaced
 
 
-def test_looks_stay_frequent_for_a_while_after_a_silence():
+def test_peer_checks_stay_frequent_for_a_while_after_a_silence():
     stage = paired()
     stage.cluster.answers = False
     stage.run(1_000, "n1")
@@ -260,7 +260,7 @@ def test_looks_stay_frequent_for_a_while_after_a_silence():
         (None, "n1 gets no answer from Pacemaker about n2"),
     ],
 )
-def test_a_member_tells_the_other_one_why_it_could_not_take_over(seen, words):
+def test_a_member_tells_the_peer_why_it_could_not_take_over(seen, words):
     stage = paired()
     pair(stage, "n1").on_peer_check(None if seen is None else stage.peer_check("n2")._replace(**seen), stage.now)
     stage.run(500)
@@ -268,7 +268,7 @@ def test_a_member_tells_the_other_one_why_it_could_not_take_over(seen, words):
     assert told.startswith(words) and bool(told) == bool(words)
 
 
-def test_a_process_that_was_never_shown_is_an_obstacle():
+def test_process_never_seen_running_blocks_failover():
     stage = bootstrapped(2)
     pair(stage, "n1").on_peer_check(stage.peer_check("n2"), stage.now)
     assert pair(stage, "n1").failover_blocker().text.startswith("Pacemaker does not show food on n2")

@@ -1,4 +1,4 @@
-"""A majority is floor(N/2)+1 for every N, so any two majorities have a store in common."""
+"""Tests for quorum arithmetic: a majority is floor(N/2)+1, so any two majorities overlap."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which quota holds among the members, and when the store counts as full."""
+"""Tests for the effective quota of a cluster, and for when the store counts as full."""
 
 from simulator.scripted import bootstrapped, paired
 
@@ -50,7 +50,7 @@ def test_the_parameter_holds_whatever_the_members_memory():
     assert (found.bytes, found.reason, found.remedy) == (5 * MIB, "set by quota_mib", "delete keys, or raise quota_mib")
 
 
-def test_an_older_food_is_taken_to_be_like_this_node():
+def test_legacy_peer_is_assumed_to_have_the_local_quota():
     stage = bootstrapped(3)
     give(stage, "n3", default_quota=0)  # what its answer decodes to
     assert limit(stage) == QuotaLimit(LARGE.quota, "n1")
@@ -82,7 +82,7 @@ def test_a_learner_does_not_count_and_is_not_added_if_it_is_too_small():
     assert change("add").status == 0, "it is no smaller than a member"
 
 
-def test_a_member_that_is_short_of_memory_stops_the_growth_while_it_says_so():
+def test_member_in_low_memory_mode_lowers_the_quota_while_it_is_up():
     stage = bootstrapped(3)
     stage.node("n2").change_environment(low_memory_quota=5_000)
     assert limit(stage) == QuotaLimit(5_000, "n2", low_memory=True)
@@ -93,7 +93,7 @@ def test_a_member_that_is_short_of_memory_stops_the_growth_while_it_says_so():
     assert put(stage, b"k", 5_000).status == 0
 
 
-def test_all_nodes_say_full_from_a_refusal_until_there_is_room_for_that_write():
+def test_all_nodes_report_full_until_the_refused_write_would_fit():
     def full():
         stage.run(300)
         return {node.running.quota.full for node in stage.nodes}
@@ -113,7 +113,7 @@ def test_all_nodes_say_full_from_a_refusal_until_there_is_room_for_that_write():
     assert len(told) == 2 and told[0].startswith(" full, writes") and told[1].endswith("below its quota again")
 
 
-def test_operators_are_not_told_of_each_key_that_comes_and_goes_at_the_quota():
+def test_hovering_at_the_quota_is_logged_once():
     stage = bootstrapped(1)
     give(stage, "n1", configured_quota=100_000)
     for size in (99_679, 99_000, 99_679, 99_000):
@@ -121,7 +121,7 @@ def test_operators_are_not_told_of_each_key_that_comes_and_goes_at_the_quota():
     assert len([line for line in stage.log if "quota" in line]) == 1 and stage.node("n1").running.quota.reached
 
 
-def test_a_write_that_is_held_back_for_a_snapshot_is_told_to_try_again(monkeypatch):
+def test_write_delayed_by_snapshot_backpressure_gets_busy(monkeypatch):
     stage = bootstrapped(1)
     monkeypatch.setattr(stage.node("n1").running.donor, "must_delay_write", lambda command: True)
     assert put(stage, b"k", 2_000).status == "busy" and not stage.node("n1").running.local.state.rows

@@ -1,4 +1,4 @@
-"""Roles change only by the cluster manager's orders, and a member steps down before it answers a newer Seal."""
+"""Tests for the replica: only the cluster manager changes roles, and a primary steps down for a newer Seal."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def messages(stage: ScriptedSimulation, source: str, target: str) -> list[str]:
     return [type(w.message).__name__ for w in stage.wire if (w.source, w.target) == (source, target)]
 
 
-# --- Orders ---
+# --- Promote and demote ---
 
 
 def test_a_backup_never_promotes_itself() -> None:
@@ -49,7 +49,7 @@ def test_a_backup_never_promotes_itself() -> None:
     assert stage.role("n2") == stage.role("n3") == "backup"
 
 
-def test_promoting_twice_changes_nothing_but_the_time_given() -> None:
+def test_promoting_twice_only_extends_the_deadline() -> None:
     stage = bootstrapped(3)
     stage.promote("n1")
     assert stage.role("n1") == "primary"
@@ -91,7 +91,7 @@ def test_demote_waits_for_writes_in_flight() -> None:
     assert stage.role("n1") == "backup"
 
 
-def test_demote_answers_the_rest_outcome_unknown() -> None:
+def test_demote_reports_uncommitted_writes_as_unknown() -> None:
     stage = bootstrapped(3)
     stage.propose("n1", b"a")
     replica(stage, "n1").demote(stage.now, 200)
@@ -105,17 +105,17 @@ def test_demote_answers_the_rest_outcome_unknown() -> None:
     ("size", "score", "why"),
     [(2, 1000, "writes wait: n2 is silent, not known to be down"), (3, None, Code.NO_MAJORITY().text)],
 )
-def test_a_primary_that_is_cut_off_gives_its_score_up_where_others_could_lead(
+def test_a_primary_that_is_cut_off_clears_its_score_where_others_could_lead(
     size: int, score: int | None, why: str
 ) -> None:
-    """With two members, giving the score up helps nobody: the other cannot lead alone."""
+    """With two members, clearing the score does not help: the peer cannot lead alone."""
     stage = bootstrapped(size)
     stage.run(2_000, "n1")
     wish = replica(stage, "n1").desired_score
     assert (wish.score, wish.why, wish.if_replaceable) == (score, why, score is None)
 
 
-def test_a_cut_off_primary_gives_its_score_up_if_the_list_of_two_is_not_committed() -> None:
+def test_an_isolated_primary_clears_its_score_if_the_list_of_two_is_not_committed() -> None:
     stage = bootstrapped(3)
     assert stage.change("n1", "n1.1", "n2.1") is None
     stage.drop()
@@ -130,7 +130,7 @@ def test_a_cut_off_primary_gives_its_score_up_if_the_list_of_two_is_not_committe
     assert stage.role("n2") == "primary"
 
 
-def test_demote_of_a_cut_off_primary_does_not_wait() -> None:
+def test_demote_of_an_isolated_primary_does_not_wait() -> None:
     stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.drop()
@@ -219,7 +219,7 @@ def test_an_older_epoch_is_refused_with_the_promise(kind: type) -> None:
     assert stage.values("n2") == ["list", "barrier"]
 
 
-def test_one_refusal_a_sender_and_turn() -> None:
+def test_one_refusal_per_sender_and_iteration() -> None:
     stage = bootstrapped(3)
     for value in (b"a", b"b", b"c"):
         stage.propose("n1", value)
@@ -292,7 +292,7 @@ def test_a_primary_outbids_the_promise_to_a_candidate_that_failed() -> None:
     assert replica(stage, "n2").local.promise == Epoch(3, "n1.1")
 
 
-def test_a_cut_off_primary_outbids_nobody() -> None:
+def test_an_isolated_primary_outbids_nobody() -> None:
     stage = bootstrapped(3)
     stage.run(2_000, "n1")
     sender = stage.node("n2").disk.member
@@ -348,10 +348,10 @@ def test_a_broken_agent_blocks_failover_and_costs_its_score_only_on_a_backup() -
     assert [replica(stage, name).desired_score.score for name in ("n1", "n2", "n3")] == [1000, None, 100]
 
 
-# --- Late pieces ---
+# --- Late chunks ---
 
 
-def test_a_piece_of_an_older_epoch_is_ignored() -> None:
+def test_a_chunk_of_an_older_epoch_is_ignored() -> None:
     stage = bootstrapped(3)
     backup = replica(stage, "n2").backup
     assert backup
@@ -367,7 +367,7 @@ def test_a_piece_of_an_older_epoch_is_ignored() -> None:
     assert stage.values("n2") == before == ["list", "barrier"]
 
 
-def test_a_donors_piece_that_comes_after_the_promotion_failed_is_ignored() -> None:
+def test_a_donors_chunk_that_comes_after_the_promotion_failed_is_ignored() -> None:
     stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.flow("n1", "n2")
@@ -419,7 +419,7 @@ def test_only_the_epochs_primary_or_its_donors_give_entries() -> None:
     assert not [w for w in stage.wire if isinstance(w.message, FetchReply)]
 
 
-def test_a_restarted_store_votes_after_a_majority_said_what_it_remembers_of_it() -> None:
+def test_restarted_store_votes_only_after_a_majority_reported_its_known_starts() -> None:
     stage = bootstrapped(3)
     stage.node("n3").crash()
     stage.node("n3").start()
@@ -436,7 +436,7 @@ def test_a_restarted_store_votes_after_a_majority_said_what_it_remembers_of_it()
 
 
 def test_a_node_votes_again_if_all_other_members_were_replaced() -> None:
-    """It was away meanwhile. Corosync's list names the new nodes."""
+    """n3 was down while the others were replaced. Corosync's list names the new nodes."""
     stage = bootstrapped(3)
     own = replica(stage, "n3")
     own.environment = own.environment._replace(nodes=("n3", "n4", "n5"))
@@ -469,7 +469,7 @@ def test_a_store_that_was_rolled_back_votes_for_nobody_who_may_remember_more() -
     assert node.disk.member.store == "n2.2", "n3's answer has exposed the old one"
 
 
-def test_a_copy_of_a_running_nodes_store_takes_no_part_and_is_given_up() -> None:
+def test_copy_of_a_running_nodes_store_is_excluded_and_quarantined() -> None:
     """n4's machine is a clone of n2's."""
     stage = bootstrapped(4)
     stage.command("n1", "remove", "n4.1")
@@ -492,14 +492,14 @@ def test_a_copy_of_a_running_nodes_store_takes_no_part_and_is_given_up() -> None
 
 
 def copy_to(stage: ScriptedSimulation, name: str, source: Disk) -> None:
-    """That node's machine becomes a clone of another one."""
+    """Replace the disk of node `name` with a clone of `source`."""
     node = stage.node(name)
     node.wipe()
     node.disk = source.copy()
     node.disk.member = Member(name, source.member.store)
 
 
-def test_a_copy_of_a_learner_takes_no_part_once_the_true_one_is_a_member() -> None:
+def test_copy_of_a_learner_is_excluded_once_the_original_is_a_member() -> None:
     """The copy's log does not say that the store is a member."""
     stage = bootstrapped(4)
     for store in ("n4.1", "n3.1"):
@@ -520,7 +520,7 @@ def test_a_copy_of_a_learner_takes_no_part_once_the_true_one_is_a_member() -> No
     assert [node.disk.member.store for node in stage.nodes][2:] == ["n3.2", "n4.3"]
 
 
-def test_a_renamed_member_goes_on_when_another_machine_gets_its_former_name() -> None:
+def test_a_renamed_member_continues_when_another_machine_gets_its_former_name() -> None:
     stage = bootstrapped(3)
     stage.node("n2").crash()
     stage.node("n3").crash()
@@ -536,7 +536,7 @@ def test_a_renamed_member_goes_on_when_another_machine_gets_its_former_name() ->
 
 
 def test_a_copy_talks_to_other_clusters_nodes_only() -> None:
-    """The true node's partner would note a later start of its store, and could never prove that one's end."""
+    """Otherwise the original's peer would record a later start of the store, and could never prove its termination."""
     stage = bootstrapped(4)
     for store in ("n4.1", "n3.1"):
         stage.command("n1", "remove", store)
@@ -550,8 +550,8 @@ def test_a_copy_talks_to_other_clusters_nodes_only() -> None:
     assert {wired.target for wired in stage.wire} == {"n3"}
 
 
-def test_copies_of_an_empty_store_found_a_cluster() -> None:
-    """Food had been started once on the machine that all were cloned from."""
+def test_copies_of_an_empty_store_can_bootstrap() -> None:
+    """food was started once on the machine from which all nodes were cloned."""
     stage = ScriptedSimulation(3)
     for node in stage.nodes:
         node.crash()
@@ -564,7 +564,7 @@ def test_copies_of_an_empty_store_found_a_cluster() -> None:
     assert {replica(stage, name).desired_score.why for name in stage.names} == {"ready for the first start"}
 
 
-def test_a_machine_that_was_replaced_by_its_copy_gives_way() -> None:
+def test_original_store_is_quarantined_after_its_clone_took_over() -> None:
     """n1 was switched off, its clone n2 took its place, and has written since."""
     stage = bootstrapped(2)
     stage.command("n1", "remove", "n2.1")
@@ -584,8 +584,8 @@ def test_a_machine_that_was_replaced_by_its_copy_gives_way() -> None:
     assert (stage.role("n2"), stage.node("n1").disk.member.store) == ("primary", "n1.2")
 
 
-def test_an_answer_to_an_old_question_exposes_a_store_that_was_rolled_back() -> None:
-    """A candidate repeats its question, and counts late answers."""
+def test_reply_to_an_old_poll_exposes_a_rolled_back_store() -> None:
+    """A candidate repeats its poll, and counts late replies."""
     stage = bootstrapped(3)
     stage.promote("n3")
     stage.run(1_000)
@@ -634,7 +634,7 @@ def test_any_node_exports_what_it_has() -> None:
 
 
 def test_an_empty_node_serves_no_stale_reads() -> None:
-    """It cannot tell a key that nobody has written from one that it has not received yet."""
+    """An empty node cannot tell a key that was never written from one that it has not received yet."""
     stage = ScriptedSimulation(3)
     replica(stage, "n3").read_stale("r", "get", [b"k"])
     stage.run_iteration("n3")
@@ -681,7 +681,7 @@ def test_own_messages_are_ignored() -> None:
     assert stage.role("n1") == "primary"
 
 
-def test_stale_lists_are_refused_once_they_have_taken_enough_of_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stale_range_reads_are_refused_once_the_iteration_budget_is_spent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(iteration_budget, "WORK_MAX", 1)
     stage = bootstrapped(3)
     stage.propose("n1", b"a")
@@ -698,7 +698,7 @@ def test_stale_lists_are_refused_once_they_have_taken_enough_of_a_turn(monkeypat
 # --- Leases and watches ---
 
 
-def test_the_primary_renews_a_lease_while_it_is_asked_and_then_ends_it() -> None:
+def test_primary_renews_a_lease_on_request_and_then_expires_it() -> None:
     stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, 1_000)
     for _ in range(2):
@@ -724,7 +724,7 @@ def test_any_node_answers_a_watch_unless_its_state_diverged() -> None:
 
 
 def test_a_node_that_follows_no_primary_does_not_say_where_a_watch_begins() -> None:
-    """It may have been away for long: the watch would begin with old changes."""
+    """The node may be far behind, so the watch would begin with old changes."""
     stage = bootstrapped(3, log_version=2)
     stage.restart("n3")
     replica(stage, "n3").watch("too early", [b"", None], stage.now)
@@ -735,7 +735,7 @@ def test_a_node_that_follows_no_primary_does_not_say_where_a_watch_begins() -> N
     assert statuses == ["no_quorum", 0]
 
 
-def test_what_would_take_a_turn_too_long_is_applied_in_the_next_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_beyond_the_iteration_budget_are_applied_later(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a few clients could keep every node busy until its watchdog acts."""
     monkeypatch.setattr(iteration_budget, "WORK_MAX", 2)
     stage = bootstrapped(3)
@@ -745,7 +745,7 @@ def test_what_would_take_a_turn_too_long_is_applied_in_the_next_ones(monkeypatch
     stage.run_iteration("n1")
     stage.deliver_next("n1", "n2", Append)
     stage.deliver_next("n2", "n1", Ack)
-    answered = [len(stage.answers)]  # in the same turn as the Ack
+    answered = [len(stage.answers)]  # in the same iteration as the Ack
     while len(stage.answers) < 9:
         stage.run_iteration("n1")
         answered.append(len(stage.answers))
@@ -755,7 +755,7 @@ def test_what_would_take_a_turn_too_long_is_applied_in_the_next_ones(monkeypatch
 
 
 def test_a_new_epoch_finds_a_backup_that_has_more_to_apply(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What it lacks of the new primary's log comes in pieces, and the first ends below what it has applied by then."""
+    """The backup fetches the new primary's log in chunks, and the first ends below what it has applied by then."""
     monkeypatch.setattr(iteration_budget, "WORK_MAX", 20)
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 400)
     stage = bootstrapped(3)

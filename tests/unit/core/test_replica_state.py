@@ -1,4 +1,4 @@
-"""What a member holds: each change is made in memory and noted in the turn's Save, and keeps the invariants."""
+"""Tests for ReplicaState: each change is made in memory, recorded in the next Save, and keeps the invariants."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ FOUNDING = Entry(1, ONE, Kind.MEMBERS, pack_members(LIST))
 
 @pytest.fixture
 def local() -> ReplicaState:
-    """Holds a list and two puts of epoch 1, and is committed up to 2."""
+    """Return a replica state with a membership and two puts of epoch 1, committed up to index 2."""
     own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2", "n3"), 1_000))
     own.promise_epoch(ONE)
     own.append([FOUNDING, put_entry(2), put_entry(3)])
@@ -106,7 +106,7 @@ def test_a_late_answer_cannot_cut_what_is_matched(local: ReplicaState) -> None:
     assert "ignored" in ready.log_lines[0][1]
 
 
-def test_a_cut_within_the_turn_takes_what_was_not_saved_yet(local: ReplicaState) -> None:
+def test_truncation_also_drops_unsaved_entries(local: ReplicaState) -> None:
     local.merge(Position(ONE, 3), [put_entry(4), put_entry(5)], matched=2)
     local.merge(Position(ONE, 3), [put_entry(4, TWO)], matched=3)
     save = saved(local)
@@ -129,8 +129,8 @@ def test_advance_applies_in_order_and_answers(local: ReplicaState) -> None:
         local.advance(4)
 
 
-def test_many_entries_that_are_committed_together_do_not_look_like_a_hang(local: ReplicaState) -> None:
-    """Its shell sends a heartbeat after every few of them."""
+def test_applying_many_entries_feeds_the_watchdog(local: ReplicaState) -> None:
+    """The watchdog is fed after every few entries."""
     beats: list[int] = []
     local.feed_watchdog = lambda: beats.append(local.state.applied)
     local.append([put_entry(index) for index in range(4, 22)])
@@ -146,7 +146,7 @@ def test_a_restart_replays_up_to_the_saved_commit_and_no_further() -> None:
 
 
 def install(local: ReplicaState, at: Position) -> None:
-    """Stages and installs a snapshot of one row."""
+    """Stage and install a snapshot of one row."""
     state = State()
     state.apply(at.index, put(b"k", b"s"))
     local.stage(StagedChunk(at, 0, [], []))
@@ -192,7 +192,7 @@ def test_staging_changes_nothing_else(local: ReplicaState) -> None:
     assert (local.commit, local.log.last) == (2, Position(ONE, 3))
 
 
-def test_staged_pieces_of_two_snapshots_never_mix(local: ReplicaState) -> None:
+def test_staged_chunks_of_two_snapshots_never_mix(local: ReplicaState) -> None:
     local.stage(StagedChunk(Position(TWO, 9), 0, [], []))
     for other in (StagedChunk(Position(TWO, 10), 1, [], []), StagedChunk(Position(TWO, 9), 2, [], [])):
         with pytest.raises(AssertionError, match="staged after"):
@@ -207,7 +207,7 @@ def test_staged_pieces_of_two_snapshots_never_mix(local: ReplicaState) -> None:
         local.install(SnapshotHeader(Position(TWO, 9), LIST, StateMetadata(0, 0), 0, 0), state)
 
 
-def test_staged_pieces_are_discarded_when_entries_overtake_them(local: ReplicaState) -> None:
+def test_staged_chunks_are_discarded_when_entries_overtake_them(local: ReplicaState) -> None:
     local.stage(StagedChunk(Position(ONE, 3), 0, [], []))
     local.stage(StagedChunk(Position(ONE, 3), 1, [], [(b"k", b"s", 1)]))
     local.advance(3)
@@ -225,7 +225,7 @@ def test_entries_applied_behind_a_snapshot_do_not_show_in_what_is_saved_of_it(lo
     assert local.state.rows[b"k"].value == b"later"
 
 
-def test_a_snapshot_replaces_what_the_turn_would_have_saved(local: ReplicaState) -> None:
+def test_a_snapshot_replaces_what_the_iteration_would_have_saved(local: ReplicaState) -> None:
     local.promise_epoch(THREE)
     local.merge(Position(ONE, 2), [put_entry(3, TWO)], matched=2)
     install(local, Position(TWO, 9))
@@ -234,7 +234,7 @@ def test_a_snapshot_replaces_what_the_turn_would_have_saved(local: ReplicaState)
     assert save.promise == THREE
 
 
-def test_state_tables_follow_in_strides(local: ReplicaState, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_state_tables_are_flushed_in_batches(local: ReplicaState, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replica_state, "FLUSH_ENTRIES", 3)
     began = saved(local, 10_000).changes
     assert began
@@ -329,7 +329,7 @@ def test_peers_are_those_that_corosync_names_and_those_that_vote(local: ReplicaS
     assert local.peers() == ["n2"]
 
 
-def test_before_the_founding_nobody_votes() -> None:
+def test_before_bootstrap_nobody_votes() -> None:
     own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2"), 1_000))
     assert own.voters == ()
     assert not own.is_voter
@@ -337,7 +337,7 @@ def test_before_the_founding_nobody_votes() -> None:
 
 
 def test_transactions_of_many_keys_are_flushed_early(local: ReplicaState, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A second of a restore would hold every client up for a tenth of a second."""
+    """Flushing a whole second of a restore would block every client for a tenth of a second."""
     monkeypatch.setattr(replica_state, "FLUSH_KEYS", 4)
     assert saved(local, 10_000).changes
     local.advance(3)

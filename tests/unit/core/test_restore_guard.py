@@ -1,4 +1,4 @@
-"""Who may create, use and revoke the leases that mark an unfinished restore."""
+"""Tests for who may create, use and revoke the leases that mark an unfinished restore."""
 
 import pytest
 from support.commands import command

@@ -1,4 +1,4 @@
-"""Snapshots in pieces: what is read out at one node becomes the same state at another."""
+"""Tests for chunked snapshots: the receiver ends up with the sender's state."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def put_together(chunks: list[Chunk]) -> State:
     return assembly.finish()
 
 
-def test_keys_that_are_written_meanwhile_are_passed_over() -> None:
+def test_keys_written_during_a_snapshot_are_skipped() -> None:
     state = filled()
     source = source_of(state)
     for number in range(100):
@@ -61,7 +61,7 @@ def test_keys_that_are_written_meanwhile_are_passed_over() -> None:
     assert len(put_together(pieces(source)).rows) == 12
 
 
-def test_a_snapshot_survives_its_pieces() -> None:
+def test_snapshot_round_trips_through_chunks() -> None:
     state = filled()
     chunks = pieces(source_of(state))
     assert len(chunks) > 4
@@ -73,7 +73,7 @@ def test_a_snapshot_survives_its_pieces() -> None:
     assert (found.applied, found.revision, found.hash) == (AT.index, state.revision, state.hash)
 
 
-def test_its_pieces_can_be_staged_one_by_one() -> None:
+def test_chunks_can_be_staged_one_by_one() -> None:
     state = filled()
     chunks = pieces(source_of(state))
     assembly = SnapshotReceiver(AT, chunks[0].data)
@@ -90,7 +90,7 @@ def test_an_empty_state_has_a_snapshot() -> None:
     assert not put_together(pieces(source_of(State()))).rows
 
 
-def test_a_lost_piece_is_sent_again_and_no_other() -> None:
+def test_a_lost_chunk_is_sent_again_and_no_other() -> None:
     source = source_of(filled())
     give(source, 0)
     first = give(source, 1)
@@ -100,8 +100,8 @@ def test_a_lost_piece_is_sent_again_and_no_other() -> None:
     assert give(source, 2) != first
 
 
-def test_at_one_index_every_node_gives_the_same_pieces() -> None:
-    """Even if a donor restarted, and holds its rows in another order."""
+def test_at_one_index_every_node_gives_the_same_chunks() -> None:
+    """This holds even if a donor has restarted, and keeps its rows in another order."""
     state, again = filled(), State()
     draft = StateBuilder()
     for key, row in reversed(state.rows.items()):
@@ -111,7 +111,7 @@ def test_at_one_index_every_node_gives_the_same_pieces() -> None:
     assert pieces(source_of(state)) == pieces(source_of(again))
 
 
-def test_the_view_is_closed_with_the_last_piece() -> None:
+def test_the_view_is_closed_with_the_last_chunk() -> None:
     state = filled()
     source = source_of(state)
     last = pieces(source)[-1]
@@ -120,7 +120,7 @@ def test_the_view_is_closed_with_the_last_piece() -> None:
     assert give(source, last.number) == last
 
 
-def test_pieces_that_are_missing_are_noticed() -> None:
+def test_chunks_that_are_missing_are_noticed() -> None:
     chunks = pieces(source_of(filled()))
     shorter = [*chunks[:2], *(chunk._replace(number=chunk.number - 1) for chunk in chunks[3:])]
     with pytest.raises(ValueError, match="announced"):
@@ -156,14 +156,14 @@ def test_a_malformed_item_is_refused(item: object) -> None:
         assembly.add(Chunk(EPOCH, AT, 1, True, msgpack.packb(item)))
 
 
-def test_pieces_of_another_snapshot_are_a_bug() -> None:
+def test_chunks_of_another_snapshot_are_a_bug() -> None:
     assembly = SnapshotReceiver(AT, pieces(source_of(State()))[0].data)
     with pytest.raises(AssertionError, match="never mix"):
         assembly.add(Chunk(EPOCH, Position(EPOCH, 13), 1, True, b""))
 
 
 @pytest.mark.parametrize("data", [b"\xc1", b"\x91" * 1_015 + b"\xc0", b"\x91" * 5_000, b"\xdd\x00\x00\xff\xff"])
-def test_a_piece_that_is_no_msgpack_is_refused_with_a_text(data: bytes) -> None:
+def test_chunk_with_invalid_msgpack_is_refused_with_a_message(data: bytes) -> None:
     assembly = SnapshotReceiver(AT, pieces(source_of(State()))[0].data)
     with pytest.raises(ValueError, match=r"\w{5}"):
         assembly.add(Chunk(EPOCH, AT, 1, True, data))

@@ -1,4 +1,4 @@
-"""The rate of a catch-up follows what writes feel, and the size of its pieces what clients and link allow."""
+"""Tests for catch-up throttling: the rate adapts to write latency, and the chunk size to clients and the link."""
 
 import pytest
 from support.blank import blank
@@ -20,7 +20,7 @@ from food.core.throttle import (
 
 
 class Primary:
-    """Has one writer, which writes every 20 ms."""
+    """A primary with one client that writes every 20 ms."""
 
     def __init__(self):
         self.local = ReplicaState(blank(Member("n1", "a")), "incarnation", Environment(("n1",), 1_000))
@@ -30,7 +30,10 @@ class Primary:
         self.local.append([Entry(self.local.log.last.index + 1, Epoch(1, "a"), Kind.COMMAND, bytes(size))])
 
     def run(self, seconds, wait_ms, feeding):
-        """Returns the bytes that were sent in a millisecond. Without `wait_ms` nobody writes."""
+        """Simulate `seconds` of load, and return the catch-up rate in bytes per millisecond.
+
+        `wait_ms` is the write latency; 0 means that nobody writes.
+        """
         sent = 0
         for _ in range(int(seconds * 50)):
             if wait_ms:
@@ -59,7 +62,7 @@ def test_without_writers_only_the_burst_limits_a_catch_up(primary):
 
 
 @pytest.mark.parametrize(("usual_ms", "unfelt_ms", "felt_ms"), [(1, 1, 3), (8, 10, 12)])
-def test_the_rate_falls_to_the_floor_while_writes_wait_longer_than_usual(primary, usual_ms, unfelt_ms, felt_ms):
+def test_rate_falls_to_the_minimum_while_write_latency_is_elevated(primary, usual_ms, unfelt_ms, felt_ms):
     primary.run(5, usual_ms, feeding=False)
     primary.run(1, unfelt_ms, feeding=True)
     assert primary.pace.speedup == SPEEDUP_MAX
@@ -77,7 +80,7 @@ def test_clients_count_as_present_for_a_while(primary):
 
 
 def carried(link, bytes_per_ms, round_ms):
-    """The sizes in KiB of ten pieces."""
+    """Send ten chunks over a simulated link, and return their sizes in KiB."""
     sizes, now_ms = [], link.sent_ms
     for number in range(10):
         assert not link.is_in_flight(number, now_ms)
@@ -87,13 +90,13 @@ def carried(link, bytes_per_ms, round_ms):
     return [size // KIB for size in sizes]
 
 
-def test_pieces_grow_on_a_fast_link_and_shrink_on_a_slow_one(primary):
+def test_chunks_grow_on_a_fast_link_and_shrink_on_a_slow_one(primary):
     link = ReaderLink(primary.local, 0)
     assert carried(link, 125_000, 1) == [256, 512, 1024, 2048] + [4096] * 6
     assert carried(link, 1_250, 100)[1:] == [256] * 9
 
 
-def test_a_piece_is_small_beside_clients_but_outruns_their_writes(primary):
+def test_a_chunk_is_small_beside_clients_but_outruns_their_writes(primary):
     link = ReaderLink(primary.local, 0)
     assert link.chunk_bytes(0, gentle=True) == SMALL_CHUNK_BYTES
     primary.append()

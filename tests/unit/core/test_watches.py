@@ -1,4 +1,4 @@
-"""Watches: a client asks what has changed since a revision, any node answers, and no turn takes long."""
+"""Tests for watches: any node reports the changes since a revision, with bounded work per loop iteration."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Watched:
         self.watches.add(name, ["c", *keys, after], now_ms)
 
     def turn(self, now_ms: int = 0, heard_ms: int | None = None) -> dict[Any, Any]:
-        """By request: the code of a refusal, or the revision with the keys that changed."""
+        """Send due replies, and return them by request: a refusal's code, or the revision and the changed keys."""
         self.watches.send_due_replies(now_ms, now_ms if heard_ms is None else heard_ms)
         answers, self.local.outbox.ready.replies = self.local.outbox.ready.replies, []
         return {
@@ -61,13 +61,13 @@ def watched() -> Watched:
     return Watched()
 
 
-def test_a_watch_begins_with_the_revision_that_is_here(watched: Watched) -> None:
+def test_watch_begins_at_the_local_revision(watched: Watched) -> None:
     watched.put(b"a")
     watched.watches.add("w", ALL, 0)
     assert watched.turn() == {"w": (2, [])}
 
 
-def test_it_is_answered_when_one_of_its_keys_changes(watched: Watched) -> None:
+def test_watch_replies_when_one_of_its_keys_changes(watched: Watched) -> None:
     watched.ask("one", [b"a", b"a\0"], 1)
     watched.ask("range", [b"a", b"c"], 1)
     assert watched.turn() == {}
@@ -77,21 +77,21 @@ def test_it_is_answered_when_one_of_its_keys_changes(watched: Watched) -> None:
     assert watched.turn() == {"one": (5, [b"a"]), "range": (5, [b"b", b"a"])}
 
 
-def test_what_was_missed_is_told_at_once(watched: Watched) -> None:
+def test_missed_changes_are_sent_at_once(watched: Watched) -> None:
     watched.put(b"a", b"b", b"a")
     watched.ask("w", [b"a", b"a\0"], 2)
     watched.ask("same", [b"a", b"a\0"], 2)
     assert watched.turn() == {"w": (4, [b"a"]), "same": (4, [b"a"])}
 
 
-def test_it_is_answered_after_a_while_even_if_nothing_changes(watched: Watched) -> None:
+def test_watch_replies_after_a_timeout_without_changes(watched: Watched) -> None:
     watched.ask("w", [b"a", b"b"], 1)
     watched.put(b"c")
     assert watched.turn(WAIT_MS - 1) == {}
     assert watched.turn(WAIT_MS) == {"w": (2, [])}
 
 
-def test_a_node_behind_the_client_tells_nothing_twice(watched: Watched) -> None:
+def test_node_behind_the_client_repeats_no_event(watched: Watched) -> None:
     watched.ask("w", ALL, 3)
     watched.ask("far", ALL, 9)
     watched.turn()
@@ -108,7 +108,7 @@ def test_a_node_that_hears_no_primary_ends_its_watches(watched: Watched) -> None
     assert watched.turn(1_001, heard_ms=0) == {"w": "no_quorum"}
 
 
-def test_what_is_compacted_is_not_told(watched: Watched) -> None:
+def test_watch_from_a_compacted_revision_is_refused(watched: Watched) -> None:
     watched.put(b"a", b"b")
     watched.local.state.recent.discard_through(2)
     watched.ask("w", ALL, 1)
@@ -131,7 +131,7 @@ def test_another_clusters_revision_is_refused(watched: Watched) -> None:
     assert watched.turn() == {"w": "compacted", "malformed": "bad_request"}
 
 
-def test_before_the_founding_there_is_no_cluster_to_name() -> None:
+def test_before_bootstrap_there_is_no_cluster_to_name() -> None:
     local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000))
     Watches(local).add("w", ALL, 0)
     assert local.outbox.ready.replies[0][1].value == ["", 0, []]
@@ -149,7 +149,7 @@ def test_the_number_of_watches_that_wait_is_bounded(watched: Watched, monkeypatc
     assert watched.turn() == {"one too many": "busy"}
 
 
-def test_an_answer_is_bounded_and_ends_with_a_whole_revision(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reply_is_bounded_and_ends_with_a_whole_revision(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watches_module, "EVENTS_BYTES_MAX", 60)
     watched.ask("waits", ALL, 1)
     watched.turn()
@@ -158,7 +158,7 @@ def test_an_answer_is_bounded_and_ends_with_a_whole_revision(watched: Watched, m
     assert watched.turn() == {"waits": (3, [b"a", b"b"]), "new": (3, [b"a", b"b"])}
 
 
-def test_a_look_at_much_that_was_missed_takes_several_turns(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_history_scan_takes_several_iterations(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watches_module, "SCAN_BACK_MAX", 3)
     watched.put(*[b"a"] * 7, b"b")
     watched.ask("b", [b"b", b"c"], 1)
@@ -169,8 +169,8 @@ def test_a_look_at_much_that_was_missed_takes_several_turns(watched: Watched, mo
     assert watched.turn(10)["slow"] == (4, []), "it is told how far the look has come"
 
 
-def test_the_rows_before_are_told_to_those_who_ask(watched: Watched) -> None:
-    """Two clients watch the same keys, and only one wants to know what was there."""
+def test_previous_rows_are_sent_only_on_request(watched: Watched) -> None:
+    """Clients watch the same keys, and only some request the previous rows."""
     for name, before in (("plain", []), ("before", [True]), ("before, too", [True])):
         watched.watches.add(name, ["c", b"a", None, 1, *before], 0)
     assert watched.turn() == {}
@@ -185,8 +185,8 @@ def test_the_rows_before_are_told_to_those_who_ask(watched: Watched) -> None:
     }
 
 
-def test_an_answer_is_never_larger_than_clients_take(watched: Watched) -> None:
-    """A prefix is deleted, and those who want the rows before, too, would never get the answer, nor any later one."""
+def test_reply_never_exceeds_the_client_limit(watched: Watched) -> None:
+    """Otherwise, after a prefix deletion, clients that request previous rows would never get another reply."""
     value, keys = b"v" * 1024 * 1024, [b"%02d" % number for number in range(13)]
     for key in keys:
         watched.command("put", key, value)
@@ -196,7 +196,7 @@ def test_an_answer_is_never_larger_than_clients_take(watched: Watched) -> None:
     for before in (False, True):
         watched.watches.add(f"put {before}", ["c", b"", None, after, before], 0)
         watched.watches.add(f"del {before}", ["c", b"", None, after + 1, before], 0)
-    for _ in range(4):  # each of them fills a turn
+    for _ in range(4):  # each reply uses up an iteration's budget
         watched.watches.send_due_replies(0, 0)
     answers = dict(watched.local.outbox.ready.replies)
     assert {name: result.status for name, result in answers.items()} == {
@@ -209,7 +209,7 @@ def test_an_answer_is_never_larger_than_clients_take(watched: Watched) -> None:
     assert all(len(pack(result)) < REPLY_BYTES_MAX for result in answers.values())
 
 
-def test_a_revision_that_was_passed_over_is_another_clusters(watched: Watched) -> None:
+def test_watch_from_a_skipped_revision_is_refused(watched: Watched) -> None:
     watched.put(b"a")
     watched.ask("waits", ALL, 2)
     watched.ask("waits ahead", ALL, 50)
@@ -225,7 +225,7 @@ def test_a_revision_that_was_passed_over_is_another_clusters(watched: Watched) -
     }  # fmt: skip
 
 
-def test_nobody_goes_on_from_before_a_survival(watched: Watched) -> None:
+def test_watch_cannot_resume_from_before_a_survive_command(watched: Watched) -> None:
     """The lost stores may have given those revisions to other changes."""
     watched.put(b"a")
     watched.ask("waits", ALL, 2)

@@ -1,4 +1,4 @@
-"""The agent's requests: the answers, and that none is given before it is true."""
+"""Tests for the agent's requests: what the daemon replies, and that it never replies prematurely."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ class Node:
     def log_line(self, severity: str, text: str) -> None:
         self.log.append(text)
 
-    # What the test does to it
+    # Test controls
 
     def turn(self, times: int = 1) -> None:
         for _ in range(times):
@@ -105,7 +105,7 @@ class Node:
                 self.guardian_end.send(json.dumps({"done": packet["order"], "error": None}).encode())
 
     def request(self, action: str, **more: Any) -> list[dict[str, Any]]:
-        """Returns the list to which the answer will be added."""
+        """Send an agent request, and return the list to which its reply will be appended."""
         return self.frame(pack({"v": 1, "action": action, "timeout_ms": 10_000, **more}))
 
     def frame(self, frame: bytes) -> list[dict[str, Any]]:
@@ -117,7 +117,7 @@ class Node:
         self.replica.step(sender, message, self.now_ms)
 
     def depose(self) -> None:
-        """Another node, which has answered before, begins an epoch."""
+        """Depose this node: a peer replies to its poll, and then starts a newer epoch."""
         local, asked = self.replica.local, self.replica.peers.round
         state = local.promise, local.log.last, local.commit, 1, local.nodes, "backup", 100, True, 9_000, 1
         self.step(OTHER, PollReply(local.incarnation, asked, *state, "1-y", None))
@@ -159,7 +159,7 @@ def three() -> Iterator[Node]:
 
 
 def test_promote_is_answered_only_after_its_score_was_confirmed(node: Node) -> None:
-    """With one member, the turn's own save completes the promotion: the new score is ordered in the same turn."""
+    """With one member, the iteration's own save completes the promotion, so the score is requested right away."""
     node.confirming = False
     reply = node.request("promote")
     node.turn()
@@ -178,7 +178,7 @@ def test_demote_is_answered_once_nothing_is_left_to_confirm(node: Node) -> None:
     node.turn()
     node.confirming = False
     node.turn(3)
-    node.guardian_orders.resend_score()  # an order that is under way when the demote comes
+    node.guardian_orders.resend_score()  # a request that is in flight when the demote arrives
     node.turn()
     reply = node.request("demote")
     node.turn(10)
@@ -240,7 +240,7 @@ def test_a_promote_that_fails_drops_the_score_first_and_names_who_was_missed(thr
     assert "no answer from n2, n3" in reply[0]["reason"]
 
 
-def test_a_demote_ends_a_promote_under_way(three: Node) -> None:
+def test_a_demote_ends_a_promote_in_progress(three: Node) -> None:
     promote = three.request("promote")
     three.turn(3)
     demote = three.request("demote")
@@ -273,7 +273,7 @@ def deposed(primary: Node) -> Node:
     return primary
 
 
-def test_a_deposed_primary_gives_its_score_up_at_once_and_its_monitor_says_9(deposed: Node) -> None:
+def test_deposed_primary_clears_its_score_at_once_and_its_monitor_returns_9(deposed: Node) -> None:
     assert deposed.scores()[-1] is None
     [reply] = deposed.request("monitor")
     assert reply["rc"] == 9 and "superseded by n2 in epoch 9" in reply["reason"]
@@ -291,7 +291,7 @@ def test_a_role_that_stays_with_a_deposed_primary_is_reported_as_a_failure(depos
 
 
 @pytest.mark.parametrize("told_by", ["nobody", "report", "monitor", "promote"])
-def test_one_of_two_is_no_successor_between_its_failure_and_its_restart(deposed: Node, monkeypatch, told_by) -> None:
+def test_deposed_member_of_two_blocks_failover_until_it_restarts(deposed: Node, monkeypatch, told_by) -> None:
     monkeypatch.setattr(ReplicaState, "voters", (ME.store, OTHER.store))
     if told_by in ("monitor", "promote"):
         deposed.request(told_by, timeout_ms=500)
@@ -305,7 +305,7 @@ def test_one_of_two_is_no_successor_between_its_failure_and_its_restart(deposed:
     assert not deposed.replica.failover_blocker(deposed.now_ms)
 
 
-def test_a_demote_settles_a_deposed_primary(deposed: Node) -> None:
+def test_demote_clears_the_deposed_state(deposed: Node) -> None:
     reply = deposed.request("demote")
     deposed.turn(2)
     assert [answer["rc"] for answer in reply] == [0]
@@ -324,7 +324,7 @@ def test_a_monitor_reports_the_role(node: Node) -> None:
     assert node.request("monitor") == [{"v": 1, "rc": 8, "reason": "", "role": "primary"}]
 
 
-def test_degraded_states_are_reported_if_the_parameter_says_so(three: Node) -> None:
+def test_degraded_states_are_reported_only_if_enabled(three: Node) -> None:
     assert three.request("monitor")[0]["rc"] == 0
     three.requests.degraded = True
     [reply] = three.request("monitor")
@@ -340,7 +340,7 @@ def test_a_primary_short_of_members_is_degraded() -> None:
 
 
 def found_three() -> Node:
-    """A primary of three members. n2 has acknowledged everything, and n3 nothing for a long time."""
+    """Return the primary of three members. n2 has acknowledged everything, and n3 has long been silent."""
     node = Node(("n1", "n2", "n3"))
     node.request("promote")
     node.turn()
@@ -357,7 +357,7 @@ def found_three() -> Node:
 
 
 def answered_blank(node: Node) -> None:
-    """Both other nodes answer that they are empty and have the same node list."""
+    """Deliver poll replies in which both peers are empty and have the same node list."""
     ask = next(message for _, message in node.sent if isinstance(message, Poll))
     blanks = PollReply(
         ask.incarnation, ask.round, Epoch(0, ""), START, 0, 0, ("n1", "n2", "n3"), "backup", 10, False, 0, 1, "x", None
@@ -509,10 +509,10 @@ def test_the_golden_reply_of_a_degraded_backup() -> None:
     assert reply["rc"] == 190 and list(reply) == ["v", "rc", "reason", "role"]
 
 
-# --- Looks at another node ---
+# --- Peer checks ---
 
 
-def test_the_guardian_looks_at_the_node_that_the_core_names(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_guardian_checks_the_peer_that_the_core_names(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     pair, seen = node.replica.pair, list[PeerCheck | None]()
     monkeypatch.setattr(pair, "node_to_check", lambda now_ms: None if node.orders("look") else "n2")
     monkeypatch.setattr(pair, "on_peer_check", lambda look, now_ms: seen.append(look))
@@ -531,8 +531,8 @@ def test_the_guardian_looks_at_the_node_that_the_core_names(node: Node, monkeypa
 @pytest.mark.parametrize(
     "stores", ["voters", "extra_quorum_stores"], ids=["a list of two", "a change of it is under way"]
 )
-def test_one_of_two_members_leaves_a_will(primary: Node, monkeypatch: pytest.MonkeyPatch, stores: str) -> None:
-    """The other one needs it to be promoted: Pacemaker stops the rest of this one only after that promote."""
+def test_member_of_two_registers_exit_attributes(primary: Node, monkeypatch: pytest.MonkeyPatch, stores: str) -> None:
+    """The peer needs them to be promoted: Pacemaker stops what is left of this instance only after that promotion."""
     primary.wait_ms(ATTRIBUTE_QUIET_MS + 100)
     assert primary.orders("will") == [{}]
     monkeypatch.setattr(ReplicaState, stores, ("a", "b"))
@@ -555,7 +555,7 @@ def guardian_adopts(node: Node, name: str | None = "food") -> None:
     node.requests.on_adopted(name)
 
 
-def test_only_an_adopted_daemon_looks_at_other_nodes(outside: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_an_adopted_daemon_requests_peer_checks(outside: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(outside.replica.pair, "node_to_check", lambda now_ms: "n2")
     outside.turn(3)
     assert outside.orders("look") == []
@@ -588,7 +588,7 @@ def test_an_adopt_is_answered_when_the_guardian_has_it_and_the_score_comes_at_on
     assert list(outside.orders("attributes")[0]) == ["other-state", "other-store", "other-keys", "other-secret"]
 
 
-def test_a_node_that_is_adopted_again_orders_score_and_attributes_again(outside: Node) -> None:
+def test_readopted_node_requests_score_and_attributes_again(outside: Node) -> None:
     """Nothing has changed since, but the release deleted them."""
     for _ in range(2):
         guardian_adopts(outside)
@@ -611,7 +611,7 @@ def test_an_adopt_that_the_guardian_refuses_says_why(outside: Node) -> None:
     assert outside.request("monitor")[0]["rc"] == 7
 
 
-def test_a_release_demotes_and_orders_nothing_after_it(outside: Node) -> None:
+def test_release_demotes_and_is_the_last_request_to_the_guardian(outside: Node) -> None:
     guardian_adopts(outside)
     outside.turn(2)
     outside.request("promote")
@@ -646,7 +646,7 @@ def test_a_daemon_started_by_pacemaker_is_neither_adopted_nor_released(node: Nod
 
 
 @pytest.mark.parametrize("ends", ["ready", "late", "promoted"])
-def test_a_demote_serves_until_the_successor_is_ready_but_not_for_ever(
+def test_demote_waits_for_the_handover_up_to_a_timeout(
     primary: Node, monkeypatch: pytest.MonkeyPatch, ends: str
 ) -> None:
     monkeypatch.setattr(Handover, "awaited_node", lambda *_: "n2")

@@ -1,4 +1,4 @@
-"""The core's clock: after a pause of this process, the other nodes do not count as silent."""
+"""Tests for the core's clock: a pause of this process must not make the peers appear silent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a backup asks Pacemaker whether it would be promoted, and what it tells operators then."""
+"""Tests for when a backup polls Pacemaker's cluster status, and what it reports to operators."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ A_WHILE_MS = 8_000
 
 
 class Watched:
-    """n2 on a stage, with a Pacemaker that answers as the test says."""
+    """The cluster status poller of n2 in a simulation, with scripted results from Pacemaker."""
 
     def __init__(self, stage: ScriptedSimulation):
         self.stage, self.node = stage, stage.node("n2")
@@ -24,7 +24,7 @@ class Watched:
         self.said: set[str | None] = set()
 
     def run(self, ms: int, *answers: ClusterStatus | None) -> int:
-        """The answers are given in turn. Returns how many surveys were ordered."""
+        """Advance time, cycling through `answers` as poll results, and return the number of polls."""
         count = 0
         for _ in range(ms // 250):
             self.stage.run(250)
@@ -60,7 +60,7 @@ def test_a_ready_node_says_why_nobody_is_promoted_until_somebody_is(survey: Clus
     assert watched.surveys.unpromoted is None
 
 
-def test_nobody_is_told_to_lift_a_ban_that_is_meant() -> None:
+def test_deliberate_ban_is_not_reported_as_a_problem() -> None:
     watched = without_primary()
     watched.run(A_WHILE_MS, IDLE._replace(ban="food-never-leads"))
     assert (watched.said, watched.surveys.promotion_blocker.text) == ({None}, "n2 never leads")
@@ -82,7 +82,7 @@ def test_nothing_is_said_while_pacemaker_may_still_act(answers: list[ClusterStat
     assert watched.said == {None}
 
 
-def test_an_ordinary_failover_costs_no_survey() -> None:
+def test_ordinary_failover_causes_no_poll() -> None:
     watched = without_primary()
     count = watched.run(INTERVAL_MS, IDLE)
     watched.stage.promote("n2")
@@ -95,7 +95,7 @@ def test_a_node_without_a_majority_is_not_ready() -> None:
     assert watched.run(2 * A_WHILE_MS, BANNED) == 0 and watched.said == {None}
 
 
-def test_one_of_two_is_ready_only_once_the_others_end_is_proven() -> None:
+def test_member_of_two_is_ready_only_once_the_peers_termination_is_proven() -> None:
     watched = Watched(paired())
     watched.stage.node("n1").crash()
     watched.run(3 * IDLE_INTERVAL_MS, BANNED)
@@ -105,7 +105,7 @@ def test_one_of_two_is_ready_only_once_the_others_end_is_proven() -> None:
     assert watched.surveys.unpromoted.text == f"{NOBODY_PROMOTED}: {BAN_TEXT}"
 
 
-def test_the_text_does_not_flap_and_the_surveys_become_rare() -> None:
+def test_text_does_not_flap_and_polls_slow_down() -> None:
     """Other resources are started and stopped meanwhile."""
     watched = without_primary()
     watched.run(A_WHILE_MS, BANNED)
@@ -131,13 +131,13 @@ def test_a_node_that_never_leads_asks_rarely_from_the_start() -> None:
     assert Watched(bootstrapped(3)).run(3 * IDLE_INTERVAL_MS, IDLE._replace(ban="food-never-leads", promoted=True)) == 3
 
 
-def test_a_tool_that_fails_now_and_then_does_not_keep_the_surveys_quick() -> None:
+def test_intermittent_cli_failure_does_not_keep_polls_frequent() -> None:
     watched, answers = Watched(bootstrapped(3)), (BANNED._replace(promoted=True), None)
     watched.run(IDLE_INTERVAL_MS + LONG_MS, *answers)
     assert watched.run(3 * IDLE_INTERVAL_MS, *answers) == 3
 
 
-def test_a_slow_survey_is_followed_by_a_whole_pause() -> None:
+def test_slow_poll_is_followed_by_a_full_interval() -> None:
     watched = Watched(bootstrapped(3))
     watched.run(IDLE_INTERVAL_MS, IDLE)
     watched.stage.run(IDLE_INTERVAL_MS - 1_000)

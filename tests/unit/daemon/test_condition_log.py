@@ -1,4 +1,4 @@
-"""The daemon logs a lasting condition once, at the catalog's severity."""
+"""Tests that the daemon logs a lasting condition once, at the catalog's severity."""
 
 from food.conditions.catalog import Code
 from food.daemon.condition_log import LASTING_MS, ConditionLog

@@ -1,4 +1,4 @@
-"""Would a failover work right now? What the primary of a simulated cluster answers."""
+"""Tests for failover readiness, as reported by the primary of a simulated cluster."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NO_MAJORITY = "no majority would be left"
 
 
 def blocked(stage: ScriptedSimulation, name: str = "n1") -> dict[str, str]:
-    """The nodes whose loss would stop writes."""
+    """Return the failover blocker's text for each node whose loss would stop writes."""
     found = failover_blockers(stage.node(name).running, stage.node(name).now)
     assert found
     return {node: why.text for node, why in found.items() if why}
@@ -36,7 +36,7 @@ def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
     assert failover_blockers(stage.node("n1").running, stage.node("n1").now) == dict.fromkeys(stage.names)
 
 
-def test_only_the_primary_of_several_members_tells() -> None:
+def test_only_a_primary_with_peers_reports_readiness() -> None:
     for stage, name in ((bootstrapped(3), "n2"), (bootstrapped(1), "n1")):
         assert failover_blockers(stage.node(name).running, stage.node(name).now) is None
 
@@ -105,14 +105,14 @@ def test_one_backup_that_could_lead_is_enough(cause: dict[str, str], why: str) -
     assert blocked(stage) == {}
 
 
-def test_an_older_food_tells_only_by_its_score() -> None:
+def test_legacy_peer_is_assessed_by_its_score() -> None:
     stage = paired()
     peers = stage.node("n1").running.peers.known
     peers["n2.1"] = peers["n2.1"]._replace(reply=peers["n2.1"].reply._replace(score=None, failover_blocker=""))
     assert blocked(stage) == {"n1": "n2 has no promotion score: see its food-state"}
 
 
-def test_each_of_two_must_be_able_to_prove_the_others_end() -> None:
+def test_each_of_two_must_be_able_to_prove_the_peers_termination() -> None:
     stage = bootstrapped(2)
     stage.run(1_500)
     assert blocked(stage).keys() == {"n1", "n2"}
@@ -123,13 +123,13 @@ def test_each_of_two_must_be_able_to_prove_the_others_end() -> None:
     assert blocked(stage) == {}
 
 
-def test_one_of_two_that_was_renamed_really_cannot_go_on_alone() -> None:
+def test_one_of_two_that_was_renamed_really_cannot_continue_alone() -> None:
     stage = paired()
     renamed = stage.node("n2")
     renamed.crash()
     renamed.name = stage.names[1] = "N2"
     renamed.disk.member = renamed.disk.member._replace(node="N2")
-    carry = stage.carry  # n1 goes on asking the former name, which nobody has
+    carry = stage.carry  # n1 keeps polling the former name, which no node has
     stage.carry = lambda source, target, *more, **how: target != "n2" and carry(source, target, *more, **how)
     stage.drop()
     stage.node("n1").hear_of_nodes()
@@ -140,13 +140,13 @@ def test_one_of_two_that_was_renamed_really_cannot_go_on_alone() -> None:
     assert renamed.running.desired_score.score is None
 
 
-def test_a_primary_without_space_is_no_reason_to_fear_the_backups_loss() -> None:
+def test_full_disk_on_the_primary_is_no_failover_blocker() -> None:
     stage = paired()
     change(stage, "n1", no_space="no space: 3 MiB are left")
     assert blocked(stage) == {}
 
 
-def test_a_node_that_is_alone_is_indispensable_until_the_other_one_is_back() -> None:
+def test_a_node_that_is_alone_is_indispensable_until_the_peer_is_back() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     assert blocked(stage) == {"n1": "only n1 has the newest writes, until n2 is a member again"}

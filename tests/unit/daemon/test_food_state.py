@@ -1,6 +1,6 @@
-"""Whatever food-state says on any node reaches the status, the check and the metric.
+"""Tests that every condition in any node's food-state reaches the status, the check and the metric.
 
-tests/simulator/shell checks in every world that food-state says nothing besides.
+tests/simulator/shell checks in every simulation run that food-state contains nothing else.
 """
 
 import pytest
@@ -53,7 +53,7 @@ SOURCES = {
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_a_backups_trouble_is_known_to_who_asks_only_the_primary(source):
+def test_backups_condition_is_visible_through_the_primary(source):
     stage = bootstrapped(3)
     backup = Node(stage, "n3")
 
@@ -70,14 +70,14 @@ def test_a_backups_trouble_is_known_to_who_asks_only_the_primary(source):
     assert [one.text for one in status().troubles["n3"] if TEXT in one.text]
 
 
-def test_every_condition_that_is_not_ok_is_a_trouble():
+def test_every_condition_that_is_not_ok_is_sent_to_peers():
     routine = [Code.ROLE(role="primary", epoch=3), Code.ALL_IN_SYNC(in_sync=3, members=3)]
     assert (format_food_state(routine), conditions_for_peers(routine)) == ("primary, epoch 3, 3 of 3 in sync", ())
     problem = Code.MEMBERS_NOT_IN_SYNC(in_sync=2, members=3)
     assert problem.severity is Severity.WARNING and conditions_for_peers([*routine, problem]) == (problem,)
 
 
-def test_a_state_that_keeps_changing_is_written_all_the_same():
+def test_constantly_changing_state_is_still_written():
     backup = Node(bootstrapped(3), "n3")
     backup.run(4_000)
     for number in range(ATTRIBUTE_LATE_MS // 500 + 1):

@@ -1,4 +1,4 @@
-"""The daemon's end of the pipe keeps packets in order, never waits for the guardian, and ends the daemon without it."""
+"""Tests for the daemon's end of the guardian pipe: it keeps order, never blocks, and detects the guardian's exit."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ def ends() -> Iterator[tuple[GuardianPipe, Guardian]]:
 
 
 def fill(pipe: GuardianPipe) -> None:
-    """Sends until the guardian, which does not read, has a full pipe."""
+    """Send packets until the pipe is full; the guardian does not read."""
     while not pipe._unsent:
         pipe.send(beat=0)
 
 
-def test_an_order_is_awaited_until_it_is_done(ends: tuple[GuardianPipe, Guardian]) -> None:
+def test_request_is_pending_until_it_is_done(ends: tuple[GuardianPipe, Guardian]) -> None:
     pipe, guardian = ends
     first, second = pipe.request(score=100, why="in sync"), pipe.request(fail="gone")
     assert guardian.received() == [
@@ -72,7 +72,7 @@ def test_heartbeats_are_sent_only_when_due(ends: tuple[GuardianPipe, Guardian]) 
     assert beats == list(range(1, 1000 // HEARTBEAT_MS + 1))
 
 
-def test_a_guardian_that_does_not_read_holds_nothing_up(ends: tuple[GuardianPipe, Guardian]) -> None:
+def test_a_guardian_that_does_not_read_blocks_nothing(ends: tuple[GuardianPipe, Guardian]) -> None:
     pipe, guardian = ends
     fill(pipe)
     order = pipe.request(score=None, why="late")
@@ -94,7 +94,7 @@ def test_a_guardian_that_never_reads_counts_as_gone(ends: tuple[GuardianPipe, Gu
 
 
 @pytest.mark.parametrize("use", ["receive", "send", "feed_watchdog"])
-def test_without_a_guardian_there_is_no_daemon(ends: tuple[GuardianPipe, Guardian], use: str) -> None:
+def test_closed_pipe_raises_guardian_exited(ends: tuple[GuardianPipe, Guardian], use: str) -> None:
     pipe, guardian = ends
     guardian.end.close()
     with pytest.raises(GuardianExited):
@@ -135,7 +135,7 @@ def test_the_exit_reason_waits_for_a_slow_guardian(
     assert {"exiting": "the disk is full"} in received + guardian.received()
 
 
-def test_the_exit_reason_does_not_wait_for_ever(ends: tuple[GuardianPipe, Guardian]) -> None:
+def test_the_exit_reason_does_not_wait_forever(ends: tuple[GuardianPipe, Guardian]) -> None:
     pipe, _ = ends
     fill(pipe)
     pipe.send_exit_reason("nobody listens")

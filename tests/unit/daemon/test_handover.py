@@ -1,4 +1,4 @@
-"""When a primary that is to be demoted serves a little longer, in simulated clusters."""
+"""Tests for the handover, in which a primary keeps serving briefly before its demotion."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def alone() -> ScriptedSimulation:
 
 @pytest.mark.parametrize("shown", [True, False])
 @pytest.mark.parametrize("after_ms", range(0, 800, 100))
-def test_whenever_the_demote_comes_the_node_that_returns_can_follow(after_ms: int, shown: bool) -> None:
+def test_returning_node_can_take_over_whenever_the_demote_comes(after_ms: int, shown: bool) -> None:
     stage = alone()
     stage.node("n2").start()
     if shown:
@@ -59,7 +59,7 @@ def test_a_node_that_does_not_answer_is_waited_for_only_if_it_may_just_have_star
     assert demote_waits_ms(stage) == 0
 
 
-def test_an_obstacle_that_stays_costs_only_the_time_of_a_pairing() -> None:
+def test_permanent_blocker_delays_the_demote_only_for_the_pairing_time() -> None:
     stage = paired()
     stage.node("n2").change_environment(promotion_blocker=Code.BLOCKED_NEVER_LEADS(node="n2"))
     stage.run(1_000)

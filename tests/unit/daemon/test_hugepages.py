@@ -1,4 +1,4 @@
-"""A large state moves into huge pages unchanged, and only if the operator has not forbidden them."""
+"""Tests that a large state moves into huge pages intact, unless the operator has disabled them."""
 
 from __future__ import annotations
 
@@ -44,8 +44,10 @@ print(huge, after // 1024, asked)
 
 
 def collapsed(enabled: str) -> tuple[int, int, int]:
-    """KiB in huge pages, and in memory at all, of a process that holds many rows and was to collapse them once; for how
-    many of its mappings it asked for huge pages."""
+    """Run a process that holds many rows and collapses them into huge pages once.
+
+    Return its KiB in huge pages, its resident KiB, and the number of mappings for which it requested huge pages.
+    """
     done = subprocess.run(
         [sys.executable, "-c", GROWS.format(enabled=enabled)], cwd=ROOT, capture_output=True, text=True, check=False
     )

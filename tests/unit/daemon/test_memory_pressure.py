@@ -1,4 +1,4 @@
-"""The size that the store may grow to while the daemon is short of memory."""
+"""Tests for the low-memory quota, which limits the store's growth under memory pressure."""
 
 from types import SimpleNamespace
 
@@ -9,7 +9,7 @@ from food.daemon.memory_pressure import MemoryPressure
 BUDGET = MemoryBudget.of(1280 * MIB)  # the margin is 80 MiB, and a step 10
 
 
-def test_deleting_makes_room_unless_the_process_goes_on_growing():
+def test_deleting_frees_quota_unless_the_process_keeps_growing():
     def check(size, left_mib):
         local.state.bytes = size
         ceiling.check(local, left_mib * MIB)

@@ -1,4 +1,4 @@
-"""Who gets a read's heartbeat, and when."""
+"""Tests for which nodes receive the heartbeat of a read round, and when."""
 
 import random
 from types import SimpleNamespace
@@ -12,7 +12,7 @@ EPOCH = Epoch(1, "a")
 
 
 @pytest.mark.parametrize("voters", ["a", "ab", "abc", "abcd", "abcde"])
-def test_a_round_goes_to_a_majority_at_once_and_to_all_in_time_and_news_is_never_held(voters):
+def test_round_reaches_a_majority_at_once_and_all_in_time_without_delaying_updates(voters):
     chance, rounds = random.Random(voters), ReadRounds(SimpleNamespace(voters=voters))
     beat, published, published_ms, spared = Heartbeat(EPOCH, Position(EPOCH, 1), 1, 0), None, 0, 0
     for now_ms in range(2_000):

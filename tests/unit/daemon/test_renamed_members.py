@@ -1,4 +1,4 @@
-"""What food says about renamed nodes: it names them as Corosync does, and offers only commands that can work."""
+"""Tests for messages about renamed nodes: they use Corosync's names, and suggest only commands that can work."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What operators see: one line in crm_mon that rarely changes, and the whole status in foodctl."""
+"""Tests for status output: the rarely changing line in crm_mon, and the full report in foodctl."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def lead(replica: Replica, now_ms: int) -> Epoch:
     return epoch
 
 
-def test_a_backup_says_why_it_has_which_score(replica: Replica) -> None:
+def test_backup_summary_gives_the_reason_for_its_score(replica: Replica) -> None:
     assert summary(replica, 0) == "backup, epoch 1, starting"
     replica.tick(0)
     assert (
@@ -113,7 +113,7 @@ def test_a_deposed_primary_says_by_whom(replica: Replica) -> None:
     assert summary(replica, 400) == "failed in epoch 7: superseded by n3 in epoch 7"
 
 
-def test_one_line_does_not_change_while_nothing_does(replica: Replica) -> None:
+def test_summary_is_stable_under_steady_load(replica: Replica) -> None:
     """Every change is a write to the CIB."""
     epoch = lead(replica, 300)
     lines = set()
@@ -152,7 +152,7 @@ def test_the_report_of_a_primary_names_itself(replica: Replica, transport: Trans
 
 
 def test_a_backups_lag_is_what_it_has_not_acknowledged(replica: Replica, transport: Transport) -> None:
-    """Its last answer may be 250 ms old."""
+    """The backup's last poll reply may be 250 ms old, so the lag comes from its acknowledgements."""
     epoch = lead(replica, 300)
     for number in range(9):
         replica.propose(number, msgpack.packb([0, 0, 0, "put", b"k", b"v"]))
@@ -204,7 +204,7 @@ def test_a_primary_says_how_much_of_a_snapshot_it_has_sent(
     assert row["state"] == "catching up: snapshot, 1 of 3 keys (33 %)"
 
 
-def test_an_answer_from_before_a_restart_does_not_make_a_node_that_fetches_look_in_sync(replica, transport):
+def test_a_reply_from_before_a_restart_does_not_make_a_node_that_fetches_look_in_sync(replica, transport):
     """On a slow link, the first answer of the new process comes long after its first request."""
     epoch = lead(replica, 300)
     answer(replica, N3, 300, matched=True)
@@ -273,7 +273,7 @@ def lead_alone(monkeypatch: pytest.MonkeyPatch) -> Replica:
 
 
 def hear(replica: Replica, now_ms: int) -> None:
-    """n2 answers, and lacks some entries."""
+    """Deliver a poll reply in which n2 lacks some entries."""
     replica.tick(now_ms)
     heard = PollReply(
         "4-x", replica.peers.round, E1, Position(E1, 1), 1, 1, (), "backup", None, False, 0, 2, "2-y", None
@@ -282,7 +282,7 @@ def hear(replica: Replica, now_ms: int) -> None:
     replica.tick(now_ms)
 
 
-def test_a_primary_that_went_on_alone_says_so(transport: Transport, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_primary_that_continued_alone_reports_it(transport: Transport, monkeypatch: pytest.MonkeyPatch) -> None:
     replica = lead_alone(monkeypatch)
     assert summary(replica, 2_000) == "primary, epoch 2, ALONE (n2 away): on one disk only"
     row = report(replica, transport, 2_000)["members"][1]
@@ -314,13 +314,13 @@ def test_a_primary_whose_writes_wait_says_for_whom(monkeypatch: pytest.MonkeyPat
     assert summary(replica, 2_000) == f"primary, epoch 2, {why}"
 
 
-def test_a_third_node_leaves_the_one_that_is_away_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_summary_still_names_the_away_node_after_a_third_joins(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = lead_alone(monkeypatch)
     monkeypatch.setattr(ReplicaState, "voters", ("a", "c"))
     assert summary(replica, 2_000) == "primary, epoch 2, 1 of 2 in sync; n2 away"
 
 
-def test_the_report_before_the_founding(transport: Transport) -> None:
+def test_the_report_before_bootstrap(transport: Transport) -> None:
     blank = Replica(ReplicaState(Recovered(N1, 1, NO_EPOCH, Log(), 0, State(), {}), "x", Environment(NODES, 1500)), 0)
     found = report(blank, transport, 0)
     assert found["cluster"] is None and found["primary"] is None and found["self"]["member_list"] == 0

@@ -1,4 +1,4 @@
-"""An idle daemon has few ticks, and neither a heartbeat, a question nor a failover comes later for that."""
+"""Tests that an idle daemon ticks rarely, without delaying heartbeats, polls or a failover."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from food.daemon.ticks import (
 
 
 def ticked(stage, name, watchdog_ms=1_500):
-    """A node's Ticks, which has seen only routine for long, after a tick."""
+    """Return a TickScheduler for the node that has long seen only routine traffic, and has just ticked."""
     node = stage.node(name)
     ticks = TickScheduler(node.running, node.now - IDLE_AFTER_MS)
     ticks.watchdog_ms = watchdog_ms
@@ -47,7 +47,7 @@ def test_a_member_that_hears_the_others_sleeps_long(size, name):
         assert ticks.is_due() == (later_ms == IDLE_TICK_MS)
 
 
-def test_a_lease_has_its_ticks():
+def test_new_lease_makes_a_tick_due():
     stage = bootstrapped(1, log_version=2)
     ticks, now_ms = ticked(stage, "n1"), stage.node("n1").now
     stage.send("n1", "grant", 7, 1_000)
@@ -56,7 +56,7 @@ def test_a_lease_has_its_ticks():
 
 
 @pytest.mark.parametrize(("silent", "name"), [("n1", "n2"), ("n3", "n1")])
-def test_a_silent_member_ends_the_calm(silent, name):
+def test_silent_member_ends_idle_mode(silent, name):
     stage = bootstrapped(3)
     ticks, now_ms = ticked(stage, name), stage.node(name).now
     stage.run(HEARD_MS + 50, *{*stage.names} - {silent})
@@ -66,7 +66,7 @@ def test_a_silent_member_ends_the_calm(silent, name):
 
 
 @pytest.mark.parametrize(("size", "left"), [(2, ["n1"]), (2, ["n2"]), (3, ["n1", "n2"]), (3, ["n3"])])
-def test_a_member_that_has_long_waited_for_others_is_calm(size, left):
+def test_member_becomes_idle_after_a_long_wait_for_peers(size, left):
     stage = bootstrapped(size)
     stage.run(GONE_MS - 1_000, *left)
     assert not ticked(stage, left[0]).idle
@@ -85,7 +85,7 @@ def test_a_member_that_starts_alone_asks_eagerly_only_for_a_while():
         assert ticks.idle == calm
 
 
-def test_there_is_no_calm_without_a_primary_or_with_a_short_watchdog():
+def test_no_idle_mode_without_a_primary_or_with_a_short_watchdog():
     stage = bootstrapped(3)
     assert sleep_ms(ticked(stage, "n1", LIMIT_MS_MIN - 1)) == TICK_MS
     stage.demote("n1")
@@ -94,7 +94,7 @@ def test_there_is_no_calm_without_a_primary_or_with_a_short_watchdog():
     assert sleep_ms(ticked(stage, "n2")) == TICK_MS
 
 
-def test_anything_but_routine_ends_the_calm_at_once_and_for_a_while():
+def test_non_routine_message_suspends_idle_mode():
     stage = bootstrapped(1)
     ticks, began_ms = ticked(stage, "n1"), stage.node("n1").now
     ticks.on_message(Fetch(NO_EPOCH, 0))
@@ -105,11 +105,11 @@ def test_anything_but_routine_ends_the_calm_at_once_and_for_a_while():
         assert sleep_ms(ticks) == expected_ms
 
 
-def test_heartbeats_and_questions_leave_on_time():
+def test_heartbeats_and_polls_leave_on_time():
     stage = bootstrapped(1)
     ticks, now_ms = ticked(stage, "n1"), stage.node("n1").now
     began_ms, heartbeats, questions = now_ms, [now_ms - HEARTBEAT_MS], [now_ms - POLL_INTERVAL_MS]
-    while now_ms < began_ms + 5_000:  # the core's part: heartbeats in any turn, questions only in a tick
+    while now_ms < began_ms + 5_000:  # like the core: heartbeats in any iteration, polls only in a tick
         ticks.begin_iteration(now_ms)
         ticking = ticks.is_due() or now_ms == began_ms
         if ticking and now_ms - questions[-1] >= POLL_INTERVAL_MS:

@@ -1,4 +1,4 @@
-"""No failure of the machine counts as damage: a refused hash function, a broken library, lack of memory."""
+"""Tests that a machine fault (a disabled hash function, a broken library, no memory) never counts as corruption."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def healthy(tmp_path: Path) -> Path:
         (lambda data, **_: hashlib.sha256(data), "computes BLAKE2b wrongly"),
     ],
 )
-def test_without_the_hash_function_no_store_is_opened_or_set_aside(
+def test_without_the_hash_function_no_store_is_opened_or_quarantined(
     healthy: Path, blake2b: Any, words: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = files(healthy)
@@ -75,7 +75,7 @@ def test_without_the_hash_function_no_store_is_opened_or_set_aside(
         (sqlite3, "connect", sqlite3.NotSupportedError("too old"), "NotSupportedError: too old"),
     ],
 )
-def test_a_store_is_set_aside_only_by_a_machine_that_can_read_a_good_one(
+def test_a_store_is_quarantined_only_by_a_machine_that_can_read_a_good_one(
     healthy: Path, module: Any, name: str, error: Exception, words: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = files(healthy)
@@ -105,7 +105,7 @@ def sqlite_error(name: str, kind: type[sqlite3.Error] = sqlite3.OperationalError
         (sqlite_error("SQLITE_MISUSE", sqlite3.InterfaceError), "it failed"),
     ],
 )
-def test_errors_that_say_nothing_about_the_content(error: Exception, words: str) -> None:
+def test_environment_errors_are_not_classified_as_corruption(error: Exception, words: str) -> None:
     found = classify(Path("food.db"), error)
     assert type(found) in (StoreBroken, StoreOutOfMemory) and words in str(found)
 
@@ -119,7 +119,7 @@ def test_a_page_that_sqlite_could_not_load_is_no_finding() -> None:
 
 
 def test_sqlite_runs_out_of_memory_at_every_step_of_a_start(healthy: Path) -> None:
-    """In a process of its own, because SQLite's limit can only be lowered."""
+    """This runs in a subprocess, because SQLite's heap limit can only be lowered."""
     program = """
 import sqlite3, sys
 from pathlib import Path
@@ -185,7 +185,7 @@ def test_a_file_that_leaves_the_data_directory_is_noticed(healthy: Path, name: s
     assert not isinstance(caught.value, StoreCorrupt)
 
 
-def test_only_a_store_that_may_hold_data_counts_as_set_aside(healthy: Path) -> None:
+def test_only_a_store_that_may_hold_data_counts_as_quarantined(healthy: Path) -> None:
     quarantine(healthy, "a copy", "20300101-000000", empty=True)
     assert latest_quarantined(healthy) is None
     reopen(healthy)

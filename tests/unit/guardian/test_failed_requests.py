@@ -1,4 +1,4 @@
-"""What the daemon has ordered is tried until Pacemaker has it, and meanwhile the daemon is told why it has not."""
+"""Tests that the daemon's requests are retried until Pacemaker accepts them, and that failures are reported."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SET = {("n1", name): text for name, text in TEXTS.items()}
 @pytest.mark.parametrize(
     ("kind", "words"), [("set_score", "writing the promotion score"), ("set_attribute", "writing node attributes")]
 )
-def test_a_tool_that_keeps_failing_is_named_until_it_works(kind, words):
+def test_a_cli_tool_that_keeps_failing_is_named_until_it_works(kind, words):
     guardians = Guardians(1)
     reconciler, guardians.failing = guardians.of["n1"], {kind}
     reconciler.request_attributes(2, TEXTS)
@@ -26,7 +26,7 @@ def test_a_tool_that_keeps_failing_is_named_until_it_works(kind, words):
     assert (guardians.scores, guardians.attributes, reconciler.cib_update_error()) == ({"n1": 1000}, SET, "")
 
 
-def test_an_attribute_that_always_fails_holds_up_no_other():
+def test_an_attribute_that_always_fails_blocks_no_other():
     guardians = Guardians(1)
     guardians.failing = {"set_attribute food-state"}
     guardians.of["n1"].request_attributes(2, TEXTS)
@@ -34,7 +34,7 @@ def test_an_attribute_that_always_fails_holds_up_no_other():
     assert guardians.of["n1"].cib_update_error()
 
 
-def test_attributes_wait_until_their_names_are_noted_but_the_will_does_not():
+def test_attributes_wait_until_their_names_are_persisted_but_exit_attributes_do_not():
     guardians = Guardians(1)
     reconciler = guardians.of["n1"]
     reconciler.request_attributes(2, TEXTS, {"food-store": "a, start 3, ended"})

@@ -1,4 +1,7 @@
-"""The gateway's parent (food/guardian/gateway_process.py); tests/processes/test_guardian.py runs a real one."""
+"""Tests for supervising the gateway (food/guardian/gateway_process.py).
+
+tests/processes/test_guardian.py runs a real gateway.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +18,8 @@ from food.guardian.gateway_process import WARNING_TTL_S, GatewayProcess
 from food.guardian.processes import Owner
 
 
-def test_a_machine_without_room_for_the_gateway_does_not_end_the_guardian(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The daemon would die with it."""
+def test_failed_gateway_fork_does_not_crash_the_guardian(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The daemon would die with the guardian."""
 
     def fork() -> int:
         tries.append(1)
@@ -33,7 +36,7 @@ def test_a_machine_without_room_for_the_gateway_does_not_end_the_guardian(monkey
     assert len(tries) == 2
 
 
-def test_what_a_running_gateway_complains_of_is_shown_as_long_as_it_repeats_that() -> None:
+def test_gateway_warning_is_shown_while_it_is_repeated() -> None:
     logged: list[str] = []
     gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: logged.append(text))
     command = ["/bin/sh", "-c", "printf 'trouble: no key\\ntrouble: no key\\n' >&2; exec sleep 3600"]

@@ -1,4 +1,7 @@
-"""Single steps of the guardian's loop (food/guardian/guardian.py); tests/processes/test_guardian.py runs all of it."""
+"""Tests for single steps of the guardian's loop (food/guardian/guardian.py).
+
+tests/processes/test_guardian.py runs the whole loop.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ def test_a_large_store_may_take_as_long_as_the_start_actions_timeout_allows(
     assert guardian.reconciler.reason == "the daemon did not come up within 290 s"
 
 
-def test_a_node_list_that_comes_with_the_daemons_death_leaves_the_reason(tmp_path: Path) -> None:
+def test_node_list_arriving_at_the_daemons_death_keeps_the_exit_reason(tmp_path: Path) -> None:
     guardian = new(tmp_path)
     guardian.reconciler.nodes.addresses = {"n1": "10.0.0.1"}
     guardian.daemon_died(256, 1.0)
@@ -39,8 +42,8 @@ def test_a_node_list_that_comes_with_the_daemons_death_leaves_the_reason(tmp_pat
     assert (tmp_path / "reason").read_text() == "exit status 1"
 
 
-def test_a_guardian_whose_run_directory_was_removed_ends(tmp_path: Path) -> None:
-    """The agent would call it stopped, and every start would fail, because the store is in use."""
+def test_guardian_exits_if_its_run_directory_was_removed(tmp_path: Path) -> None:
+    """The agent would report it as stopped, and every start would fail because the store is in use."""
     guardian, path = new(tmp_path), tmp_path / locks.GUARDIAN_LOCK
     guardian.lock = locks.acquire(str(path))
     guardian.stop_if_lock_file_removed(1.0)

@@ -1,4 +1,4 @@
-"""Host names with addresses of both families: food chooses as Corosync does (food/shared/ip_version.py)."""
+"""Tests that food chooses between IPv4 and IPv6 addresses as Corosync does (food/shared/ip_version.py)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ NODES = "nodelist.node.0.name (str) = n0\nnodelist.node.0.ring0_addr (str) = hos
 
 
 def addresses(totem: str, reconciler: Reconciler | None = None, now: float = 1.0, **answers: list[str]) -> str:
-    """`totem`: such as "transport=udp". `answers`: what getent prints, by its database."""
+    """Resolve the node list, and return the addresses of n0.
+
+    `totem` holds settings such as "transport=udp". `answers` maps each getent database to its addresses.
+    """
     reconciler = reconciler or guardian()
     settings = "".join(f"totem.{pair.replace('=', ' (str) = ')}\n" for pair in totem.split())
     while (job := reconciler.next_job(now)) is not None:
@@ -46,7 +49,7 @@ def guardian() -> Reconciler:
         ("ip_version=ipv6-4", V6),
     ],
 )
-def test_corosyncs_address_comes_first_and_that_of_an_older_food_is_kept(
+def test_corosyncs_address_comes_first_and_that_of_an_older_release_is_kept(
     totem: str, expected: str, found: list[str]
 ) -> None:
     links = addresses(totem, ahosts=found).split(",")
@@ -82,7 +85,7 @@ def test_a_name_without_an_address_of_the_family_is_reported() -> None:
     )
 
 
-def test_an_address_that_is_added_to_a_name_parts_nobody() -> None:
+def test_new_address_for_a_host_name_does_not_partition_the_cluster() -> None:
     running = guardian()
     assert addresses("", running, ahosts=[V4]) == V4
     assert addresses("", running, 2.0 + RESOLVE_AGAIN_S, ahosts=[V6, V4]) == V4

@@ -1,4 +1,4 @@
-"""Parameters: what is taken, what is refused, and in which words (food/guardian/parameters.py)."""
+"""Tests for parameter parsing, validation and error messages (food/guardian/parameters.py)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_file_overrides_default_and_command_line_overrides_file() -> None:
     assert (found["port"], found["watchdog_ms"]) == (8000, 2000)
 
 
-def test_further_addresses_are_settled_without_spaces_and_repetitions() -> None:
+def test_client_addresses_are_stripped_and_deduplicated() -> None:
     assert settle(client_addresses="10.0.0.9, fd00::9,10.0.0.9")["client_addresses"] == "10.0.0.9,fd00::9"
 
 
@@ -67,7 +67,7 @@ def test_an_empty_value_counts_as_unset() -> None:
         ("run_dir", "/" + "x" * 100, "too long for a socket's path"),
     ],
 )
-def test_refusals_name_the_thing_and_the_limit(name: str, value: str, words: str) -> None:
+def test_refusals_name_the_parameter_and_the_limit(name: str, value: str, words: str) -> None:
     with pytest.raises(InvalidParameter) as refused:
         settle({}, **{name: value})
     assert name in str(refused.value) and words in str(refused.value)
@@ -79,7 +79,7 @@ def test_a_file_takes_the_types_of_toml() -> None:
         settle(settings.parse_config("port = true\n"))
 
 
-def test_zeros_in_front_change_nothing_and_cut_nothing_off() -> None:
+def test_leading_zeros_are_ignored_without_truncating() -> None:
     assert settle({}, port="000000000000009999")["port"] == 9999
     with pytest.raises(InvalidParameter, match="port"):
         settle({}, port="0000000099990")
@@ -111,7 +111,7 @@ def test_addresses() -> None:
 
 
 def test_importing_guardian_and_settings_stays_cheap() -> None:
-    """Every start and every stop waits for it."""
+    """Every start and every stop waits for these imports."""
     code = "import sys, food.guardian.__main__; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     heavy = {"zmq", "msgpack", "argparse", "logging", "subprocess", "tomllib", "asyncio", "typing", "dataclasses"}
@@ -131,7 +131,7 @@ def test_importing_guardian_and_settings_stays_cheap() -> None:
         *(({"etcd_hosts": hosts}, "host names without ports") for hosts in ("a:2379", "*", "a,,b", "-a", "a b")),
     ],
 )
-def test_who_gets_in_is_checked(given: dict[str, str], text: str) -> None:
+def test_access_parameters_are_validated(given: dict[str, str], text: str) -> None:
     with pytest.raises(InvalidParameter, match=text):
         settle(given)
 

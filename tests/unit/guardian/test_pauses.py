@@ -1,4 +1,4 @@
-"""The guardian notices that its machine stood still, by whichever clock shows it."""
+"""Tests that the guardian detects a pause of its machine, on whichever clock shows it."""
 
 import math
 import random

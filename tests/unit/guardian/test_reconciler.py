@@ -1,4 +1,7 @@
-"""What the guardian decides (food/guardian/reconciler.py and its keepers). The tests pass the time in; nothing runs."""
+"""Tests for the guardian's decisions (food/guardian/reconciler.py and its controllers).
+
+The tests supply the time, and no subprocess runs.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ def new(*, external: bool = False) -> Reconciler:
 
 
 def up(role: str = "backup", score: int | None = 100) -> Reconciler:
-    """A daemon that is up at time 1 with its score in place."""
+    """Return a reconciler whose daemon is up at time 1, with its score written."""
     reconciler = new()
     reconciler.watchdog.on_heartbeat(1.0)
     reconciler.members_changed(["n2", "n3"], 2, [])
@@ -35,9 +38,9 @@ def up(role: str = "backup", score: int | None = 100) -> Reconciler:
 
 
 def run(reconciler: Reconciler, now: float, found: dict[str, Any] | None = None, fails: str = "") -> list[str]:
-    """Carries out all jobs that are due, and returns them.
+    """Run all jobs that are due, and return their descriptions.
 
-    `found` has the answers to questions, None for "there is none"; a question without one finds what is desired.
+    `found` holds the results of queries, with None for "not set". A query without an entry finds the desired value.
     """
     done: list[str] = []
     while (job := reconciler.next_job(now)) is not None:
@@ -49,13 +52,13 @@ def run(reconciler: Reconciler, now: float, found: dict[str, Any] | None = None,
 
 
 def others_run(reconciler: Reconciler, now: float) -> None:
-    """The daemon stands still, and the guardian finds that the other nodes could go on without it."""
+    """Let the guardian find that the other nodes could continue without its stalled daemon."""
     assert not reconciler.must_kill(now)
     assert "get_mark n3" in run(reconciler, now, {"get_markn2": 100, "get_markn3": 100})
 
 
 def end(reconciler: Reconciler, job: Job, now: float, found: Any = "", *, fails: bool = False) -> None:
-    """The job's tool ends, with what it found."""
+    """Complete a job as if its CLI tool had exited with the result `found`, or had failed."""
     if fails:
         reconciler.on_job_done(job, 1, "", "tool: broken", now)
     elif job.kind == "list_nodes":
@@ -67,7 +70,7 @@ def end(reconciler: Reconciler, job: Job, now: float, found: Any = "", *, fails:
 
 
 def begin_report(reconciler: Reconciler, now: float) -> Job:
-    """The job that reports a failure. It follows the question whether Pacemaker remembers the instance."""
+    """Complete the query whether Pacemaker knows the instance, and return the failure report job that follows."""
     job = reconciler.next_job(now)
     assert job is not None and job.kind == "get_history"
     end(reconciler, job, now)
@@ -84,7 +87,7 @@ def logged(reconciler: Reconciler, words: str) -> int:
     return len([text for _, text in reconciler.outbox.lines if words in text])
 
 
-def test_a_score_is_written_once_and_the_order_answered() -> None:
+def test_score_is_written_once_and_the_request_confirmed() -> None:
     reconciler = new()
     reconciler.request_score(7, 100, "in sync", False, 1.0)
     assert answers(reconciler) == []
@@ -95,7 +98,7 @@ def test_a_score_is_written_once_and_the_order_answered() -> None:
     assert answers(reconciler)[1:] == [(8, None)]
 
 
-def test_only_the_newest_score_order_counts() -> None:
+def test_only_the_newest_score_request_counts() -> None:
     reconciler = new()
     reconciler.request_score(1, 10, "catching up", False, 1.0)
     reconciler.request_score(2, 100, "in sync", False, 1.0)
@@ -104,7 +107,7 @@ def test_only_the_newest_score_order_counts() -> None:
     assert answers(reconciler) == [(1, None), (2, None)]
 
 
-def test_a_score_overtaken_while_its_tool_runs_is_written_after_it() -> None:
+def test_a_score_overtaken_while_its_cli_tool_runs_is_written_after_it() -> None:
     reconciler = new()
     reconciler.request_score(1, 10, "catching up", False, 1.0)
     job = reconciler.next_job(1.0)
@@ -115,7 +118,7 @@ def test_a_score_overtaken_while_its_tool_runs_is_written_after_it() -> None:
     assert run(reconciler, 1.02) == ["set_score 100"]
 
 
-def test_a_failing_tool_is_tried_again_later_and_logged_once() -> None:
+def test_a_failing_cli_tool_is_tried_again_later_and_logged_once() -> None:
     reconciler = new()
     reconciler.request_score(1, 100, "in sync", False, 1.0)
     now, tries = 1.0, 0
@@ -146,7 +149,7 @@ def test_another_value_is_overwritten_without_deleting_which_would_demote() -> N
     assert run(reconciler, now + 0.5, {"get_score": 5}) == ["get_score", "delete_score in sync", "set_score 1000"]
 
 
-def test_an_older_score_in_the_cib_after_a_new_order_is_no_loss() -> None:
+def test_stale_score_in_the_cib_after_a_new_request_is_not_treated_as_lost() -> None:
     reconciler = up("backup", 100)
     assert run(reconciler, 2.0, {"get_score": 10}) == ["get_score", "set_score 100"]
     reconciler.request_score(2, 1000, "primary", False, 2.1)
@@ -160,8 +163,8 @@ def test_the_score_is_checked_about_every_two_seconds() -> None:
     assert 9 <= checks <= 11
 
 
-def test_a_score_that_is_ordered_again_is_checked_at_once() -> None:
-    """A probe repeats the order: Pacemaker has just lost what it knew, and demotes a primary without a score."""
+def test_repeated_score_request_is_checked_at_once() -> None:
+    """A probe repeats the request: Pacemaker has just lost its state, and demotes a primary without a score."""
     reconciler = up("primary", 1000)
     run(reconciler, 2.0)
     reconciler.request_score(2, 1000, "primary", False, 2.1)
@@ -170,12 +173,12 @@ def test_a_score_that_is_ordered_again_is_checked_at_once() -> None:
     assert run(reconciler, 2.2) == [], "the CIB may not show yet what was just written"
 
 
-def test_a_question_without_an_answer_changes_nothing() -> None:
+def test_failed_query_changes_nothing() -> None:
     reconciler = up()
     assert run(reconciler, 2.0, fails="get_score") == ["get_score"]
 
 
-def test_a_dead_primary_loses_its_score_at_once_even_beside_a_running_tool() -> None:
+def test_a_dead_primary_loses_its_score_at_once_even_beside_a_running_cli_tool() -> None:
     reconciler = up("primary", 1000)
     running = reconciler.next_job(4.9)
     assert running is not None and running.kind == "get_score"
@@ -200,7 +203,7 @@ def test_a_dead_primary_whose_role_does_not_move_is_reported() -> None:
     assert "fail killed by signal 9" in run(reconciler, 5.01 + ROLE_MOVE_LIMIT_S)
 
 
-def test_a_dead_backup_is_reported_at_once_and_again_with_growing_pauses() -> None:
+def test_dead_backup_is_reported_at_once_and_again_with_backoff() -> None:
     reconciler = up()
     reconciler.daemon_died("exit status 1", 5.0)
     assert run(reconciler, 5.0) == ["delete_score the daemon is gone", "get_history", "fail exit status 1"]
@@ -214,7 +217,7 @@ def test_a_dead_backup_is_reported_at_once_and_again_with_growing_pauses() -> No
 
 
 def test_nothing_is_reported_again_while_pacemaker_has_forgotten_the_node() -> None:
-    """Between a cleanup and the next probe: such a failure would stay the newest for ever."""
+    """A failure reported between a cleanup and the next probe would stay the newest result forever."""
     reconciler = up()
     reconciler.daemon_died("exit status 1", 5.0)
     run(reconciler, 5.0)
@@ -263,7 +266,7 @@ def test_a_daemon_that_never_came_up_ends_the_guardian_without_a_report() -> Non
     assert reconciler.stopped(1.1)
 
 
-def test_the_daemons_own_last_words_are_the_reason() -> None:
+def test_daemons_own_exit_reason_is_used() -> None:
     reconciler = up()
     reconciler.on_daemon_exiting("disk full")
     reconciler.daemon_died("exit status 1", 5.0)
@@ -281,8 +284,8 @@ def test_watchdog_counts_from_the_first_beat() -> None:
     assert not reconciler.must_kill(21.6), "once is enough"
 
 
-def test_a_killed_daemon_that_does_not_end_loses_its_score_and_its_will_is_written() -> None:
-    """With a dead disk, it hangs in the kernel for as long as the disk is away. The other one of two members waits."""
+def test_killed_daemon_that_does_not_exit_loses_its_score_and_gets_exit_attributes() -> None:
+    """With a dead disk, it hangs in the kernel until the disk returns. The peer in a pair is waiting meanwhile."""
     reconciler = up("primary", 1000)
     reconciler.request_attributes(5, {"food-store": "a, start 3"}, {"food-store": "a, start 3, ended"})
     others_run(reconciler, 2.4)
@@ -303,7 +306,7 @@ def test_a_paused_machine_is_not_the_daemons_fault() -> None:
     assert reconciler.must_kill(64.9), "on a busy machine, it gets no more than the time that the guardian missed"
 
 
-def test_an_isolated_primary_gives_up_its_score_only_while_another_node_shows_one() -> None:
+def test_an_isolated_primary_clears_its_score_only_while_another_node_shows_one() -> None:
     reconciler = up("primary", 1000)
     reconciler.request_score(2, None, "no majority", True, 5.0)
     assert answers(reconciler) == [(2, None)]
@@ -317,7 +320,7 @@ def test_an_isolated_primary_gives_up_its_score_only_while_another_node_shows_on
     assert run(reconciler, 6.0) == ["set_score 1000"]
 
 
-def test_a_new_order_lets_an_isolated_primary_keep_its_score() -> None:
+def test_new_request_lets_an_isolated_primary_keep_its_score() -> None:
     reconciler = up("primary", 1000)
     reconciler.request_score(2, None, "no majority", True, 5.0)
     reconciler.request_score(3, 1000, "majority again", False, 5.1)
@@ -326,8 +329,8 @@ def test_a_new_order_lets_an_isolated_primary_keep_its_score() -> None:
     ]
 
 
-def test_the_daemons_will_is_written_as_soon_as_it_has_died() -> None:
-    """The other one of two members waits for it. The score comes first, because Pacemaker waits for that."""
+def test_exit_attributes_are_written_as_soon_as_the_daemon_has_died() -> None:
+    """The peer in a pair waits for them. The score comes first, because Pacemaker waits for that."""
     reconciler = up("primary", 1000)
     texts: dict[str, str | None] = {"food-state": "in sync", "food-store": "a, start 3"}
     reconciler.request_attributes(5, texts, {"food-store": "a, start 3, ended"})
@@ -339,7 +342,7 @@ def test_the_daemons_will_is_written_as_soon_as_it_has_died() -> None:
 
 
 def test_a_hanging_attrd_does_not_delay_the_report_of_a_dead_primary() -> None:
-    """Until then, the agent's monitor conceals the death. Each tool of attrd hangs until it is killed after 3 s."""
+    """Until the report, the agent's monitor hides the death. Each attrd command hangs until it is killed after 3 s."""
     reconciler = up("primary", 1000)
     reconciler.request_attributes(5, {}, {"food-store": "a, start 3, ended"})
     reconciler.daemon_died("killed", 10.0)
@@ -359,7 +362,7 @@ def test_a_hanging_attrd_does_not_delay_the_report_of_a_dead_primary() -> None:
     raise AssertionError("never reported")
 
 
-def test_attributes_wait_until_the_role_has_settled_but_not_for_ever() -> None:
+def test_attributes_wait_until_the_role_has_settled_but_not_forever() -> None:
     reconciler = up()
     reconciler.request_attributes(5, {"food-state": "in sync"})
     assert answers(reconciler) == [(5, None)]
@@ -393,7 +396,7 @@ def test_a_stop_removes_score_and_attributes_and_waits_for_the_daemon() -> None:
     assert reconciler.stopped(6.1)
 
 
-def test_a_tool_that_hangs_holds_up_a_deletion_no_longer_than_usual() -> None:
+def test_hanging_cli_delays_a_deletion_only_for_the_base_timeout() -> None:
     reconciler = up()
     reconciler.timeouts.record_duration("set_score", 30.0, worked=False)
     reconciler.request_score(2, 1000, "primary", False, 2.0)
@@ -415,8 +418,8 @@ def test_the_proof_of_a_backups_death_outlives_the_stop() -> None:
     assert run(reconciler, 6.0) == ["delete_attribute food-store"] and reconciler.stopped(6.0)
 
 
-def test_a_stop_kills_the_tool_that_sets_what_is_to_be_deleted() -> None:
-    """If both ran at once, the one that acts last could end first, and the guardian would believe the score deleted."""
+def test_a_stop_kills_the_cli_tool_that_sets_what_is_to_be_deleted() -> None:
+    """If both ran at once, the write could take effect last, and the guardian would consider the score deleted."""
     reconciler = up(score=None)
     reconciler.request_attributes(5, {"food-state": "in sync"})
     reconciler.request_score(6, 100, "in sync", False, 5.9)
@@ -431,8 +434,8 @@ def test_a_stop_kills_the_tool_that_sets_what_is_to_be_deleted() -> None:
     assert reconciler.stopped(6.0)
 
 
-def test_what_the_daemon_orders_after_the_stop_began_is_refused() -> None:
-    """The daemon sends it before it learns of the stop, and nobody would delete again what it sets."""
+def test_requests_after_a_stop_began_are_refused() -> None:
+    """The daemon sends them before it learns of the stop, and nothing would delete what they set."""
     reconciler = up(score=10)
     reconciler.stop(6.0)
     reconciler.request_score(6, 100, "in sync", False, 6.0)
@@ -445,7 +448,7 @@ def test_what_the_daemon_orders_after_the_stop_began_is_refused() -> None:
     assert reconciler.stopped(6.1)
 
 
-def test_a_stop_tries_at_once_although_a_tool_failed_before_it() -> None:
+def test_a_stop_tries_at_once_although_a_cli_tool_failed_before_it() -> None:
     reconciler = up(score=None)
     reconciler.request_score(2, 100, "in sync", False, 1.0)
     for now in range(1, 60):
@@ -455,7 +458,7 @@ def test_a_stop_tries_at_once_although_a_tool_failed_before_it() -> None:
     assert run(reconciler, 60.3) == ["delete_score in sync"]
 
 
-def test_a_stop_waits_for_no_question() -> None:
+def test_stop_waits_for_no_query() -> None:
     reconciler = up(score=None)
     job = reconciler.next_job(20.0)
     assert job is not None and job.kind == "list_nodes"
@@ -479,7 +482,7 @@ def test_a_report_does_not_outlive_its_cause() -> None:
     assert "fail" not in " ".join(run(reconciler, 31.1))
 
 
-def test_an_order_of_a_dead_daemon_is_refused() -> None:
+def test_request_of_a_dead_daemon_is_refused() -> None:
     reconciler = up("backup", 100)
     reconciler.daemon_died("killed by signal 9", 2.0)
     reconciler.request_score(6, 1000, "primary", False, 2.0)
@@ -487,7 +490,7 @@ def test_an_order_of_a_dead_daemon_is_refused() -> None:
     assert "set_score" not in " ".join(run(reconciler, 2.0))
 
 
-def test_a_stop_ends_although_the_tools_do_not_work() -> None:
+def test_a_stop_ends_although_the_cli_tools_do_not_work() -> None:
     reconciler = up()
     reconciler.stop(6.0)
     reconciler.daemon_died("exit status 0", 6.1)
@@ -496,7 +499,7 @@ def test_a_stop_ends_although_the_tools_do_not_work() -> None:
     assert reconciler.stopped(6.0 + CLEANUP_TIMEOUT_S)
 
 
-def test_a_stop_kills_a_daemon_that_does_not_end() -> None:
+def test_stop_kills_a_daemon_that_does_not_exit() -> None:
     reconciler = up()
     reconciler.stop(6.0)
     assert not reconciler.must_kill(6.1)
@@ -518,7 +521,7 @@ def test_a_candidates_death_is_left_to_the_failing_promote_first() -> None:
     assert "fail killed by signal 9" in run(reconciler, 5.6)
 
 
-def test_one_tool_at_a_time() -> None:
+def test_one_cli_tool_at_a_time() -> None:
     reconciler = up()
     job = reconciler.next_job(5.0)
     assert job is not None
@@ -528,7 +531,7 @@ def test_one_tool_at_a_time() -> None:
     assert "set_score 10" in run(reconciler, 5.1)
 
 
-def test_a_tool_killed_for_something_more_pressing_is_run_again() -> None:
+def test_a_cli_tool_killed_for_something_more_pressing_is_run_again() -> None:
     reconciler = up()
     reconciler.daemon_died("exit status 1", 5.0)
     job = reconciler.next_job(5.0)
@@ -538,7 +541,7 @@ def test_a_tool_killed_for_something_more_pressing_is_run_again() -> None:
     assert "fail exit status 1" in run(reconciler, 5.1)
 
 
-def test_waking_times_lie_ahead() -> None:
+def test_wake_times_are_in_the_future() -> None:
     reconciler = up()
     for step in range(100):
         now = 1.0 + step / 7
@@ -589,7 +592,7 @@ def test_a_release_is_answered_when_score_and_attributes_are_gone() -> None:
     assert run(reconciler, 61.0) == ["set_score 100"]
 
 
-def test_a_release_waits_for_a_tool_that_may_still_write() -> None:
+def test_a_release_waits_for_a_cli_tool_that_may_still_write() -> None:
     reconciler = adopted()
     reconciler.request_score(3, 10, "catching up", False, 6.0)
     late = reconciler.next_job(6.0)
@@ -603,7 +606,7 @@ def test_a_release_waits_for_a_tool_that_may_still_write() -> None:
     assert reconciler.release_completed(6.3)
 
 
-def test_a_release_that_the_tools_do_not_carry_out_is_refused_in_time() -> None:
+def test_a_release_that_the_cli_tools_do_not_carry_out_is_refused_in_time() -> None:
     reconciler = adopted()
     reconciler.request_release(9, 6.0)
     run(reconciler, 6.0, fails="delete_score")
@@ -623,7 +626,7 @@ def test_a_death_during_a_release_is_no_failure() -> None:
     assert reconciler.stopped(6.2)
 
 
-def test_after_an_external_daemon_died_the_guardian_reports_it_and_ends() -> None:
+def test_guardian_reports_an_external_daemons_death_and_exits() -> None:
     reconciler = adopted("primary", 1000)
     reconciler.daemon_died("killed by signal 9", 10.0)
     assert run(reconciler, 10.0) == ["delete_score the daemon is gone"]

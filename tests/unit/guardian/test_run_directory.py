@@ -1,4 +1,4 @@
-"""The directories that belong to the daemon's user, and the files there (food/guardian/run_directory.py)."""
+"""Tests for the directories that the daemon's user owns, and their files (food/guardian/run_directory.py)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from food.guardian.run_directory import RunDirectory
 from food.guardian.startup.preflight import StartRefused, make_owned_directory
 
 
-def test_a_named_pipe_in_the_place_of_a_file_holds_nobody_up(tmp_path: Path) -> None:
+def test_named_pipe_in_place_of_a_file_does_not_block(tmp_path: Path) -> None:
     """The guardian writes this file just before it deletes a dead primary's score."""
 
     def waited(*_: object) -> None:
@@ -31,7 +31,7 @@ def test_a_named_pipe_in_the_place_of_a_file_holds_nobody_up(tmp_path: Path) -> 
 
 
 def test_a_directory_that_others_use_is_not_taken_from_them(tmp_path: Path) -> None:
-    """With data_dir=/srv, nobody else could read /srv any more."""
+    """Otherwise, with data_dir=/srv, no other user could read /srv any more."""
     (tmp_path / "www").mkdir()
     before = tmp_path.stat()
     with pytest.raises(StartRefused, match="not food's" if os.geteuid() == 0 else "another user"):

@@ -1,4 +1,4 @@
-"""Who may do what. Several cases are mistakes that etcd once made."""
+"""Tests for access control. Several cases are regressions that etcd once had."""
 
 from random import Random
 
@@ -48,13 +48,13 @@ DENIED = [
 
 
 @pytest.mark.parametrize("asked", ALLOWED)
-def test_what_a_user_may_write(machine, asked):
+def test_permitted_writes_succeed(machine, asked):
     assert machine.by(NOBODY, *asked).status == (0 if asked[0] in ("open", "close") else "denied")
     assert machine.by(ALICE, *asked).status == 0
 
 
 @pytest.mark.parametrize("asked", DENIED)
-def test_what_a_user_may_not_write(machine, asked):
+def test_forbidden_writes_are_denied(machine, asked):
     before = machine.state.numbers
     status, fields = machine.by(ALICE, *asked)
     assert (status, fields["reason"], machine.state.numbers) == ("denied", "permission", before)
@@ -94,12 +94,12 @@ def test_what_a_user_may_read(machine, allowed, query):
     assert (refusal(ALICE) is None, refusal(NOBODY).value["reason"], refusal(ROOT)) == (allowed, "no_user", None)
 
 
-def test_anybody_may_ask_whether_users_are_on(machine):
+def test_anybody_may_query_whether_authentication_is_enabled(machine):
     assert machine.state.check_access(NOBODY, access.query_requirements("auth", ["status"])) is None
     assert machine.state.query("may", ["log in"]) == (0, True)
 
 
-def test_ranges_cover_what_their_union_has():
+def test_ranges_cover_exactly_the_union_of_their_permissions():
     rng, points = Random(1), [bytes([number]) + end for number in range(8) for end in (b"", b"\0")]
     for _ in range(500):
         given = [(key, rng.choice([b"", TO_END, *points[at + 1 :]])) for at, key in rng.sample([*enumerate(points)], 3)]
@@ -116,7 +116,7 @@ def reason(machine, caller):
     return status and value.get("reason", status)
 
 
-def test_who_is_who(machine, monkeypatch):
+def test_each_credential_resolves_to_its_user(machine, monkeypatch):
     monkeypatch.setattr(access, "CACHED_MAX", 2)
     generation = machine.state.query("auth", ["login", "alice"]).value[1][1]
     token, certificate = Caller.of(callers.NODE, "alice", generation), Caller.of(callers.NODE, "alice")
@@ -133,7 +133,7 @@ def test_who_is_who(machine, monkeypatch):
     assert [reason(machine, one) for one in (token, NOBODY, ALICE)] == [0, 0, "permission"]
 
 
-def test_a_repeated_write_gets_its_first_answer_whatever_has_changed(machine):
+def test_retried_write_gets_its_first_result_after_permissions_change(machine):
     session = machine.by(ALICE, "open").value
     done = machine.by(ALICE, "put", b"app/k", b"", session=session, seq=1)
     refused = machine.by(ALICE, "put", b"k", b"", session=session, seq=2)
@@ -183,7 +183,7 @@ class Members:
         return self.ask("watch", [cluster, *keys, self.primary.local.state.revision], caller, node="n2")
 
 
-def test_the_log_rises_with_the_first_user_and_only_if_all_know_it():
+def test_first_auth_change_raises_log_version_only_if_all_members_support_it():
     cluster = Members([])
     local = cluster.primary.local
     cluster.stage.run(2_000)
@@ -200,7 +200,7 @@ def test_the_log_rises_with_the_first_user_and_only_if_all_know_it():
     assert cluster.auth("enable").value["reason"] == "plaintext"
 
 
-def test_reads_are_judged_where_they_are_answered():
+def test_reads_are_authorized_by_the_serving_node():
     cluster = Members()
     cluster.ask("propose", command("grant", 7, 60_000), ROOT)
     assert cluster.ask("read", "renew", [7], ALICE).value == 60_000
@@ -215,7 +215,7 @@ def test_reads_are_judged_where_they_are_answered():
     assert cluster.primary.primary.leases._countdowns[7].expires_ms == ends_ms
 
 
-def test_each_piece_of_an_export_is_judged():
+def test_each_export_chunk_is_authorized():
     cluster = Members()
     whole, own = cluster.ask("read", "export", [], ROOT).value[0], cluster.ask("read", "export", APP, ALICE).value[0]
     assert [cluster.ask("read", "export", [name, 1], ALICE).status for name in (whole, own, "gone")] == [
@@ -225,7 +225,7 @@ def test_each_piece_of_an_export_is_judged():
     assert cluster.ask("read", "export", [own, 1], ALICE).status == "denied"
 
 
-def test_a_withdrawn_permission_ends_a_watch():
+def test_revoked_permission_ends_a_watch():
     cluster = Members()
     assert cluster.watch(ALICE, [b"app/", None]).status == "denied"
     assert cluster.ask("watch", [b"app/", None], ALICE).status == "denied"
@@ -256,6 +256,6 @@ def test_no_refusal_tells_the_size_of_a_key_that_the_user_may_not_write(monkeypa
     assert [answer.status for answer in answers(b"app/k")] == ["too_large", "no_space", "no_space"]
 
 
-def test_a_harmless_transaction_changes_nothing_if_it_is_allowed_after_all(machine):
+def test_substitute_transaction_changes_nothing_even_if_authorized(machine):
     assert machine.by(ALICE, "txn", *access.as_refused_txn("put", [b"app/new", b"v"])).status == "refused"
     assert b"app/new" not in machine.state.rows

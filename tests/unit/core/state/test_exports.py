@@ -1,4 +1,4 @@
-"""Backups that clients read out: all keys at one revision, whatever is written meanwhile."""
+"""Tests for exports: a client reads all keys at one revision, despite concurrent writes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def rows(*numbers: int) -> list[Any]:
     return [[b"%d" % number, b"old", number + 1] for number in numbers]
 
 
-def test_pieces_show_one_revision_and_the_last_one_is_given_again(state: State, exports: Exports) -> None:
+def test_chunks_show_one_revision_and_the_latest_can_be_repeated(state: State, exports: Exports) -> None:
     name, revision, keys = exports.query(state, []).value
     assert (revision, keys) == (5, 5)
     assert exports.query(state, [name, 0]).status == "refused", "an empty piece would mean the end"
@@ -53,10 +53,8 @@ def test_pieces_show_one_revision_and_the_last_one_is_given_again(state: State, 
     assert exports.query(state, [name, 2]).status == "refused"
 
 
-def test_keys_of_leases_are_left_out_however_many_come_in_a_row(
-    exports: Exports, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A lock would stay taken for ever, since nobody has a restored lease."""
+def test_leased_keys_are_skipped_however_many_are_adjacent(exports: Exports, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A restored lock would never be released, because no client holds its lease."""
     monkeypatch.setattr(module, "PASSED_MAX", 4)
     machine = Machine(log_version=2)
     machine("grant", 7, 5_000)
@@ -70,8 +68,8 @@ def test_keys_of_leases_are_left_out_however_many_come_in_a_row(
     assert exports.query(machine.state, [name, 3]).value == []
 
 
-def test_a_range_is_read_with_its_leases_keys_and_keeps_nothing_else(exports: Exports) -> None:
-    """So that a client's snapshot of a few keys costs little, whatever else is written meanwhile."""
+def test_range_export_includes_leased_keys_and_retains_only_its_range(exports: Exports) -> None:
+    """A snapshot of a few keys must stay cheap, whatever else is written meanwhile."""
     machine = Machine(log_version=2)
     machine("grant", 7, 5_000)
     for number in range(10):
@@ -88,10 +86,10 @@ def test_a_range_is_read_with_its_leases_keys_and_keeps_nothing_else(exports: Ex
     assert exports.query(machine.state, [b"5", b"2"]).value[2] == 0
 
 
-def test_keys_that_are_new_since_are_passed_over_a_few_at_a_time(
+def test_keys_created_during_an_export_are_skipped_in_bounded_steps(
     state: State, exports: Exports, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise one request would look at all that was written during a backup, and outlast the watchdog."""
+    """Otherwise one request would scan everything written during a backup, and trip the watchdog."""
     monkeypatch.setattr(module, "PASSED_MAX", 4)
     monkeypatch.setattr(food.core.state.rows, "VIEW_STRIDE_KEYS", 1)
     name, _, _ = exports.query(state, []).value
@@ -104,7 +102,7 @@ def test_keys_that_are_new_since_are_passed_over_a_few_at_a_time(
     assert exports.query(state, [name, 4]).value == [], "behind the last old key it need not look"
 
 
-def test_another_primarys_backup_does_not_go_on_here(state: State, exports: Exports) -> None:
+def test_export_cannot_continue_on_another_primary(state: State, exports: Exports) -> None:
     name = Exports("another process").query(state, []).value[0]
     exports.query(state, [])
     refused = exports.query(state, [name, 1])
@@ -112,7 +110,7 @@ def test_another_primarys_backup_does_not_go_on_here(state: State, exports: Expo
     assert exports.query(state, [7]).status == "bad_request"
 
 
-def test_an_abandoned_backup_is_given_up_and_makes_room(state: State, exports: Exports) -> None:
+def test_idle_export_is_aborted_and_frees_its_slot(state: State, exports: Exports) -> None:
     names = [exports.query(state, []).value[0] for _ in range(EXPORTS_MAX)]
     assert exports.query(state, []).status == "busy"
     exports.tick(0)
@@ -125,7 +123,7 @@ def test_an_abandoned_backup_is_given_up_and_makes_room(state: State, exports: E
     assert exports.query(state, []).status == 0
 
 
-def test_a_backup_that_was_read_to_its_end_makes_room_at_once(exports: Exports) -> None:
+def test_completed_export_frees_its_slot_at_once(exports: Exports) -> None:
     empty = State()
     for _ in range(2 * EXPORTS_MAX):
         name = exports.query(empty, []).value[0]
@@ -146,7 +144,7 @@ def test_a_whole_export_has_all_fields_and_the_leases_of_its_moment(exports: Exp
     assert [row for piece in pieces for row in piece] == [[b"a", b"2", 3, 2, 2, 7], [b"c", b"3", 3, 3, 1, 0]]
 
 
-def test_asking_for_piece_0_keeps_an_export_open(state: State, exports: Exports) -> None:
+def test_requesting_chunk_0_keeps_an_export_open(state: State, exports: Exports) -> None:
     name = exports.query(state, []).value[0]
     for number in range(5):
         exports.tick(number * 2 * IDLE_MS)
@@ -155,7 +153,7 @@ def test_asking_for_piece_0_keeps_an_export_open(state: State, exports: Exports)
 
 
 @pytest.mark.parametrize("stride", [1, 3, 1_000])
-def test_pieces_of_any_size_show_one_moment_whatever_changes_between_them(
+def test_chunks_of_any_size_are_consistent_despite_concurrent_writes(
     stride: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(food.core.state.rows, "VIEW_STRIDE_KEYS", stride)
@@ -178,7 +176,10 @@ def test_pieces_of_any_size_show_one_moment_whatever_changes_between_them(
 
 
 def sizes(pace: ExportThrottle, pieces: int, turns: list[int], took_ms: int) -> list[int]:
-    """In smallest pieces. Before each, other clients bring so much work in these turns."""
+    """Return the sizes of successive chunks, in units of CHUNK_BYTES.
+
+    `turns` lists the work that other clients cause in each loop iteration before a chunk.
+    """
     found = []
     for _ in range(pieces):
         for work in turns:
@@ -187,7 +188,7 @@ def sizes(pace: ExportThrottle, pieces: int, turns: list[int], took_ms: int) -> 
     return found
 
 
-def test_pieces_are_as_large_as_other_clients_and_the_reader_allow() -> None:
+def test_chunk_size_adapts_to_other_clients_and_the_reader() -> None:
     pace = ExportThrottle(0, 0)
     assert sizes(pace, 6, [0], 5) == [1, 2, 4, 8, 16, 16], "nobody else is there"
     assert sizes(pace, 1, [1], 5) + sizes(pace, 2, [], 5) == [1, 1, 1], "one client, which may pause"
@@ -197,7 +198,7 @@ def test_pieces_are_as_large_as_other_clients_and_the_reader_allow() -> None:
     assert sizes(pace, 5, [], 500) == [8, 4, 2, 1, 1], "a narrow link"
 
 
-def test_every_export_hears_of_other_clients_work(state: State, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_export_is_throttled_by_other_clients_work(state: State, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CHUNK_BYTES", module.ROW_BYTES)
     monkeypatch.setattr(module, "BYTES_A_WORK", 1)
     exports = Exports("this process")

@@ -1,4 +1,4 @@
-"""Imports, and lease numbers below 0, at a primary that is the only member."""
+"""Tests for imports and negative lease IDs, on a primary that is the only member."""
 
 import msgpack
 import pytest
@@ -68,7 +68,7 @@ class Node:
         return self.answers.pop("r")
 
     def watch(self, after, name="e"):
-        """None while it waits."""
+        """Start a watch and return its reply, or None if it is still waiting."""
         self.replica.watch(name, [self.local.log.members.cluster, *ALL, after], self.now)
         self.turn()
         return self.answers.pop(name, None)
@@ -102,7 +102,7 @@ def copy_of(state):
     return again
 
 
-def test_keys_keep_all_their_numbers_and_later_writes_go_on_from_them(node):
+def test_imported_keys_keep_their_metadata_and_later_writes_continue_from_it(node):
     node.run(SOME.commands())
     assert shown(node.state) == shown(copy_of(node.state)) == (SOME.rows, SOME.leases)
     assert node.read("rows", *ALL, 99, False, 0).value == (SOME.rows, None, RAISED)
@@ -117,7 +117,7 @@ def test_the_revision_never_falls(node):
     assert node.state.revision == 2 * RAISED + 2 and node.watch(2 * RAISED).status == "compacted"
 
 
-def test_nobody_sees_or_changes_a_part(halfway):
+def test_partial_import_cannot_be_read_or_written(halfway):
     node, before = halfway, halfway.state.numbers
     key, lease = SOME.rows[0][0], 5
     for write in (
@@ -138,7 +138,7 @@ def test_nobody_sees_or_changes_a_part(halfway):
     assert node.read("history").status == node.read("auth", "status").status == 0
 
 
-def test_a_write_from_before_gets_its_first_result(node):
+def test_write_retried_during_an_import_gets_its_first_result(node):
     session = node.write("open").value
     node.write("put", b"k", b"")
     first = node.write("del", b"k", session=session, seq=1)
@@ -148,7 +148,7 @@ def test_a_write_from_before_gets_its_first_result(node):
     assert copy_of(node.state).sessions == node.state.sessions
 
 
-def test_everything_may_be_sent_again(halfway):
+def test_import_commands_are_idempotent(halfway):
     assert halfway.write(*SOME.begin(revision=3)).value == 7
     halfway.run([*SOME.pieces(3), SOME.end()])
     assert shown(halfway.state) == (SOME.rows, SOME.leases) and halfway.state.revision == RAISED
@@ -172,7 +172,7 @@ def test_two_imports_do_not_mix(halfway):
     assert halfway.state.numbers == before
 
 
-def test_giving_up_leaves_the_store_as_it_was(node, monkeypatch):
+def test_abort_leaves_the_store_as_it_was(node, monkeypatch):
     monkeypatch.setattr(imports, "CHANGED_KEYS_MAX", 8)
     node.run([("put", b"k", b""), ("del", b"k"), *SOME._replace(users=TABLE).commands()[:-1]])
     assert node.watch(3) is None
@@ -188,7 +188,7 @@ def test_giving_up_leaves_the_store_as_it_was(node, monkeypatch):
     assert shown(node.state) == (OTHER.rows, OTHER.leases)
 
 
-def test_a_watcher_from_before_is_told_compacted_everywhere(node):
+def test_watch_from_before_the_import_is_reported_compacted_everywhere(node):
     assert node.watch(1, "waiting") is None
     node.run(SOME.commands()[:-1])
     node.wait(1_000)
@@ -203,7 +203,7 @@ def test_a_watcher_from_before_is_told_compacted_everywhere(node):
     assert node.watch(RAISED - 2, "later").value["everywhere"], "or a gateway would trust a key's old revision"
 
 
-def test_a_lease_has_its_full_time_from_the_end_on(node):
+def test_imported_lease_starts_its_ttl_when_the_import_ends(node):
     brief = content(1, ttl_ms=1_000)
     node.run(brief.commands()[:-1])
     node.wait(5_000)
@@ -214,7 +214,7 @@ def test_a_lease_has_its_full_time_from_the_end_on(node):
     assert shown(node.state) == ([row for row in brief.rows if not row[5]], {})
 
 
-def test_the_end_of_a_former_lease_does_not_hit_an_imported_one(node):
+def test_expiry_of_a_former_lease_does_not_revoke_an_imported_one(node):
     node.run([("grant", -5, 1_000)])
     node.wait(900)
     for one in (("revoke", -5), *SOME.commands()):
@@ -252,7 +252,7 @@ def test_an_import_that_just_fits_can_be_sent_twice(node):
     assert growth.size(node.state) == size
 
 
-def test_a_quota_that_falls_meanwhile_stops_the_rows_but_not_giving_up(halfway):
+def test_lowered_quota_refuses_rows_but_allows_abort(halfway):
     halfway.set_quota(growth.size(halfway.state))
     assert halfway.write(*SOME.commands()[3]).status == halfway.write(*SOME.begin()).status == "no_space"
     assert halfway.write("import_give_up") == (0, 0)
@@ -279,7 +279,7 @@ def rows(*given, leases=()):
     ],
     ids=lambda bad: "",
 )  # fmt: skip
-def test_a_bad_command_changes_nothing(node, bad, monkeypatch):
+def test_invalid_command_changes_nothing(node, bad, monkeypatch):
     monkeypatch.setattr(imports, "LEASE_KEYS_MAX", 1)
     node.run([("import_begin", "a", 2, 1, 4, 9, b"")])
     before = node.state.numbers
@@ -296,7 +296,7 @@ def test_a_damaged_record_is_refused(record):
 # --- Users ---
 
 
-def test_the_users_come_with_the_end_and_the_importer_learns_of_it(node):
+def test_users_take_effect_at_the_end_and_the_importer_gets_its_result(node):
     guarded = SOME._replace(users=Guarded([*WITH_ALICE, ("revoke_role", "shared", "root")]).state.access.packed)
     node.run(guarded.commands()[:-1], by=SHARED)
     assert (
@@ -310,7 +310,7 @@ def test_the_users_come_with_the_end_and_the_importer_learns_of_it(node):
     assert not node.state.imported.users
 
 
-def test_a_clusters_own_users_stay_and_go_on_judging(node):
+def test_existing_users_are_kept_and_enforced_during_an_import(node):
     node.run([("auth", change, [*args]) for change, *args in WITH_ALICE])
     assert reason(node.write(*SOME._replace(users=TABLE).begin())) == "has_users"
     assert node.write(*SOME.begin(), by=ALICE).status == "denied"
@@ -321,10 +321,10 @@ def test_a_clusters_own_users_stay_and_go_on_judging(node):
     assert "meanwhile" in node.state.access.table.roles
 
 
-# --- Leases below 0 ---
+# --- Negative lease IDs ---
 
 
-def test_a_lease_below_0_is_another_one_than_its_opposite(node):
+def test_negative_lease_id_is_distinct_from_its_absolute_value(node):
     node.run([("grant", 5, 5_000), ("txn", [["lease", "=", -5, b"k"]], [], [])])
     assert node.write("txn", [], [["put", b"k", b"", -5]], []).status == "no_lease"
     assert node.state.log_version < ON_DEMAND_VERSION, "an older food applies these alike"
@@ -340,8 +340,8 @@ def test_a_lease_below_0_is_another_one_than_its_opposite(node):
     assert node.state.hash == 0 and not node.state.pack_records()
 
 
-def test_an_import_that_was_given_up_leaves_the_hash_of_the_keys(node):
-    """Nodes compare it by revision, and one of them may not have seen the import yet."""
+def test_aborted_import_leaves_the_key_hash_unchanged(node):
+    """Nodes compare the hash by revision, and one of them may not have seen the import yet."""
     before = node.read("hash")
     node.run([*SOME.commands()[:-1], ("import_give_up",)])
     assert before.status == 0 and node.read("hash") == before

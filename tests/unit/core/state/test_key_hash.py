@@ -1,4 +1,4 @@
-"""The hash of the keys at a revision, for etcd's HashKV."""
+"""Tests for the hash of the keys at a revision, which etcd's HashKV returns."""
 
 import random
 
@@ -11,7 +11,7 @@ from food.core.state.access import ONLY_ROOT, query_requirements
 
 
 def hash_at(machine, revision):
-    """As the gateway asks. Returns the number of parts, too."""
+    """Query the hash at `revision` as the gateway does, and return it with the number of steps needed."""
     newest, found, _ = machine.state.query("hash", []).value
     parts = 0
     while revision < newest:
@@ -34,7 +34,7 @@ def test_an_older_revision_has_the_hash_that_it_had(monkeypatch):
     assert hash_at(machine, 2)[1] > 10
 
 
-def test_leases_and_users_do_not_count():
+def test_leases_and_users_do_not_affect_the_hash():
     machine = Guarded()
     assert machine.state.query("hash", []).value == (1, 0, 0)
     machine("put", b"k", b"v")

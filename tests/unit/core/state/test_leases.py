@@ -1,4 +1,4 @@
-"""Leases: keys that go together, and a time that only the primary counts."""
+"""Tests for leases: their keys are deleted together, and only the primary tracks their expiry."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TTL_MS = 5_000
 
 @pytest.fixture
 def machine() -> Machine:
-    """It has lease 7 with the keys a and b."""
+    """Return a state machine that has lease 7 with the keys a and b."""
     machine = Machine(log_version=2)
     machine("grant", 7, TTL_MS)
     machine("txn", [], [["put", b"b", b"", 7], ["put", b"a", b"", 7]], [])
@@ -37,7 +37,7 @@ def clock(machine: Machine) -> LeaseClock:
 # --- The replicated part ---
 
 
-def test_a_lease_takes_its_keys_along_under_one_revision(machine: Machine) -> None:
+def test_revoking_a_lease_deletes_its_keys_in_one_revision(machine: Machine) -> None:
     machine("put", b"b", b"detached")
     machine("txn", [], [["put", b"c", b"", 7]], [])
     assert machine.state.query("leases", []).value == [7]
@@ -51,8 +51,8 @@ def test_a_lease_that_is_gone_cannot_be_revoked(machine: Machine) -> None:
 
 
 @pytest.mark.parametrize("args", [(0, TTL_MS), (-(2**63), 999), (2**63, TTL_MS), (8, 999), (8, 10**13 + 1)])
-def test_a_lease_has_a_number_and_some_time(machine: Machine, args: tuple[int, int]) -> None:
-    """SQLite has no number above 2^63 - 1: every node would end as it saves the lease, and after each restart again."""
+def test_lease_id_and_ttl_must_be_in_range(machine: Machine, args: tuple[int, int]) -> None:
+    """SQLite has no integer above 2^63 - 1: every node would crash on saving the lease, and after each restart."""
     with pytest.raises(InvalidCommand, match="a lease has a signed 64-bit number other than 0"):
         machine("grant", *args)
 
@@ -92,13 +92,13 @@ def test_a_state_whose_leases_and_keys_do_not_fit_is_refused(machine: Machine) -
 # --- The primary's clock ---
 
 
-def test_a_lease_ends_when_its_time_is_over_and_only_once(clock: LeaseClock) -> None:
+def test_lease_expires_after_its_ttl_and_only_once(clock: LeaseClock) -> None:
     assert clock.tick(TTL_MS - 1) == []
     assert clock.tick(TTL_MS + EXPIRY_CHECK_MS) == [7]
     assert clock.tick(TTL_MS + 2 * EXPIRY_CHECK_MS) == []
 
 
-def test_it_needs_a_tick_only_for_a_new_lease_and_for_one_that_has_ended() -> None:
+def test_clock_needs_a_tick_only_for_new_or_expired_leases() -> None:
     leases: dict[int, Lease] = {}
     clock = LeaseClock(leases)
     assert not clock.needs_tick(0)
@@ -108,34 +108,34 @@ def test_it_needs_a_tick_only_for_a_new_lease_and_for_one_that_has_ended() -> No
     assert clock.needs_tick(TTL_MS)
 
 
-def test_a_renewal_counts_from_the_question_on(clock: LeaseClock) -> None:
+def test_renewal_counts_from_the_request(clock: LeaseClock) -> None:
     clock.on_renewal(7, 1_000)
     assert clock.renewed(7, 1_000, 1_005) == TTL_MS
-    late_ms = 1_000 + ITERATION_MS_MAX  # the client may have asked so much later than the turn began
+    late_ms = 1_000 + ITERATION_MS_MAX  # the request may have arrived this long after the iteration began
     assert clock.tick(TTL_MS + late_ms - 1) == []
     assert clock.tick(TTL_MS + late_ms + EXPIRY_CHECK_MS) == [7]
 
 
-def test_a_renewal_that_is_answered_too_late_renews_nothing(clock: LeaseClock) -> None:
-    """The primary was stopped for a while. In the same turn it ends the lease, and a client of etcd counts from now."""
+def test_late_renewal_does_not_renew(clock: LeaseClock) -> None:
+    """The primary was paused and expires the lease in the same iteration. An etcd client would count from now."""
     clock.on_renewal(7, 1_000)
     ended_ms = 1_000 + ITERATION_MS_MAX + TTL_MS
     assert clock.renewed(7, 1_000, ended_ms - 1) == TTL_MS
     assert clock.renewed(7, 1_000, ended_ms) == 0
 
 
-def test_once_it_is_ended_a_lease_takes_no_renewal(clock: LeaseClock) -> None:
+def test_expired_lease_cannot_be_renewed(clock: LeaseClock) -> None:
     assert clock.tick(TTL_MS) == [7]
     clock.on_renewal(7, TTL_MS)
     assert clock.renewed(7, TTL_MS, TTL_MS) == 0 and clock.describe(7, TTL_MS, TTL_MS) is None
 
 
-def test_a_lease_that_is_gone_takes_no_renewal(clock: LeaseClock) -> None:
+def test_unknown_lease_cannot_be_renewed(clock: LeaseClock) -> None:
     clock.on_renewal(8, 0)
     assert clock.renewed(8, 0, 0) == 0 and clock.describe(8, 0, 0) is None
 
 
-def test_a_new_lease_with_a_former_ones_number_has_its_full_time(machine: Machine, clock: LeaseClock) -> None:
+def test_new_lease_with_a_reused_id_gets_its_full_ttl(machine: Machine, clock: LeaseClock) -> None:
     assert clock.tick(TTL_MS) == [7]
     machine("revoke", 7)
     machine("grant", 7, TTL_MS)
@@ -145,8 +145,8 @@ def test_a_new_lease_with_a_former_ones_number_has_its_full_time(machine: Machin
     assert clock.tick(2 * TTL_MS + ITERATION_MS_MAX + EXPIRY_CHECK_MS) == [7]
 
 
-def test_a_question_from_before_the_grant_takes_no_time_from_the_lease(machine: Machine, clock: LeaseClock) -> None:
-    """A read may wait for its round for two seconds, which is more than some leases have."""
+def test_request_from_before_the_grant_does_not_shorten_the_lease(machine: Machine, clock: LeaseClock) -> None:
+    """A read may wait two seconds for its round, which is longer than some TTLs."""
     machine("grant", 8, 1_000)
     assert clock.renewed(8, 0, 900) == 1_000 and clock.describe(8, 0, 900) == (1_000, 1_000, [])
     assert clock.tick(1_500) == clock.tick(2_499) == []
@@ -162,7 +162,9 @@ def test_a_client_learns_how_much_time_is_left(clock: LeaseClock) -> None:
     assert clock.describe(7, 2_000, 2_000) == (3_000, TTL_MS, [b"a", b"b"])
 
 
-def test_few_leases_end_in_one_turn_if_they_have_many_keys(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_few_leases_expire_per_iteration_if_they_have_many_keys(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for number in (8, 9):
         machine("grant", number, TTL_MS)
     monkeypatch.setattr(leases_module, "EXPIRED_KEYS_MAX", 20)
@@ -171,7 +173,7 @@ def test_few_leases_end_in_one_turn_if_they_have_many_keys(machine: Machine, mon
     assert [clock.tick(TTL_MS), clock.tick(TTL_MS + EXPIRY_CHECK_MS)] == [[7, 8], [9]]
 
 
-def test_many_leases_are_looked_at_more_rarely() -> None:
+def test_expiry_checks_are_less_frequent_with_many_leases() -> None:
     clock = LeaseClock({number: Lease(1_000) for number in range(1, 300 * LEASES_PER_MS + 1)})
     clock.tick(0)
     assert clock.tick(1_000) and not clock.tick(1_299) and clock.tick(1_300)

@@ -49,7 +49,7 @@ CODES = {
 
 
 def span(key: bytes, end: bytes) -> list[bytes | None]:
-    """The same keys in food's words."""
+    """Convert an etcd key range to food's arguments."""
     return [key, None if end == TO_END else end] if end else [key]
 
 
@@ -71,7 +71,7 @@ def shown(row: etcd.Row) -> list[Any]:
 
 
 def answer(op: Op, result: etcd.Result) -> Any:
-    """What food answers to an operation that etcd has answered so."""
+    """Convert etcd's result for an operation to the result that food must return."""
     match op:
         case Put():
             return result.revision
@@ -86,7 +86,7 @@ def answer(op: Op, result: etcd.Result) -> Any:
 
 
 def without_next(op: Op, found: Any) -> Any:
-    """etcd does not say which key comes next, only whether there is one."""
+    """Replace the next key in range results by whether there is one, which is all that etcd reports."""
     match op:
         case Range(range_end=end) if end:
             return found[0], found[1] is not None
@@ -97,12 +97,12 @@ def without_next(op: Op, found: Any) -> Any:
 
 
 class Watcher:
-    """Asks again and again, as clients do."""
+    """The state of a watch that polls repeatedly, as clients do."""
 
     def __init__(self, key: bytes, end: bytes) -> None:
         self.key, self.end = key, end
         self.after: int | None = None  # None: it has not begun
-        self.silent = 0  # up to this revision it waited rightly
+        self.silent = 0  # it had no events to receive up to this revision
         self.asked = False
 
 
@@ -116,7 +116,7 @@ class Both:
         self.watches = Watches(self.local)
         self.watchers = [Watcher(key, end) for key, end in self.rng.sample(WATCHED, 6)]
         self.now_ms = 0
-        self.known_from = 0  # changes up to this revision went with a restart
+        self.known_from = 0  # changes up to this revision were lost in a restart
         self.told = self.refused = 0
 
     def _append(self, kind: Kind, data: bytes) -> Any:
@@ -134,7 +134,7 @@ class Both:
         result: Result = self._append(Kind.COMMAND, packed)
         return result
 
-    # --- Chance ---
+    # --- Random requests ---
 
     def keys(self) -> tuple[bytes, bytes]:
         return self.rng.choice(KEYS), self.rng.choice([b"", b"", b"", *ENDS])
@@ -180,7 +180,7 @@ class Both:
 
     def step(self) -> None:
         while self.local.take_ready(self.now_ms).save:
-            pass  # the next turn begins when everything is saved
+            pass  # the next iteration begins when everything is saved
         chance = self.rng.random()
         if chance < 0.6:
             self.write(self.txn())
@@ -194,7 +194,7 @@ class Both:
             self.restart()
         else:
             self.read()
-        if self.rng.random() < 0.7:  # several commands may be applied in one turn
+        if self.rng.random() < 0.7:  # several commands may be applied in one iteration
             self.watch()
 
     def ask_etcd(self, do: Any, *args: Any) -> tuple[str | int, Any]:
@@ -247,13 +247,13 @@ class Both:
 
     def compact(self) -> None:
         revision = max(1, self.etcd.revision + 1 - self.rng.randrange(40))
-        if self.rng.random() < 0.5:  # as much as a watch can just bear
+        if self.rng.random() < 0.5:  # the highest compaction that a watch survives
             revision = 1 + (self.rng.choice(self.watchers).after or 0)
         status, _ = self.ask_etcd(self.etcd.compact, revision)
         assert self.food("compact", revision).status == status
 
     def restart(self) -> None:
-        """From a snapshot, in pieces. What is kept in memory only is gone."""
+        """Rebuild the state from a chunked snapshot, which drops everything that is kept only in memory."""
         local = self.local
         at = Position(EPOCH, local.commit)
         members = local.log.members
@@ -311,7 +311,7 @@ class Both:
                 watcher.silent = self.etcd.revision
 
     def events(self, watcher: Watcher) -> list[Any]:
-        """What it must be told now. Raises WatchCancelled."""
+        """Return the events that the watcher must receive now, or raise WatchCancelled."""
         told = self.etcd.watch(watcher.key, watcher.end, max(watcher.after or 0, watcher.silent) + 1)
         rows = [row for revision in told for row, _ in revision]
         return [shown(row) if row.version else [row.key, None, row.mod_revision] for row in rows]
@@ -340,7 +340,7 @@ class Both:
 @pytest.mark.parametrize("seed", range(SLICES))
 @pytest.mark.not_quick
 @pytest.mark.processor_time(size(60, 300, 900))
-def test_every_answer_event_and_older_state_is_as_with_etcd(seed: int) -> None:
+def test_results_events_and_historical_reads_match_etcd(seed: int) -> None:
     both = Both(seed)
     for _ in range(OPERATIONS // SLICES):
         both.step()

@@ -1,4 +1,4 @@
-"""What a committed command does: the same on every node, and once for each sequence number of a session."""
+"""Tests for the state machine: commands are deterministic, and apply once per session sequence number."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_older_clients_list_by_prefix_with_limit(machine: Machine) -> None:
     assert machine.state.query("range", [b"a", 0]).value == []
 
 
-def test_a_page_of_keys_names_the_key_that_comes_after_it(machine: Machine) -> None:
+def test_page_names_the_next_key(machine: Machine) -> None:
     for key in (b"b", b"ab", b"a", b"abc", b"\xff"):
         machine("put", key, b"v" + key)
     scan = machine.state.query
@@ -144,8 +144,8 @@ def test_commands_that_must_not_enter_the_log(machine: Machine, command: bytes, 
     assert refused.value.code == code
 
 
-def test_false_and_true_pass_for_0_and_1_in_front_of_a_command(machine: Machine) -> None:
-    """A log may hold such commands, because they were always accepted. So they must keep their meaning."""
+def test_booleans_are_accepted_as_0_and_1_in_a_command_header(machine: Machine) -> None:
+    """Existing logs may hold such commands, because they were always accepted. They must keep their meaning."""
     assert machine.state.apply(1, packed(False, False, False, "put", b"k", b"v")) == Result(0, 1)
     session = machine("open").value
     machine.state.apply(3, packed(session, True, False, "put", b"k", b"v"))
@@ -234,7 +234,7 @@ def test_the_same_commands_give_the_same_state_after_a_restore(monkeypatch: pyte
     assert list(live.state.sessions) == list(restored.state.sessions)
 
 
-def test_another_cluster_gives_its_sessions_other_numbers() -> None:
+def test_new_cluster_uses_different_session_ids() -> None:
     """All disks were lost, and a client writes into the session that it had in the former cluster."""
     former, new = Machine(LOG_VERSION), Machine(LOG_VERSION)
     former.state.set_session_base("n1.1-former")
@@ -273,7 +273,7 @@ def test_the_hash_depends_on_the_rows_only() -> None:
         other.state.restore(4, StateMetadata(4, one.state.hash), StateBuilder())
 
 
-def test_a_draft_takes_rows_in_any_order_and_each_key_once() -> None:
+def test_builder_accepts_rows_in_any_order_and_each_key_once() -> None:
     draft = StateBuilder()
     draft.add(b"b", b"2", 2)
     draft.add(b"a", b"1", 1)
@@ -286,7 +286,7 @@ def test_a_draft_takes_rows_in_any_order_and_each_key_once() -> None:
         State().restore(4, StateMetadata(4, draft.hash), draft)
 
 
-def test_take_changes_returns_what_the_tables_lack(machine: Machine) -> None:
+def test_take_changes_returns_only_unsaved_changes(machine: Machine) -> None:
     session = machine("open").value
     machine("put", b"a", b"1", session=session, seq=1)
     machine("put", b"b", b"2")
@@ -300,7 +300,7 @@ def test_take_changes_returns_what_the_tables_lack(machine: Machine) -> None:
     assert not again.records
 
 
-def test_a_view_shows_one_index_while_writes_go_on(machine: Machine) -> None:
+def test_view_is_consistent_despite_later_writes(machine: Machine) -> None:
     for key in (b"d", b"c", b"b", b"a"):
         machine("put", key, b"old")
     view = machine.state.open_view()
@@ -372,8 +372,8 @@ def test_a_closed_view_costs_nothing(machine: Machine) -> None:
     assert not view._kept
 
 
-def test_several_views_show_an_index_each(machine: Machine) -> None:
-    """A backup that is read out does not disturb a node that catches up."""
+def test_concurrent_views_are_independent(machine: Machine) -> None:
+    """An export must not disturb a snapshot for a node that is catching up."""
     machine("put", b"a", b"1")
     old = machine.state.open_view()
     machine("put", b"a", b"2")

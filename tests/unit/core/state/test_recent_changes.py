@@ -1,4 +1,4 @@
-"""Recent revisions: what can still be read and told, and what is said when it cannot."""
+"""Tests for recent revisions: what can still be read and watched, and the errors when it cannot."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from food.core.state.recent_changes import RecentChanges, SavedHistory
 
 @pytest.fixture
 def machine() -> Machine:
-    """It wrote 1 at revision 2, 2 at 3, and so on to 5."""
+    """Return a state machine whose key k has the values 1 to 4 at revisions 2 to 5."""
     machine = Machine(log_version=2)
     for number in range(1, 5):
         machine("put", b"k", b"%d" % number)
@@ -30,11 +30,11 @@ def test_an_older_revision_can_be_read(machine: Machine) -> None:
     assert [value_at(machine, revision) for revision in (1, 2, 4, 0)] == [[], [b"1"], [b"3"], [b"4"]]
 
 
-def test_a_revision_that_is_still_to_come_cannot(machine: Machine) -> None:
+def test_future_revision_cannot_be_read(machine: Machine) -> None:
     assert value_at(machine, 6) == ("future", None)
 
 
-def test_what_is_compacted_is_gone_and_the_revision_named_is_not(machine: Machine) -> None:
+def test_compaction_drops_only_revisions_below_the_given_one(machine: Machine) -> None:
     assert machine("compact", 3).value == 5
     assert value_at(machine, 2) == ("compacted", 3) and value_at(machine, 3) == [b"2"]
     assert (machine("compact", 3).status, machine("compact", 6).status) == ("compacted", "future")
@@ -63,7 +63,7 @@ def test_a_compaction_frees_the_memory_a_few_blocks_at_a_time(machine: Machine) 
     assert blocks == [12, 4, 1, 1]
 
 
-def test_what_nobody_kept_cannot_be_told(machine: Machine) -> None:
+def test_discarded_changes_cannot_be_listed(machine: Machine) -> None:
     machine("compact", 4)
     with pytest.raises(AssertionError, match="changes up to 3 are gone"):
         machine.state.recent.after(2)
@@ -76,7 +76,7 @@ def test_several_queries_show_one_moment(machine: Machine) -> None:
     assert query("together", [["together"]]).status == "bad_request"
 
 
-def test_a_revision_that_was_passed_over_cannot_be_read(machine: Machine) -> None:
+def test_skipped_revision_cannot_be_read(machine: Machine) -> None:
     machine("raise", 100)
     machine("raise", 50)
     assert [value_at(machine, revision) for revision in (5, 6, 98, 99)] == [
@@ -85,7 +85,7 @@ def test_a_revision_that_was_passed_over_cannot_be_read(machine: Machine) -> Non
     assert machine.state.query("count", [b"", None, 6]).status == "compacted"
 
 
-def test_so_many_jumps_are_remembered(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_recorded_jumps_is_bounded(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(recent_changes, "JUMPS_MAX", 2)
     for revision in (100, 200, 300):
         machine("raise", revision)
@@ -94,7 +94,7 @@ def test_so_many_jumps_are_remembered(machine: Machine, monkeypatch: pytest.Monk
 
 
 def changed_at_random(machine: Machine, rng: Random, commands: int) -> dict[int, list[list[object]]]:
-    """Returns all rows, by revision."""
+    """Apply random transactions, and return all rows by revision."""
     keys, states = [b"%02d" % number for number in range(40)], {}
     for number in range(commands):
         first, end = sorted(rng.sample(keys, 2))
@@ -105,7 +105,7 @@ def changed_at_random(machine: Machine, rng: Random, commands: int) -> dict[int,
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_pages_and_counts_are_as_they_were(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_historical_pages_and_counts_match_past_states(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, machine = Random(seed), Machine(log_version=2)
     machine.state.recent._block_bytes = rng.choice((1, 2_000, 20_000))
     monkeypatch.setattr(historical_reads, "CORRECTIONS_MAX", rng.choice((1, 50, 20_000)))
@@ -140,7 +140,7 @@ def test_a_long_history_is_sorted_in_ticks(query: list[object], monkeypatch: pyt
 
 
 def saved_parts(recent: RecentChanges, revision: int, bytes_max: int) -> list[SavedHistory]:
-    """Newest first."""
+    """Drain the unsaved history in bounded parts, and return them newest first."""
     parts, since = [], recent.since
     while True:
         unsaved = recent.take_unsaved(revision, bytes_max)
@@ -153,7 +153,7 @@ def saved_parts(recent: RecentChanges, revision: int, bytes_max: int) -> list[Sa
 
 @pytest.mark.parametrize("bytes_max", [20_000, 10**6])
 @pytest.mark.parametrize("compacted", [0, 30])
-def test_a_history_is_rebuilt_from_the_rows_before(bytes_max: int, compacted: int) -> None:
+def test_history_is_rebuilt_from_previous_rows(bytes_max: int, compacted: int) -> None:
     machine = Machine(log_version=2)
     state, recent = machine.state, machine.state.recent
     recent._block_bytes = 1_000
@@ -176,7 +176,7 @@ def test_changes_that_do_not_fit_the_state_are_refused(machine: Machine, changes
     assert (again.since, again.size, again.take_unsaved(5, 1).follows) == (5, 0, False)
 
 
-def test_the_store_is_told_of_changes_that_it_never_got(machine: Machine) -> None:
+def test_save_reports_a_gap_after_unsaved_changes_were_dropped(machine: Machine) -> None:
     recent = machine.state.recent
     recent.skip_unsaved()
     assert [recent.take_unsaved(5, 1).follows for _ in range(2)] == [False, True]

@@ -1,6 +1,6 @@
-"""Transactions: what may enter the log, what is refused when it is applied, and what a client gets back.
+"""Tests for transactions: validation, refusals at apply time, and results.
 
-That they do what etcd's do is shown in test_like_etcd.py.
+test_like_etcd.py checks that they behave like etcd's.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def test_a_value_or_a_lease_can_be_kept(machine: Machine) -> None:
 
 
 def test_a_transaction_can_refuse_with_a_text(machine: Machine) -> None:
-    """So a client decides by a compare, in the store, whether its request is wrong. Nothing is written then."""
+    """A client can use a compare to reject its own request inside the store. Nothing is written then."""
     operations = [["put", b"k", b"v", 0], ["refuse", "no such key"], ["refuse", "another reason"]]
     refused = machine("txn", [], operations, [])
     assert (refused.status, refused.value["text"], machine.state.revision) == ("refused", "no such key", 1)
@@ -120,7 +120,7 @@ def test_a_transaction_that_is_too_large_does_not_enter_the_log(machine: Machine
 
 
 def test_values_that_are_kept_are_bounded_like_new_ones(machine: Machine) -> None:
-    """A few bytes would have every node write a gigabyte in one turn, and again after each restart."""
+    """Otherwise a tiny command would make every node write a gigabyte in one iteration, and after each restart."""
     for key in (b"a", b"b", b"c"):
         machine("put", key, bytes(VALUE_BYTES_MAX))
     keep = [["put", key, None, None] for key in (b"a", b"b", b"c")]
@@ -135,7 +135,7 @@ def test_only_one_of_then_and_else_runs_so_both_may_write_a_key(machine: Machine
     assert machine("txn", [], [inner], []).value == [2, True, [[True, [2]]]]
 
 
-def test_what_lacks_its_key_or_its_lease_is_refused_as_a_whole(machine: Machine) -> None:
+def test_missing_key_or_lease_fails_the_whole_transaction(machine: Machine) -> None:
     for op, code in ((["put", b"no", None, 0], "no_key"), (["put", b"no", b"v", 9], "no_lease")):
         assert machine("txn", [], [["put", b"k", b"v", 0], op], []).status == code
     assert not machine.state.rows and machine.state.revision == 1
@@ -144,7 +144,7 @@ def test_what_lacks_its_key_or_its_lease_is_refused_as_a_whole(machine: Machine)
 def test_a_command_changes_reads_and_compares_a_bounded_number_of_keys(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Every node has to apply it in one turn."""
+    """Every node has to apply the command within one loop iteration."""
     for number in range(5):
         machine("put", b"%d" % number, bytes(100))
     monkeypatch.setattr(transaction, "CHANGED_KEYS_MAX", 4)
@@ -176,7 +176,7 @@ def test_a_repeated_transaction_gets_its_revision_and_branch_again_but_large_rea
     assert Session.unpack(kept.pack()) == kept
 
 
-def test_a_full_disk_refuses_what_puts() -> None:
+def test_only_puts_and_grants_need_disk_space() -> None:
     assert needs_space("txn", [[], [["txn", [], [], [["put", b"k", b"v", 0]]]], []])
     assert not needs_space("txn", [[["version", "=", 0, b"k"]], [["del", b"k"]], [GET]])
     assert not has_put([[], []])
@@ -184,7 +184,7 @@ def test_a_full_disk_refuses_what_puts() -> None:
 
 
 def test_new_keys_that_are_put_together_have_the_same_effect_as_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes of an older version know only the second way, and members compare their hashes."""
+    """Older nodes can only create keys one by one, and members compare their hashes."""
     outcomes, together = [], []
     for least in (1, PARTS_MAX + 1):
         monkeypatch.setattr(transaction, "CREATIONS_MIN", least)
@@ -211,7 +211,7 @@ def test_new_keys_that_are_put_together_have_the_same_effect_as_one_by_one(monke
     assert outcomes[0] == outcomes[1] and 20 < len(together) < 75
 
 
-def test_one_that_cannot_write_is_a_query_too(machine):
+def test_read_only_transaction_can_run_as_a_query(machine):
     machine("put", b"k", b"v")
     for args in (
         [[["version", "=", 1, b"k"]], [nested(2), ["get", b"", None, 5, True]], []],
@@ -227,8 +227,8 @@ def test_one_that_cannot_write_is_a_query_too(machine):
         assert machine.state.query(op, args).status == "bad_request"
 
 
-def test_its_answer_has_all_that_was_admitted_and_little_more(machine):
-    """A deletion in front of a get brings keys within its limit that were not counted."""
+def test_result_exceeds_the_admitted_size_only_slightly(machine):
+    """A deletion before a get brings keys within its limit that admission did not count."""
     for number in range(9):
         machine("put", b"a%d" % number, b"")
         machine("put", b"b%d" % number, bytes(1_000_000))
@@ -237,7 +237,7 @@ def test_its_answer_has_all_that_was_admitted_and_little_more(machine):
     assert (len(first[0]), len(second[0])) == (5, 2)
 
 
-def test_a_guarded_put_has_the_same_outcome_on_the_general_way(monkeypatch):
+def test_guarded_put_fast_path_matches_the_general_path(monkeypatch):
     monkeypatch.setattr(transaction, "LEASE_KEYS_MAX", 2)
     guarded_put, taken = transaction.guarded_put, []
 

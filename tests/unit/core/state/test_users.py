@@ -1,4 +1,4 @@
-"""The table of users and roles: etcd's rules, its limits, and its place in the state."""
+"""Tests for the table of users and roles: etcd's rules, limits, and persistence in the state."""
 
 import msgpack
 import pytest
@@ -54,7 +54,7 @@ def test_a_refused_change_changes_nothing(machine, change, reason):
     assert (machine.table, machine.state.hash) == before
 
 
-def test_users_are_turned_on_only_with_a_root():
+def test_authentication_cannot_be_enabled_without_root():
     machine = Guarded([])
     assert machine.auth("enable").value["reason"] == "no_root_user"
     machine.auth("add_user", "root", b"")
@@ -67,7 +67,7 @@ def test_a_malformed_change_does_not_enter_the_log(machine, args):
         machine("auth", *args)
 
 
-def test_only_a_real_change_asks_for_the_newer_log():
+def test_only_an_effective_change_needs_the_newer_log_version():
     state = Machine(3).state
     with pytest.raises(NeedsVersion):
         state.check(command("auth", "add_role", ["app"]))
@@ -84,7 +84,7 @@ def test_changes_count_as_in_etcd_and_leave_the_stores_revision(machine):
     assert machine.state.query("auth", ["status"]).value == (False, len(WITH_ALICE) + 1)
 
 
-def test_everything_can_be_taken_back(machine):
+def test_every_change_can_be_undone(machine):
     machine.auth("grant", "app", b"drop", b"", READ)
     assert machine.table[3] == [["app", [[b"app/", b"app0", 2], [b"drop", b"", READ], [b"logs/", b"logs0", READ]]]]
     for change in [
@@ -129,8 +129,8 @@ def test_a_malformed_table_is_refused(table):
 
 
 @pytest.mark.parametrize("way", ["a start", "a snapshot"])
-def test_the_permissions_come_back_whole(machine, way):
-    """Etcd once did not load them at a start, and once differed after a snapshot."""
+def test_permissions_survive_a_restart_and_a_snapshot(machine, way):
+    """etcd has had bugs in both: permissions were not loaded at startup, and differed after a snapshot."""
     session = machine.by(ALICE, "open").value
     state, draft, again = machine.state, StateBuilder(), Guarded([])
     draft.records = dict(state.take_changes().records) if way == "a start" else dict(state.open_view().items())

@@ -1,9 +1,9 @@
-"""The room for large requests on their way."""
+"""Tests for memory reservations for large requests in flight."""
 
 from food.daemon.clients.request_memory import KEPT_MS, RequestMemory
 
 
-def test_a_promise_holds_until_its_command_comes_or_its_time_is_over():
+def test_reservation_lasts_until_its_command_arrives_or_it_expires():
     memory, one, other = RequestMemory(100), object(), object()
     assert [memory.try_reserve(one, 60, 0), memory.try_reserve(other, 60, 0), memory.try_reserve(other, 40, 0)] == [
         True,

@@ -1,4 +1,4 @@
-"""Clients' requests: each kind reaches the core, and a malformed request gets an answer that says what is wrong."""
+"""Tests for client requests: each kind reaches the core, and a malformed request gets a descriptive error."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ KEYS = derive(bytes(64), "food", "/key")
 
 
 class Node:
-    """A backup's ClientRequests. It is its own transport, and keeps the answers."""
+    """A backup's ClientRequests, with a fake transport that records the replies."""
 
     def __init__(self) -> None:
         self.clients, self.local_clients = cast(Any, "clients"), cast(Any, "client.sock")
@@ -49,7 +49,7 @@ class Node:
         return f"{node}:10001"
 
     def ask(self, request: Any, socket: Any = None) -> list[Any]:
-        """The answer: from the request itself, or from the core."""
+        """Handle a request and return its reply, whether it comes from the handler or from the core."""
         self.requests.handle(socket or self.clients, [b"route", pack(request)], 0)
         for whose, result in self.replica.ready(0).replies:
             assert isinstance(whose, ClientRequest)
@@ -76,7 +76,7 @@ def test_a_backup_says_that_it_is_not_the_primary(node: Node, request_: list[Any
     assert node.ask([8, *request_]) == [8, "not_primary", {"text": text, "node": "n1", "primary": "n2:10001"}]
 
 
-def test_a_node_without_data_does_not_call_every_key_absent_and_names_its_founders(node: Node) -> None:
+def test_empty_node_refuses_reads_and_accepts_bootstrap_nodes(node: Node) -> None:
     assert node.ask([1, "s", ["get", b"k"]]) == [1, "no_quorum", {"text": "n1 has no data yet: ask another node"}]
     assert node.ask([2, "m", ["found", ["n2", "n1"]]]) == [2, 0, ["n1", "n2"]]
 
@@ -101,7 +101,7 @@ def test_an_empty_node_has_nothing_that_could_survive(node: Node) -> None:
 
 
 def test_a_member_list_is_answered_in_three_parts(node: Node) -> None:
-    """Older clients know no more of it."""
+    """Older clients understand only these three fields."""
     members = MemberList(3, "cluster", (Member("n1", "a"),), away=("n2",), replaces=("former",))
     node.requests.reply(ClientRequest(node.clients, [b"route"], 5), Result(0, members))
     assert node.answers == [[5, 0, [3, "cluster", [["n1", "a"]]]]]
@@ -153,7 +153,7 @@ def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monke
     assert [bucket for bucket in found["write_buckets"] if bucket[1]] == [[4.096, 1], [8.192, 1]]
 
 
-def test_a_new_primary_tells_those_who_have_just_looked_for_one(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_primary_notifies_clients_that_are_waiting_for_one(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client_requests, "node_status", lambda replica, *_: NodeStatus(role=replica.role))
     for number, body, now_ms in ((1, 1, 0), (2, None, 100), (3, 1, 100)):
         node.requests.handle(node.clients, [b"route", pack([number, "i", body])], now_ms)
@@ -168,14 +168,14 @@ def test_a_new_primary_tells_those_who_have_just_looked_for_one(node: Node, monk
     assert [(number, found["role"]) for number, _, found in node.answers] == [(4, "primary"), (3, "primary")]
 
 
-def test_an_answer_that_nobody_takes_is_counted(node: Node) -> None:
+def test_undeliverable_reply_is_counted(node: Node) -> None:
     node.reads = False
     node.requests.reply(ClientRequest(node.clients, [b"route"], 1), Result(0, None))
     assert node.dropped.counts == {"for a client that has disconnected or does not read": 1}
 
 
-def test_many_requests_in_one_turn_do_not_look_like_a_hang(node: Node) -> None:
-    """The daemon sends heartbeats between them, and between the answers."""
+def test_handling_many_requests_feeds_the_watchdog(node: Node) -> None:
+    """The daemon feeds the watchdog between requests, and between replies."""
     beats: list[int] = []
     requests = [[b"route", pack([number, "s", ["get", b"k"]])] for number in range(100)]
     sockets = {"clients": node.clients, "local_clients": node.local_clients, "receive": lambda socket, unread: requests}

@@ -1,4 +1,4 @@
-"""Which keys are admitted at which port; refusals are counted; failed connections are made again."""
+"""Tests for which keys each port admits, for counting refusals, and for reconnecting."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def opened(run_dir: Path, address: str = HERE, keys: DaemonKeys | None = KEYS) -
 
 
 def until(condition: Callable[[], object], *nodes: Transport) -> None:
-    """Runs the nodes' loops until the condition holds."""
+    """Run the nodes' loops until the condition holds."""
 
     def holds() -> object:
         for node in nodes:
@@ -57,7 +57,7 @@ def until(condition: Callable[[], object], *nodes: Transport) -> None:
 
 @contextlib.contextmanager
 def connecting(port: int, keys: ClientKeys | None) -> Iterator[zmq.Socket[bytes]]:
-    """Connects to a port of the node HERE, and sends something."""
+    """Connect to a port of the node at HERE, and subscribe or send a message."""
     with zmq.Context() as context, context.socket(zmq.SUB if port == LOG else zmq.DEALER) as asking:
         asking.setsockopt(zmq.LINGER, 0)
         asking.setsockopt(zmq.RECONNECT_IVL, 20)
@@ -101,7 +101,7 @@ def test_the_keys_of_a_port_are_admitted(run_dir: Path, port: int, keys: ClientK
 
 
 @pytest.mark.parametrize(("port", "keys", "kind"), STRANGERS)
-def test_strangers_are_refused_and_counted(run_dir: Path, port: int, keys: ClientKeys | None, kind: str) -> None:
+def test_wrong_keys_are_refused_and_counted(run_dir: Path, port: int, keys: ClientKeys | None, kind: str) -> None:
     got_in = []
     with opened(run_dir) as node, connecting(port, keys) as asking:
 
@@ -162,7 +162,7 @@ def test_local_clients_need_no_key_and_tcp_on_loopback_does(run_dir: Path) -> No
 
 
 def connected(one: Transport, two: Transport) -> Callable[[], bool]:
-    """Whether messages to one and to all arrive in both directions."""
+    """Return a predicate that tells whether direct and published messages arrive in both directions."""
     got: set[tuple[str, str]] = set()
 
     def look() -> bool:
@@ -208,7 +208,7 @@ def test_keys_are_changed_one_node_after_the_other(
         until(connected(one, two), one, two)
 
 
-def test_an_answer_to_a_client_with_the_old_keys_is_dropped(run_dir: Path) -> None:
+def test_a_reply_to_a_client_with_the_old_keys_is_dropped(run_dir: Path) -> None:
     with opened(run_dir) as node, connecting(CLIENTS, CLIENT):
         questions: list[list[bytes]] = []
 
@@ -233,7 +233,7 @@ def test_without_an_authenticator_nobody_is_admitted(run_dir: Path) -> None:
             assert not bare.poll(500)
 
 
-def test_only_what_was_refused_lately_is_shown(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_recent_refusals_are_shown(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with opened(run_dir) as node:
         node.authenticator._count(ConnectionRefusal.SILENT, "from somewhere")
         assert node.authenticator.recent_refusals == {ConnectionRefusal.SILENT: 1}
@@ -241,7 +241,7 @@ def test_only_what_was_refused_lately_is_shown(run_dir: Path, monkeypatch: pytes
         assert not node.authenticator.recent_refusals
 
 
-def test_beyond_the_bound_a_client_waits_unless_it_is_on_a_node(run_dir):
+def test_connection_limit_exempts_clients_on_cluster_nodes(run_dir):
     with opened(run_dir) as node:
         node._connections_max = 0
         with connecting(CLIENTS, CLIENT) as own:

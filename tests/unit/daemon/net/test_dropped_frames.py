@@ -1,4 +1,4 @@
-"""Dropped frames are counted, and logged once a minute in a bounded number of lines."""
+"""Tests that dropped frames are counted, and logged once a minute in a bounded number of lines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Unread answers are counted in bytes, and shared out between clients."""
+"""Tests for the reply backlog: unread replies are counted in bytes, and clients share the limit."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_one_client_gets_half_and_all_is_free_again_once_it_has_read(served: Ser
     eventually("something is still counted", lambda: served.held() == 0)
 
 
-def test_stalled_clients_are_disconnected_only_if_they_leave_nothing(served: Served, monkeypatch: Any) -> None:
+def test_stalled_clients_are_disconnected_only_if_the_backlog_is_full(served: Served, monkeypatch: Any) -> None:
     monkeypatch.setattr(reply_backlog, "STALLED_S", 0.0)
     routes = [served.client()[1] for _ in range(12)]
     for _ in range(20):

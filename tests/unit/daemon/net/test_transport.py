@@ -1,4 +1,4 @@
-"""The sockets: an address that cannot be bound is named, and a peer or client that does not read delays nobody."""
+"""Tests for the sockets: bind errors name the address, and a peer or client that does not read blocks nobody."""
 
 from __future__ import annotations
 
@@ -39,19 +39,19 @@ def run_dir() -> Iterator[Path]:
 
 
 def authenticate(*nodes: Transport) -> None:
-    """Answers handshakes, as the daemon's loop does."""
+    """Process pending handshakes, as the daemon's loop does."""
     for node in nodes:
         node.wait(0)
 
 
 def arrives(node: Transport, socket: zmq.Socket[bytes]) -> bool:
-    """Waits for a message. Handshakes are answered meanwhile."""
+    """Wait for a message on `socket`, and process handshakes meanwhile."""
     return bool(eventually("a message arrives", lambda: authenticate(node) or socket.poll(0)))
 
 
 @pytest.fixture
 def sockets(run_dir: Path) -> Iterator[tuple[Transport, Transport]]:
-    """Two nodes that are connected to each other."""
+    """Yield the transports of two connected nodes."""
     (run_dir / "a").mkdir()
     (run_dir / "b").mkdir()
     one, two = Transport(HERE, PORT, run_dir / "a", keys=KEYS), Transport(THERE, PORT, run_dir / "b", keys=KEYS)
@@ -87,7 +87,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def never_dead(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever waits for a connection that is not read waits for an hour."""
+    """Raise the dead-connection timeouts to an hour, so that blocking on an unread connection hangs the test."""
     for name in ("DEAD_PEER_MS", "DEAD_CLIENT_MS"):
         monkeypatch.setattr(transport, name, HOUR_S * 1000)
 
@@ -238,7 +238,7 @@ def test_a_disconnected_peer_receives_nothing_more(sockets: tuple[Transport, Tra
     assert one.client_endpoint("b") is None
 
 
-def test_a_new_node_with_a_dead_ones_address_is_heard_once_that_is_forgotten(
+def test_node_that_reuses_an_address_is_heard_after_the_old_one_is_removed(
     sockets: tuple[Transport, Transport],
 ) -> None:
     one, two = sockets
@@ -250,7 +250,7 @@ def test_a_new_node_with_a_dead_ones_address_is_heard_once_that_is_forgotten(
 
 
 def test_a_node_is_reached_over_the_link_that_works(run_dir: Path) -> None:
-    """Both its messages and what it publishes. It stays with that link until it fails."""
+    """This covers direct and published messages. A link stays in use until it fails."""
     one = Transport(HERE, PORT, run_dir, keys=KEYS)
     one.set_peers({"b": f"{THERE},{ALSO_THERE}"})
 
@@ -336,7 +336,7 @@ def test_a_client_that_does_not_read_loses_answers_and_delays_nobody(sockets: tu
     eventually("its end is noticed", lambda: not one.reply(one.clients, [route], b"gone"))
 
 
-def test_a_turn_receives_a_bounded_batch(sockets: tuple[Transport, Transport]) -> None:
+def test_an_iteration_receives_a_bounded_batch(sockets: tuple[Transport, Transport]) -> None:
     one, _ = sockets
     with zmq.Context() as context, client(context, f"tcp://{one.endpoint}") as asking:
         asking.setsockopt(zmq.SNDHWM, 0)
@@ -359,7 +359,7 @@ def test_a_turn_receives_a_bounded_batch(sockets: tuple[Transport, Transport]) -
 
 
 def take(node: Transport, socket: zmq.Socket[bytes], count: int) -> list[list[bytes]]:
-    """Receives only when `wait` says so. A message that lies unnoticed would take an hour."""
+    """Receive `count` messages, reading only when `wait` reports the socket. A missed one blocks for an hour."""
     taken: list[list[bytes]] = []
     while len(taken) < count:
         if socket in node.wait(HOUR_S):
@@ -448,7 +448,7 @@ def test_a_slow_handshake_succeeds(run_dir: Path) -> None:
     node.close()
 
 
-def test_it_spins_only_under_load_and_while_no_other_program_wants_the_processor(run_dir, monkeypatch) -> None:
+def test_polling_spins_only_under_load_and_without_cpu_contention(run_dir, monkeypatch) -> None:
     now_s, yields, gap_s, yield_s = 1.0, 0, 0.0, 0.000_05
 
     def poll(wait_s, _):

@@ -1,4 +1,4 @@
-"""Every message can be encoded and decoded. Any other frame is refused with a reason, and raises nothing else."""
+"""Tests for the wire format: every message round-trips, and any other frame raises only InvalidFrame."""
 
 from __future__ import annotations
 
@@ -142,7 +142,7 @@ def test_a_malformed_frame_is_refused_with_a_reason(name: str) -> None:
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=NAMES)
-def test_fields_that_a_newer_food_adds_at_the_end_are_ignored(message: Message) -> None:
+def test_fields_that_a_newer_release_adds_at_the_end_are_ignored(message: Message) -> None:
     longer = [*unpack(encode("cluster", ME, message), 1 << 20), "more", [1]]
     assert decode(pack(longer)).message == message
 
@@ -204,7 +204,7 @@ def _decode_or_refuse(sent: bytes) -> None:
     assert encode(envelope.cluster, envelope.sender, envelope.message)  # whatever was decoded can be encoded
 
 
-def test_an_answer_has_its_later_fields_only_for_who_can_read_them():
+def test_poll_reply_has_newer_fields_only_for_peers_that_support_them():
     """The first release drops a message with more fields than it knows."""
     for name, sent in (("2-abc", 14), ("2-abc+", 24)):
         answer = PollReply(name, 1, NO_EPOCH, START, 0, 1, (), "backup", None, True, 0, 1, "1-x+", None, 2, True, "why")

@@ -1,4 +1,4 @@
-"""The SQLite file is synced and exclusive; failures and damage are named."""
+"""Tests for the SQLite file: syncing, exclusive access, and the errors for failures and corruption."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_a_missing_directory_is_named(tmp_path: Path) -> None:
 
 @contextmanager
 def nobody() -> Iterator[None]:
-    """Runs as another user, because root may write anywhere."""
+    """Run the block as an unprivileged user, because root may write anywhere."""
     if os.geteuid() != 0:
         yield
         return
@@ -142,8 +142,8 @@ def fails_as_corrupt(*_: Any) -> None:
     raise error
 
 
-def test_damage_that_only_a_save_meets_is_corruption(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise it would end every later process, too. A failed read is no corruption, although SQLite says so."""
+def test_damage_found_only_by_a_save_is_corruption(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise it would crash every later process too. A failed read is not corruption, although SQLite says so."""
     save_and_reopen(tmp_path, applied(3)[1])
     monkeypatch.setattr(Store, "_write", fails_as_corrupt)
     with (

@@ -1,4 +1,4 @@
-"""The history on the disk: a start gives back all of it, or a shorter one without a gap, and always the store."""
+"""Tests for the history files: a restart always recovers the store, and a gapless history that may be shorter."""
 
 import errno
 import os
@@ -22,7 +22,7 @@ from food.daemon.storage.store import Store
 
 
 class Node:
-    """A store and what runs on it. `changes` has all that ever changed."""
+    """A store with its replica state. `changes` records every change ever made."""
 
     def __init__(self, directory, history=LARGE.history):
         self.directory, self.budget = directory, LARGE._replace(history=history)
@@ -97,7 +97,7 @@ def test_the_history_outlives_restarts(node):
         assert (node.recent.since, node.store.history.warning) == (0, "")
 
 
-def test_a_restart_before_the_first_flush_loses_nothing_and_complains_of_nothing(tmp_path):
+def test_restart_before_the_first_flush_loses_nothing_and_does_not_warn(tmp_path):
     node = Node(tmp_path)
     node.store.history.save(UnsavedHistory(0, False, [], [], None), 10_000)  # killed before the mark
     assert node.files
@@ -113,7 +113,7 @@ def test_a_jump_outlives_a_restart(node):
     assert node.recent.jump_containing(500) == (21, 1_000) and not node.recent.jump_containing(21)
 
 
-def test_files_go_with_a_compaction(node):
+def test_compaction_deletes_history_files(node):
     many = len(node.files)
     node("compact", 19)
     for _ in range(many):
@@ -143,7 +143,7 @@ DAMAGE = {
 
 @pytest.mark.parametrize("which", [2, -1])
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_damage_costs_the_history_up_to_there_and_nothing_else(node, damage, which):
+def test_damage_loses_only_the_history_up_to_that_point(node, damage, which):
     rows = dict(node.local.state.rows)
     DAMAGE[damage](node.files[which])
     node.restart()
@@ -165,7 +165,7 @@ def test_another_stores_files_do_not_count(node, tmp_path_factory):
     other.store.close()
 
 
-def test_a_failing_write_ends_nothing_and_is_told_once(node, monkeypatch):
+def test_failing_write_is_not_fatal_and_warns_once(node, monkeypatch):
     def refuse(*_):
         raise OSError(errno.EIO, "Input/output error")
 
@@ -192,7 +192,7 @@ def test_the_history_comes_back_with_a_directory_that_was_moved(node, tmp_path_f
     assert (node.recent.since, node.store.history.warning) == (0, "")
 
 
-def test_keys_come_first_on_a_full_disk(node):
+def test_history_is_dropped_to_free_space_on_a_full_disk(node):
     history, whole = node.store.history, node.store.history.size
     assert 0 < history.free_space(1) < whole and not history.warning
     assert history.free_space(whole) < whole and "nearly full" in history.warning
@@ -213,8 +213,8 @@ def test_revisions_without_changes_do_not_fill_the_disk(node, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(size(12, 50, 200)))
-def test_no_start_has_a_gap(tmp_path, monkeypatch, seed):
-    """`restart` compares. A node dies at any moment, also between the history's save and the transaction."""
+def test_history_never_has_a_gap_after_a_restart(tmp_path, monkeypatch, seed):
+    """A node may die at any moment, even between the history save and the transaction. `Node.restart` checks."""
     rng = Random(seed)
     monkeypatch.setattr(history_files, "FILE_BYTES", rng.choice((200, 3_000)))
     monkeypatch.setattr(history_files, "PART_BYTES", 500)

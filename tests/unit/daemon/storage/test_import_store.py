@@ -1,4 +1,4 @@
-"""Imports in a real store that is killed, and given snapshots, at random moments."""
+"""Tests for imports into a real store that restarts and receives snapshots at random moments."""
 
 from contextlib import closing
 from random import Random
@@ -27,7 +27,7 @@ ENVIRONMENT = Environment(("n1", "n2"), 1_000, log_version=LOG_VERSION)
 
 
 class World:
-    """The leader lives in memory. The follower has the store, and takes the leader's log or its snapshot."""
+    """An in-memory leader, and a follower with a real store that receives the leader's log or snapshot."""
 
     def __init__(self, directory, dice):
         self.directory, self.dice, self.now = directory, dice, 0
@@ -69,7 +69,7 @@ class World:
         assert self.follower.state.numbers == self.leader.state.numbers
 
     def take_snapshot(self):
-        """It was opened at the last call, so the leader has gone on since."""
+        """Install the snapshot that the previous call opened, which the leader has since passed, and open the next."""
         source, self.source = self.source, SnapshotSender(self.leader.log.last, MEMBERS, self.leader.state.open_view())
         if source and source.at.index > self.follower.commit:
             assembly = SnapshotReceiver(source.at, source.chunk(ONE, 0).data)
@@ -87,7 +87,10 @@ class World:
         assert (None if refusal else shown(self.follower.state)) == self.served[self.follower.commit]
 
     def one_import(self):
-        """Its keys have the revisions of the last one's, and sometimes their values."""
+        """Run one import, or abort it partway.
+
+        Its keys have the same revisions as in the previous import, and sometimes the same values.
+        """
         wanted = content(self.dice.randrange(2))._replace(name=f"at {len(self.log)}")
         *steps, end = wanted.commands()
         for step in steps[: self.dice.randint(1, len(steps))]:
@@ -154,7 +157,7 @@ def test_a_sweep_does_not_bring_back_a_former_row_with_the_same_revision(tmp_pat
     world.store.close()
 
 
-def test_a_part_is_not_salvaged(tmp_path):
+def test_partial_import_is_not_salvaged(tmp_path):
     world = World(tmp_path, Random(0))
     for step in content(0).commands()[:3]:
         world.write(*step, served=None)

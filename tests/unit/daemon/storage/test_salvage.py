@@ -1,4 +1,4 @@
-"""A store that does not fit into memory: a start loads less, and `food salvage` reads it without a daemon."""
+"""Tests for a store that does not fit into memory: low-memory starts, and `food salvage` without a daemon."""
 
 from __future__ import annotations
 
@@ -47,7 +47,10 @@ def some_command(dice: random.Random) -> list[Any]:
 
 
 def written(directory: Path, seed: int) -> State:
-    """A store whose last entries are only in its log, and not known to be committed. Returns the state after them."""
+    """Write a store whose last entries are only in its log and not known to be committed.
+
+    Return the state after those entries.
+    """
     dice = random.Random(seed)
     with closing(Store(directory, "n1")) as store:
         own = ReplicaState(store.recovered, "nonce", Environment(("n1", "n2"), 1_000, log_version=LOG_VERSION))
@@ -67,7 +70,9 @@ def written(directory: Path, seed: int) -> State:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_file_has_what_a_daemon_would_have(tmp_path: Path, seed: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_salvaged_backup_matches_the_daemons_state(
+    tmp_path: Path, seed: int, capsys: pytest.CaptureFixture[str]
+) -> None:
     state, file = written(tmp_path, seed), tmp_path / "out" / "backup"
     file.parent.mkdir()
     assert salvage.main([str(tmp_path), str(file)]) == 0
@@ -96,7 +101,7 @@ def test_a_restores_temporary_grant_is_left_out(tmp_path: Path, lease: int, role
 
 
 @pytest.mark.parametrize("trouble", ["does not exist", "another process", "did not write", "already exists"])
-def test_what_is_wrong_is_named(tmp_path: Path, trouble: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_salvage_errors_name_the_cause(tmp_path: Path, trouble: str, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "out" / "backup"
     file.parent.mkdir()
     if trouble != "does not exist":
@@ -114,7 +119,7 @@ def test_what_is_wrong_is_named(tmp_path: Path, trouble: str, capsys: pytest.Cap
         running.close()
 
 
-def test_a_start_loads_as_much_of_the_applied_log_as_it_has_room_for(tmp_path: Path) -> None:
+def test_start_loads_only_as_much_applied_log_as_the_budget_allows(tmp_path: Path) -> None:
     written(tmp_path, 0)
     whole = reopen(tmp_path)
     with closing(Store(tmp_path, "n1", budget=LARGE._replace(kept_log=30_000))) as store:
@@ -130,7 +135,9 @@ def test_a_start_loads_as_much_of_the_applied_log_as_it_has_room_for(tmp_path: P
     ("error", "lean"),
     [(None, False), (StoreBroken("disk"), False), (MemoryError(), True), (classify(Path("db"), MemoryError()), True)],
 )
-def test_a_start_is_lean_after_one_that_lacked_memory(tmp_path: Path, error: Exception | None, lean: bool) -> None:
+def test_start_uses_low_memory_mode_after_running_out_of_memory(
+    tmp_path: Path, error: Exception | None, lean: bool
+) -> None:
     with suppress(StoreBroken, MemoryError), start_marker(tmp_path) as first:
         if error:
             raise error

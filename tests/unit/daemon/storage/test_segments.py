@@ -1,4 +1,4 @@
-"""Segments hold the newest row of every key, and not much more."""
+"""Tests that segments hold the newest row of every key, with bounded overhead."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def recovered_rows(store: Store) -> dict[bytes, Any]:
 
 
 def mostly_deleted(store: Store) -> State:
-    """Saves forty large values. Then thirty are deleted, which is not saved yet."""
+    """Save forty large values, and return the state after deleting thirty of them without saving."""
     state = State()
     for key in range(1, 41):
         state.apply(key, put(b"%d" % key, bytes(500_000)))
@@ -70,7 +70,7 @@ def mostly_deleted(store: Store) -> State:
 
 
 def test_flushes_without_changes_sweep_deleted_rows(tmp_path: Path) -> None:
-    """They go on until most outdated rows are gone, and almost all while the disk is nearly full."""
+    """Sweeping continues until most outdated rows are gone, or almost all if the disk is nearly full."""
     with closing(Store(tmp_path, "n1")) as store:
         state = mostly_deleted(store)
         assert not store.sweep_due
@@ -88,7 +88,7 @@ def test_flushes_without_changes_sweep_deleted_rows(tmp_path: Path) -> None:
 
 
 def test_a_flush_sweeps_little_unless_the_disk_is_nearly_full(tmp_path: Path) -> None:
-    """Writers wait for it, so it is one segment and not everything that is outdated."""
+    """Writers wait for the flush, so it sweeps one segment and not everything that is outdated."""
     with closing(Store(tmp_path, "n1")) as store:
         state = mostly_deleted(store)
         store.save(Save(changes=state.take_changes()))

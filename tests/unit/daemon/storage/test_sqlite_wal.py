@@ -1,4 +1,4 @@
-"""A torn end of the write-ahead log is normal after a crash; any other damage is corruption."""
+"""Tests for the write-ahead log: a torn tail is normal after a crash, and any other damage is corruption."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def wal(directory: Path) -> bytearray:
 
 
 def frames(data: bytearray) -> list[tuple[int, bool]]:
-    """(offset, whether it is a commit) of each frame."""
+    """Return (offset, whether it is a commit) for each frame."""
     size = int.from_bytes(data[8:12], "big") + 24
     return [(at, data[at + 4 : at + 8] != bytearray(4)) for at in range(32, len(data) - size + 1, size)]
 
@@ -60,7 +60,7 @@ def test_a_damaged_header_in_front_of_frames_is_corruption(tmp_path: Path, at: i
 
 @pytest.mark.parametrize("page", [0, 1, 100, 740, 4097, 2**31])
 def test_an_impossible_page_size_is_corruption(tmp_path: Path, page: int) -> None:
-    """Although the header's checksum is right."""
+    """The header's checksum is valid; only the page size is wrong."""
     save_and_reopen(tmp_path, applied(3)[1])
     words = [0x377F0682, 3007000, page, 0, 7, 9]
     first = second = 0

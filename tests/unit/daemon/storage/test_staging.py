@@ -1,4 +1,4 @@
-"""A snapshot is staged piece by piece, and installed as a whole or not at all."""
+"""Tests that a snapshot is staged chunk by chunk, and installed atomically."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ def test_a_snapshot_replaces_everything_in_one_transaction(tmp_path: Path) -> No
     suffix = put_entries(10, 2, TWO)
     found = save_and_reopen(tmp_path, before, *pieces)
     assert (found.log.base.index, found.commit, found.state.sessions) == (0, 5, {})
-    assert found.state.rows == applied(5)[0].rows  # staged pieces are not part of the state
+    assert found.state.rows == applied(5)[0].rows  # staged chunks are not part of the state
     found = save_and_reopen(tmp_path, *pieces, Save(snapshot=snapshot, entries=suffix, promise=TWO, commit=9))
     assert found.log.base == at and entries_of(found.log) == suffix and found.log.members == MEMBERS
     assert found.state.rows == donor.rows and found.state.applied == found.commit == 9
     assert list(found.state.sessions) == [3]
 
 
-def test_pieces_of_another_snapshot_are_discarded(tmp_path: Path) -> None:
+def test_chunks_of_another_snapshot_are_discarded(tmp_path: Path) -> None:
     other, _ = applied(7)
     donor, _ = applied(9)
     pieces, snapshot = staged(donor, Position(TWO, 9))
@@ -53,7 +53,7 @@ def test_an_incomplete_snapshot_is_not_installed(tmp_path: Path) -> None:
             store.save(Save(snapshot=snapshot, promise=TWO, commit=9))
 
 
-def test_former_tables_are_deleted_little_by_little(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_former_tables_are_deleted_incrementally(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """That includes tables from before a restart, and a snapshot that was never installed."""
     monkeypatch.setattr(staging, "DELETE_ROWS_MAX", 2)
     monkeypatch.setattr(staging, "DELETE_BYTES_MAX", 1)

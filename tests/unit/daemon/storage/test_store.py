@@ -1,4 +1,4 @@
-"""A store returns exactly what was saved, or says that it cannot."""
+"""Tests that a store returns exactly what was saved, or raises an error."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_the_commit_index_travels_with_the_entries(tmp_path: Path) -> None:
 
 
 def test_a_store_of_the_first_format_is_read(tmp_path: Path) -> None:
-    """It has no commit index in the log's rows."""
+    """Format 1 has no commit index in the log's rows."""
     log = put_entries(1, 6)
     with closing(Store(tmp_path, "n1")) as store:
         store.save(Save(entries=log[:3], promise=ONE))
@@ -97,7 +97,7 @@ def test_a_store_of_the_first_format_is_read(tmp_path: Path) -> None:
 
 
 def test_a_store_of_the_second_format_is_read(tmp_path: Path) -> None:
-    """It has a row for each key, also in staged and discarded tables."""
+    """Format 2 has a row for each key, also in staged and discarded tables."""
     state, save = applied(3_000)
     with closing(Store(tmp_path, "n1")) as store:
         store.save(save)
@@ -127,8 +127,8 @@ def format_of(store: Store) -> int:
     return found
 
 
-def test_a_list_that_only_two_members_need_raises_the_format(tmp_path: Path) -> None:
-    """An older food refuses the store then. It could not read the list, and would quarantine the store as damaged."""
+def test_membership_with_away_nodes_raises_the_format(tmp_path: Path) -> None:
+    """An older release then refuses the store. It could not read the membership, and would quarantine it as damaged."""
     alone = MEMBERS._replace(number=2, members=MEMBERS.members[:1], away=("n2",))
     both = MEMBERS._replace(number=3)
     with closing(Store(tmp_path, "n1")) as store:
@@ -151,7 +151,10 @@ def test_a_list_that_only_two_members_need_raises_the_format(tmp_path: Path) -> 
 
 
 def convert_back(store: Store, state: State, number: int) -> None:
-    """Gives the store the tables of an older format, in one transaction: each row would be synced otherwise."""
+    """Convert the store's tables to an older format.
+
+    This uses one transaction, because each row would be synced otherwise.
+    """
     store._db.execute("BEGIN")
     store._db.execute("DROP TABLE segments")
     store._db.execute("CREATE TABLE state (key BLOB PRIMARY KEY, value BLOB NOT NULL, revision INTEGER NOT NULL)")
@@ -162,7 +165,7 @@ def convert_back(store: Store, state: State, number: int) -> None:
 
 
 def test_compaction_reads_only_the_rows_that_it_deletes(tmp_path: Path) -> None:
-    """Found without the table's key, they would cost reading all entries that are kept for slow backups."""
+    """Without the primary key, finding them would scan all entries that are kept for slow backups."""
     with closing(Store(tmp_path, "n1")) as store:
         assert store._db._connection
         statements: list[str] = []
@@ -270,8 +273,8 @@ def test_a_promise_older_than_the_log_is_noticed(tmp_path: Path) -> None:
     assert "promise" in corruption_of(tmp_path)
 
 
-def test_a_row_that_its_page_no_longer_lists_is_missed(tmp_path: Path) -> None:
-    """Its checksum is gone with it."""
+def test_row_missing_from_its_page_is_detected(tmp_path: Path) -> None:
+    """The row's checksum disappears with it."""
     state = State()
     for index in range(1, 4):
         state.apply(index, command("open"))

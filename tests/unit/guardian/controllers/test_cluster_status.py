@@ -1,4 +1,4 @@
-"""What the guardian makes of crm_mon's XML. The files are what Pacemaker 2.1.5 printed on n2, which is banned."""
+"""Tests for parsing crm_mon's XML. The sample files are the output of Pacemaker 2.1.5 on n2, which is banned."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def surveyed(output: str, node: str = "n2") -> ClusterStatus:
         ("maintenance", IDLE._replace(promoted=True, managed=False)),
     ],
 )
-def test_what_pacemaker_printed(name: str, survey: ClusterStatus) -> None:
+def test_recorded_output_is_parsed(name: str, survey: ClusterStatus) -> None:
     assert surveyed(printed(name)) == survey
 
 
@@ -64,7 +64,7 @@ def test_what_pacemaker_printed(name: str, survey: ClusterStatus) -> None:
         ('"n2"', '"N2"', {}),
     ],
 )
-def test_each_part_counts(old: str, new: str, change: dict[str, object]) -> None:
+def test_each_xml_attribute_affects_the_status(old: str, new: str, change: dict[str, object]) -> None:
     assert old in printed("banned")
     assert surveyed(printed("banned").replace(old, new)) == IDLE._replace(**change)
 
@@ -87,7 +87,7 @@ def test_a_node_without_an_instance_has_no_clone() -> None:
 
 
 @pytest.mark.parametrize(("status", "output"), [(102, ""), (0, ""), (0, printed("banned")[:900])])
-def test_a_tool_that_fails_gives_no_survey(status: int, output: str) -> None:
+def test_failing_cli_yields_no_status(status: int, output: str) -> None:
     reconciler, job = asking()
     reconciler.on_job_done(job, status, output, "crm_mon: not connected", 0.1)
     assert reconciler.cluster_status.take_results() == [None]

@@ -1,4 +1,4 @@
-"""Corosync's node list: what its lines mean, and how host names become addresses."""
+"""Tests for parsing Corosync's node list, and for resolving its host names."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def node_list(*addresses: str, local: int = 0) -> str:
 
 
 def run(reconciler: Reconciler, now: float, nodes: str, names: dict[str, str]) -> list[str]:
-    """Carries out the jobs that are due, and returns them."""
+    """Run the jobs that are due, and return their descriptions."""
     done = []
     while (job := reconciler.next_job(now)) is not None:
         done.append(repr(job)[4:-1])
@@ -53,7 +53,7 @@ def test_host_names_are_resolved_one_by_one_and_the_list_is_used_when_all_are() 
     assert reconciler.nodes.addresses == {"n0": "10.0.0.1", "n1": "fd00::2", "n2": "10.0.0.3"}
 
 
-def test_a_start_that_waits_for_a_host_name_says_so() -> None:
+def test_a_start_that_waits_for_a_host_name_reports_it() -> None:
     """Without a reason, the operator is told that the store is large or the disk slow."""
     reconciler = Reconciler(0.0, 1500, Instance("food", "n0"))
     run(reconciler, 1.0, node_list("10.0.0.1", "host1"), {})
@@ -62,7 +62,7 @@ def test_a_start_that_waits_for_a_host_name_says_so() -> None:
     assert reconciler.reason.endswith("50 s: Corosync's node address 'host1' cannot be resolved")
 
 
-def test_a_silent_name_server_holds_nothing_up() -> None:
+def test_a_silent_name_server_blocks_nothing() -> None:
     reconciler = Reconciler(0.0, 1500, Instance("food", "n0"))
     listing = reconciler.next_job(0.0)
     assert listing is not None
@@ -84,7 +84,7 @@ def test_a_silent_name_server_holds_nothing_up() -> None:
         (["10.0.0.1", "10.0.0.2"], "n0", "10.0.0.9,127.0.0.1", "address is 10.0.0.9,127.0.0.1, which n1 (10.0.0.2) "),
     ],
 )
-def test_a_list_in_which_this_node_cannot_take_part_ends_the_daemon(
+def test_unusable_node_list_kills_a_starting_daemon(
     addresses: list[str], node: str, own_address: str, refusal: str
 ) -> None:
     reconciler = Reconciler(0.0, 1500, Instance("food", node), own_address)
@@ -95,8 +95,8 @@ def test_a_list_in_which_this_node_cannot_take_part_ends_the_daemon(
     assert reconciler.reason == (reconciler.nodes.refusal or "killed by signal 9")
 
 
-def test_a_list_in_which_this_node_cannot_take_part_does_not_end_a_running_daemon() -> None:
-    """A mistake in corosync.conf would end food on every node at once."""
+def test_unusable_node_list_does_not_kill_a_running_daemon() -> None:
+    """Otherwise a mistake in corosync.conf would stop food on every node at once."""
     reconciler = Reconciler(0.0, 1500, Instance("food", "n0"))
     run(reconciler, 1.0, node_list("10.0.0.1", "10.0.0.2"), {})
     known = reconciler.nodes.addresses
@@ -114,7 +114,7 @@ def test_the_links_that_all_nodes_have_are_used() -> None:
 
 
 def links(*addresses: list[str]) -> str:
-    """A node list with a link for each list of addresses."""
+    """Return a node list with one link for each list of addresses."""
     return "\n".join(node_list(*found).replace("ring0", f"ring{link}") for link, found in enumerate(addresses))
 
 

@@ -1,5 +1,7 @@
-"""The permanent promotion score (food/guardian/controllers/default_score.py). tests/scores shows what Pacemaker makes
-of it."""
+"""Tests for the default promotion score (food/guardian/controllers/default_score.py).
+
+tests/scores shows how Pacemaker uses it.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,7 @@ from food.guardian.reconciler import Reconciler
 ALL = dict.fromkeys(("n1", "n2", "n3"), "-INFINITY")
 
 
-def test_it_is_written_only_where_it_is_missing():
+def test_default_score_is_written_only_where_it_is_missing():
     """Each write is a change of the cluster's configuration."""
     guardians = Guardians(3).run(5.0)
     assert guardians.default_scores == ALL
@@ -22,13 +24,13 @@ def test_it_is_written_only_where_it_is_missing():
     assert not guardians.ran("set_default_score") and len(guardians.ran("get_default_score")) == 2 * (3 + 1 + 1)
 
 
-def test_one_that_is_gone_or_has_another_value_is_restored():
+def test_deleted_or_changed_default_score_is_restored():
     guardians = Guardians(3).run(5.0)
     guardians.default_scores = {"n1": "1000"}
     assert guardians.run(CHECK_S).default_scores == ALL
 
 
-def test_it_waits_while_the_role_may_be_moving():
+def test_write_waits_while_the_role_may_be_moving():
     guardians = Guardians(1)
     for _ in range(10):
         guardians.of["n1"].role_changed("candidate", guardians.now)
@@ -36,15 +38,15 @@ def test_it_waits_while_the_role_may_be_moving():
     assert guardians.run(0.5).default_scores
 
 
-def test_the_primary_keeps_those_of_members_that_cannot():
-    """n2 is away, n3 runs an older food, and n4 is no member. n9 has left Corosync."""
+def test_primary_maintains_default_scores_for_members_that_cannot():
+    """n2 is away, n3 runs an older release, and n4 is not a member. n9 has left Corosync."""
     guardians = Guardians(4)
     guardians.of = {"n1": guardians.of["n1"]}
     guardians.of["n1"].members_changed(["n3"], 1, ["n2", "n9"])
     assert guardians.run(5.0).default_scores == ALL
 
 
-def test_one_that_cannot_be_written_is_tried_again_and_holds_up_no_other():
+def test_failed_write_is_retried_and_blocks_no_other():
     guardians = Guardians(3)
     guardians.of = {"n1": guardians.of["n1"]}
     guardians.failing = {"set_default_score n2"}
@@ -56,7 +58,7 @@ def test_one_that_cannot_be_written_is_tried_again_and_holds_up_no_other():
     assert guardians.logged("n1", "works again") == 1
 
 
-def test_its_tool_delays_no_score():
+def test_hanging_write_does_not_delay_the_promotion_score():
     guardians = Guardians(1)
     guardians.hanging = {"set_default_score"}
     assert guardians.run(2.0).ran("set_default_score")
@@ -64,14 +66,14 @@ def test_its_tool_delays_no_score():
     assert guardians.run(0.1).scores == {"n1": 100}
 
 
-def test_a_stop_leaves_it():
+def test_stop_keeps_the_default_score():
     guardians = Guardians(1).run(5.0)
     guardians.of["n1"].stop(guardians.now)
     guardians.run(1.0)
     assert (guardians.scores, guardians.default_scores) == ({"n1": None}, {"n1": "-INFINITY"})
 
 
-def test_started_outside_it_is_written_for_each_resource_that_adopts_the_daemon():
+def test_external_daemon_writes_the_default_score_at_each_adoption():
     guardians = Guardians(1)
     reconciler = guardians.of["n1"] = Reconciler(0.0, 1500, Instance("food", "n1"), external=True)
     reconciler.role_changed("backup", 0.0)

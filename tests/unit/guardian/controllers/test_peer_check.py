@@ -1,7 +1,7 @@
-"""What the guardian tells the daemon of another node (food/guardian/controllers/peer_check.py).
+"""Tests for the guardian's peer checks (food/guardian/controllers/peer_check.py).
 
-The files in cib/ are what cibadmin and stonith_admin printed on real clusters: Pacemaker 2.1.5, and 3.0.0 where the
-name says so. n2 lost its power, came back, was put into standby, and so on.
+The files in cib/ are the output of cibadmin and stonith_admin on real clusters: Pacemaker 2.1.5, and 3.0.0 where the
+name says so. n2 lost power, came back, was put into standby, and so on.
 """
 
 from __future__ import annotations
@@ -44,7 +44,10 @@ def printed(name: str) -> str:
 
 
 def look(reconciler: Reconciler, state: str, history: str = printed("history"), status: int = 0, corosync="") -> Any:
-    """What the daemon is told after one look. `state`, `history` and `corosync` are the tools' output."""
+    """Run one peer check, and return the result for the daemon.
+
+    `state`, `history` and `corosync` are the output of the CLI tools.
+    """
     reconciler.request_peer_check(1, "n2")
     reconciler.on_job_done(next_look(reconciler, "get_fencing"), 0, history, "", 1.0)
     if not reconciler.outbox.peer_checks:
@@ -77,7 +80,7 @@ def next_look(reconciler: Reconciler, kind: str = "") -> Job:
         "probed": UNKNOWN | {"stopped": True, "absent": True},  # what ran there before has ended
         "stopping": RUNS | {"process": (STORE, 2)},
         "stopped": UNKNOWN | {"stopped": True, "absent": True},  # standby
-        "pacemaker-stopped": UNKNOWN,  # in maintenance mode: food goes on, although the node is expected to be down
+        "pacemaker-stopped": UNKNOWN,  # in maintenance mode: food still runs, although the node is expected to be down
         "fencing-disabled": UNKNOWN,
         "running-3.0": RUNS | {"process": ("dcf6bc2f16c1436ca9a54ac378449099", 1)},
         "unclean-3.0": UNKNOWN,
@@ -86,7 +89,7 @@ def next_look(reconciler: Reconciler, kind: str = "") -> Job:
         "probed-3.0": UNKNOWN | {"stopped": True, "absent": True},
     }.items(),
 )
-def test_a_look_reads_what_pacemaker_shows(name: str, expected: dict[str, Any]) -> None:
+def test_a_peer_check_reads_what_pacemaker_shows(name: str, expected: dict[str, Any]) -> None:
     found = look(new(), printed(name))
     assert {field: found[field] for field in expected} == expected
 
@@ -96,13 +99,13 @@ def test_a_node_that_pacemaker_never_saw_is_unknown() -> None:
     assert {field: found[field] for field in UNKNOWN} == UNKNOWN
 
 
-def test_a_node_where_food_is_not_to_run_has_none() -> None:
-    """Pacemaker knows of other resources there, but has never looked for food."""
+def test_food_is_absent_on_a_node_that_was_never_probed_for_it() -> None:
+    """Pacemaker knows of other resources there, but has never probed for food."""
     others = printed("probed").replace("food_last_0", "other_last_0")
     assert look(new(), others)["absent"]
 
 
-def test_a_node_that_leaves_in_order_runs_what_it_ran_before() -> None:
+def test_clean_departure_does_not_change_whether_food_is_absent() -> None:
     online, joined = 'in_ccm="true" crmd="online"', 'join="member" expected="member"'
     without_food = printed("probed").replace(online, 'in_ccm="false" crmd="offline"')
     without_food = without_food.replace(joined, 'join="down" expected="down"')
@@ -116,7 +119,7 @@ def fenced(history: str) -> list[int]:
 
 
 def test_a_fencing_is_the_same_one_in_every_time_zone() -> None:
-    """Else all would look new when daylight saving time ends."""
+    """Otherwise all fencings would appear new when daylight saving time ends."""
     assert len(set(fenced(printed("history")))) == 4
     assert fenced(printed("history-berlin")) == fenced(printed("history"))
     assert fenced(printed("history-3.0"))
@@ -128,7 +131,7 @@ def test_two_fencings_within_a_second_are_two() -> None:
     assert len(fenced(events)) == 4 and len(set(fenced(events))) == 3
 
 
-def test_only_what_ends_a_node_is_a_fencing() -> None:
+def test_only_reboot_and_off_of_the_peer_count_as_fencing() -> None:
     events = printed("history")
     assert fenced(events.replace('"reboot"', '"on"').replace('"off"', '"on"')) == []
     assert fenced(events.replace('target="n2"', 'target="n3"')) == []
@@ -140,12 +143,12 @@ def test_a_name_counts_in_any_case_of_its_ascii_letters() -> None:
     assert history.of("ÄRGER").succeeded and not history.of("ärger").succeeded
 
 
-def test_an_odd_event_of_another_node_spoils_no_look() -> None:
+def test_malformed_event_of_another_node_is_ignored() -> None:
     odd = '<fence_event action="off" target="n3" status="success" completed="yesterday"/></list>'
     assert fenced(printed("history").replace("</list>", odd)) == fenced(printed("history"))
 
 
-def test_a_look_says_whether_corosync_has_lost_the_node() -> None:
+def test_a_peer_check_says_whether_corosync_has_lost_the_node() -> None:
     back = printed("fenced").replace('in_ccm="false"', 'in_ccm="true"')
     found = look(new(), back, corosync=COROSYNC)
     assert (found["off"], found["absent"], found["lost"], found["joins"]) == (True, True, False, 3)
@@ -163,12 +166,12 @@ def test_each_peer_check_reads_the_pause_threshold_again() -> None:
     assert thresholds_s == [3.65, 2.565, 1.0, 3.65]
 
 
-def test_a_look_names_the_last_operation() -> None:
+def test_a_peer_check_names_the_last_operation() -> None:
     assert look(new(), printed("running"))["operation"] == (1797500947, 11)
     assert look(new(), printed("joined"))["operation"] is None
 
 
-def test_a_look_names_what_keeps_this_node_from_taking_over() -> None:
+def test_a_peer_check_names_what_keeps_this_node_from_taking_over() -> None:
     found = look(new(), printed("running"))
     assert (found["maintenance"], found["left"]) == (False, False)
     more = '<nvpair name="maintenance-mode" value="true"/></xpath-query>'
@@ -176,7 +179,7 @@ def test_a_look_names_what_keeps_this_node_from_taking_over() -> None:
     assert (found["maintenance"], found["left"]) == (True, True)
 
 
-def test_a_look_says_why_fencing_may_never_succeed() -> None:
+def test_a_peer_check_says_why_fencing_may_never_succeed() -> None:
     assert look(new(), printed("unclean"))["fencing_failed"] == ""
     failed = look(new(), printed("unclean"), printed("history-failed"))
     assert failed["fencing_failed"] > "2026-12-17 09:53:37.000000"
@@ -187,12 +190,12 @@ def test_a_look_says_why_fencing_may_never_succeed() -> None:
     assert "@name='fencing-enabled'" in get_node_state(Instance("food", "n1"), "n2")[-1]
 
 
-def test_a_guardian_says_that_its_daemon_has_ended() -> None:
+def test_guardians_termination_report_is_parsed() -> None:
     found = look(new(), printed("running").replace("start 1", "start 1, ended"))
     assert {field: found[field] for field in RUNS} == RUNS | {"ended": True}
 
 
-def test_a_stop_does_not_end_food_that_was_started_outside_pacemaker() -> None:
+def test_stop_does_not_prove_termination_of_an_external_daemon() -> None:
     reconciler = new()
     found = look(reconciler, printed("running").replace("start 1", "start 1, external"))
     assert {field: found[field] for field in RUNS} == RUNS
@@ -205,13 +208,13 @@ def test_a_stop_does_not_end_food_that_was_started_outside_pacemaker() -> None:
     assert look(reconciler, printed("stopped"))["stopped"]
 
 
-def test_with_external_no_node_is_believed_to_have_stopped_food() -> None:
-    """The parameter is the same on all nodes. This process may not have seen the other one's attribute."""
+def test_external_mode_never_trusts_a_stop() -> None:
+    """The parameter is the same on all nodes, and this process may not have seen the peer's attribute."""
     found = look(new(external=True), printed("stopped"))
     assert {field: found[field] for field in UNKNOWN} == UNKNOWN
 
 
-def test_a_tool_that_fails_is_no_look() -> None:
+def test_failing_cli_yields_no_result() -> None:
     reconciler = new()
     assert look(reconciler, "", status=1) is None
     assert look(reconciler, printed("running")[:-20]) is None, "cut short"
@@ -224,7 +227,7 @@ def test_a_tool_that_fails_is_no_look() -> None:
     assert all(job.kind != "get_node_state" for job in iter(lambda: reconciler.next_job(1.0), None))
 
 
-def test_a_look_delays_no_other_tool_and_waits_for_none() -> None:
+def test_a_peer_check_delays_no_other_cli_tool_and_waits_for_none() -> None:
     reconciler = new()
     reconciler.request_score(1, 100, "in sync", False, 1.0)
     assert kind_of_next(reconciler) == "set_score"
@@ -242,7 +245,7 @@ def kind_of_next(reconciler: Reconciler) -> str:
     return job.kind if job else ""
 
 
-def test_a_look_that_is_under_way_goes_on_with_its_own_beginning() -> None:
+def test_running_peer_check_keeps_its_original_start_time() -> None:
     reconciler = new()
     reconciler.request_peer_check(1, "n2", [1_000, 4])
     slow = next_look(reconciler)
@@ -268,7 +271,7 @@ def test_a_state_that_is_older_than_the_history_is_not_used() -> None:
     assert reconciler.outbox.peer_checks[0]["off"]
 
 
-def test_nobody_looks_during_a_stop() -> None:
+def test_no_peer_check_runs_during_a_stop() -> None:
     reconciler = new()
     reconciler.request_peer_check(1, "n2")
     reconciler.stop(1.0)

@@ -1,4 +1,4 @@
-"""How often the promotion score is checked. test_reconciler.py has what is done about it."""
+"""Tests for how often the promotion score is checked. test_reconciler.py covers how it is corrected."""
 
 import pytest
 from support.guardians import Guardians

@@ -1,5 +1,7 @@
-"""A daemon that stands still is killed early only if that lets other nodes go on
-(food/guardian/controllers/stall.py)."""
+"""Tests for stall handling (food/guardian/controllers/stall.py).
+
+A stalled daemon is killed early only if that lets the other nodes continue.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +67,7 @@ def test_daemons_need_not_wake_at_the_same_moment():
     assert not guardians.run(8.0).killed
 
 
-def test_a_daemon_that_does_not_wake_with_the_other_one_is_killed():
+def test_a_daemon_that_does_not_wake_with_the_peer_is_killed():
     guardians = Guardians(2).run(BEGIN_S)
     guardians.stall(60.0, "n1")
     guardians.stall(3.0, "n2")
@@ -74,7 +76,7 @@ def test_a_daemon_that_does_not_wake_with_the_other_one_is_killed():
 
 
 def test_only_members_count():
-    """Two members among five nodes: one other node is enough, and no node but that one."""
+    """With two members among five nodes, only the other member decides whether the daemon is killed."""
     guardians = Guardians(5, voters=2).run(BEGIN_S)
     guardians.stall(4.0, "n1")
     assert killed_after(guardians.run(5.0)) == {"n1": LIMIT_S}
@@ -103,7 +105,7 @@ def test_a_member_without_a_score_could_not_take_over():
     [
         ("maintenance", 2, "n1", False),
         ("maintenance", 3, "n1", False),
-        ("maintenance", 2, "n2", True),  # the primary goes on alone
+        ("maintenance", 2, "n2", True),  # the primary continues alone
         ("promoted", 2, "n1", False),  # n2 is banned
         ("promoted", 3, "n1", True),
     ],
@@ -148,14 +150,14 @@ def test_on_a_busy_cluster_the_kill_waits_for_the_marks(tool_s, lag_s):
 
 
 @pytest.mark.parametrize("kind", ["get_mark n2", "get_mark n1", "set_score"])
-def test_a_tool_that_fails_counts_as_no(kind):
+def test_failing_cli_prevents_the_early_kill(kind):
     guardians = Guardians(2).run(BEGIN_S)
     guardians.failing = {kind}
     guardians.stall(60.0, "n1")
     assert killed_after(guardians.run(11.0)) == {"n1": EXTENDED_TIMEOUT_S}
 
 
-def test_an_answer_that_is_old_kills_nobody():
+def test_stale_result_does_not_trigger_a_kill():
     guardians = Guardians(2, watchdog_ms=4000).run(BEGIN_S)
     guardians.stall(5.0, "n1")
     guardians.run(2.5)
@@ -164,7 +166,7 @@ def test_an_answer_that_is_old_kills_nobody():
     assert not guardians.run(5.0).killed
 
 
-def test_another_tool_that_hangs_does_not_delay_the_kill():
+def test_another_cli_tool_that_hangs_does_not_delay_the_kill():
     guardians = Guardians(2).run(BEGIN_S)
     guardians.hanging = {"set_attribute"}
     guardians.of["n1"].request_attributes(2, {"food-state": "primary"})
@@ -172,15 +174,15 @@ def test_another_tool_that_hangs_does_not_delay_the_kill():
     assert killed_after(guardians.run(2.0)) == {"n1": LIMIT_S}
 
 
-def test_the_mark_stays_although_the_guardian_overslept():
+def test_mark_survives_a_guardian_pause():
     guardians = Guardians(2).run(BEGIN_S)
     guardians.stall(4.0, "n1", "n2")
     guardians.run(1.0).of["n1"].watchdog.on_guardian_pause(0.3, guardians.now)
     assert guardians.run(0.5).scores == {"n1": 999, "n2": 99}
 
 
-def test_a_score_that_is_ordered_during_a_stall_is_marked_too():
-    """The guardian may read the daemon's last order late."""
+def test_score_requested_during_a_stall_is_marked_too():
+    """The guardian may read the daemon's last request late."""
     guardians = Guardians(2).run(BEGIN_S)
     guardians.stall(3.0, "n1", "n2")
     guardians.run(1.0).of["n2"].request_score(2, 10, "catching up", False, guardians.now)

@@ -1,4 +1,4 @@
-"""The guardian remembers that its node had a store (food/guardian/startup/bootstrap_record.py)."""
+"""Tests for the record that a node had a store (food/guardian/startup/bootstrap_record.py)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Machine:
         self.data.mkdir()
 
     def start(self) -> BootstrapRecord:
-        """In the guardian's order."""
+        """Perform the startup steps in the guardian's order, and return the loaded record."""
         memory = BootstrapRecord(self.place, str(self.run))
         memory.load(str(self.data))
         self.start_older_food()
@@ -42,7 +42,7 @@ def machine(tmp_path: Path) -> Machine:
 
 
 def found(memory: BootstrapRecord, now: float = 0.0) -> None:
-    """The daemon reports a store with a log."""
+    """Act as if the daemon had reported a store with a log, and wait until the record is written."""
     memory.had_store = True
     memory.persist_if_due(now)
     pid = memory._writer._pid
@@ -51,7 +51,7 @@ def found(memory: BootstrapRecord, now: float = 0.0) -> None:
     assert memory.on_child_exit(pid, now)
 
 
-def test_only_a_founding_is_remembered(machine: Machine) -> None:
+def test_only_a_bootstrapped_store_is_recorded(machine: Machine) -> None:
     assert not machine.start().had_store
     machine.lose_store_and_reboot()
     memory = machine.start()
@@ -62,7 +62,7 @@ def test_only_a_founding_is_remembered(machine: Machine) -> None:
     assert machine.start().had_store
 
 
-def test_an_older_food_and_the_removal_of_its_note_leave_the_memory_alone(machine: Machine) -> None:
+def test_record_survives_a_downgrade_and_removal_of_the_location_file(machine: Machine) -> None:
     found(machine.start())
     os.unlink(machine.place)
     machine.start_older_food()
@@ -71,7 +71,7 @@ def test_an_older_food_and_the_removal_of_its_note_leave_the_memory_alone(machin
 
 
 @pytest.mark.parametrize("lost", ["deleted", "cut to nothing", ""])
-def test_the_note_of_an_older_food_counts_if_its_store_is_gone(machine: Machine, lost: str) -> None:
+def test_legacy_location_file_counts_if_its_store_is_gone(machine: Machine, lost: str) -> None:
     machine.start_older_food()
     if lost == "deleted":
         machine.lose_store_and_reboot()
@@ -81,13 +81,13 @@ def test_the_note_of_an_older_food_counts_if_its_store_is_gone(machine: Machine,
     assert machine.start().had_store == bool(lost), "also once there is a new store"
 
 
-def test_a_damaged_note_counts(machine: Machine) -> None:
+def test_a_damaged_record_counts(machine: Machine) -> None:
     machine.start()
     machine.note.write_text("")
     assert machine.start().had_store
 
 
-def test_a_note_that_cannot_be_written_is_reported_kept_elsewhere_and_written_later(machine: Machine) -> None:
+def test_a_record_that_cannot_be_written_is_reported_kept_elsewhere_and_written_later(machine: Machine) -> None:
     machine.etc.touch()
     memory = machine.start()
     assert not memory.condition
@@ -103,7 +103,7 @@ def test_a_note_that_cannot_be_written_is_reported_kept_elsewhere_and_written_la
     assert machine.start().had_store
 
 
-def test_a_trial_keeps_its_note_in_its_run_directory(machine: Machine) -> None:
+def test_a_trial_keeps_its_record_in_its_run_directory(machine: Machine) -> None:
     machine.place = ""
     assert not machine.start().had_store and not os.listdir(machine.run)
     found(machine.start())

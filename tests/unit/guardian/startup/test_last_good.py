@@ -1,4 +1,4 @@
-"""What replaces wrong parameters (food/guardian/startup/last_good.py), and what nothing may replace."""
+"""Tests for replacing invalid parameters with their last good values (food/guardian/startup/last_good.py)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def given(directory: Path, **more: str) -> dict[str, object]:
 
 
 def keep(directory: Path, **more: str) -> str:
-    """What the guardian does at a good start with these parameters. Returns what goes wrong."""
+    """Persist these parameters as the guardian does after a successful start, and return the error text, if any."""
     arguments = given(directory, **more)
     last_good = LastGoodParameters(arguments)
     last_good.persist(last_good.start(arguments).parameters, 0.0)
@@ -78,12 +78,12 @@ def test_what_is_not_reloadable_is_refused(directory: Path) -> None:
         chosen(directory, "port", port="x")
 
 
-def test_a_disk_that_takes_no_file_is_named(directory: Path) -> None:
+def test_write_failure_is_reported(directory: Path) -> None:
     error = keep(directory, data_dir=f"{directory}/nowhere/data")
     assert "nowhere/data.parameters cannot be written (No such file or directory)" in error
 
 
-def test_an_endless_wrong_value_is_cut(directory: Path) -> None:
+def test_very_long_invalid_value_is_truncated(directory: Path) -> None:
     arguments = given(directory, watchdog_ms="9s" * 50_000)
     (text,) = LastGoodParameters(arguments).start(arguments).refused
     assert len(text) < 600 and text.endswith("…; using watchdog_ms=1500")
@@ -97,7 +97,7 @@ BROKEN = ["port = ", "prot = 7000", 'port = "many"', 'user = "a b"', "\udcff", N
 
 
 def configured(directory: Path, text: str | None) -> dict[str, object]:
-    """The parameters, with a configuration file that has this text; None: there is no such file."""
+    """Write `text` to the configuration file, or delete the file for None, and return parameters that use it."""
     path = directory / "food.toml"
     path.unlink(missing_ok=True)
     if text is not None:
@@ -124,8 +124,8 @@ def test_a_broken_configuration_file_without_a_good_one_before_is_refused(direct
         LastGoodParameters(arguments).start(arguments)
 
 
-def test_food_does_not_begin_anew_because_of_a_broken_configuration_file(directory: Path) -> None:
-    """It may have been changed because the data was moved."""
+def test_broken_configuration_file_does_not_create_a_new_store(directory: Path) -> None:
+    """The file may have been edited because the data was moved."""
     configured(directory, GOOD)
     keep(directory, config=f"{directory}/food.toml")
     arguments = configured(directory, "port = ")

@@ -1,4 +1,4 @@
-"""What the guardian finds out about the next start while food runs (food/guardian/startup/start_check.py)."""
+"""Tests for checking the next start while food is running (food/guardian/startup/start_check.py)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 
 
 def complaints(directory: Path, before: str, after: str) -> list[Condition] | None:
-    """Starts with one text in the configuration file, and checks the next start with another one."""
+    """Start with the configuration `before`, change it to `after` unless that is empty, and return the conditions."""
     data_dir, config = directory / "data", directory / "food.toml"
     data_dir.mkdir()
     (data_dir / "food.db").touch()
@@ -34,13 +34,13 @@ def complaints(directory: Path, before: str, after: str) -> list[Condition] | No
     return check.on_child_exit(os.wait()[0])
 
 
-def test_an_unchanged_file_is_no_complaint(tmp_path: Path) -> None:
+def test_unchanged_file_raises_no_condition(tmp_path: Path) -> None:
     secret = f'key_file = "{write_secret(tmp_path / "secret")}"\n'
     assert complaints(tmp_path, secret, "") == []
 
 
-def test_a_typo_with_which_food_would_begin_anew_is_named(tmp_path: Path) -> None:
-    """After a power loss, all nodes would start with an empty store, and found a new cluster."""
+def test_typo_that_would_create_a_new_store_is_reported(tmp_path: Path) -> None:
+    """After a power loss, all nodes would start with an empty store, and bootstrap a new cluster."""
     secret = f'key_file = "{write_secret(tmp_path / "secret")}"\n'
     typo = f'{secret}data_dir = "/srv/fod"\nport = 10002\n'
     assert complaints(tmp_path, secret, typo) == [Code.CONFIGURATION_CHANGED(settings="port=10002, data_dir=/srv/fod")]

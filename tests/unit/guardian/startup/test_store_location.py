@@ -1,4 +1,4 @@
-"""A store that stays behind is noticed: data_dir changes, or its disk is not mounted."""
+"""Tests for detecting that the store is elsewhere: data_dir has changed, or its disk is not mounted."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ def begin_store(directory: Path, written_at: float) -> None:
     os.utime(directory / STORE_FILES[0], (written_at, written_at))
 
 
-def test_no_other_store_is_begun_beside_the_one_that_stayed_behind(tmp_path: Path) -> None:
+def test_changed_data_dir_is_refused_while_the_newest_store_is_elsewhere(tmp_path: Path) -> None:
     note, old, new = str(tmp_path / "notes/food.place"), tmp_path / "old", tmp_path / "new"
     old.mkdir()
-    check_location(note, str(old))  # the first start: nothing is noted yet
+    check_location(note, str(old))  # the first start: nothing is recorded yet
     assert record_location(note, str(old)) == ""
     check_location(note, str(new))  # there was never a store
     begin_store(old, 1000.0)
@@ -42,7 +42,9 @@ def test_no_other_store_is_begun_beside_the_one_that_stayed_behind(tmp_path: Pat
         check_location(note, str(old))
 
 
-def test_food_does_not_begin_anew_below_a_mount_point(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_new_store_is_created_below_an_unmounted_mount_point(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """After a power loss, the disk may not be mounted yet on any node."""
     note, disk, new = str(tmp_path / "food.place"), tmp_path / "disk", tmp_path / "new"
     with monkeypatch.context() as mounted:
@@ -63,12 +65,12 @@ def test_a_mount_is_found_above_the_directory() -> None:
     assert store_location._mount_of("/nowhere/at all") == "/"
 
 
-def test_a_note_that_cannot_be_written_is_reported(tmp_path: Path) -> None:
+def test_a_record_that_cannot_be_written_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     assert "File exists" in record_location(str(tmp_path / "file" / "food.place"), "/srv/food")
 
 
-def test_a_trial_beside_the_real_one_notes_nothing() -> None:
+def test_trial_instance_records_no_location() -> None:
     assert location_file("food", "/run/food/food") == "/etc/food/food.place"
     assert location_file("food", "/tmp/run") == "" == record_location("", "/srv/food")
     check_location("", "/srv/food")

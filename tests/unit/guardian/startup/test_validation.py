@@ -1,4 +1,4 @@
-"""validate-all and a start run one check, on parameters and files as people write them."""
+"""Tests that validate-all and a start apply the same checks to hand-written parameters and files."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to run the d
 
 @pytest.fixture
 def given(tmp_path, monkeypatch):
-    """Makes the command line's parameters. `config` and `unit` are the contents of those files."""
+    """Return a factory for command-line parameters. Its `config` and `unit` are the contents of those files."""
     monkeypatch.setattr(unit_options, "PATH", f"{tmp_path}/food@{{}}")
     usual = {"id": "food", "run_dir": "/nowhere/run", "data_dir": f"{tmp_path}/data"}
     usual |= {"user": pwd.getpwuid(os.geteuid()).pw_name, "key_file": str(write_secret(tmp_path / "secret"))}
@@ -48,7 +48,7 @@ def given(tmp_path, monkeypatch):
 
 
 def accepted(given):
-    """The parameters with which food starts."""
+    """Assert that validate-all and a start accept `given`, and return the resolved parameters."""
     validate(given)
     guardian = Guardian(given, foreground=True)
     assert not guardian.refused
@@ -94,7 +94,7 @@ def test_a_wrong_configuration_file_is_refused_by_both_with_its_cause(given, con
     assert words in refusal(given(config))
 
 
-def test_parameters_are_judged_together_wherever_each_is_set(given):
+def test_parameters_are_validated_together_wherever_each_is_set(given):
     assert "food itself uses 2378 to 2380" in refusal(given(b"port = 2378\n", etcd_port="2379"))
     split = given(b'port = 20000\netcd_key = "/k"\netcd_ca = "/a"\n', etcd_cert="/c", etcd_port="10001")
     assert Guardian(split, foreground=True).parameters["etcd_key"] == "/k"
@@ -145,7 +145,7 @@ def test_options_that_systemd_would_drop_are_refused_by_both(given):
         pytest.param(b"#" * (2**20 + 1), id="large"),
     ],
 )
-def test_a_node_that_has_its_store_starts_with_such_options_and_tells_of_them(given, tmp_path, unit):
+def test_node_with_a_store_starts_despite_ignored_unit_options_and_reports_them(given, tmp_path, unit):
     external = given(unit=unit, external="true", watchdog_ms="2s")
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "food.db").touch()
@@ -188,7 +188,7 @@ def test_the_certificates_are_checked_as_the_user_that_loads_them(given, monkeyp
 # --- The files that food writes itself, after somebody has edited them ---
 
 
-def test_a_damaged_note_of_the_place_does_not_let_food_begin_anew(tmp_path):
+def test_damaged_location_file_does_not_allow_a_new_store(tmp_path):
     (tmp_path / "place").write_text('{"data_dir": "/srv/food",}')
     with pytest.raises(InvalidParameter, match="place, which says where it is, is damaged; to go on"):
         check_location(f"{tmp_path}/place", str(tmp_path))
@@ -197,7 +197,7 @@ def test_a_damaged_note_of_the_place_does_not_let_food_begin_anew(tmp_path):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_the_last_good_values_and_the_place_are_read_however_they_were_saved(given, tmp_path, form):
+def test_last_good_values_and_location_are_read_however_they_were_saved(given, tmp_path, form):
     (tmp_path / "data.parameters").write_bytes(FORMS[form]('{"watchdog_ms": 2000,\n"of a newer food": 1}\n'))
     wrong = given(watchdog_ms="2s")
     assert LastGoodParameters(wrong).start(wrong).parameters["watchdog_ms"] == 2000
