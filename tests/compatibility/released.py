@@ -1,4 +1,4 @@
-"""What the tests of compatibility share: the samples, a node with their secret, and a client of the bare protocol."""
+"""Shared helpers for the compatibility tests: the samples, a node with their secret, and a raw protocol client."""
 
 import shutil
 from pathlib import Path
@@ -15,7 +15,10 @@ ANSWER_MS = int(HANG_TIMEOUT_S * 1000)
 
 
 class SampleNode(RealNode):
-    """It has the secret from which the samples' key files were made. `keys` are usable copies of those, by release."""
+    """A node that uses the secret from which the samples' key files were derived.
+
+    `keys` maps each release to a usable copy of its key file.
+    """
 
     def __init__(self, directory, port):
         super().__init__(directory)
@@ -23,12 +26,15 @@ class SampleNode(RealNode):
         self.keys = {release: private(release / "client.key", directory / release.name) for release in (FIRST, SECOND)}
         secret = private(SECOND / "secret", directory / "released-secret")
         self.environment |= {"OCF_RESKEY_key_file": secret, "OCF_RESKEY_port": str(port)}
-        # A busy machine is no fault.
+        # A busy machine must not count as a failure.
         self.environment |= {"OCF_RESKEY_watchdog_ms": "30000", "OCF_RESKEY_CRM_meta_timeout": str(ANSWER_MS)}
 
 
 def private(source, copy):
-    """git keeps no modes, and food refuses keys that everybody can read."""
+    """Copy a key file with mode 0600, and return the copy's path.
+
+    git does not preserve such modes, and food refuses world-readable keys.
+    """
     shutil.copyfile(source, copy)
     copy.chmod(0o600)
     return str(copy)
@@ -49,7 +55,7 @@ class Wire:
         self.socket.connect(f"ipc://{endpoint}" if endpoint.startswith("/") else f"tcp://{endpoint}")
 
     def ask(self, kind, body, number=None):
-        """Returns (code, result)."""
+        """Send a request and return (code, result)."""
         self.number += 1
         number = self.number if number is None else number
         self.socket.send(msgpack.packb([number, kind, msgpack.packb(body) if kind == "w" else body]))
@@ -70,7 +76,7 @@ class Wire:
 
 
 def has(found, **fields):
-    """Each field has this value, or this type. There may be more fields. Returns `found`."""
+    """Assert that `found` has each field with the given value or type, and return it. Extra fields are allowed."""
     for name, wanted in fields.items():
         assert name in found, (name, found)
         assert (type(found[name]) if isinstance(wanted, type) else found[name]) == wanted, (name, found)

@@ -1,4 +1,4 @@
-"""What an earlier food has stored opens whole. samples/ holds each format, as its commit wrote it (make-samples)."""
+"""Data stored by earlier versions opens intact. samples/ has each format as its commit wrote it (make-samples)."""
 
 import json
 import lzma
@@ -40,14 +40,14 @@ def rows(wire):
 
 @pytest.mark.quick
 def test_every_format_and_log_version_has_a_sample():
-    """A new one needs a line in make-samples, once it is committed."""
+    """After committing a new format or log version, add a line to make-samples."""
     assert {expected["format"] for expected in EXPECTED.values()} == {*FORMATS_READ}
     assert {expected["log_version"] for expected in EXPECTED.values()} == {*range(1, LOG_VERSION + 1)}
     assert {json.loads(path.read_bytes().splitlines()[0])["kind"] for path in SAMPLES.glob("*/food.backup")} == {*KINDS}
 
 
 @pytest.mark.parametrize("commit", EXPECTED)
-def test_a_store_opens_whole_and_takes_writes(commit):
+def test_released_store_opens_intact_and_accepts_writes(commit):
     expected, frozen = EXPECTED[commit], sorted((SAMPLES / commit).glob("n?"))
     cluster = Cluster(len(frozen), PORT)
     for node, files in zip(cluster, frozen, strict=True):
@@ -57,7 +57,7 @@ def test_a_store_opens_whole_and_takes_writes(commit):
         cluster.promote("n1")
         status = has(wire.ok("i", None), revision=expected["revision"])
         assert status["self"]["store"] == expected["store"]
-        assert expected.get("state_hash") in (None, status["self"]["state_hash"])  # which members compare
+        assert expected.get("state_hash") in (None, status["self"]["state_hash"])  # members compare this
         width = len(expected["rows"][0])  # before log version 2: key, value and revision
         assert [row[:width] for row in in_hex(rows(wire))] == expected["rows"]
         leases = [[lease, *wire.ok("r", ["lease", lease])[1:]] for lease in wire.ok("r", ["leases"])]
@@ -80,7 +80,8 @@ def test_a_store_opens_whole_and_takes_writes(commit):
 
         last = wire.ok("i", None)
         n1.kill(signal.SIGTERM)
-        with closing(Store(n1.data_dir, "n1")) as store:  # what today's food has made of it opens, too
+        # The store must also open after the current version has written to it.
+        with closing(Store(n1.data_dir, "n1")) as store:
             assert store.recovered.log.last.index >= last["applied"]
         assert not [path for node in cluster for path in node.data_dir.glob("set-aside-*")]
 
@@ -144,7 +145,7 @@ def test_a_snapshot_for_etcd_is_restored_and_a_users_key_file_reads_it(node):
 
 
 @pytest.mark.quick
-def test_the_note_that_a_node_had_a_store_is_read(tmp_path):
+def test_released_bootstrap_record_is_read(tmp_path):
     shutil.copy(THIRD / "food.founded", tmp_path)
     had_store = BootstrapRecord(str(tmp_path / "food.place"), str(tmp_path))
     had_store.load(str(tmp_path))
@@ -152,7 +153,7 @@ def test_the_note_that_a_node_had_a_store_is_read(tmp_path):
 
 
 @pytest.mark.quick
-def test_the_note_of_the_stores_place_keeps_food_from_beginning_elsewhere(tmp_path, monkeypatch):
+def test_released_location_record_prevents_a_new_store_elsewhere(tmp_path, monkeypatch):
     note = str(shutil.copyfile(SECOND / "food.place", tmp_path / "food.place"))
     assert last_good.read(note)["data_dir"] == "/var/lib/food/food"
     monkeypatch.setattr(store_location, "_written_at", lambda directory: 1e9 * (directory == "/var/lib/food/food"))

@@ -1,1 +1,1 @@
-"""etcd's own integration tests, from Debian's sources, against food and against etcd. `run` says how."""
+"""Run etcd's integration tests, from Debian's sources, against food and etcd. See `run` for usage."""

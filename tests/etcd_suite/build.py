@@ -1,4 +1,4 @@
-"""Unpacks Debian 13's packages into a directory, and builds etcd's tests there. Nothing is installed."""
+"""Unpack Debian 13's packages into a directory and build etcd's tests there, without installing anything."""
 
 import os
 import re
@@ -10,7 +10,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 WANTED = ("golang-go", "golang-etcd-server-dev")
 UNUSED = re.compile(r"aws-sdk|google-api-dev|google-cloud|gonum|x-image|nats|gofpdf")  # large, and never imported
-PACKAGES = {  # by the name that the cases begin with
+PACKAGES = {  # keyed by the prefix of the test case names
     "server": ".",
     "client": "clientv3",
     "lease": "clientv3/lease",
@@ -28,7 +28,10 @@ def output(*argv, **more):
 
 
 def unpack(cache):
-    """From the mirror that this machine's apt uses, checked with its debian-archive-keyring."""
+    """Download Go and etcd from this machine's apt mirror, and unpack them into `cache`.
+
+    The packages are verified with the machine's debian-archive-keyring.
+    """
     apt, debs = cache / "apt", cache / "debs"
     for directory in (apt / "lists/partial", apt / "archives/partial", apt / "none", debs):
         directory.mkdir(parents=True, exist_ok=True)
@@ -74,7 +77,7 @@ def build(cache):
     shutil.copy(HERE / "for_etcd.go", tests)
     (gopath / "src/outside").mkdir(exist_ok=True)
     shutil.copy(HERE / "outside.go", gopath / "src/outside")
-    embed = tests.parents[1] / "server/embed"  # one number is wanted of it, and it would double the time to compile
+    embed = tests.parents[1] / "server/embed"  # only one constant is needed, and it would double the compile time
     shutil.rmtree(embed)
     embed.mkdir()
     (embed / "embed.go").write_text("package embed\n\nconst DefaultMaxTxnOps = 128\n")
@@ -97,13 +100,16 @@ def build(cache):
                 raise SystemExit(errors)
 
     first, *others = PACKAGES
-    make(first)  # with what all of them import
+    make(first)  # also compiles the dependencies that all packages share
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(make, others))
 
 
 def leave_out(directory, errors, record):
-    """Blanks the declarations that do not compile, because they reach into the server. Line numbers stay."""
+    """Blank out declarations that do not compile because they use server internals, preserving line numbers.
+
+    Return whether `errors` named any line of a test file.
+    """
     found = re.findall(r"^(\S+_test\.go):(\d+):\d+: (.*)", errors, re.M)
     real = [one for one in found if "and not used" not in one[2]]
     for name, number, error in found:

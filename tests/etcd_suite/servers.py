@@ -1,7 +1,7 @@
-"""One cluster for one test, of food or of etcd. The Go stand-in talks to this in lines of JSON.
+"""Provide one food or etcd cluster per test, controlled by the Go test harness through JSON lines.
 
-The first line has the wishes, and is answered with the members' addresses. Each further line is a command.
-Every member has a network namespace of its own, so links can be cut.
+The first line holds the requested configuration, and the reply lists the members' addresses. Each further line is a
+command. Every member has its own network namespace, so that links can be cut.
 """
 
 import contextlib
@@ -84,7 +84,7 @@ class Servers:
         return False
 
     def wait(self, members):
-        """Only while a majority runs: otherwise nobody gets ready."""
+        """Wait until `members` are ready. Return at once if no majority is running, since none could become ready."""
         end = time.monotonic() + START_S
         for n in members if 2 * len(self.running) > self.size else ():
             while not self.is_ready(n):
@@ -136,7 +136,10 @@ class Etcd(Servers):
 
 
 class Forked:
-    """Like Popen for `python -m MODULE`, whose imports are done already: they would take most of the suite's time."""
+    """A Popen substitute that runs `python -m MODULE` in a fork.
+
+    The modules are already imported. Importing them for each process would take most of the suite's time.
+    """
 
     turn = threading.Lock()  # no fork while another thread is inside ZeroMQ
 
@@ -155,7 +158,7 @@ class Forked:
                 os._exit(1)
 
     def poll(self, flags=os.WNOHANG):
-        with contextlib.suppress(ChildProcessError):  # the other thread has just seen its end
+        with contextlib.suppress(ChildProcessError):  # the other thread has just reaped it
             if self.status is None and (found := os.waitpid(self.pid, flags))[0]:
                 self.status = found[1]
         return self.status
@@ -169,7 +172,7 @@ class Forked:
 
 
 def load_food():
-    """Once, before any test is forked."""
+    """Import food's modules and patch support.daemons for this suite. Call this once, before forking any test."""
     for name in ("uvloop", "food.daemon.__main__", "food.gateway.__main__", "food.gateway.serve"):
         importlib.import_module(name)
     shown = daemons.Node.shown
@@ -179,7 +182,7 @@ def load_food():
 
 
 class Food(Servers):
-    """Daemons and gateways, as tests/processes runs them. A thread does the part of Pacemaker, without fencing."""
+    """A cluster of daemons and gateways, as in tests/processes. A thread plays Pacemaker, without fencing."""
 
     def __init__(self, *args):
         super().__init__(*args)

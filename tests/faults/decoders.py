@@ -1,9 +1,10 @@
-"""Every decoder of food as a function of bytes, for tests/faults/test_decoders.py and tests/faults/fuzz.
+"""Fuzz targets for all of food's decoders, used by tests/faults/test_decoders.py and tests/faults/fuzz.
 
-A decoder returns True if it accepts the bytes, and False if it refuses them in the way that it promises. Anything else
-is a bug that the fuzzer reports: another exception, a value that cannot be packed again, a missing or a second answer,
-or a refusal without a short text. This file needs neither pytest nor Hypothesis, so that the fuzzer also runs with
-Debian's msgpack and pyzmq.
+A target takes bytes. It returns True if the decoder accepts them, and False if it rejects them in the documented way.
+The fuzzer reports anything else as a bug: another exception, a value that cannot be re-encoded, a missing or duplicate
+reply, or a refusal without a short message.
+
+This file needs neither pytest nor Hypothesis, so that the fuzzer also runs with Debian's msgpack and pyzmq.
 """
 
 from __future__ import annotations
@@ -112,7 +113,7 @@ DECODERS: dict[str, Decoder] = {}
 
 
 def decoder(*seeds: bytes, more: Callable[[], list[bytes]] = list) -> Callable[[Callable[[bytes], bool]], Any]:
-    """Registers a decoder under its function's name."""
+    """Return a decorator that registers a fuzz target under its function's name."""
 
     def register(run: Callable[[bytes], bool]) -> Callable[[bytes], bool]:
         name = run.__name__.removesuffix("_")
@@ -135,7 +136,7 @@ def pack(value: Any) -> bytes:
 
 
 def parts(data: bytes) -> list[bytes]:
-    """Splits an input into several frames or files. Only this file uses that form, a list of byte strings."""
+    """Split an input into several frames or files. The encoding, a list of byte strings, is private to this file."""
     try:
         found = unpackb(data, {})
     except Exception:  # the fuzzer has changed it into something else
@@ -144,7 +145,7 @@ def parts(data: bytes) -> list[bytes]:
 
 
 def text(data: bytes) -> str:
-    """Decoded as Python decodes command line arguments."""
+    """Decode bytes the way Python decodes command line arguments."""
     return data.decode("utf-8", "surrogateescape")
 
 
@@ -298,7 +299,7 @@ def _local() -> ReplicaState:
     return local
 
 
-def _pieces() -> list[bytes]:
+def _snapshot_seeds() -> list[bytes]:
     state = State()
     for index in range(1, 7):
         state.apply(index, pack([0, 0, 0, *(["put", b"k%d" % index, b"v" * index] if index > 2 else ["open"])]))
@@ -307,9 +308,12 @@ def _pieces() -> list[bytes]:
     return [pack([chunk.data for chunk in chunks if chunk])]
 
 
-@decoder(more=_pieces)
+@decoder(more=_snapshot_seeds)
 def snapshot(data: bytes) -> bool:
-    """A header, then pieces. A snapshot that was accepted can be saved, and its sessions work."""
+    """Fuzz a snapshot transfer: a header, then chunks.
+
+    An accepted snapshot must be savable, and its sessions must work.
+    """
     local = _local()
     fetcher = Fetcher(local, EPOCH, ALL[1], NOW_MS)
     chunks = parts(data)
@@ -336,9 +340,9 @@ def snapshot(data: bytes) -> bool:
 
 @decoder(more=lambda: [pack(recorded()[:20]), *([pack([frame]) for frame in recorded()])])
 def peers(data: bytes) -> bool:
-    """Frames that a voting backup receives one after the other. The daemon handles them, or drops and counts them.
+    """Feed a sequence of peer frames to a voting backup node, which must handle each one, or drop and count it.
 
-    An assertion may fail: it ends the daemon when a peer's messages contradict what is committed.
+    A failed assertion is allowed: it stops the daemon when a peer's messages contradict committed data.
     """
     shell = _Shell()
     for frame in parts(data):
@@ -357,7 +361,7 @@ def peers(data: bytes) -> bool:
 
 
 class _Shell:
-    """Stands in for a daemon without sockets, disk and guardian, and keeps its answers."""
+    """A fake daemon shell without sockets, disk or guardian, which records its replies."""
 
     def __init__(self) -> None:
         local = _local()
@@ -425,7 +429,7 @@ def _requests() -> list[bytes]:
 
 @decoder(more=_requests)
 def clients(data: bytes) -> bool:
-    """A client's request to a backup. It gets one answer, at once or at the end of the turn."""
+    """Send a client request to a backup node, which must reply exactly once, immediately or after the iteration."""
     shell = _Shell()
     shell.requests.handle(shell.socket, [b"route", data], NOW_MS)
     shell.daemon.replica.watches.send_due_replies(NOW_MS + WAIT_MS, NOW_MS + WAIT_MS)
@@ -441,7 +445,7 @@ def clients(data: bytes) -> bool:
 
 
 class _NoPipe:
-    """A guardian that never confirms an order in time."""
+    """A fake guardian pipe that never confirms a request."""
 
     def request(self, **what: Any) -> int:
         json.dumps(what)
@@ -469,7 +473,7 @@ def _orders() -> list[bytes]:
 
 @decoder(more=_orders)
 def control(data: bytes) -> bool:
-    """The agent's request. It gets one answer, at the latest when its time is over."""
+    """Send an agent request, which must get exactly one reply by the time it times out."""
     lines: list[str] = []
     pipe: Any = _NoPipe()
     replica = Replica(_local(), NOW_MS)
@@ -503,7 +507,7 @@ def _run_dir() -> tempfile.TemporaryDirectory[str]:
 
 
 class _OneGuardian:
-    """A guardian without processes: it only lists the tools that it would run."""
+    """A guardian that spawns no processes, and only lists the CLI commands that it would run."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -525,7 +529,7 @@ class _OneGuardian:
         self.guardian.daemon._pipe = None
 
     def jobs(self) -> list[list[str]]:
-        """The tools that it would run next, if each of them fails."""
+        """Return the commands that the guardian would run next, assuming that each one fails."""
         argvs = []
         reconciler, now = self.guardian.reconciler, time.monotonic()
         for step in range(20):
@@ -556,7 +560,7 @@ def _packets() -> list[bytes]:
 
 @decoder(more=_packets)
 def guardian(data: bytes) -> bool:
-    """A packet from the daemon. The guardian carries it out, or logs that it does not understand it."""
+    """Feed daemon packets to the guardian, which must execute each one or log that it is invalid."""
     one = _OneGuardian()
     one.read([part[:65_000] for part in parts(data)])
     for argv in one.jobs():
@@ -576,7 +580,7 @@ CMAP = (
 
 @decoder(CMAP, b"100\n", b"-INFINITY", b"(null)", b"10.0.0.1   STREAM n1\n10.0.0.1   DGRAM\n", b"")
 def pacemaker_(data: bytes) -> bool:
-    """The output of Pacemaker's and Corosync's tools."""
+    """Fuzz the parsers for the output of Pacemaker's and Corosync's CLI tools."""
     output = data.decode(errors="replace")
     for status in (0, 1, 105):
         answered, score = pacemaker.parse_score(status, output)
@@ -646,7 +650,7 @@ def client_key(data: bytes) -> bool:
 
 @decoder(pack([1, 0, None]), pack([1, 0, {"server": CLIENT_KEYS.server, "secret": CLIENT_KEYS.secret}]))
 def given_key(data: bytes) -> bool:
-    """A daemon's reply to a request for the clients' key."""
+    """Fuzz the parser for a daemon's reply to a request for the client key."""
     try:
         found = keyring.parse_keys_reply(data)
     except codec.InvalidFrame as error:
@@ -657,7 +661,7 @@ def given_key(data: bytes) -> bool:
 
 @decoder(b"a line", b"two\nlines \xff \x1b[31m", "ä".encode() * 3_000)
 def journal(data: bytes) -> bool:
-    """Every text is logged as one line, in the form that journald and syslog read."""
+    """Check that any text is logged as a single line in the journald and syslog formats."""
     sent: list[bytes] = []
     one = Logger("food", "daemon", foreground=True)
     one._socket = SimpleNamespace(send=sent.append)  # type: ignore[assignment]  # the logger only sends
@@ -675,7 +679,7 @@ def journal(data: bytes) -> bool:
 
 
 def _checksummed(data: bytes) -> bytes:
-    """The write-ahead log with correct checksums in all of its whole frames, computed as SQLite does."""
+    """Return the write-ahead log with valid SQLite checksums in all complete frames."""
     found = bytearray(data)
     if len(found) < 32:
         return data
@@ -709,7 +713,10 @@ def _wals() -> list[bytes]:
 
 @decoder(more=_wals)
 def wal_(data: bytes) -> bool:
-    """The first byte says whether the checksums are corrected. Any damage that is reported must lie inside the file."""
+    """Fuzz the write-ahead log check. Any damage that it reports must lie inside the file.
+
+    The first input byte selects whether the checksums are corrected.
+    """
     found = _checksummed(data[1:]) if data[:1] == b"\1" else data[1:]
     descriptor = os.memfd_create("wal")
     try:
@@ -725,7 +732,7 @@ COLUMNS = {"meta": ("name", "value"), "log": ("first", "data"), "sessions": ("id
 
 
 class _Disk:
-    """A closed store with rows in every table, for copies."""
+    """A closed store with rows in every table, used as a template."""
 
     def __init__(self) -> None:
         self._kept = tempfile.TemporaryDirectory(prefix="food-fuzz-", dir=IN_MEMORY)
@@ -758,7 +765,7 @@ def _disk() -> _Disk:
 
 @decoder(more=lambda: [pack([row[3] for row in _disk().rows]), pack([])])
 def store(data: bytes) -> bool:
-    """The contents of all rows, each stored with a correct checksum. The store opens, or is refused with a reason."""
+    """Fuzz the contents of all rows, with valid checksums. The store must open, or be refused with a reason."""
     disk = _disk()
     place = disk.directory / "copy"
     shutil.rmtree(place, ignore_errors=True)
@@ -797,7 +804,10 @@ def _replies() -> list[bytes]:
 
 @decoder(more=_replies)
 def replies(data: bytes) -> bool:
-    """Frames from a server. Each ends the client's request or leaves it open, and foodctl can print it."""
+    """Feed server frames to a client.
+
+    Each must complete the request or leave it pending, and be printable by foodctl.
+    """
     directory = PrimaryFinder(["10.0.0.1:10001", "10.0.0.2:10001"])
     requester = Requester(directory)
     requester.submit(Request("w", "put", (b"k", b"v")), 0.0, 10.0)
@@ -832,7 +842,7 @@ def replies(data: bytes) -> bool:
 
 @decoder(b"10.0.0.1:10001", b"tcp://n1.example.org:10001", b"[::1]:10001", b"/run/food/food/client.sock", b"n1:1,n2:2")
 def endpoints(data: bytes) -> bool:
-    """ZeroMQ can connect to every endpoint that is accepted."""
+    """Check that ZeroMQ can connect to every endpoint that the parser accepts."""
     try:
         found = split_endpoints(text(data))
     except ValueError as error:
@@ -889,7 +899,7 @@ def _snapshot_pages() -> list[bytes]:
 
 
 def _bolt_file(pages: list[bytes]) -> bytes:
-    """With the checksums that a hostile file would have right, too."""
+    """Join pages into a bbolt file with valid checksums, as a crafted file would have."""
     file = bytearray(b"".join(page[:PAGE_BYTES].ljust(PAGE_BYTES, b"\0") for page in pages[:PAGES_MAX]))
     for at in range(bolt_pages.PAGE_HEADER.size, min(len(file), 2 * PAGE_BYTES), PAGE_BYTES):
         meta = bolt_pages.Meta(*struct.unpack_from("<IIIIQQQQQ", file, at))
@@ -899,7 +909,10 @@ def _bolt_file(pages: list[bytes]) -> bytes:
 
 @decoder(more=_snapshot_pages)
 def etcd_snapshot(data: bytes) -> bool:
-    """A list of pages without their zeros, which changes would mostly hit; or else a file. It needs no hash."""
+    """Fuzz the etcd snapshot reader, without requiring a hash.
+
+    The input is a whole file, or a list of pages without their zero padding, which would absorb most mutations.
+    """
     with tempfile.TemporaryFile(dir=IN_MEMORY) as file:
         file.write(_bolt_file(parts(data)) or data)
         file.seek(0)
@@ -921,7 +934,7 @@ def etcd_snapshot(data: bytes) -> bool:
 
 
 class _Client:
-    """The transport of a gateway's connection. What the gateway sends is kept."""
+    """A fake transport for a gateway connection, which records what the gateway sends."""
 
     def __init__(self) -> None:
         self.sent = bytearray()
@@ -956,9 +969,9 @@ METHODS = {
 }
 
 
-def _heard(kind: type[Http1 | Http2], data: bytes) -> _Client:
-    """What a client hears that sends `data` in two pieces."""
-    raised: list[dict[str, Any]] = []  # in tasks that nobody waits for
+def _exchange(kind: type[Http1 | Http2], data: bytes) -> _Client:
+    """Send `data` to a gateway connection in two chunks, and return the transport with the response."""
+    raised: list[dict[str, Any]] = []  # exceptions in tasks that nobody awaits
 
     async def run() -> _Client:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: raised.append(context))
@@ -974,7 +987,7 @@ def _heard(kind: type[Http1 | Http2], data: bytes) -> _Client:
         while isinstance(connection, Http1) and connection._task:
             await connection._task  # what it raises is a bug
         await asyncio.sleep(0)  # the calls of HTTP/2 begin
-        await asyncio.sleep(0)  # and their answers are sent
+        await asyncio.sleep(0)  # and their responses are sent
         connection.lost()
         return client
 
@@ -995,8 +1008,8 @@ def _post(body: bytes, more: bytes = b"") -> bytes:
     + _post(b""),
 )
 def http1(data: bytes) -> bool:
-    """Every request has an answer, and a connection is not closed without one."""
-    client = _heard(Http1, data)
+    """Fuzz HTTP/1.1. Every request must get a response, and no connection may be closed without one."""
+    client = _exchange(Http1, data)
     assert client.sent.startswith(b"HTTP/1.1 ") or not (client.sent or client.closed)
     return client.sent.startswith(b"HTTP/1.1 200 ")
 
@@ -1018,8 +1031,8 @@ def _http2_calls() -> list[bytes]:
 
 @decoder(more=_http2_calls)
 def grpc(data: bytes) -> bool:
-    """Frames of HTTP/2. A connection is closed only with a reason."""
-    client = _heard(Http2, frames.PREFACE + frames.frame(frames.SETTINGS, 0, 0) + data)
+    """Fuzz HTTP/2 frames. The gateway must give a reason whenever it closes the connection."""
+    client = _exchange(Http2, frames.PREFACE + frames.frame(frames.SETTINGS, 0, 0) + data)
     assert not client.closed or b"food: " in client.sent.rpartition(frames.frame(frames.GOAWAY, 0, 0)[3:])[2]
     return not client.closed
 
@@ -1034,7 +1047,7 @@ BODIES = (
 
 @decoder(*BODIES, b"")
 def etcd_json(data: bytes) -> bool:
-    """The body of a request. What is accepted is also a message of gRPC's."""
+    """Fuzz a JSON request body. Anything accepted must also be a valid gRPC message."""
     for schema in REQUESTS:
         try:
             found = parse_body(Method(schema, schema, streaming=_watch), data)
@@ -1056,7 +1069,7 @@ def _etcd_requests() -> list[bytes]:
 
 @decoder(more=_etcd_requests)
 def protobuf(data: bytes) -> bool:
-    """The same message comes back if it is sent on."""
+    """Fuzz protobuf decoding. An accepted message must survive an encode and decode round trip."""
     taken = False
     for schema in REQUESTS:
         try:

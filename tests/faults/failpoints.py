@@ -1,10 +1,10 @@
-"""Failpoints: agent, guardian, daemon and foodctl as they ship, made to die or fail at one point of the table below.
+"""Run the unmodified agent, guardian, daemon or foodctl, and make it crash or fail at a failpoint.
 
     python tests/faults/failpoints.py [agent|guardian|foodctl] ARGUMENTS…      (without a name: the daemon)
 
-food itself has no hooks for this: each function in the table is wrapped here, and nothing else is changed. The file
-`armed` in the directory FOOD_FAILPOINTS says what to do, one thing a line, in this order: the name of a point, and at
-which call. After the last one the file is renamed to `hit`. Without the file, everything runs as it ships.
+food has no hooks for this: each function in the table below is wrapped here, and nothing else is changed. The file
+`armed` in the directory FOOD_FAILPOINTS lists the failpoints to trigger in order, one name and call number per line.
+After the last one, the file is renamed to `hit`. Without the file, the program runs normally.
 """
 
 import errno
@@ -40,11 +40,11 @@ class Point(NamedTuple):
     process: str
     step: str
     target: str  # module:function, or module:Class.method
-    provoke: str  # how the process is brought here (provocations.py)
+    provoke: str  # how to make the process reach this point (provocations.py)
     where: str = ""  # only calls whose arguments match this pattern
     side: str = "before"
     mode: str = "die"
-    words: str = ""  # what a log or an exit reason must say about it
+    words: str = ""  # text that a log or an exit reason must contain
     at: int = 1  # which call
 
     @property
@@ -53,7 +53,7 @@ class Point(NamedTuple):
 
 
 def _sides(process: str, *rows: tuple[str, ...]) -> list[Point]:
-    """Two points for each call: the process dies before it, and after it."""
+    """Return two failpoints per row: the process dies before the call, and after it."""
     return [
         Point(process, step, target, provoke, "".join(where), side)
         for step, target, provoke, *where in rows
@@ -133,7 +133,7 @@ POINTS = [
         ("discard-half", STAGING + "_discard_table", "start with half a snapshot", "staged_segments"),
         ("donate", "food.core.snapshot:SnapshotSender.chunk", "let another fall behind"),
     ),
-    # --- A store that is set aside; members; parameters; keys ---
+    # --- Quarantine, members, parameters and keys ---
     *_sides(
         "daemon",
         ("set-aside", "food.daemon.daemon:quarantine", "damage the store"),
@@ -293,7 +293,7 @@ EXTERNAL = [
         "agent", ("adopt", "agent:request", "adopt", "'adopt'"), ("release", "agent:request", "release", "'release'")
     ),
 ]
-# Not tested by themselves: provocations.py needs them on the way to other points.
+# Not tested on their own: provocations.py needs them to reach other failpoints.
 STEPS = [
     Point("daemon", "lose-append", DAEMON + "publish", "", "Append", "before", "skip"),
     Point("daemon", "first-part", "zmq:Socket.send", "", ", 3, {", "after", "pass"),
@@ -306,7 +306,7 @@ _passes: Counter[str] = Counter()
 
 
 def arm(directory: Path, *lines: tuple[Point, int]) -> None:
-    """Has these points reached one after the other, each at that call."""
+    """Arm the failpoints so that they trigger in sequence, each at the given call number."""
     (directory / "hit").unlink(missing_ok=True)
     text = "".join(f"{point.name} {at}\n" for point, at in lines)
     (directory / "arming").write_text(text)
@@ -314,7 +314,7 @@ def arm(directory: Path, *lines: tuple[Point, int]) -> None:
 
 
 def _reach(process: str, target: str, side: str, arguments: tuple[object, ...]) -> bool:
-    """Does what is armed for this point, if anything. True: the call must do nothing."""
+    """Trigger this failpoint if it is armed and due. Return True if the call must be skipped."""
     try:
         descriptor = _open(ARMED, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -342,7 +342,7 @@ def _reach(process: str, target: str, side: str, arguments: tuple[object, ...]) 
 def _happen(mode: str) -> bool:
     if mode == "all":
         for lock in Path(DIRECTORY).parent.glob("*/run/food/guardian.lock"):
-            if (pid := int(lock.read_text())) != os.getppid():  # ours later, because it takes this process along
+            if (pid := int(lock.read_text())) != os.getppid():  # ours last, since that also kills this process
                 _kill(pid, signal.SIGKILL)
     if mode in ("all", "both", "parent"):
         _kill(os.getppid(), signal.SIGKILL)
@@ -401,7 +401,7 @@ def load_agent() -> Any:
 
 
 def _small_limits() -> None:
-    """With these, one second of writes causes flushes, checkpoints, compaction, and snapshots of many pieces."""
+    """Lower the limits so that a second of writes causes flushes, checkpoints, compaction and multi-chunk snapshots."""
     from food.core import donor, replica_state, snapshot
     from food.daemon.storage import database, segments
 
@@ -438,4 +438,4 @@ if __name__ == "__main__":
     status = main(*((sys.argv[1], sys.argv[2:]) if named else ("daemon", sys.argv[1:])))
     sys.stdout.flush()
     sys.stderr.flush()
-    os._exit(status)  # the agent ends so, too
+    os._exit(status)  # the real agent exits this way too

@@ -30,16 +30,16 @@ from food.shared.unpack import unpackb
 ROOT = Path(__file__).resolve().parents[2]
 FOOD = f"{ROOT}/food/"
 INPUT_BYTES_MAX = 64 * 1024
-SLOW_S = 3.0  # processor time for one input, with the tracer
-MEMORY_BYTES = 1024**3  # more than at the start
+SLOW_S = 3.0  # CPU time for one input, including tracing
+MEMORY_BYTES = 1024**3  # in addition to the use at the start
 SHRINK_S = 10.0
 SHOW_EVERY_S = 10.0
-FINDINGS_MAX = 20  # for one decoder, which is then left
+FINDINGS_MAX = 20  # per decoder; fuzzing it stops after that
 
 Arc = tuple[int, int, int]
 
 
-# --- Changing an input ---
+# --- Mutation ---
 
 NUMBERS = (0, 1, 2, 127, 128, 255, 256, 2**31 - 1, 2**31, 2**32 - 1, 2**62, 2**63 - 1, 2**63, 2**64 - 1, -1, -(2**63))
 LEAVES: tuple[Any, ...] = (None, True, False, "", "a", "ä\0\x1b[m", b"", b"\0\xff", 1.5, float("nan"), float("inf"))
@@ -55,7 +55,7 @@ DIGITS = "digits"  # a placeholder for a number that only JSON can contain
 
 
 def mutated(rng: random.Random, data: bytes, other: bytes = b"") -> bytes:
-    """`data` with a few changes to its bytes or to its decoded values. Some new parts are from `other`."""
+    """Return `data` with a few mutations of its bytes or decoded values. Some new parts come from `other`."""
     for _ in range(rng.randrange(1, 4)):
         change = rng.choice((_bytes_changed, _bytes_changed, _values_changed, _values_changed, _json_changed))
         data = change(rng, data, other)
@@ -90,11 +90,11 @@ def _bytes_changed(rng: random.Random, data: bytes, other: bytes) -> bytes:
 
 
 def _values_changed(rng: random.Random, data: bytes, other: bytes) -> bytes:
-    """Changes values in msgpack, also in msgpack inside of byte strings."""
+    """Mutate values in msgpack data, including msgpack nested in byte strings."""
     try:
         value = unpackb(data, {"strict_map_key": False})
         packed: bytes = msgpack.packb(_changed(rng, value, other))
-    except Exception:  # it was no msgpack, or the new value cannot be packed
+    except Exception:  # not msgpack, or the new value cannot be packed
         return _bytes_changed(rng, data, other)
     return packed
 
@@ -108,7 +108,7 @@ def _json_changed(rng: random.Random, data: bytes, other: bytes) -> bytes:
 
 
 def _changed(rng: random.Random, value: Any, other: bytes) -> Any:
-    """Changes one value, usually a deeply nested one."""
+    """Mutate one value, usually a deeply nested one."""
     if isinstance(value, list) and value and rng.random() < 0.85:
         at = rng.randrange(len(value))
         return [*value[:at], _changed(rng, value[at], other), *value[at + 1 :]]
@@ -149,7 +149,7 @@ class Tracer:
         self._codes: dict[Any, bool] = {}
 
     def new_ways(self, decoder: Decoder, data: bytes) -> tuple[bool, Exception | None]:
-        """Runs the decoder. Returns whether it took a new path, and what it raised."""
+        """Run the decoder, and return whether it took a new path, and the exception it raised, if any."""
         self._new = False
         raised: Exception | None = None
         sys.settrace(self._call)
@@ -188,7 +188,7 @@ class TooSlow(Exception):
 
 @contextlib.contextmanager
 def limited() -> Iterator[None]:
-    """Limits the memory of this process, and makes the time limit of `within` raise TooSlow."""
+    """Limit the memory of this process, and make the time limit of `within` raise TooSlow."""
 
     def late(signum: int, frame: Any) -> None:
         raise TooSlow(f"more than {SLOW_S} s")
@@ -205,7 +205,7 @@ def limited() -> Iterator[None]:
 
 @contextlib.contextmanager
 def within(seconds: float) -> Iterator[None]:
-    """Limits the processor time of the body."""
+    """Limit the CPU time of the `with` block."""
     signal.setitimer(signal.ITIMER_PROF, seconds)
     try:
         yield
@@ -217,7 +217,7 @@ def within(seconds: float) -> Iterator[None]:
 
 
 def place_of(error: BaseException) -> str:
-    """Identifies a finding: the type of the exception, and the last line of food in its traceback."""
+    """Identify a finding by its exception type and the last line of food in its traceback."""
     frames = [f for f in traceback.extract_tb(error.__traceback__) if f.filename.startswith(str(ROOT))]
     ours = [f for f in frames if f.filename.startswith(FOOD)]
     last = (frames if isinstance(error, AssertionError) else ours or frames)[-1:]
@@ -225,7 +225,7 @@ def place_of(error: BaseException) -> str:
 
 
 def outcome(decoder: Decoder, data: bytes) -> str:
-    """ "taken", "refused", or the place of a finding."""
+    """Run the decoder, and return "taken", "refused" or the location of a finding."""
     try:
         with within(SLOW_S):
             return "taken" if decoder.run(data) else "refused"
@@ -234,7 +234,7 @@ def outcome(decoder: Decoder, data: bytes) -> str:
 
 
 def shrunk(decoder: Decoder, data: bytes, place: str) -> bytes:
-    """Leaves out parts of the input as long as it still raises at that place."""
+    """Minimize the input by removing parts of it, as long as it still raises at `place`."""
     ends = time.monotonic() + SHRINK_S
     size = len(data) // 2
     while size and time.monotonic() < ends:
@@ -271,13 +271,13 @@ class Fuzzer:
         print(f"{self.decoder.name}: {self.summary(time.monotonic() - began)}", flush=True)
 
     def _choice(self) -> bytes:
-        """A kept input, more often a late one; sometimes an empty one."""
+        """Pick a corpus input, favoring recent ones, or occasionally an empty input."""
         if not self.corpus or self._rng.random() < 0.01:
             return b""
         return self.corpus[max(self._rng.randrange(len(self.corpus)), self._rng.randrange(len(self.corpus)))]
 
     def _kept(self) -> list[bytes]:
-        """Inputs of earlier findings: each may still be a bug."""
+        """Load the inputs of earlier findings, which may still trigger bugs."""
         return [path.read_bytes() for path in sorted(self.directory.glob(f"{self.decoder.name}-*"))]
 
     def look(self, data: bytes) -> None:

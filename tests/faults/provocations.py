@@ -1,7 +1,7 @@
-"""How a process is brought to a failpoint: one function for each word in the column `provoke` of failpoints.py.
+"""Scenarios that drive a process to a failpoint: one per value of `provoke` in failpoints.py.
 
-Each function arms one node, does something that makes its process reach the point, and returns the node, with what is
-left to do after the node's recovery.
+Each function arms one node and makes its process reach the failpoint. It returns the node, and an optional callback to
+run after the node has recovered.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from support.clone import Clone, Node
 
 LAUNCHER = ROOT / "tests/faults/failpoints.py"
-KILLED = -signal.SIGKILL  # the agent itself
-LET_GO_S = 0.4  # after that, a donor keeps no log for a reader that has gone
+KILLED = -signal.SIGKILL  # exit status if the agent itself is killed
+LET_GO_S = 0.4  # after this, a donor no longer retains its log for a disconnected reader
 LOOK_S = 0.05  # between two steps of a member command
 BIG = 100_000  # bytes: after some values of this size, a node that is down needs a snapshot
 
@@ -133,7 +133,7 @@ def _demote_the_dead(clone: Clone, point: Point, at: int) -> Provoked:
 @provocation("fall behind", writes=True)
 def _fall_behind(clone: Clone, point: Point, at: int) -> Provoked:
     node = clone.backups[0]
-    _left_behind(clone, node)
+    _force_snapshot(clone, node)
     return _started(node, point, at)
 
 
@@ -141,7 +141,7 @@ def _fall_behind(clone: Clone, point: Point, at: int) -> Provoked:
 def _let_another_fall_behind(clone: Clone, point: Point, at: int) -> Provoked:
     assert clone.primary
     donor, node = clone.primary, clone.backups[0]
-    _left_behind(clone, node)
+    _force_snapshot(clone, node)
     arm(donor.directory, (point, at))
     clone.start(node)
     return donor, None
@@ -150,7 +150,7 @@ def _let_another_fall_behind(clone: Clone, point: Point, at: int) -> Provoked:
 @provocation("start with half a snapshot", writes=True)
 def _half_a_snapshot(clone: Clone, point: Point, at: int) -> Provoked:
     node = clone.backups[0]
-    _left_behind(clone, node)
+    _force_snapshot(clone, node)
     arm(node.directory, (BY_NAME["daemon-half-snapshot-after-die"], 1))
     node("start")
     eventually("it dies while it receives", lambda: node.hit)
@@ -159,8 +159,8 @@ def _half_a_snapshot(clone: Clone, point: Point, at: int) -> Provoked:
 
 
 @provocation("cut a tail")
-def _cut_a_tail(clone: Clone, point: Point, at: int) -> Provoked:
-    """The primary saves entries that it sent to nobody, and dies. Another takes over, so these entries must go."""
+def _force_log_truncation(clone: Clone, point: Point, at: int) -> Provoked:
+    """Force a log truncation: the primary saves unreplicated entries and dies, and another node takes over."""
     assert clone.primary
     node = clone.primary
     arm(node.directory, (BY_NAME["daemon-lose-append-before-skip"], 1), (BY_NAME["daemon-commit-after-die"], 1))
@@ -173,7 +173,7 @@ def _cut_a_tail(clone: Clone, point: Point, at: int) -> Provoked:
 
 @provocation("damage the store")
 def _damage_the_store(clone: Clone, point: Point, at: int) -> Provoked:
-    """The node quarantines it and starts with a new one, which takes the old one's place in the member list."""
+    """Corrupt a backup node's store, so that it is quarantined and a new store replaces it in the membership."""
     node = clone.backups[0]
     clone.stop(node)
     with contextlib.closing(sqlite3.connect(node.data_dir / "food.db")) as store:
@@ -183,7 +183,7 @@ def _damage_the_store(clone: Clone, point: Point, at: int) -> Provoked:
     node("start")
 
     def replace() -> None:
-        with clone.client() as client:  # the old store may still seem to answer
+        with clone.client() as client:  # the old store may still appear responsive
             eventually("it is replaced", lambda: node.score is not None or _change(client, "replace", node))
 
     return node, replace
@@ -236,7 +236,7 @@ def _kill_a_backups_daemon(clone: Clone, point: Point, at: int) -> Provoked:
 
 @provocation("kill the guardian")
 def _kill_the_guardian(clone: Clone, point: Point, at: int) -> Provoked:
-    """Its successor takes over."""
+    """Kill the primary's guardian, so that its crash reporter takes over."""
     assert clone.primary
     guardian = clone.primary.pid(locks.GUARDIAN_LOCK)
     assert guardian
@@ -270,8 +270,8 @@ def _demoted(clone: Clone) -> Node:
     return old
 
 
-def _left_behind(clone: Clone, node: Node) -> None:
-    """Stops the node, and writes so much that it will need a snapshot."""
+def _force_snapshot(clone: Clone, node: Node) -> None:
+    """Stop the node, and write enough that it will need a snapshot."""
     clone.stop(node)
     with clone.client() as client:
         for number in range(8):
@@ -281,7 +281,7 @@ def _left_behind(clone: Clone, node: Node) -> None:
 
 
 def _members_changed(clone: Clone, hurt: Node | None, point: Point, at: int) -> Provoked:
-    """Removes a backup from the member list, and adds it again."""
+    """Remove a backup node from the membership, and return a callback that adds it again."""
     leaver, stayer = clone.backups
     hurt = hurt or stayer
     argv = [sys.executable, "-Es", str(LAUNCHER), "foodctl", "member", "remove", leaver.name, "--force"]

@@ -1,7 +1,7 @@
-"""Ten deliberate faults in the guardian, the gateway and foodctl. The plain run must find each of them.
+"""Ten seeded faults in the guardian, the gateway and foodctl. The plain test run must detect each of them.
 
-Each is a small slip that breaks a promise of the manual, and lets everything else work. They were chosen from the code
-and its pages, without a look at the tests. `right` occurs exactly once in the file `path`, and `wrong` replaces it.
+Each is a small mistake that breaks one documented guarantee and nothing else. They were chosen from the code and the
+manual, without reading the tests. `right` occurs exactly once in the file `path`, and `wrong` replaces it.
 """
 
 from typing import NamedTuple

@@ -1,6 +1,7 @@
-"""Wrong data for every socket of a primary: wrong requests, wrong messages of peers, random bytes, lost connections.
+"""Invalid input on every socket of a primary: bad requests and peer messages, random bytes, dropped connections.
 
-After each test the same process is still primary in the same epoch, serves a client, and has counted what it dropped.
+After each test, the same process must still be primary in the same epoch, serve a client, and have counted what it
+dropped.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ NOISE = random.Random(4711).randbytes(4096)
 
 
 class Served:
-    """Three daemons, of which n1 is the primary. `check` makes sure that nothing has changed."""
+    """Three daemons with n1 as the primary. `check` asserts that nothing has changed."""
 
     def __init__(self, cluster: Cluster, log: Path):
         self.cluster, self.n1, self.log_file = cluster, cluster["n1"], log
@@ -69,7 +70,7 @@ class Served:
         return len(os.listdir(f"/proc/{self.pid}/fd"))
 
     def memory(self) -> int:
-        """Bytes of the daemon's memory, without what it shares."""
+        """Return the daemon's anonymous resident memory, in bytes."""
         text = Path(f"/proc/{self.pid}/status").read_text()
         return int(text.split("RssAnon:")[1].split()[0]) * 1024
 
@@ -92,7 +93,7 @@ def dealer(path: Path) -> Iterator[zmq.Socket[bytes]]:
 
 
 class Peer:
-    """Sends to n1 in the place of n3, which is dead, with a node's key."""
+    """A fake peer that sends to n1 with a node key, in place of the stopped n3."""
 
     def __init__(self, served: Served, context: zmq.Context[Any]):
         self.served, n3 = served, served.cluster["n3"]
@@ -106,7 +107,7 @@ class Peer:
             one.setsockopt(zmq.LINGER, 500)
 
     def has_subscriber(self) -> bool:
-        """Whether n1 has subscribed. It is not known when that happens, so this has to be called again and again."""
+        """Send a probe and return whether n1 has subscribed. There is no notification, so callers must poll."""
         self.send("log", b"\xc1")
         return "frame of 1 bytes" in self.served.log()
 
@@ -127,7 +128,7 @@ def peer(served: Served) -> Iterator[Peer]:
         opened.dealer.close()
 
 
-# --- Wrong requests of clients ---
+# --- Invalid client requests ---
 
 
 def command(*parts: Any) -> bytes:
@@ -137,7 +138,7 @@ def command(*parts: Any) -> bytes:
 class Frame(NamedTuple):
     fault: str
     frame: bytes
-    code: str | int | None  # in the answer; None: there must be no answer
+    code: str | int | None  # expected in the reply; None: there must be no reply
     words: str
 
 
@@ -205,7 +206,7 @@ FRAMES = (
 
 
 @pytest.mark.parametrize("row", FRAMES, ids=lambda row: row.fault)
-def test_a_wrong_request_is_answered_in_words(served: Served, row: Frame) -> None:
+def test_invalid_request_gets_an_error_message(served: Served, row: Frame) -> None:
     with dealer(served.n1.run_dir / "client.sock") as client:
         client.send(row.frame)
         if row.code is None:
@@ -231,7 +232,7 @@ def test_a_request_is_answered_along_a_short_route_and_dropped_with_a_long_one(s
     served.check()
 
 
-# --- Wrong requests to the agent's socket, from a hostile or a very old program ---
+# --- Invalid requests to the agent's socket, from a hostile or very old program ---
 
 CONTROL = (
     Frame("random bytes", NOISE, 1, "the daemon refused the request: frame of 4096 bytes"),
@@ -258,7 +259,7 @@ CONTROL = (
 
 
 @pytest.mark.parametrize("row", CONTROL, ids=lambda row: row.fault)
-def test_a_wrong_request_to_the_agents_socket_is_refused_in_words(served: Served, row: Frame) -> None:
+def test_invalid_agent_request_gets_an_error_message(served: Served, row: Frame) -> None:
     with dealer(served.n1.run_dir / "control.sock") as agent:
         agent.send_multipart([b"", row.frame])
         assert agent.poll(HANG_TIMEOUT_MS), "no answer"
@@ -267,7 +268,7 @@ def test_a_wrong_request_to_the_agents_socket_is_refused_in_words(served: Served
     served.check()
 
 
-# --- Wrong messages of peers ---
+# --- Invalid peer messages ---
 
 
 def from_peer(*fields: Any, version: int = 1, cluster: str = "", node: str = "n9", store: str = "s") -> bytes:
@@ -304,7 +305,7 @@ PEERS = (
 
 @pytest.mark.parametrize("row", PEERS, ids=lambda row: row.fault)
 @pytest.mark.parametrize("to", ["peers", pytest.param("log", marks=only_long)])
-def test_a_wrong_frame_of_a_peer_is_dropped_and_counted(served: Served, peer: Peer, to: str, row: Frame) -> None:
+def test_invalid_peer_frame_is_dropped_and_counted(served: Served, peer: Peer, to: str, row: Frame) -> None:
     before = len(served.log())
     peer.send(to, row.frame)
     eventually(f"the log says {row.words}", lambda: row.words in served.log()[before:])
@@ -378,7 +379,7 @@ def test_bytes_that_are_not_zmtp_do_no_harm(served: Served, port: str) -> None:
 
 
 @only_long
-def test_greetings_that_never_end_hold_nothing_for_long(served: Served) -> None:
+def test_unfinished_handshakes_time_out(served: Served) -> None:
     """ZeroMQ closes such a connection after HANDSHAKE_IVL, at every port."""
     before = served.descriptors()
     silent = [connect(served.n1, offset) for offset in PORTS.values() for _ in range(20)]
@@ -425,7 +426,7 @@ def test_a_thousand_clients_write_and_disappear(served: Served) -> None:
                 clients.append(one)
             for one in clients:
                 assert one.poll(HANG_TIMEOUT_MS)
-                one.close()  # half of the answers are never read
+                one.close()  # half of the replies are never read
     eventually(f"{before} descriptors, as before", lambda: served.descriptors() <= before + 2)
     with served.client() as client:
         (answer,) = client.status().answers.values()
@@ -435,7 +436,7 @@ def test_a_thousand_clients_write_and_disappear(served: Served) -> None:
 
 
 def memory_while_a_client_does_not_read(served: Served) -> int:
-    """The client asks for 200 MB."""
+    """Request 200 MB without reading the replies, and return the daemon's memory use."""
     logged = len(served.log())
     with zmq.Context() as context, context.socket(zmq.DEALER) as client:
         client.setsockopt(zmq.LINGER, 0)
@@ -448,20 +449,20 @@ def memory_while_a_client_does_not_read(served: Served) -> int:
         return served.memory()
 
 
-def test_a_client_that_does_not_read_costs_nobody_else_anything(served: Served) -> None:
-    """The C library may keep the memory of freed answers. Then the answers to the next clients must fit into it."""
+def test_client_that_does_not_read_does_not_affect_others(served: Served) -> None:
+    """The C library may retain the memory of freed replies. If so, replies to later clients must reuse it."""
     with served.client() as writer:
         writer.put(b"large", bytes(50_000))
     before = served.memory()
     first, _, third = (memory_while_a_client_does_not_read(served) for _ in range(3))
-    assert first - before < 100 * MIB  # a thousand queued answers, and the kernel's buffers
+    assert first - before < 100 * MIB  # a thousand queued replies, plus the kernel's buffers
     assert third - first < 40 * MIB
 
 
 # --- Counting what was dropped ---
 
 
-def test_noise_is_counted_once_in_a_while_and_costs_no_memory(served: Served) -> None:
+def test_dropped_frames_are_reported_periodically_and_use_no_memory(served: Served) -> None:
     before = served.memory()
     lines = len(served.log().splitlines())
     begun = time.monotonic()

@@ -1,8 +1,9 @@
-"""Wrong parameters, calls, files, disks and stores, as tables: the fault, the exit code, and what the message must say.
+"""Table-driven tests of invalid parameters, calls, files, disks and stores: fault, exit code and message.
 
-Agent, guardian, daemon and disk are real. In every row the message is the exit reason that crm_mon shows, stop and
-probe work, no process and no lock is left, and every acknowledged write is still there. Wrong data that arrives through
-sockets is in test_bad_frames.py; what needs a cluster is in tests/cluster/test_bad_input.py.
+The agent, guardian, daemon and disk are real. In every row, the message is the exit reason that crm_mon shows, stop and
+probe work, no process or lock is left behind, and every acknowledged write survives.
+
+See test_bad_frames.py for invalid network input, and tests/cluster/test_bad_input.py for cases that need a cluster.
 """
 
 from __future__ import annotations
@@ -54,9 +55,9 @@ def node(tmp_path: Path) -> Iterator[RealNode]:
 
 @pytest.fixture(scope="module")
 def living(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNode]:
-    """A primary that runs during all tests of wrong parameters."""
+    """Provide a primary that keeps running through all tests of invalid parameters."""
     found = RealNode(tmp_path_factory.mktemp("living"))
-    found.environment["OCF_RESKEY_port"] = str(PORT + 20)  # it may outlast its table
+    found.environment["OCF_RESKEY_port"] = str(PORT + 20)  # it may outlive the tests of its table
     found.up()
     with found.client() as client:
         client.put(b"before", b"the table")
@@ -75,7 +76,7 @@ def left_nothing(node: RealNode) -> None:
     assert not any((node.run_dir / name).exists() for name in ("client.sock", "gateway.sock"))
 
 
-# --- Wrong parameters ---
+# --- Invalid parameters ---
 
 
 class Wrong(NamedTuple):
@@ -146,7 +147,7 @@ PARAMETERS = (
 )
 
 
-# A start replaces a wrong value of these (tests/processes/test_wrong_parameters.py).
+# For these, a start substitutes a valid value (tests/processes/test_wrong_parameters.py).
 REPLACED = tuple(name for name in RELOADABLE if name != "key_file")
 
 
@@ -169,9 +170,7 @@ REPLACED = tuple(name for name in RELOADABLE if name != "key_file")
         "daemon='/nowhere/daemon'",
     ),
 )
-def test_a_wrong_parameter_is_refused_by_name_and_ends_nothing_that_runs(
-    node: RealNode, living: RealNode, wrong: Wrong
-) -> None:
+def test_invalid_parameter_is_refused_by_name_and_stops_nothing(node: RealNode, living: RealNode, wrong: Wrong) -> None:
     config = node.directory / "food.toml"
     if wrong.file is not None:
         config.write_bytes(wrong.file.encode() if isinstance(wrong.file, str) else wrong.file)
@@ -200,7 +199,7 @@ def test_a_stop_works_with_every_parameter_wrong(living: RealNode) -> None:
     left_nothing(living)
 
 
-# --- Wrong calls ---
+# --- Invalid calls ---
 
 
 class Call(NamedTuple):
@@ -250,7 +249,7 @@ CALLS = (
 
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call.fault)
-def test_a_wrong_call_is_answered_in_words(node: RealNode, call: Call) -> None:
+def test_invalid_call_gets_an_error_message(node: RealNode, call: Call) -> None:
     for name, value in call.environment.items():
         node.environment.pop(name, None)
         if value is not None:
@@ -261,12 +260,12 @@ def test_a_wrong_call_is_answered_in_words(node: RealNode, call: Call) -> None:
     eventually("no process is left", lambda: not node.processes())
 
 
-# --- Files, ports, users and disks that are not as they should be ---
+# --- Misconfigured files, ports, users and disks ---
 
 
 @pytest.fixture(scope="module")
 def seed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A data directory with some keys."""
+    """Create a data directory with some keys."""
     found = RealNode(tmp_path_factory.mktemp("seed"))
     found.up()
     with found.client() as client:
@@ -291,7 +290,7 @@ class Place(NamedTuple):
     make: Fault
     code: int
     words: str
-    limit_ms: int = HANG_TIMEOUT_MS  # less where the start waits for all of it
+    limit_ms: int = HANG_TIMEOUT_MS  # shorter where the start waits for the whole timeout
 
 
 @contextlib.contextmanager
@@ -316,7 +315,7 @@ def nodes_listed(node: RealNode, text: str, **parameters: str) -> Iterator[dict[
 
 @contextlib.contextmanager
 def replaced(path: Path, how: Callable[[Path], object]) -> Iterator[None]:
-    """Puts something else in the place of a file or directory while the body runs."""
+    """Temporarily replace a file or directory with whatever `how` creates."""
     aside = path.with_name(path.name + ".aside")
     if there := path.exists():
         path.rename(aside)
@@ -330,7 +329,7 @@ def replaced(path: Path, how: Callable[[Path], object]) -> Iterator[None]:
 
 @contextlib.contextmanager
 def mounted(path: Path, options: str) -> Iterator[None]:
-    """Mounts a tmpfs with these options over a directory, and copies the directory's files into it."""
+    """Mount a tmpfs with these options over a directory, and copy the directory's files into it."""
     if os.geteuid():
         pytest.skip("needs root, to mount")
     path.mkdir(parents=True, exist_ok=True)
@@ -521,13 +520,13 @@ def small_disk(node: RealNode, mebibytes: int) -> Iterator[None]:
         yield
 
 
-def test_a_disk_that_fills_stops_writes_before_it_is_full_and_deletes_go_on(node: RealNode) -> None:
-    """The daemon keeps an eighth of the 64 MiB free. Until there is room again it refuses writes, and goes on."""
+def test_filling_disk_refuses_writes_early_and_allows_deletes(node: RealNode) -> None:
+    """The daemon keeps an eighth of the 64 MiB free. It refuses writes until there is space, but keeps running."""
     with small_disk(node, 64):
         node.up()
         with node.client() as client:
             written, why = 0, NoSpace()
-            # The daemon counts the room that the state's tables will need. Once they are written, some is free again.
+            # The daemon reserves space for the state's tables. Once they are written, some of it is free again.
             for pause_s in (0.0, 1.2, 1.2):
                 time.sleep(pause_s)
                 with pytest.raises(NoSpace) as refusal:
@@ -553,7 +552,7 @@ def test_a_disk_that_fills_stops_writes_before_it_is_full_and_deletes_go_on(node
         assert node("stop") == OK
 
 
-def test_a_disk_filled_by_others_ends_the_daemon_with_a_reason_and_nothing_acknowledged_is_lost(node: RealNode) -> None:
+def test_disk_filled_by_others_stops_the_daemon_with_a_reason_and_loses_no_write(node: RealNode) -> None:
     with small_disk(node, 64):
         node.up()
         with node.client() as client:
@@ -685,10 +684,10 @@ def killed_seed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("damage", DAMAGES, ids=lambda damage: damage.fault)
-def test_a_damaged_store_is_quarantined_whole_and_the_reason_is_written_down(
+def test_damaged_store_is_quarantined_intact_and_the_reason_is_recorded(
     node: RealNode, seed: Path, killed_seed: Path, damage: Damage
 ) -> None:
-    """The node goes on with a new store, which is empty and whose id is in no member list."""
+    """The node continues with a new, empty store whose ID is in no membership."""
     shutil.copytree(killed_seed if damage.killed else seed, node.data_dir)
     damage.to(node.data_dir)
     before = {path.name: path.read_bytes() for path in node.data_dir.iterdir()}
@@ -762,7 +761,7 @@ def test_a_store_of_another_cluster_never_leads_this_one(tmp_path: Path, seed: P
             assert client.put(b"ours", b"w")
 
 
-def test_only_one_of_two_copies_of_a_store_goes_on(tmp_path: Path) -> None:
+def test_only_one_of_two_copies_of_a_store_keeps_running(tmp_path: Path) -> None:
     with three(tmp_path) as cluster:
         _, n2, n3 = cluster
         for node in (n2, n3):
@@ -776,7 +775,7 @@ def test_only_one_of_two_copies_of_a_store_goes_on(tmp_path: Path) -> None:
         texts = "n1 saw a start 2 that this disk does not know", "this store is a copy of that of n2, which runs"
         assert any(text in str(loser.exiting) for text in texts)
         assert winner.alive and len(list(loser.data_dir.glob("set-aside-*/food.db"))) == 1
-        loser.kill()  # it has ended by itself; this closes its pipe
+        loser.kill()  # it has already exited; this closes its pipe
         loser.start()
         words = "learner: this store is not in member list 1"
         eventually("it is a learner", lambda: words in loser.request("status")["status"])
@@ -806,7 +805,7 @@ TOOLS = (
 
 
 @pytest.mark.parametrize("row", one_of_each_kind(TOOLS, lambda row: row[0], "crm_master fails", "attrd_updater fails"))
-def test_food_works_while_a_tool_of_pacemaker_fails_and_tries_it_again(node: RealNode, row: tuple[str, ...]) -> None:
+def test_failing_pacemaker_cli_is_retried_while_food_keeps_working(node: RealNode, row: tuple[str, ...]) -> None:
     _, file, text, words = row
     with replaced(node.cli.directory / file, lambda path: path.write_text(text)):
         node.up()
@@ -824,7 +823,7 @@ NO_KEYS = ("--plaintext", "insecure-no-keys")
 
 
 def as_another_user(arguments: list[str]) -> tuple[int, str]:
-    """Runs the command `food` without root's rights. Returns (exit status, standard error)."""
+    """Run the `food` command as an unprivileged user, and return (exit status, standard error)."""
     reading, writing = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -843,12 +842,12 @@ def as_another_user(arguments: list[str]) -> tuple[int, str]:
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), text
 
 
-def test_without_root_no_other_users_daemon_is_started() -> None:
+def test_non_root_cannot_start_a_daemon_as_another_user() -> None:
     code, text = as_another_user(["--id", "food", "--user", "root", "--check", *NO_KEYS])
     assert (code, text) == (PERMISSION, "must be root to run the daemon as user 'root'\n")
 
 
-def test_a_run_directory_that_is_not_ours_to_write_is_named() -> None:
+def test_unwritable_run_directory_is_named() -> None:
     user = pwd.getpwuid(os.geteuid() or 65534).pw_name
     code, text = as_another_user(["--id", "food", "--user", user, "--run-dir", "/proc/food", *NO_KEYS])
     assert code == PERMISSION and "directory /proc/food cannot be made ready: " in text
@@ -872,8 +871,10 @@ def test_a_monotonic_clock_that_restarts_does_no_harm(node: RealNode, seed: Path
 
 
 def test_wall_clock_time_decides_nothing() -> None:
-    """It can be set back or forward. food only shows it: in logs, backups, `foodctl history` and names of quarantined
-    stores. The guardian takes a jump of it for a possible pause, which only makes food more careful."""
+    """The wall clock can jump, so food only displays it: in logs, backups, `foodctl history` and quarantine names.
+
+    The guardian treats a jump as a possible pause, which only makes food more cautious.
+    """
     found, in_doctor = set(), ("x509.py", "locations.py")
     in_backups = "save.py", "file.py", "rotation.py", "etcd_save.py"
     for path in [*(ROOT / "food").rglob("*.py"), AGENT, *AGENT.parent.glob("*.py")]:
@@ -887,32 +888,32 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("logger.py", "time.strftime"),
         ("daemon.py", "time.strftime"),
         ("commands.py", "time.strftime"),  # above `foodctl status --watch`
-        ("agent_requests.py", "time.time_ns"),  # for `foodctl history`, as the next two
+        ("agent_requests.py", "time.time_ns"),  # for `foodctl history`, like the next two
         ("status_text.py", "time.localtime"),
         ("status_text.py", "time.strftime"),
         ("ocf.py", "time.strftime"),
         ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
-        ("guardian.py", "time.time"),  # to compare with Pacemaker's times: a jump can only repeat or spare a report
+        ("guardian.py", "time.time"),  # to compare with Pacemaker's times: a jump can only repeat or skip a report
         ("pauses.py", "time.time"),
         ("call_metrics.py", "time.time"),  # Prometheus shows when a series began
         ("feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
-        ("etcd_import.py", "time.time"),  # how far an import raises the revision, beyond a fixed least
-        ("restore_steps.py", "time.time"),  # the same for a restore, as the next one
+        ("etcd_import.py", "time.time"),  # how far an import raises the revision beyond a fixed minimum
+        ("restore_steps.py", "time.time"),  # the same for a restore, like the next one
         ("writer.py", "time.time"),
         ("rotation.py", "datetime.fromtimestamp(header.created_s, UTC).strftime"),  # in a backup's name
-        ("alarm.py", "time.time"),  # to warn of an overdue backup, as the next one
+        ("alarm.py", "time.time"),  # to warn of an overdue backup, like the next one
         ("start_check.py", "time.time"),
         ("connectivity.py", "asyncio.get_running_loop().time"),
         ("locks.py", "asyncio.get_running_loop().time"),
         ("budget.py", "call.task.get_loop().time"),
         ("responses.py", "time.time"),  # HTTP's header Date
-        ("switchover.py", "time.time"),  # the end of its constraint, as the next two
+        ("switchover.py", "time.time"),  # the expiry of its constraint, like the next two
         ("switchover.py", "time.gmtime"),
         ("switchover.py", "time.strftime"),
         ("gather.py", "time.time"),  # for `foodctl doctor`
-        ("health.py", "time.time"),  # to warn of a certificate's end, as the next two
+        ("health.py", "time.time"),  # to warn of certificate expiry, like the next two
         ("listeners.py", "time.time"),
-        ("tokens.py", "time.time"),  # a login's end, which every gateway must be able to check; so the next two
+        ("tokens.py", "time.time"),  # token expiry, which every gateway must check; likewise the next two
         ("logins.py", "time.time"),
         ("requests.py", "time.time"),
         ("x509.py", "datetime.fromtimestamp(end, UTC).strftime"),
@@ -958,7 +959,7 @@ LACKINGS = (
 
 
 @pytest.mark.parametrize("lacking", LACKINGS, ids=lambda lacking: lacking.fault)
-def test_what_is_not_installed_is_named_with_the_package(node: RealNode, lacking: Lacking) -> None:
+def test_missing_dependency_is_named_with_its_package(node: RealNode, lacking: Lacking) -> None:
     command, tree = Path(node.environment["FOOD_COMMAND"]), node.directory / "tree"
     whole = command.read_text()
     tree.mkdir()
@@ -978,7 +979,7 @@ def test_what_is_not_installed_is_named_with_the_package(node: RealNode, lacking
 
 def test_an_old_python_is_refused_by_the_installer(tmp_path: Path) -> None:
     python = tmp_path / "python3"
-    python.write_text("#!/bin/sh\nexit 1\n")  # the installer's question whether it is new enough fails
+    python.write_text("#!/bin/sh\nexit 1\n")  # fails the installer's version check
     python.chmod(0o755)
     argv = [str(ROOT / "deploy" / "install"), "--python", str(python)]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)

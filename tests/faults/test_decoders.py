@@ -73,7 +73,7 @@ TEXTS = {
     "http1",
     "etcd_json",
 }
-# Places for an array's head in a frame: at the beginning, as a field, as a request's body.
+# Positions for an array header in a frame: at the start, as a field, or as a request's body.
 PREFIXES = (b"", b"\x98" + pack([1, "c", "n", "s", 8])[1:], b"\x93\x07\xa1w", b"\x83\xa1v\x01\xa6action")
 MIB = 1024 * 1024
 ALLOWED = {
@@ -100,7 +100,7 @@ def test_wrong_lengths_and_deep_nesting_need_little_memory(decoder: Decoder) -> 
                 assert peak < ALLOWED.get(decoder.name, 16 * MIB) + 100 * len(form), (insert[:8], form[:20], peak)
 
 
-def test_an_array_and_a_map_have_a_bound() -> None:
+def test_array_and_map_sizes_are_bounded() -> None:
     nils = b"\xdd" + ITEMS_MAX.to_bytes(4, "big") + b"\xc0" * ITEMS_MAX
     assert len(codec.unpack(nils, 1 << 20)) == ITEMS_MAX
     more = b"\xdd" + (ITEMS_MAX + 1).to_bytes(4, "big") + b"\xc0" * (ITEMS_MAX + 1)
@@ -163,10 +163,10 @@ def test_the_fuzzer_keeps_inputs_that_take_a_new_path(tmp_path: Path) -> None:
     assert len(fuzzer.corpus) == 2
 
 
-def test_a_store_whose_id_is_no_text_is_refused():
+def test_store_with_a_non_string_id_is_refused():
     rows = [pack([0, 2]) if key == "store" else data for _, _, key, data in _disk().rows]
     assert DECODERS["store"].run(pack(rows)) is False
 
 
-def test_a_refusal_without_a_text_still_says_something():
+def test_refusal_without_a_text_still_has_a_message():
     DECODERS["replies"].run(pack([pack([1, "refused", {"text": ""}])]))  # it asserts that

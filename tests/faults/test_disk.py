@@ -1,4 +1,4 @@
-"""The store survives power losses, failing disks and flipped bits; and these checks notice seeded defects.
+"""The store survives power losses, failing disks and bit flips, and these checks detect seeded defects.
 
 tests/faults/disk-faults runs more seeds, and every kind of fault at every call.
 """
@@ -25,8 +25,8 @@ JOBS = (
     ("flipped_bits", 0),
 )
 SEEDS_MAX = 6
-# The first seed with which the check noticed the defect. A change of food changes the workloads: then one of the next
-# seeds notices it.
+# The first seed at which the check detected the defect. Changes to food alter the workloads; one of the following seeds
+# then detects it.
 NOTICED_BY = {
     "saves_are_not_synced": 0,
     "only_checkpoints_are_synced": 0,
@@ -58,7 +58,7 @@ def test_the_store_survives_every_fault(shim: Path) -> None:
             count for one in outcomes if one.check == check for name, count in one.counts.items() if words in name
         )
 
-    # The checks had enough to do.
+    # Guard against checks that had too little to do.
     assert total("power_losses", "disks") >= size(300, 1_000, 1_000)
     assert total("one_fault_per_call", "faults") >= 150 and total("one_fault_per_call", "ended") >= 100
     assert total("flipped_bits", "refused") >= 3
@@ -78,7 +78,7 @@ def test_every_defect_is_noticed(shim: Path) -> None:
 
 
 def test_a_check_without_the_shim_is_refused() -> None:
-    """It would pass whatever the store does."""
+    """Without the shim, a check would pass whatever the store does."""
     assert "the shim is not preloaded" in run(Path("/dev/null"), "power_losses", 0).violation
 
 

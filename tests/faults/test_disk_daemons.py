@@ -1,4 +1,4 @@
-"""Real daemons on disks that fail, hang, or change what is on them (tests/faults/disk/shim.c)."""
+"""Real daemons on disks that fail, hang or corrupt data (tests/faults/disk/shim.c)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def shim(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def with_shim(shim: Path, root: Path, switch: Path) -> dict[str, str]:
-    """The environment for a daemon whose disk has the fault that `switch` names, while that file exists."""
+    """Return the environment for a daemon whose disk has the fault named in the file `switch`, while that exists."""
     return {"LD_PRELOAD": str(shim), "SHIM_ROOT": str(root), "SHIM_SWITCH": str(switch)}
 
 
@@ -40,7 +40,7 @@ def fail(switch: Path, kinds: int, fault: int) -> None:
 @pytest.mark.parametrize(
     ("fault", "remedy"), [pytest.param(FULL, "make room", marks=only_long), (FAILING, "replace the disk")]
 )
-def test_a_failing_disk_is_named_and_the_others_go_on(shim: Path, fault: int, remedy: str) -> None:
+def test_failing_disk_is_named_and_other_nodes_continue(shim: Path, fault: int, remedy: str) -> None:
     cluster = Cluster(3, PORT)
     n1, switch = cluster["n1"], cluster.directory / "switch"
     cluster.environment |= with_shim(shim, n1.data_dir, switch)  # the others' stores are elsewhere
@@ -68,7 +68,7 @@ def test_a_failing_disk_is_named_and_the_others_go_on(shim: Path, fault: int, re
             assert not list(n1.data_dir.glob("set-aside-*"))
 
 
-def test_a_daemon_that_hangs_in_a_sync_ends_with_its_guardian(shim: Path, tmp_path: Path) -> None:
+def test_daemon_hung_in_a_sync_exits_with_its_guardian(shim: Path, tmp_path: Path) -> None:
     """Nothing acknowledged is lost, no other process can open the store meanwhile, and the next start succeeds."""
     node, switch = RealNode(tmp_path), tmp_path / "switch"
     try:
@@ -101,7 +101,7 @@ def overwrite(path: Path, at: int, data: bytes) -> None:
 
 
 def wait_until_replaced(cluster: Cluster, node: Node, stores: int) -> None:
-    """The store was quarantined, and the node has everything again, as a learner."""
+    """Wait until the node has quarantined its store and caught up again as a learner."""
     eventually("it is a learner", lambda: "learner" in report(node).get("self", {}).get("why", ""))
     level(cluster)
     assert len(list(node.data_dir.glob("set-aside-*/food.db"))) == stores

@@ -1,8 +1,10 @@
-"""Real agents, guardians and daemons die or fail at every point of the table in failpoints.py, under load.
+"""Crash or fail real agents, guardians and daemons at every failpoint in failpoints.py, under load.
 
-No acknowledged write is lost or applied twice, and no read is stale. No other process dies, the next start succeeds, no
-process, lock or score is left, and the three nodes have equal states. The plain run has a point of each kind, the long
-run also a third of the others, and a release all. `tests/faults/failpoints` reaches them often, and at random calls.
+No acknowledged write may be lost or applied twice, and no read may be stale. No other process dies, the next start
+succeeds, no process, lock or score is left behind, and all three nodes have the same state.
+
+The plain run covers one failpoint of each kind, the long run adds a third of the others, and the release run covers
+all. `tests/faults/failpoints` triggers them repeatedly, at random calls.
 """
 
 from __future__ import annotations
@@ -57,7 +59,7 @@ def chosen(points: list[Point]) -> list[object]:
 
 
 class Clones:
-    """One clone for all points, and a new one after a failure."""
+    """Shares one clone among all failpoints, and replaces it after a failure."""
 
     def __init__(self) -> None:
         self._clone: Clone | None = None
@@ -82,7 +84,7 @@ def clones() -> Iterator[Clones]:
     found.close()
 
 
-def test_every_point_is_a_function_that_ships() -> None:
+def test_every_failpoint_targets_an_existing_function() -> None:
     agent = load_agent()
     missing = [point.name for point in BY_NAME.values() if not _there(point, agent)]
     assert not missing, f"moved or renamed: {missing}"
@@ -98,11 +100,11 @@ def _there(point: Point, agent: object) -> bool:
 
 
 @pytest.mark.parametrize("point", chosen(POINTS))
-def test_a_point(clones: Clones, point: Point) -> None:
+def test_cluster_recovers_from_failpoint(clones: Clones, point: Point) -> None:
     clones.get().run(point)
 
 
-def test_at_the_end_everything_is_there_and_nothing_is_left(clones: Clones) -> None:
+def test_no_data_is_lost_and_nothing_is_left_behind_after_all_failpoints(clones: Clones) -> None:
     clones.get().finish()
 
 
@@ -111,7 +113,7 @@ def test_at_the_end_everything_is_there_and_nothing_is_left(clones: Clones) -> N
 
 @pytest.fixture(scope="module")
 def unit(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExternalNode]:
-    """One node whose daemon was started by a unit, adopted and promoted."""
+    """Provide one node whose daemon was started by a unit, then adopted and promoted."""
     found = ExternalNode(tmp_path_factory.mktemp("unit"))
     found.program = launched(found)
     found.enable()
@@ -121,9 +123,11 @@ def unit(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExternalNode]:
 
 
 @pytest.mark.parametrize("point", chosen(EXTERNAL))
-def test_a_point_outside_pacemaker(unit: ExternalNode, point: Point) -> None:
-    """Something dies while a daemon is adopted or released, or while a new guardian clears up. The next start works.
-    No data is lost."""
+def test_external_daemon_recovers_from_failpoint(unit: ExternalNode, point: Point) -> None:
+    """A process dies while a daemon is adopted or released, or while a new guardian cleans up.
+
+    The next start must succeed, and no data may be lost.
+    """
     with unit.client() as client:
         client.put(b"before", point.name.encode())
     if point.provoke == "adopt":

@@ -1,4 +1,4 @@
-"""Each fault of shell_faults.py is put into a copy of the checkout, where a test of the plain run must fail."""
+"""Inject each fault of shell_faults.py into a copy of the checkout, where a test of the plain run must fail."""
 
 import os
 import shutil
@@ -28,13 +28,13 @@ each_fault = pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.na
 
 
 @each_fault
-def test_the_fault_still_fits_the_code(fault):
+def test_seeded_fault_still_applies_to_the_code(fault):
     assert (ROOT / fault.path).read_text().count(fault.right) == 1
 
 
 @only_long
 @each_fault
-def test_the_plain_run_finds_it(fault, tmp_path):
+def test_plain_run_detects_seeded_fault(fault, tmp_path):
     copy = tmp_path / "checkout"
     shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(".*"))
     argv = [sys.executable, "-m", "pytest", "-q", "-x", f"tests/{FOUND_BY[fault.name]}"]

@@ -1,8 +1,8 @@
-"""The gateway's own HTTP servers, against stacks that we did not write.
+"""Interoperability of the gateway's HTTP servers with third-party clients and proxies.
 
-The same requests go to food and to etcd 3.5 from grpcio, grpc-js, nghttp and curl: directly, with TLS, and through
-nginx and haproxy. The outcome must be the same, or a difference that the gateway's page lists. Whether the request's
-key was stored is part of the outcome, and food may report a success only if it was.
+grpcio, grpc-js, nghttp and curl send the same requests to food and to etcd 3.5: directly, with TLS, and through nginx
+and haproxy. The outcomes must match, except for differences that the gateway's page lists. An outcome includes whether
+the request's key was stored, and food may report success only if it was.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ ROUTES = "direct", "tls", "nginx", "haproxy"
 PAGE = ROOT / "food" / "gateway" / "HTTP.md"
 ROUNDS = count(1_000)
 TRIES = 8
-# Beside Debian 12's etcd 3.4, which answers these otherwise, food must have the status of 3.5.
+# Debian 12's etcd 3.4 responds differently to these, so food is checked against the status of 3.5.
 AS_3_5 = {
     **dict.fromkeys(("put with gzip", "put 1 MB with gzip", "watch with gzip", "gRPC with gzip"), ("grpc", 0)),
     **dict.fromkeys(("/livez?verbose", "/readyz", "put in URL-safe base64", "put with an exponent"), 200),
@@ -50,7 +50,10 @@ AS_3_5 = {
 
 
 def on_routes(*clients):
-    """Each client on each route. The long run takes one route for each, and leaves out grpc-js, which needs npm."""
+    """Return test parameters for each client on each route.
+
+    The long run uses one route per client, and skips grpc-js, which needs npm.
+    """
     in_long = {("grpcio", "haproxy"), ("curl", "nginx"), ("curl-http2", "tls"), ("nghttp", "direct")}
     return [pytest.param(*pair, marks=() if pair in in_long else only_release) for pair in product(clients, ROUTES)]
 
@@ -117,12 +120,12 @@ def etcd(tmp_path_factory):
 
 class Outcome(NamedTuple):
     status: object  # of HTTP, or ("grpc", code)
-    content: object  # the answers, or etcd's words for the error
-    stored: bool | None  # None: the request is no write
+    content: object  # the responses, or etcd's error text
+    stored: bool | None  # None: the request is not a write
 
 
 def plain(found):
-    """Without what differs between two clusters, and between two rounds."""
+    """Strip the fields that vary between clusters and between rounds."""
     if type(found) is dict:
         varying = "cluster_id", "member_id", "raft_term", "revision", "create_revision", "mod_revision", "reason"
         return {name: plain(value) for name, value in found.items() if name not in varying}
@@ -130,12 +133,15 @@ def plain(found):
 
 
 def words(text):
-    """Clients compare these errors' texts. All others only tell people what is wrong."""
+    """Return an error's text if clients match on it, or "" if it is only meant for people."""
     return text if re.match("etcdserver: |election: |unknown service$", text) else ""
 
 
 def compare(food, etcd, outcomes_of, differences):
-    """`differences`: by request, food's status and the words with which the page lists it."""
+    """Assert that food and etcd have the same outcomes.
+
+    `differences` maps each excepted request to food's status and the text under which the page lists it.
+    """
     number = next(ROUNDS)
     for side in (food, etcd):  # for a lock that is held
         for lease in (number, number + 1_000):
@@ -239,7 +245,7 @@ GRPC_DIFFERENCES = {
 
 
 @pytest.mark.parametrize(("library", "route"), on_routes("grpcio", "grpc-js"))
-def test_grpcs_libraries(food, etcd, library, route, pytestconfig):
+def test_grpc_libraries_get_the_same_outcomes_as_from_etcd(food, etcd, library, route, pytestconfig):
     client = stacks.grpcio
     if library == "grpc-js":
         client = partial(stacks.grpc_js, stacks.install_grpc_js(pytestconfig.cache.mkdir("programs")))
@@ -256,7 +262,8 @@ def test_grpcs_libraries(food, etcd, library, route, pytestconfig):
         return found
 
     ours = compare(food, etcd, outcomes_of, GRPC_DIFFERENCES)
-    assert ours["put 1 MB with gzip"].stored and len(ours["watch"].content) == 2  # two that fail alike prove nothing
+    # Two identical failures would prove nothing.
+    assert ours["put 1 MB with gzip"].stored and len(ours["watch"].content) == 2
 
 
 # --- Programs for HTTP ---
@@ -372,7 +379,7 @@ def outcome_of(request, status, headers, body):
 
 
 @pytest.mark.parametrize(("program", "route"), on_routes(*CLIENTS))
-def test_programs_for_http(food, etcd, program, route):
+def test_http_clients_get_the_same_outcomes_as_from_etcd(food, etcd, program, route):
     client, version = CLIENTS[program]
 
     def outcomes_of(side, number):
@@ -380,8 +387,8 @@ def test_programs_for_http(food, etcd, program, route):
         for name, request in http_requests(number, version).items():
             # Without TLS, etcd takes only gRPC by HTTP/2. So there food must answer as etcd does with TLS.
             way = "tls" if (side, route, version) == (etcd, "direct", 2) and "gRPC" not in name else route
-            # etcd and the proxies reset a stream that is refused by its headers before its body has come. Clients may
-            # lose the refusal then. food must not cause that by itself.
+            # etcd and the proxies reset a stream that they reject by its headers before its body arrives. Clients may
+            # then lose the error. food itself must not cause that.
             for _ in range(1 if side is food and route in ("direct", "tls") else TRIES):
                 status, content = outcome_of(request, *client(side.routes[way], side.directory, *request[:4]))
                 stored = side.has(request.writes) if request.writes else None
@@ -395,7 +402,7 @@ def test_programs_for_http(food, etcd, program, route):
     assert len(ours["range"].content[0]["kvs"][0]["value"]) == 132_000
 
 
-def test_haproxy_takes_a_node_out_while_its_daemon_stands_still(food, etcd):
+def test_haproxy_removes_a_node_while_its_daemon_is_paused(food, etcd):
     def says(side, status, checks=("default", "http1", "http2", "ready")):
         def agree():
             return {stacks.haproxy_checks(side.directory)[check] for check in checks} == {status}

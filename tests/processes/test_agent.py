@@ -1,7 +1,7 @@
-"""The agent as Pacemaker runs it. The guardian is real, the daemon and the cluster's tools are stand-ins.
+"""The agent as Pacemaker runs it, with a real guardian, a fake daemon and fake Pacemaker CLI tools.
 
-Its requests must be those of the golden file tests/support/agent_requests.json, which the daemon's tests use, too.
-FOOD_REWRITE_GOLDEN=1 writes them anew.
+Its requests must match the golden file tests/support/agent_requests.json, which the daemon's tests also use.
+FOOD_REWRITE_GOLDEN=1 regenerates that file.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def role(rc: int, reason: str = "") -> dict[str, Any]:
 # --- Start, stop, monitor ---
 
 
-def test_start_ends_when_a_monitor_would_succeed_and_stop_when_it_would_not(node: AgentNode) -> None:
+def test_start_returns_once_monitor_succeeds_and_stop_once_it_does_not(node: AgentNode) -> None:
     """As Pacemaker does, this reads the agent's output until every process has closed it: the guardian, too."""
     assert node("monitor") == 7
     assert node("start") == 0, node.errors
@@ -64,7 +64,7 @@ def test_the_instance_number_of_a_unique_clone_is_not_part_of_the_name(node: Age
 
 
 def test_a_unique_clone_is_refused_with_the_remedy(node: AgentNode) -> None:
-    """The names of its scores would include the instances' numbers, so it would never be promoted, without a reason."""
+    """Its score names would include instance numbers, so it would silently never be promoted."""
     unique = {"OCF_RESOURCE_INSTANCE": "food:1", "OCF_RESKEY_CRM_meta_globally_unique": "true"}
     assert node("start", **unique) == 6
     assert "set it to false on the clone" in node.reason
@@ -74,7 +74,7 @@ def test_a_unique_clone_is_refused_with_the_remedy(node: AgentNode) -> None:
 
 @pytest.mark.parametrize("name", ["promoted_max", "master_max"])
 def test_two_primaries_are_refused(node: AgentNode, name: str) -> None:
-    """Each promote deposes the other one, so the role would go round for ever."""
+    """Each promotion would depose the other primary, so the role would move forever."""
     wrong = {f"OCF_RESKEY_CRM_meta_{name}": "2"}
     assert node("start", **wrong) == 2
     assert "unset it on the clone" in node.reason
@@ -82,12 +82,12 @@ def test_two_primaries_are_refused(node: AgentNode, name: str) -> None:
 
 
 def test_a_guardian_whose_start_was_killed_does_not_come_up(node: AgentNode) -> None:
-    """The stop that follows may look for it before it holds its lock, and find nothing to end."""
+    """The following stop may check for the guardian before it holds its lock, and find nothing to stop."""
     words = [node.environment["FOOD_COMMAND"], "--id", "food", "--run-dir", str(node.run_dir), "--node", "n1"]
     for name in ("data_dir", "user", "key_file", "daemon"):
         words += [f"--{name.replace('_', '-')}", node.environment[f"OCF_RESKEY_{name}"]]
     reading, writing = os.pipe()
-    os.close(reading)  # the agent's end
+    os.close(reading)  # simulates the agent's exit
     with subprocess.Popen(words, env=node.environment, stderr=writing) as guardian:
         os.close(writing)
         assert guardian.wait(HANG_TIMEOUT_S)
@@ -95,8 +95,8 @@ def test_a_guardian_whose_start_was_killed_does_not_come_up(node: AgentNode) -> 
     assert not (node.run_dir / "attributes").exists()
 
 
-def test_monitor_passes_the_answer_on(node: AgentNode) -> None:
-    """The daemon knows whether degraded states are to be reported. 5 is no answer to a monitor."""
+def test_monitor_returns_the_daemons_status(node: AgentNode) -> None:
+    """The daemon decides whether degraded states are reported. 5 is not a valid reply to a monitor."""
     assert node("start") == 0
     for answer in (0, 8, 9, 190, 191, 1, 5):
         node.replies(monitor=role(answer, "some reason"))
@@ -148,7 +148,7 @@ def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: 
         ("n1", "1000", "demote", False),
     ],
 )
-def test_the_real_cibadmin_tells_whether_a_promote_is_to_come(
+def test_real_cibadmin_shows_whether_a_promotion_is_pending(
     node: str, score: str, last_action: str, expected: bool, tmp_path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "cib.xml").write_text(
@@ -183,7 +183,7 @@ def test_a_monitor_fails_a_dead_primary_whose_role_did_not_move(node: AgentNode)
     assert "killed by signal 9" in node.reason
 
 
-def test_monitor_of_a_daemon_that_does_not_answer_ends_in_time(node: AgentNode) -> None:
+def test_monitor_of_an_unresponsive_daemon_returns_in_time(node: AgentNode) -> None:
     assert node("start") == 0
     node.replies(monitor=None)
     node.count_waits()
@@ -192,14 +192,14 @@ def test_monitor_of_a_daemon_that_does_not_answer_ends_in_time(node: AgentNode) 
     assert "did not reply to monitor within 1.5 s" in node.reason
 
 
-def test_the_time_before_the_agents_first_line_counts(node: AgentNode) -> None:
+def test_interpreter_startup_counts_against_the_timeout(node: AgentNode) -> None:
     """A slow start of Python would let Pacemaker's timeout come first, which shows no reason."""
     started_s = f"runpy.run_path({str(AGENT)!r})['timer'].started_s"
     program = f"import runpy, time; time.sleep(0.3); print(time.monotonic() - {started_s})"
     assert float(subprocess.check_output([*PYTHON, "-c", program])) >= 0.3
 
 
-def test_a_start_gives_a_slow_daemon_more_time_with_each_request(node: AgentNode) -> None:
+def test_start_gives_a_slow_daemon_more_time_with_each_request(node: AgentNode) -> None:
     node.run_dir.mkdir(parents=True)
     node.replies(monitor=None)
 
@@ -214,7 +214,7 @@ def test_a_start_gives_a_slow_daemon_more_time_with_each_request(node: AgentNode
     assert given_ms()[-1] >= 2 * given_ms()[0]
 
 
-def test_an_answer_that_is_not_understood_is_an_error(node: AgentNode) -> None:
+def test_malformed_reply_is_an_error(node: AgentNode) -> None:
     assert node("start") == 0
     for frame in ("", "c1", "80", "a178", "81a27263a178", "82a2726300a6726561736f6ec0"):
         node.replies(monitor=frame)
@@ -228,7 +228,7 @@ def test_start_of_a_daemon_that_dies_gives_its_reason_and_the_next_start_works(n
     assert node("start") == 0, node.errors
 
 
-def test_a_start_whose_daemon_stands_still_starts_another(node: AgentNode) -> None:
+def test_start_replaces_a_hung_daemon(node: AgentNode) -> None:
     """After a start that failed, Pacemaker would start no food on this node until an operator's cleanup."""
     node.run_dir.mkdir(parents=True)
     node.replies(monitor=None)
@@ -252,7 +252,7 @@ def test_start_waits_until_the_daemon_is_ready(node: AgentNode) -> None:
     node.replies(monitor=role(1, "still reading"))
     node.count_waits()
 
-    def gives_the_reason() -> bool:  # on a busy machine, the time may be over before the daemon's first answer
+    def gives_the_reason() -> bool:  # on a busy machine, the timeout may expire before the daemon's first reply
         assert node("start", OCF_RESKEY_CRM_meta_timeout="2000") == 1 and node.waited_s < 2
         return "still reading" in node.reason
 
@@ -261,7 +261,7 @@ def test_start_waits_until_the_daemon_is_ready(node: AgentNode) -> None:
     assert node("start") == 0
 
 
-def test_start_ends_a_guardian_whose_daemon_died_earlier(node: AgentNode) -> None:
+def test_start_terminates_a_guardian_whose_daemon_died_earlier(node: AgentNode) -> None:
     assert node("start") == 0
     node.take_role("primary")
     node.kill(locks.DAEMON_LOCK)
@@ -270,14 +270,14 @@ def test_start_ends_a_guardian_whose_daemon_died_earlier(node: AgentNode) -> Non
     assert node("monitor") == 0
 
 
-def test_start_ends_unpromoted(node: AgentNode) -> None:
+def test_start_leaves_the_instance_unpromoted(node: AgentNode) -> None:
     assert node("start") == 0
     node.replies(monitor=role(8))
     assert node("start") == 0
     assert node.asked("demote")
 
 
-def test_stop_kills_what_does_not_end(node: AgentNode) -> None:
+def test_stop_kills_processes_that_do_not_exit(node: AgentNode) -> None:
     assert node("start") == 0
     for lock in (locks.DAEMON_LOCK, locks.GUARDIAN_LOCK):
         node.kill(lock, signal.SIGSTOP)
@@ -299,7 +299,7 @@ def test_stop_removes_the_score_that_a_killed_guardian_left(node: AgentNode) -> 
 
 
 @pytest.mark.parametrize("healed", [True, False])
-def test_a_stop_tries_again_what_could_not_be_cleared_and_says_what_may_be_left(node: AgentNode, healed: bool) -> None:
+def test_stop_retries_a_failed_cleanup_and_reports_what_may_be_left(node: AgentNode, healed: bool) -> None:
     assert node("start") == 0
     node.say({"order": 1, "score": 100, "why": "test"})
     eventually("score", lambda: node.cli.score == "100")
@@ -459,7 +459,7 @@ def test_unknown_action_and_usage(node: AgentNode) -> None:
     assert node("usage") == 0 and "validate-all" in node.output
 
 
-def test_the_reasons_prefix_is_pacemakers(node: AgentNode) -> None:
+def test_exit_reason_has_pacemakers_prefix(node: AgentNode) -> None:
     assert node("frobnicate", OCF_EXIT_REASON_PREFIX="why:") == 3
     assert node.errors.startswith("why:unknown action")
 
@@ -490,7 +490,7 @@ def test_metadata_is_complete(node: AgentNode) -> None:
     assert offered >= {"start", "stop", "promote", "demote", "notify", "reload-agent", "validate-all", "meta-data"}
 
 
-def test_root_kills_no_process_that_is_not_the_daemons_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_root_kills_only_processes_of_the_daemons_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """That user can write any number into daemon.lock."""
     monkeypatch.setattr(processes, "run_path", lambda name: str(tmp_path / name))
     assert processes.belongs_to_food("daemon.lock", os.getpid())
@@ -499,7 +499,7 @@ def test_root_kills_no_process_that_is_not_the_daemons_users(tmp_path: Path, mon
         assert not processes.belongs_to_food("daemon.lock", os.getpid())
 
 
-def test_a_stop_ends_a_guardian_whose_lock_file_was_given_away(node: AgentNode) -> None:
+def test_stop_terminates_a_guardian_whose_lock_file_changed_owner(node: AgentNode) -> None:
     """After a change of `user`, food asks the operator for `chown -R` of the run directory."""
     assert node("start") == 0
     if os.geteuid() == 0:
@@ -529,7 +529,7 @@ def test_metadata_and_settings_agree() -> None:
 
 @only_long
 def test_a_monitor_costs_little_more_than_its_imports(node: AgentNode) -> None:
-    """The whole process, in turn with `python -c "import zmq, msgpack"`: at most 1.6 times as long."""
+    """The whole process may take at most 1.6 times as long as `python -c "import zmq, msgpack"`, run alternately."""
     assert node("start") == 0
     ours: list[float] = []
     imports: list[float] = []

@@ -1,4 +1,7 @@
-"""What the agent mends in Pacemaker's records after a start or a stop. tests/cluster/test_commands.py has real ones."""
+"""The agent's repairs to Pacemaker's records after a start or stop.
+
+tests/cluster/test_commands.py covers them on real Pacemaker.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from support.waiting import eventually
 
 from food.guardian.startup.last_good import write
 
-# It ends only when the test lets it, however long that takes.
+# The fake command exits only when the test allows it, however long that takes.
 HELD = """#!/bin/sh
 cd "$FAKE_TOOLS"
 echo "${{0##*/}} $*" >>calls
@@ -40,14 +43,14 @@ def release(node: AgentNode) -> None:
     (node.cli.directory / "held").unlink(missing_ok=True)
 
 
-def test_a_start_lifts_a_ban_that_only_attrd_knows_and_does_not_wait_for_that(node: AgentNode) -> None:
+def test_start_lifts_an_attrd_only_ban_in_the_background(node: AgentNode) -> None:
     hold(node, "attrd_updater", "-Q", 'name="fail-count-food#start_0" host="n1" value="INFINITY"')
     assert node("start", **HOUR) == 0
     release(node)
     eventually("the deletion", lambda: node.cli.calls("attrd_updater -N n1 -n fail-count-food#start_0 -D"))
 
 
-def test_a_stop_deletes_untrue_entries_and_does_not_wait_for_that(node: AgentNode) -> None:
+def test_stop_deletes_stale_entries_in_the_background(node: AgentNode) -> None:
     hold(node, "cibadmin", "--query", '<lrm_rsc_op id="food_last_failure_0" call-id="999999999"/>')
     assert node("stop", **HOUR) == 0
     release(node)
@@ -86,7 +89,7 @@ def test_repeated_actions_share_one_job_that_runs_again_for_the_last(node: Agent
 def test_failed_starts_share_one_waiter_that_cleans_up_once_the_last_disk_is_mounted(node: AgentNode, tmp_path) -> None:
     disk, note = tmp_path / "late disk, which is not mounted", tmp_path / "food.place"
     disk.mkdir()
-    command = Path(node.environment["FOOD_COMMAND"])  # the real guardian, with its note outside /etc
+    command = Path(node.environment["FOOD_COMMAND"])  # the real guardian, with its record outside /etc
     redirect = f"import food.guardian.startup.validation as v; v.location_file = lambda *_: {str(note)!r}\n"
     command.write_text(command.read_text().replace("sys.exit(", f"{redirect}sys.exit("))
     for mount in (tmp_path / "never mounted", disk, disk):

@@ -1,4 +1,4 @@
-"""The agent restarts a backup for new parameters where Pacemaker leaves that out."""
+"""The agent restarts a backup node to apply new parameters when Pacemaker omits that restart."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def wait_restarted(node: AgentNode) -> None:
     assert node("monitor", **MONITOR) == 0
 
 
-def test_a_demote_restarts_in_order_and_the_store_has_the_time_of_a_start_to_load(node: AgentNode) -> None:
+def test_demote_restarts_gracefully_and_allows_the_start_timeout_for_loading(node: AgentNode) -> None:
     old = node.pid(locks.GUARDIAN_LOCK)
     node.say({"order": 1, "score": 100, "why": "test"})
     eventually("score", lambda: node.cli.score == "100")
@@ -58,8 +58,8 @@ def test_a_demote_restarts_in_order_and_the_store_has_the_time_of_a_start_to_loa
 
 
 @only_long
-def test_a_demote_whose_time_is_used_up_kills_nothing(node: AgentNode) -> None:
-    """As after a long wait for the other one of two, which needs the daemon's last message."""
+def test_demote_that_has_run_out_of_time_kills_nothing(node: AgentNode) -> None:
+    """This happens after a long wait for the peer of a two-node cluster, which needs the daemon's goodbye message."""
     guardian = node.pid(locks.GUARDIAN_LOCK)
     node.kill(locks.GUARDIAN_LOCK, signal.SIGSTOP)
     node.count_waits()
@@ -89,7 +89,7 @@ def test_a_promote_that_comes_before_the_monitor_restarts_first(node: AgentNode)
 
 
 @only_long
-def test_a_stop_ends_a_restart_at_any_point(node: AgentNode) -> None:
+def test_stop_aborts_a_restart_at_any_point(node: AgentNode) -> None:
     for number, reached in enumerate((locks.GUARDIAN_LOCK, locks.DAEMON_LOCK, "restart.lock")):
         (node.run_dir / "loading").touch()
         assert node("demote", OCF_RESKEY_port=f"95{number}0") == 0

@@ -1,4 +1,4 @@
-"""foodctl backup and restore on real daemons: one revision under load, beside a catch-up, and into a new cluster."""
+"""foodctl backup and restore on real daemons: consistency under load, during a catch-up, and into a new cluster."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_backup_under_load_has_every_key_as_it_was_at_its_revision(cluster: Cl
     begun = threading.Event()
 
     def write() -> None:
-        """Ahead of the reader and behind it, so that a mixture of moments would show."""
+        """Write keys both ahead of and behind the reader, so that an inconsistent backup would show."""
         with client(cluster) as writer:
             number = 0
             while not ended.is_set():
@@ -84,7 +84,7 @@ def test_a_backup_under_load_has_every_key_as_it_was_at_its_revision(cluster: Cl
 
 @only_long
 def test_a_backup_and_a_node_that_catches_up_do_not_disturb_each_other(tmp_path: Path) -> None:
-    """The limits are so small that the node needs a snapshot. The export lies idle meanwhile, however long that is."""
+    """The limits are so small that the node needs a snapshot. The export stays idle meanwhile, however long that is."""
     environment = {"FOOD_LOG_DIRECTORY": str(tmp_path), "EXPORT_IDLE_MS": "3600000"}
     with Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")], environment=environment) as cluster:
         cluster.promote("n1")
@@ -105,7 +105,7 @@ def test_a_backup_and_a_node_that_catches_up_do_not_disturb_each_other(tmp_path:
             found.extend(snapshot.items)
         assert len(found) == snapshot.keys == 2_001
         assert {item.value for item in found} == {b"x", b"old" * 30}
-        cluster["n3"].kill(signal.SIGTERM)  # SIGKILL could come between its status answer and its save
+        cluster["n3"].kill(signal.SIGTERM)  # SIGKILL could arrive between its status reply and its save
         assert recovered(cluster["n3"]).log.base.index > before, "the snapshot is not on its disk"
     assert "installed a snapshot" in (tmp_path / "food.log").read_text(), "it was sent entries, not a snapshot"
 
@@ -142,7 +142,7 @@ def test_a_lost_cluster_is_restored_and_no_revision_is_seen_twice(
 
 
 def ready(cluster: Cluster, keys: int = 0) -> dict[bytes, bytes]:
-    """Promotes n1, and writes so many keys."""
+    """Promote n1, write `keys` keys, and return them."""
     cluster.promote("n1")
     eventually("the log's version rises", lambda: report(cluster["n1"]).get("revision"))
     rows = [(b"%06d" % number, b"\xff" * (number % 2) + b'"value" %d' % number * 10) for number in range(keys)]
@@ -179,7 +179,7 @@ def test_a_backup_goes_through_pipes_into_another_cluster_unless_it_is_cut() -> 
 
 
 @only_long
-def test_backups_go_both_ways_between_the_release_and_today(tmp_path: Path) -> None:
+def test_backups_are_compatible_with_the_release_in_both_directions(tmp_path: Path) -> None:
     older = source_tree(RELEASED, tmp_path)
     for daemons, tool in ((older, ROOT), (ROOT, older)):
         source, target = Cluster(1, PORT), Cluster(1, PORT + 10)

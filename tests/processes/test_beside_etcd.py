@@ -1,4 +1,4 @@
-"""The same clients at food and at a real etcd: etcdctl prints the same, and tooz's own tests have the same results."""
+"""Differential tests against a real etcd: etcdctl prints the same output, and tooz's tests have the same results."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ETCD = "127.0.2.1:23792"
 PEER = "http://127.0.2.1:23793"
 ETCD_TLS_PORT, FOOD_TLS_PORT = 23_794, 23_795
 
-# Each line is a command, with what it reads from standard input behind `<<`. LEASE is the one that was granted last.
+# Each line is a command, with its standard input after `<<`. LEASE is the most recently granted lease.
 COMMANDS = r"""
 put a 1
 put a 2 --prev-kv
@@ -228,7 +228,7 @@ KEPT_FROM_3_4 = {
     "role revoke-permission app b a": "permission is not granted to the role",
     "ALICE lease timetolive --keys LEASE": DENIED,
 }
-# Two sides that fail alike would prove nothing.
+# Two identical failures would prove nothing.
 SAME = {
     "--user= watch a": NO_USER,
     "ALICE watch a": DENIED,
@@ -237,9 +237,9 @@ SAME = {
     "CLIENT put app/b 1": "0\nOK",
     "CLIENT put app/b 2": DENIED,
 }
-WATCH_S = 0.3  # a watch goes on until it is ended, so long after its first output
+WATCH_S = 0.3  # a watch never exits, so it is stopped this long after its first output
 COMPACTED = "watch --rev=5 a"  # which ends by itself
-# What differs from one cluster to the next, or takes another time each time.
+# Output that varies between clusters or between runs.
 DIFFERENT = (
     (r"0xc[0-9a-f]+", "POINTER"),
     (r"client-[0-9a-f-]{36}", "CLIENT"),
@@ -262,7 +262,7 @@ class Side:
         self.with_tls = f"{endpoint.partition(':')[0]}:{tls_port}"
 
     def run(self, command: str) -> str:
-        """Exit code, output and errors, as far as they can be the same."""
+        """Run etcdctl, and return its exit code, output and errors with the varying parts normalized."""
         words, _, given = command.partition(" << ")
         words = re.sub("ROOT|ALICE", lambda name: f"--user={name[0].lower()}:secret", words)
         where = f"https://{self.with_tls}" if "CLIENT" in words else self.endpoint
@@ -288,11 +288,11 @@ class Side:
         return text
 
     def run_all(self, commands: str) -> list[tuple[str, str]]:
-        """Each command with what it printed. Some commands occur twice."""
+        """Run each command, and return (command, output) pairs. Some commands occur twice."""
         return [(command, self.run(command)) for command in commands.strip().split("\n")]
 
     def request(self, verb: str, path: str, body: str | None = None) -> tuple[int, str]:
-        """By JSON, with the certificate of `client`."""
+        """Send a JSON request with the certificate of `client`, and return the status and body."""
         tls = ssl.create_default_context(cafile=self.certificates / "ca.pem")
         tls.load_cert_chain(self.certificates / "client.pem", self.certificates / "client.key")
         with closing(http.client.HTTPSConnection(self.with_tls, timeout=HANG_TIMEOUT_S, context=tls)) as connection:
@@ -342,7 +342,10 @@ def food_with_tls(cluster: Cluster, food: Side) -> Iterator[Side]:
 
 
 def compare(food: Side, etcd: Side, commands: str, kept: Collection[str] = ()) -> dict[str, str]:
-    """Both must print the same, except for the commands in `kept`. Returns what food printed last for each command."""
+    """Assert that food and etcd print the same, except for the commands in `kept`.
+
+    Return food's last output for each command.
+    """
     with ThreadPoolExecutor() as threads:
         ours, theirs = threads.map(lambda side: side.run_all(commands), (food, etcd))
     pairs = (pair for pair in zip(ours, theirs, strict=True) if pair[0][0] not in kept)
@@ -374,7 +377,7 @@ def test_toozs_own_tests_have_the_same_results(etcd: Side, food: Side) -> None:
     (url,) = re.findall(r"`backend_url = (\S+)`", (ROOT / "food" / "gateway" / "README.md").read_text())
 
     def run(side: Side) -> str:
-        """How many tests ran, whether all passed, and how many were skipped."""
+        """Run tooz's tests, and summarize how many ran, whether all passed, and how many were skipped."""
         environment = os.environ | {"TOOZ_TEST_URL": url.replace("127.0.0.1:2379", side.endpoint)}
         argv = [sys.executable, "-m", "unittest", "tooz.tests.test_coordination"]
         done = subprocess.run(argv, capture_output=True, text=True, env=environment, check=False)

@@ -1,4 +1,4 @@
-"""What the client's pages show is what real daemons answer: the exchange on the wire, and the Python programs."""
+"""Check the client documentation against real daemons: the wire exchange and the Python examples."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ PORT = 20_040
 
 
 def frame_of(request: list[Any]) -> bytes:
-    """The page shows commands unpacked."""
+    """Encode a request from the page, which shows commands unpacked."""
     number, kind, body = request
     return pack([number, kind, pack(body) if kind == "w" else body])
 
 
-def test_the_exchange_is_what_daemons_answer(cluster: Cluster) -> None:
+def test_documented_exchange_matches_real_replies(cluster: Cluster) -> None:
     found = re.findall(r"^(\[.*\]) +-> (\[.*\])$", PAGE, re.M)
     exchange = [(ast.literal_eval(request), ast.literal_eval(reply)) for request, reply in found]
     assert len(exchange) >= 5
@@ -68,7 +68,7 @@ def test_the_python_example_runs(cluster: Cluster) -> None:
 
 
 class Program:
-    """`with Program(…) as program:` runs it as a user would, who has set the variables that the page names."""
+    """A context manager that runs an example program with the environment variables that the page names."""
 
     def __init__(self, cluster: Cluster, text: str, *words: str):
         assert len(text.splitlines()) < 30
@@ -84,7 +84,7 @@ class Program:
         return self
 
     def rest(self) -> str:
-        """Kills it. Returns what it had said."""
+        """Kill the program and return its remaining output."""
         self.process.kill()
         return self.process.communicate()[0]
 
@@ -94,7 +94,7 @@ class Program:
             pass
 
 
-def test_the_cron_runs_on_one_machine(cluster: Cluster) -> None:
+def test_cron_example_runs_on_one_machine(cluster: Cluster) -> None:
     with Program(cluster, PROGRAMS[1], "echo", "done") as one, Program(cluster, PROGRAMS[1], "echo", "done") as other:
         with client(cluster) as food:
             eventually("the job has run", lambda: food.get("cron/last"))
@@ -103,7 +103,7 @@ def test_the_cron_runs_on_one_machine(cluster: Cluster) -> None:
         assert sorted([one.rest(), other.rest()]) == ["", "done\n"]
 
 
-def test_the_settings_are_always_new(cluster: Cluster) -> None:
+def test_settings_example_stays_up_to_date(cluster: Cluster) -> None:
     with client(cluster) as food:
         food.put("settings/colour", "green")
         with Program(cluster, PROGRAMS[2]) as program:
@@ -116,7 +116,7 @@ def test_the_settings_are_always_new(cluster: Cluster) -> None:
             assert program.line() == "{'size': '7'}"
 
 
-def test_the_work_is_done_once(cluster: Cluster) -> None:
+def test_work_example_does_each_job_once(cluster: Cluster) -> None:
     jobs = [f"letter {number}" for number in range(10)]
     with Program(cluster, PROGRAMS[3], *jobs) as adding:
         assert adding.process.wait(HANG_TIMEOUT_S) == 0

@@ -1,4 +1,4 @@
-"""The closed etcd port with the real agent, guardian and etcdctl, and `food dev` with a real browser."""
+"""Restricted access to the etcd port with a real agent, guardian and etcdctl, and `food dev` with a real browser."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def curl(url, *words, user=None):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to be nobody")
 @pytest.mark.parametrize("local", ["group", pytest.param("certificate", marks=only_long)])
-def test_nobody_is_refused(local, tmp_path):
+def test_user_nobody_is_refused(local, tmp_path):
     issue(tmp_path, f"{ADDRESS},IP:::1")
     files = {"etcd_cert": tmp_path / "node.pem", "etcd_key": tmp_path / "node.key", "etcd_ca": tmp_path / "ca.pem"}
     given = {"etcd_port": PORT, "etcd_local": local, "client_addresses": "::1", "etcd_crl": revoke(tmp_path, tmp_path)}
@@ -84,7 +84,7 @@ def test_metrics_need_no_etcd_port(tmp_path):
         assert re.findall(rf":(\d+) .*pid={node.gateway()},", listening) == [str(METRICS)]
 
 
-def test_the_log_names_an_open_port_and_validation_a_wrong_list(tmp_path):
+def test_log_names_an_unprotected_port_and_validation_names_an_invalid_list(tmp_path):
     issue(tmp_path, ADDRESS)
     files = {"etcd_cert": tmp_path / "node.pem", "etcd_key": tmp_path / "node.key", "etcd_ca": tmp_path / "ca.pem"}
     with closing(RealNode(tmp_path)) as node:

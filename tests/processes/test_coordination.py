@@ -1,4 +1,4 @@
-"""Watches, leases, locks, elections and queues beside real daemons, while the primary dies."""
+"""Watches, leases, locks, elections and queues on real daemons, including the loss of the primary."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
 
 
 def fail_over(cluster: Cluster) -> None:
-    """Kills the primary's daemon, and has another node promoted."""
+    """Kill the primary's daemon and promote another node."""
     cluster["n1"].kill()
     lead(cluster)
 
 
 @on_three_nodes
-def test_a_watch_a_lease_and_an_election_go_on_through_a_failover(cluster: Cluster) -> None:
+def test_watch_lease_and_election_survive_a_failover(cluster: Cluster) -> None:
     seen: list[str] = []
     with client(cluster) as food, food.lease(ttl_s=600) as lease:
         _, revision = food.snapshot("job/")
@@ -75,7 +75,7 @@ def test_a_watch_a_lease_and_an_election_go_on_through_a_failover(cluster: Clust
 
 @only_long
 @on_three_nodes
-def test_the_same_with_asyncio(cluster: Cluster) -> None:
+def test_asyncio_coordination_survives_a_failover(cluster: Cluster) -> None:
     async def main() -> None:
         async with aio.Client(cluster.endpoints, HANG_TIMEOUT_S) as food, food.lease(ttl_s=600) as lease:
             _, revision = await food.snapshot("job/")
@@ -158,7 +158,7 @@ with Client() as food, food.lease(ttl_s=2) as lease:
 """
 
 
-def test_a_leader_that_was_stopped_knows_at_once_that_its_time_is_over(cluster: Cluster) -> None:
+def test_paused_leader_knows_at_once_that_its_term_has_expired(cluster: Cluster) -> None:
     environment = {**os.environ, "FOOD_ENDPOINTS": ",".join(cluster.endpoints)}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     argv = [sys.executable, "-c", HOLDER]
@@ -173,14 +173,14 @@ def test_a_leader_that_was_stopped_knows_at_once_that_its_time_is_over(cluster: 
         holder.kill()
 
 
-def test_a_lease_is_of_use_only_once_it_has_begun(cluster: Cluster) -> None:
+def test_lease_is_usable_only_after_it_has_started(cluster: Cluster) -> None:
     with client(cluster) as food:
         with pytest.raises(LeaseLost, match="has not begun"):
             food.put("k", "v", lease=food.lease())
         assert food.get("k") is None
 
 
-def test_who_deletes_the_leaders_key_ends_the_term(cluster: Cluster) -> None:
+def test_deleting_the_leaders_key_ends_the_term(cluster: Cluster) -> None:
     with client(cluster) as food, food.lease(ttl_s=2) as lease:
         terms = iter(food.elect("leader", "host1", lease))
         first = next(terms)
@@ -244,12 +244,12 @@ def test_a_watch_that_comes_too_late_is_told_so(cluster: Cluster) -> None:
         assert next(iter(food.watch("k", after=caught.value.revision))).text == "2"
 
 
-def test_a_watch_goes_on_from_what_a_program_has_saved_unless_a_backup_was_restored(cluster: Cluster) -> None:
+def test_watch_resumes_from_a_saved_position_unless_a_backup_was_restored(cluster: Cluster) -> None:
     with client(cluster) as food:
         saved = food.snapshot("job/")
         for name in ("1", "5", "7", "6"):
             food.put(f"job/{name}", name)
-    with client(cluster) as food:  # the program has started anew
+    with client(cluster) as food:  # the program has restarted
         events = food.watch("job/", start="job/5", end="job/7", after=saved.revision, cluster=saved.cluster)
         event = next(events)
         assert (event.text, next(events).text) == ("5", "6")
@@ -264,7 +264,7 @@ def test_a_watch_goes_on_from_what_a_program_has_saved_unless_a_backup_was_resto
 
 def foodctl(cluster: Cluster, *words: str) -> subprocess.Popen[str]:
     argv = [sys.executable, "-m", "food.foodctl", "--endpoints", ",".join(cluster.endpoints), *words]
-    # The shell that started the tests in the background may have had them ignore Ctrl-C.
+    # A shell that starts the tests in the background may make them ignore SIGINT.
     default = partial(signal.signal, signal.SIGINT, signal.SIG_DFL)
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     return subprocess.Popen(argv, cwd=ROOT, preexec_fn=default, **pipes)  # type: ignore[call-overload,no-any-return]
@@ -280,9 +280,10 @@ def test_foodctl_runs_a_command_while_it_has_the_lock(cluster: Cluster) -> None:
         assert food.get("backup") is None and food.leases() == []
 
 
-def test_foodctl_frees_the_lock_when_it_is_ended_and_its_command_does_not_outlive_it(cluster: Cluster) -> None:
+def test_terminated_foodctl_releases_the_lock_and_its_command_does_not_outlive_it(cluster: Cluster) -> None:
     with client(cluster) as food:
-        for number, ttl_s in ((signal.SIGTERM, HOUR_S), (signal.SIGKILL, 2)):  # a killed one leaves it to its lease
+        # If it is killed, the lock is released when the lease expires.
+        for number, ttl_s in ((signal.SIGTERM, HOUR_S), (signal.SIGKILL, 2)):
             holder = foodctl(cluster, "lock", "--ttl", str(ttl_s), "backup", "sh", "-c", "echo $$; exec sleep 600")
             assert holder.stdout
             pid = int(holder.stdout.readline())
@@ -296,7 +297,7 @@ def test_foodctl_frees_the_lock_when_it_is_ended_and_its_command_does_not_outliv
             eventually("the lock is free", lambda: food.get("backup") is None)
 
 
-def test_without_a_command_ctrl_c_is_the_usual_end(cluster: Cluster) -> None:
+def test_ctrl_c_is_a_normal_exit_without_a_command(cluster: Cluster) -> None:
     with client(cluster) as food:
         holder = foodctl(cluster, "--output", "json", "lock", "backup")
         watcher = foodctl(cluster, "watch", "--after", "1")

@@ -1,4 +1,4 @@
-"""A killed guardian: its successor takes over. The daemon and the cluster's tools are stand-ins."""
+"""The crash reporter takes over from a killed guardian. The daemon and the Pacemaker CLI tools are fakes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ WILL = {"food-store": "a1, start 3, ended"}
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[AgentNode]:
-    """No failure that waits for anything is reported."""
+    """Provide a node with very long timeouts, so that no failure is reported merely because a wait expired."""
     found = AgentNode(tmp_path)
     waits = (
         "controllers.failure_report.ROLE_MOVE_LIMIT_S",
@@ -36,7 +36,7 @@ def node(tmp_path: Path) -> Iterator[AgentNode]:
 
 
 def up(node: AgentNode, role: str, score: int) -> int:
-    """Starts food in this role. Returns the guardian's process id."""
+    """Start food in this role, and return the guardian's PID."""
     assert node("start") == 0, node.errors
     node.say({"role": role}, {"order": 1, "score": score, "why": "test"})
     eventually("score", lambda: node.cli.score == str(score))
@@ -66,7 +66,7 @@ def test_a_killed_guardians_primary_loses_its_score_at_once_and_its_role_moves_f
     assert "its guardian was killed" in node.reason
 
 
-def test_a_stop_ends_the_successor_which_leaves_nothing(node: AgentNode) -> None:
+def test_stop_terminates_the_crash_reporter_and_leaves_nothing(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     [successor] = node.crash_reporters()
     node.say({"order": 2, "attributes": {"food-state": "in sync"}})
@@ -80,7 +80,7 @@ def test_a_stop_ends_the_successor_which_leaves_nothing(node: AgentNode) -> None
     assert node("start") == 0, node.errors
 
 
-def test_a_start_replaces_the_successor(node: AgentNode) -> None:
+def test_start_replaces_the_crash_reporter(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     [successor] = node.crash_reporters()
     os.kill(guardian, signal.SIGKILL)
@@ -89,7 +89,7 @@ def test_a_start_replaces_the_successor(node: AgentNode) -> None:
     assert node("monitor") == 0
 
 
-def test_a_successor_ends_with_a_guardian_that_ends_in_order(node: AgentNode) -> None:
+def test_crash_reporter_exits_when_the_guardian_exits_cleanly(node: AgentNode) -> None:
     up(node, "backup", 100)
     [successor] = node.crash_reporters()
     assert node("stop") == 0
@@ -97,7 +97,7 @@ def test_a_successor_ends_with_a_guardian_that_ends_in_order(node: AgentNode) ->
     assert not node.cli.calls("--fail")
 
 
-def test_a_successor_that_is_killed_is_replaced(node: AgentNode) -> None:
+def test_killed_crash_reporter_is_replaced(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     [first] = node.crash_reporters()
     os.kill(first, signal.SIGKILL)
@@ -107,9 +107,11 @@ def test_a_successor_that_is_killed_is_replaced(node: AgentNode) -> None:
     eventually("failure", lambda: node.cli.calls("crm_resource --fail"))
 
 
-def test_the_proof_that_the_daemon_has_ended_is_written_once_it_has(node: AgentNode, tmp_path: Path) -> None:
-    """One of two members may go on alone only after that (food/core/pair.py). Here the daemon's end takes a while:
-    a child of it keeps the daemon's lock."""
+def test_termination_proof_is_written_only_after_the_daemon_exits(node: AgentNode, tmp_path: Path) -> None:
+    """One of two members may continue alone only after that proof (food/core/pair.py).
+
+    Here the daemon's exit is delayed, because one of its children still holds its lock.
+    """
     program, gone = tmp_path / "slow-to-end", tmp_path / "gone"
     lines = [f"while [ ! -e {gone} ]; do sleep 0.05; done &", f'exec {sys.executable} {SUPPORT}/fake_daemon.py "$@"']
     program.write_text("\n".join(["#!/bin/sh", *lines]))
@@ -128,7 +130,7 @@ def test_the_proof_that_the_daemon_has_ended_is_written_once_it_has(node: AgentN
     eventually("the will", lambda: path.read_text().strip() == WILL["food-store"])
 
 
-def test_a_tool_that_outlives_the_guardian_does_not_undo_what_a_stop_cleared(node: AgentNode) -> None:
+def test_orphaned_cli_process_does_not_undo_the_stops_cleanup(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     slow = node.cli.directory / "slow.crm_master"
     slow.touch()
@@ -143,7 +145,7 @@ def test_a_tool_that_outlives_the_guardian_does_not_undo_what_a_stop_cleared(nod
 
 
 def may_lower_scores() -> bool:
-    """Root may, but not in every container."""
+    """Return whether this process may lower OOM scores. Root may, but not in every container."""
     [line] = [line for line in Path("/proc/self/status").read_text().splitlines() if line.startswith("CapEff")]
     return bool(int(line.split()[1], 16) >> CAP_SYS_RESOURCE & 1)
 

@@ -1,7 +1,7 @@
-"""Real daemons on loopback, without Pacemaker: kill -9, SIGSTOP, damage, and nothing lost, twice or stale.
+"""Real daemons on loopback, without Pacemaker: SIGKILL, SIGSTOP and corruption cause no lost, repeated or stale data.
 
-This process is their guardian and their cluster manager (tests/support/daemons.py); tests/support/load.py writes
-exactly once and judges the history.
+The test process acts as their guardian and cluster manager (tests/support/daemons.py). tests/support/load.py writes
+exactly once and checks the history.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ from food.shared.codec import pack, unpack
 PORT = 19_920
 
 
-# --- Founding, writing, moving ---
+# --- Bootstrap, writes and role moves ---
 
 
-def test_a_new_cluster_is_founded_written_and_moved() -> None:
+def test_new_cluster_bootstraps_accepts_writes_and_moves_the_role() -> None:
     with Cluster(3, PORT) as cluster:
         assert [node.request("monitor")["rc"] for node in cluster] == [0, 0, 0]
         cluster.promote("n2")
@@ -100,11 +100,11 @@ def test_kills_at_random_instants_lose_nothing(cluster: Cluster) -> None:
                 "primary and backup": [primary, backups[0]],
             }[victims]
             for node in dead:
-                node.kill(wait_for_end=False)  # as close to one instant as it gets
+                node.kill(wait_for_end=False)  # as nearly simultaneous as possible
             for node in dead:
                 node.kill()
             if victims == "primary":
-                primary = lead(cluster)  # the others go on without it
+                primary = lead(cluster)  # the others continue without it
                 time.sleep(dice.uniform(0.0, 0.3))
             for node in dead:
                 node.start()
@@ -127,7 +127,7 @@ def test_a_stopped_primary_neither_acknowledges_nor_serves_old_reads(cluster: Cl
         asking.send(pack([1, "r", ["get", b"key"]]))
         assert unpack(asking.recv(), 1000) == [1, 0, [b"old", old]]
         n1.kill(signal.SIGSTOP)
-        # These wait in its socket: the first thing that it sees when it wakes.
+        # These wait in its socket, so they are the first thing it sees when it resumes.
         for number in range(2, 20):
             asking.send(pack([number, "r", ["get", b"key"]]))
             asking.send(pack([number + 100, "w", pack([0, 0, 0, "put", b"key", b"lost"])]))
@@ -149,8 +149,8 @@ def test_a_stopped_primary_neither_acknowledges_nor_serves_old_reads(cluster: Cl
             assert writer.get(b"key") == Row(b"new", new)
 
 
-def test_a_primary_that_is_cut_off_neither_acknowledges_nor_serves_old_reads() -> None:
-    """It does not know yet that there is another one."""
+def test_isolated_primary_neither_acknowledges_nor_serves_stale_reads() -> None:
+    """The isolated primary does not know yet that it has been replaced."""
     with Cluster(3, PORT, program=[str(SUPPORT / "partitioned_daemon.py")]) as cluster:
         cluster.promote("n1")
         n1 = cluster["n1"]
@@ -219,14 +219,14 @@ def test_a_backup_that_was_down_for_long_catches_up_by_snapshot() -> None:
             with client(cluster, "n3") as reader:
                 assert reader.range(b"key ", 1000, stale=True) == rows
         cluster["n3"].kill()
-        assert recovered(cluster["n1"]).log.base.index > before  # it could not have been entries
+        assert recovered(cluster["n1"]).log.base.index > before  # proves that it did not catch up from the log
         found = recovered(cluster["n3"])
         assert found.log.base.index > before and found.log.members and len(found.log.members.members) == 3
 
 
 @only_long
 def test_a_backup_killed_while_it_receives_a_snapshot_keeps_its_former_state() -> None:
-    """The pieces that had arrived are discarded. Until then, the status says how many there are."""
+    """The chunks that had arrived are discarded. Until then, the status reports their number."""
     slow = {"PACE_BYTES_PER_MS": "3"}
     with Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")], environment=slow) as cluster:
         cluster.promote("n1")
@@ -269,7 +269,7 @@ def test_a_rolled_back_store_is_quarantined(cluster: Cluster) -> None:
         n3.start()
         eventually("n3 follows", lambda: report(n3).get("primary"))
         store, starts = on_disk(n3.data_dir, lambda found: (found.member.store, found.starts - 1))  # less the copy's
-        for name in ("n1", "n2"):  # what nobody saw, nobody remembers
+        for name in ("n1", "n2"):  # a start that no peer has seen cannot be remembered
             on_disk(cluster[name].data_dir, partial(remembers, store, starts))
         n3.kill()
     shutil.rmtree(n3.data_dir)
@@ -313,9 +313,11 @@ def test_a_store_whose_state_was_tampered_with_is_outvoted(cluster: Cluster) -> 
 
 
 @only_long
-def test_a_backup_that_differs_from_the_primary_of_two_stops_and_is_replaced() -> None:
-    """Nobody can say who is right: the primary's state counts, and an operator puts the other store away. The new one
-    becomes a member by itself, since the former one has ended."""
+def test_backup_that_diverges_from_the_primary_of_two_stops_and_is_replaced() -> None:
+    """With two members there is no majority, so the primary's state wins and an operator quarantines the other store.
+
+    The new store joins automatically, because the former member has terminated.
+    """
     with Cluster(2, PORT) as cluster:
         n1, n2 = cluster
         cluster.promote("n1")
@@ -341,10 +343,10 @@ def test_a_backup_that_differs_from_the_primary_of_two_stops_and_is_replaced() -
         level(cluster, "n1", "n2")
 
 
-# --- Ends and changes ---
+# --- Shutdown and reconfiguration ---
 
 
-def test_a_daemon_ends_with_its_guardian(cluster: Cluster) -> None:
+def test_daemon_exits_with_its_guardian(cluster: Cluster) -> None:
     for name in ("n1", "n2"):
         node = cluster[name]
         assert node.process and node._pipe
@@ -352,7 +354,7 @@ def test_a_daemon_ends_with_its_guardian(cluster: Cluster) -> None:
         assert node.process.wait(HANG_TIMEOUT_S) == 1
 
 
-def test_sigterm_ends_it_in_order(cluster: Cluster) -> None:
+def test_sigterm_shuts_down_cleanly(cluster: Cluster) -> None:
     with client(cluster) as writer:
         writer.put(b"k", b"v")
     for node in cluster:
@@ -389,7 +391,7 @@ def test_a_node_that_corosync_no_longer_names_still_votes(cluster: Cluster) -> N
         assert writer.get(b"with")
 
 
-def test_a_daemon_run_as_a_file_is_the_same() -> None:
+def test_daemon_can_be_run_from_a_file_path() -> None:
     """The parameter `daemon` may name a path."""
     environment = {**os.environ, "PYTHONPATH": ""}
     run = subprocess.run(

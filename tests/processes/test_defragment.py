@@ -1,4 +1,4 @@
-"""`etcdctl defrag` gives the disk back, also that of a store which an older food has made."""
+"""`etcdctl defrag` releases disk space, including for a store created by an older version."""
 
 import os
 import sqlite3

@@ -1,4 +1,4 @@
-"""`food dev` as a developer types it: no root, no Pacemaker, no settings."""
+"""`food dev` as a developer runs it: without root, Pacemaker or configuration."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ def ended(process: subprocess.Popen[str]) -> Iterator[subprocess.Popen[str]]:
 
 
 def processor_s(pid: int) -> float:
-    """Processor time that the process and its children have had."""
+    """Return the CPU time used by a process and its children, in seconds."""
     children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     own_s = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
     return own_s + sum(processor_s(int(child)) for child in children)
 
 
-def test_clients_find_it_and_the_data_stays(tmp_path: Path) -> None:
+def test_clients_find_the_dev_server_and_data_persists(tmp_path: Path) -> None:
     with dev(tmp_path / "data") as process:
         assert process.stdout
         assert process.stdout.readline() == (f"food dev: one node, data in {tmp_path}/data. Try: foodctl put lamp on\n")
@@ -84,7 +84,7 @@ def test_clients_of_etcd_are_served_as_well(tmp_path: Path) -> None:
             assert row and row.text == "on"
 
 
-def test_it_ends_with_an_error_if_the_etcd_port_cannot_be_served(tmp_path, monkeypatch, capsys) -> None:
+def test_dev_server_fails_if_the_etcd_port_cannot_be_served(tmp_path, monkeypatch, capsys) -> None:
     with dev(tmp_path / "data", "--etcd-port", "23793") as process:
         assert process.stdout.readline()
         eventually("the gateway", lambda: "is open" in process.stderr.readline())

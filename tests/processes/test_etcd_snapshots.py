@@ -1,4 +1,4 @@
-"""Snapshots for etcd, from a gateway and from foodctl, and the other maintenance calls: with the etcd in PATH."""
+"""etcd-format snapshots from a gateway and from foodctl, and other maintenance calls. Uses the etcd in PATH."""
 
 import http.client
 import json
@@ -61,7 +61,7 @@ def running(nodes):
 
 @pytest.fixture(scope="module")
 def shared():
-    """Two nodes with a store of every kind of key. Tests may add to it."""
+    """Provide two nodes whose store has every kind of key. Tests may add to it."""
     with running(2) as (cluster, first, second):
         rng = random.Random(1)
         for number, ttl_s in ((7, 600), (2**63 - 1, 3_600), (8, 900)):
@@ -80,7 +80,7 @@ def shared():
 
 @pytest.fixture
 def alone():
-    """One node, with 24 MB: more than sockets hold. It has other ports than `shared`."""
+    """Provide one node with 24 MB of data, more than socket buffers hold. Its ports differ from those of `shared`."""
     with Cluster(1, 19_970) as cluster:
         cluster.promote("n1")
         with client(cluster) as food:
@@ -117,7 +117,7 @@ def restored(file, directory, *options):
 
 
 def content(store):
-    """The revision, all keys with all their fields, and the leases with their TTL."""
+    """Return the revision, all keys with all their fields, and the leases with their TTLs."""
     found = store.call("kv/range", **EVERYTHING)
     numbers = [lease["ID"] for lease in store.call("lease/leases").get("leases", ())]
     leases = {number: store.call("lease/timetolive", ID=number)["grantedTTL"] for number in numbers}
@@ -135,7 +135,7 @@ def makers(gateway):
 
 @contextmanager
 def unread_snapshot(gateway):
-    """One that has begun to arrive, by JSON."""
+    """Start a snapshot download through the JSON API, and leave it unread."""
     with closing(http.client.HTTPConnection(gateway.endpoint, timeout=120)) as connection:
         connection.connect()
         connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
@@ -145,7 +145,7 @@ def unread_snapshot(gateway):
             yield response
 
 
-def test_etcd_restores_a_snapshot_from_a_backup_node_and_goes_on(shared, tmp_path):
+def test_etcd_restores_and_runs_on_a_snapshot_from_a_backup_node(shared, tmp_path):
     _, primary, backup = shared
     revision, keys, leases = content(primary)
     etcdctl("snapshot", "save", tmp_path / "food.db", at=backup)
@@ -185,7 +185,7 @@ def test_foodctl_and_json_give_the_same_keys(shared, tmp_path):
 
 
 @only_long
-def test_without_room_there_is_no_file_and_the_place_is_named(shared, tmp_path, monkeypatch):
+def test_full_disk_leaves_no_file_and_the_error_names_the_location(shared, tmp_path, monkeypatch):
     node = shared[0]["n1"]
     done = foodctl(node, "backup", "--format", "etcd", tmp_path / "food.db", TMPDIR="/nowhere")
     assert done.returncode and b"temporary file in /nowhere cannot be written" in done.stderr
@@ -243,7 +243,7 @@ def is_running(pid):
 
 
 @only_release
-def test_a_client_that_never_reads_loses_its_place(alone):
+def test_client_that_never_reads_loses_its_snapshot_slot(alone):
     _, gateway = alone
     with unread_snapshot(gateway) as first, unread_snapshot(gateway):
         eventually("the processes end", lambda: not makers(gateway), UNREAD_S_MAX + HANG_TIMEOUT_S)
@@ -252,7 +252,7 @@ def test_a_client_that_never_reads_loses_its_place(alone):
     assert "the client read nothing" in json.loads(last)["error"]["message"]
 
 
-def test_with_users_on_it_needs_the_role_root_and_keeps_them(shared, tmp_path):
+def test_snapshot_with_authentication_needs_the_root_role_and_keeps_users(shared, tmp_path):
     cluster, primary, backup = shared
     for name in ("root", "alice"):
         primary.call("auth/user/add", name=name, password="secret")
@@ -297,7 +297,10 @@ def assert_closed_in_food(file, passwords):
 
 
 def assert_closed_in_etcd_until_root_comes_by_certificate(directory):
-    """As deploy/handbook/backup.md says. Then food takes etcd's users, not its own older ones that etcd has kept."""
+    """Assert that the restored etcd denies access until root connects with a certificate.
+
+    This follows deploy/handbook/backup.md. food then imports etcd's users, not its own older ones that etcd has kept.
+    """
     issue(directory, "127.0.2.1", client="root")
     tls = "--cert-file=node.pem", "--key-file=node.key", "--trusted-ca-file=ca.pem", "--client-cert-auth"
     as_root = f"--endpoints={ETCD_TLS}", "--cacert=ca.pem", "--cert=client.pem", "--key=client.key"
@@ -328,7 +331,7 @@ def test_an_empty_store_and_one_without_a_primary(tmp_path):
 
 
 @only_long
-def test_food_takes_its_snapshot_back(shared, tmp_path):
+def test_food_restores_its_own_etcd_snapshot(shared, tmp_path):
     _, primary, backup = shared
     primary.call("lease/grant", ID=-5, TTL=600)
     assert "header" in primary.call("kv/put", key=b"negative", lease=-5)
@@ -400,7 +403,7 @@ def test_a_large_store_under_writes(alone, tmp_path):
         while not ended.is_set():
             key = b"~%d" % len(written)
             written[key] = int(gateway.call("kv/put", key=key)["header"]["revision"])
-            with suppress(OSError, AssertionError):  # it has ended
+            with suppress(OSError, AssertionError):  # it has exited
                 peaks.extend(mib(int(pid), "VmHWM") for pid in makers(gateway))
             time.sleep(0.01)
 

@@ -54,7 +54,7 @@ def test_start_waits_for_a_unit_that_is_being_started(node: ExternalNode) -> Non
     assert node("monitor") == 0
 
 
-def test_before_it_is_adopted_it_tells_pacemaker_nothing(unit: ExternalNode) -> None:
+def test_unadopted_daemon_reports_nothing_to_pacemaker(unit: ExternalNode) -> None:
     assert unit("monitor") == 7
     assert unit("monitor", **RECURRING) == 7 and "not adopted" in unit.reason
     assert unit("promote") == 7 and "not adopted" in unit.reason
@@ -66,7 +66,7 @@ def test_before_it_is_adopted_it_tells_pacemaker_nothing(unit: ExternalNode) -> 
     assert not unit.cli.calls("crm_resource")
 
 
-def test_it_is_adopted_released_and_adopted_again(unit: ExternalNode) -> None:
+def test_daemon_is_adopted_released_and_adopted_again(unit: ExternalNode) -> None:
     pids = unit.pids()
     unit.promoted()
     assert unit("monitor", **RECURRING) == 8
@@ -113,7 +113,7 @@ def test_an_adopted_daemon_has_the_resources_reloadable_parameters(node: Externa
 # --- Deaths ---
 
 
-def test_a_dead_primarys_role_moves_and_the_next_start_adopts_its_successor(node: ExternalNode) -> None:
+def test_dead_primarys_role_moves_and_the_next_start_adopts_the_new_daemon(node: ExternalNode) -> None:
     node.set_constants({"controllers.failure_report.ROLE_MOVE_LIMIT_S": HOUR_S, "reconciler.EXIT_DELAY_S": HOUR_S})
     node.enable()
     node.promoted()
@@ -130,7 +130,7 @@ def test_a_dead_primarys_role_moves_and_the_next_start_adopts_its_successor(node
     assert not node.cli.calls("--fail")
 
 
-def test_a_dead_backup_is_reported_and_a_start_without_a_stop_adopts_its_successor(unit: ExternalNode) -> None:
+def test_dead_backup_is_reported_and_a_start_without_a_stop_adopts_the_new_daemon(unit: ExternalNode) -> None:
     assert unit("start") == 0
     before = unit.pids()
     unit.kill(locks.DAEMON_LOCK)
@@ -171,7 +171,7 @@ def test_a_killed_guardians_score_is_gone_before_the_unit_starts_another(unit: E
 
 
 @only_long
-def test_a_start_waits_for_a_guardian_that_still_clears_up(unit: ExternalNode) -> None:
+def test_start_waits_for_a_guardian_that_is_still_cleaning_up(unit: ExternalNode) -> None:
     """Pacemaker starts the instance at once, without a stop. The new guardian first removes the score, and only then
     starts its daemon."""
     unit.promoted()
@@ -231,7 +231,7 @@ def test_a_unit_that_is_stopped_under_a_resource_takes_its_score_away(unit: Exte
     assert unit("stop") == 0
 
 
-# --- Wrong configurations ---
+# --- Invalid configurations ---
 
 
 def test_a_resource_that_is_not_external_leaves_a_units_daemon_alone(unit: ExternalNode) -> None:
@@ -285,7 +285,7 @@ def test_the_unit_restarts_always_and_starts_before_pacemaker() -> None:
     assert "ExecStart=/usr/local/bin/food --id %i --external true $FOOD_OPTIONS" in text.splitlines()
 
 
-def test_a_key_file_that_is_set_at_a_running_resource_is_named_before_the_next_start_fails(unit: ExternalNode) -> None:
+def test_key_file_set_on_a_running_resource_is_reported_before_the_next_start_fails(unit: ExternalNode) -> None:
     unit.promoted()
     before = unit.pids()
     assert unit("reload-agent", OCF_RESKEY_key_file="/secret") == 0
@@ -297,7 +297,7 @@ def test_a_key_file_that_is_set_at_a_running_resource_is_named_before_the_next_s
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a systemd of its own")
-def test_systemctl_start_returns_when_the_daemon_answers(node: ExternalNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_systemctl_start_returns_once_the_daemon_responds(node: ExternalNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node, "up", lambda: None)  # which would wait for the daemon
     node.enable()
     assert (node.run_dir / "control.sock").exists()

@@ -1,6 +1,6 @@
-"""Clients during the loss of a node: what a timeout says, and whether the documented leases outlast the pause.
+"""Clients during the loss of a node: timeout messages, and whether the documented leases outlast the pause.
 
-A suspended daemon stands in for a node without power: it is silent, and nothing proves that it has ended.
+A suspended daemon simulates a node without power: it is silent, and there is no proof that it has terminated.
 """
 
 from __future__ import annotations

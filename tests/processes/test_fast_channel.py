@@ -1,4 +1,4 @@
-"""Both ends of gateway.sock, with real daemons."""
+"""Both ends of the fast channel (gateway.sock), with real daemons."""
 
 import asyncio
 import signal
@@ -70,7 +70,7 @@ async def test_the_largest_small_request_fits_and_a_burst_goes_in_a_batch(cluste
 
 
 @connected
-async def test_a_write_whose_answer_is_lost_takes_effect_once(cluster, way):
+async def test_write_whose_reply_is_lost_takes_effect_once(cluster, way):
     before = await way.ask("w", "put", b"once", b"1")
     way.loses = True
     assert await way.ask("w", "put", b"once", b"2") == before + 1 and way.sent == 2
@@ -78,8 +78,8 @@ async def test_a_write_whose_answer_is_lost_takes_effect_once(cluster, way):
 
 
 @connected
-async def test_reads_go_on_whichever_backup_stalls(cluster, way):
-    """One of the two alone gets their rounds at once: food/daemon/read_rounds.py."""
+async def test_reads_continue_whichever_backup_stalls(cluster, way):
+    """Read confirmation rounds initially go to only one of the two backup nodes (food/daemon/read_rounds.py)."""
     for name in ("n2", "n3"):
         revision = await way.ask("w", "put", b"stalls", b"")
         for number in (signal.SIGSTOP, signal.SIGCONT):
@@ -88,7 +88,7 @@ async def test_reads_go_on_whichever_backup_stalls(cluster, way):
 
 
 @connected
-async def test_a_claim_counts_as_at_the_other_sockets(cluster, way):
+async def test_credential_is_checked_as_on_the_other_sockets(cluster, way):
     for change, *args in WITH_ALICE:
         await way.run(Request("w", "auth", (change, args)), HANG_TIMEOUT_S)
     alice = credentials.for_user("alice")
@@ -100,7 +100,7 @@ async def test_a_claim_counts_as_at_the_other_sockets(cluster, way):
     assert way.sent == 5
 
 
-def test_bad_packets_are_refused_and_connections_are_bounded(cluster):
+def test_invalid_packets_are_refused_and_connections_are_bounded(cluster):
     path = cluster["n2"].run_dir / "gateway.sock"
     assert path.stat().st_mode & 0o777 == 0o600
     with ExitStack() as stack:
@@ -115,7 +115,7 @@ def test_bad_packets_are_refused_and_connections_are_bounded(cluster):
 
 
 @connected
-async def test_without_the_socket_as_under_an_older_daemon_all_goes_by_zeromq(cluster, way):
+async def test_gateway_falls_back_to_zeromq_without_the_socket(cluster, way):
     path = cluster["n1"].run_dir / "gateway.sock"
     away = path.rename(path.with_name("away"))
     way._disconnect()
@@ -127,7 +127,7 @@ async def test_without_the_socket_as_under_an_older_daemon_all_goes_by_zeromq(cl
 
 
 @pytest.mark.parametrize("socket_is_there", [True, False], ids=["gateway.sock", "zeromq"])
-def test_both_ways_answer_as_the_model_of_etcd(socket_is_there, monkeypatch):
+def test_both_transports_match_the_etcd_model(socket_is_there, monkeypatch):
     async def play(endpoint):
         CALLER.set(Caller(credentials.ROOT))
         real = daemons.Daemons([endpoint])

@@ -1,4 +1,4 @@
-"""foodctl beside real daemons: what an operator sees when something is wrong."""
+"""foodctl against real daemons: what an operator sees when something is wrong."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ RESOURCE = "food-of-this-test"  # no clone on this machine has this name, so foo
 
 
 def test_a_wrong_port_is_explained() -> None:
-    """The log's port and the one for messages between nodes."""
+    """The wrong ports tried are the log port and the peer message port."""
 
     def explained(port: int) -> bool:
         with Client([f"127.0.1.1:{port}"], timeout_s=1) as client, pytest.raises(Unavailable) as refused:
@@ -53,7 +53,7 @@ def test_a_wrong_port_is_explained() -> None:
 
 @pytest.fixture
 def configured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The files of Corosync and Pacemaker on a node of a cluster like that of support.daemons. Returns the secret's."""
+    """Write the Corosync and Pacemaker files for a node of a support.daemons cluster. Return the secret's path."""
     nodes = "".join(f"  node {{\n    ring0_addr: 127.0.1.{n}\n    name: n{n}\n  }}\n" for n in (1, 2, 3))
     (tmp_path / "corosync.conf").write_text(f"nodelist {{\n{nodes}}}\n")
     secret = tmp_path / "secret"
@@ -71,17 +71,17 @@ def configured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def set_parameters(configured: Path, **values: object) -> None:
-    """Gives the resource these parameters in place of its port and key file."""
+    """Replace the resource's port and key file parameters with these."""
     cib = configured.with_name("cib.xml")
     pairs = "".join(f'<nvpair id="{name}" name="{name}" value="{value}"/>' for name, value in values.items())
     cib.write_text(re.sub(r"(<nvpair[^>]*/>\s*)+", pairs, cib.read_text()))
 
 
 @pytest.mark.parametrize("in_file", [pytest.param(False, marks=only_long), True])
-def test_where_food_is_down_the_other_nodes_are_asked(
+def test_other_nodes_are_queried_if_the_local_daemon_is_down(
     configured: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], in_file: bool
 ) -> None:
-    """Also if a configuration file has the port and the key file. The resource's own port overrides that one."""
+    """This also works if a configuration file has the port and the key file. The resource's own port overrides it."""
     if in_file:
         config = configured.with_name("food.toml")
         config.write_text(f'port = 1\nkey_file = "{configured}"\n')
@@ -98,7 +98,7 @@ def test_where_food_is_down_the_other_nodes_are_asked(
         assert shown.err == "foodctl: food is down on this machine; asking the other nodes\n"
 
 
-def test_where_a_unit_starts_food_the_operator_is_told_what_to_do(
+def test_operator_is_told_what_to_do_if_a_unit_starts_food(
     configured: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     set_parameters(configured, external="true")
@@ -107,7 +107,7 @@ def test_where_a_unit_starts_food_the_operator_is_told_what_to_do(
     assert f"systemctl start food@{RESOURCE}" in said and "--endpoints HOST:PORT" in said
 
 
-def test_who_may_not_read_the_clusters_files_is_told_what_to_name(
+def test_user_without_access_to_cluster_files_is_told_what_to_specify(
     configured: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["--id", "another", "status"]) == 3
@@ -125,7 +125,7 @@ def test_the_socket_of_a_daemon_that_died_is_noticed(tmp_path: Path) -> None:
 
 # --- --output json ---
 
-# What each command is asked. {file} is written by backup, and {lease} was granted.
+# The arguments for each command. {file} is written by backup, and {lease} is a granted lease.
 ASKED = {
     "put": "k v",
     "get": "k",
@@ -200,7 +200,7 @@ def test_every_command_prints_json(
 # --- history ---
 
 
-def test_history_tells_who_took_over_and_how_long_nobody_served(capsys: pytest.CaptureFixture[str]) -> None:
+def test_history_shows_each_new_primary_and_the_length_of_the_outage(capsys: pytest.CaptureFixture[str]) -> None:
     began_ms = time.time() * 1000
     with Cluster(3, PORT) as cluster:
         cluster.promote("n1")
@@ -249,7 +249,7 @@ def check(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, str]:
     return code, capsys.readouterr().out
 
 
-def test_check_says_in_one_line_how_it_is(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_reports_health_in_one_line(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     one, asked = cluster["n1"], ("--endpoints", ",".join(cluster.endpoints))
 
     def fine() -> str:
@@ -274,7 +274,7 @@ def test_check_says_in_one_line_how_it_is(cluster: Cluster, capsys: pytest.Captu
     assert check(capsys, *asked) == (2, f"FOOD CRITICAL - no node answers: {', '.join(cluster.endpoints)}; {hint}\n")
 
 
-def test_check_does_not_know_without_a_key(
+def test_check_reports_unknown_without_a_key(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with monkeypatch.context() as environment:
@@ -291,7 +291,7 @@ def test_check_does_not_know_without_a_key(
 # --- status, watched and as JSON ---
 
 
-def test_the_json_of_status_says_who_is_primary_and_whether_all_is_well(
+def test_status_json_reports_the_primary_and_overall_health(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def found() -> dict[str, Any]:
@@ -319,7 +319,7 @@ def test_the_json_of_status_says_who_is_primary_and_whether_all_is_well(
 def test_status_is_watched_until_ctrl_c(cluster: Cluster, terminal: bool) -> None:
     ours, theirs = pty.openpty() if terminal else os.pipe()
     argv = [sys.executable, "-m", "food.foodctl", "--endpoints", cluster.endpoints[0], "status", "--watch"]
-    # The shell that started the tests in the background may have had them ignore Ctrl-C.
+    # A shell that starts the tests in the background may make them ignore SIGINT.
     default = partial(signal.signal, signal.SIGINT, signal.SIG_DFL)
     process = subprocess.Popen(argv, cwd=ROOT, stdout=theirs, stderr=subprocess.PIPE, preexec_fn=default)
     os.close(theirs)

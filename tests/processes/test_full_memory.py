@@ -24,7 +24,10 @@ runpy.run_module("food.daemon", run_name="__main__")"""
 
 
 class Writers:
-    """They add batches of keys. Whenever one is refused they overwrite an old one, which fills history and log."""
+    """Writers that add batches of keys.
+
+    After each refusal they overwrite an old batch, which fills the history and the log.
+    """
 
     def __init__(self, cluster, value_bytes):
         self.cluster, self.value = cluster, bytes(value_bytes)
@@ -53,7 +56,7 @@ class Writers:
 
 
 def data_mib(node):
-    """0 once it is ending."""
+    """Return the size of the daemon's data segment in MiB, or 0 if it is exiting."""
     return int(Path(f"/proc/{node.process.pid}/statm").read_text().split()[5]) * mmap.PAGESIZE // MIB
 
 
@@ -80,7 +83,7 @@ def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
         print(f"{what}: {len(writers.acknowledged)} batches, {writers.overwritten} overwritten, {peak} MiB", flush=True)
 
     def check():
-        time.sleep(0.2)  # the daemons have enough to do
+        time.sleep(0.2)  # guards against too light a load
         return evaluate_status(food.status())
 
     budget, killed, peak = MemoryBudget.of(memory_mib * MIB), [], 0

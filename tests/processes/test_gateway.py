@@ -61,7 +61,7 @@ def test_etcdctl_reads_and_writes_at_any_node(nodes: dict[str, Gateway]) -> None
 
 
 def test_etcdctl_locks(nodes: dict[str, Gateway], tmp_path: Path) -> None:
-    """Three commands add one to a number, each under the lock: without it one of them would be lost."""
+    """Three commands each increment a number under the lock. Without the lock, an increment would be lost."""
     number, script = tmp_path / "number", tmp_path / "script"
     number.write_text("0")
     script.write_text(f"n=$(cat {number}); sleep 0.5; echo $((n + 1)) > {number}")
@@ -120,15 +120,13 @@ def test_a_watch_misses_nothing_while_the_primary_is_killed(cluster: Cluster, no
 
 
 def backup(cluster: Cluster) -> str:
-    """A node without the role."""
+    """Return the name of a node that is not the primary."""
     leader = eventually("a primary", lambda: report(cluster["n2"]).get("primary"))["node"]
     return "n2" if leader == "n3" else "n3"
 
 
 @only_long
-def test_a_watch_goes_on_at_another_daemon_and_ends_when_there_is_none(
-    cluster: Cluster, nodes: dict[str, Gateway]
-) -> None:
+def test_watch_moves_to_another_daemon_and_ends_when_there_is_none(cluster: Cluster, nodes: dict[str, Gateway]) -> None:
     paused = backup(cluster)
     follower = Follower(nodes[paused], nodes["n1"], key=b"silent")
     cluster[paused].kill(signal.SIGSTOP)
@@ -147,8 +145,8 @@ def test_a_watch_goes_on_at_another_daemon_and_ends_when_there_is_none(
     eventually("the next event", lambda: follower.events == [("silent", "1"), ("silent", "2")])
 
 
-def test_a_watch_ends_at_a_node_that_is_cut_off(cluster: Cluster, nodes: dict[str, Gateway]) -> None:
-    """Its own daemon still answers, but hears of no changes."""
+def test_watch_ends_on_an_isolated_node(cluster: Cluster, nodes: dict[str, Gateway]) -> None:
+    """The node's own daemon still responds, but receives no changes."""
     name = backup(cluster)
     follower = Follower(nodes[name], key=b"a")
     others = [node for node in cluster if node.name != name]
@@ -162,7 +160,7 @@ def test_a_watch_ends_at_a_node_that_is_cut_off(cluster: Cluster, nodes: dict[st
     lead(cluster)
 
 
-def test_a_watch_ends_with_its_gateway_and_goes_on_at_another(cluster: Cluster, nodes: dict[str, Gateway]) -> None:
+def test_watch_ends_with_its_gateway_and_resumes_at_another(cluster: Cluster, nodes: dict[str, Gateway]) -> None:
     first = Gateway(cluster["n2"].address, cluster.endpoints, port=PORT + 1)
     try:
         eventually("it becomes healthy", first.ready)
@@ -178,8 +176,8 @@ def test_a_watch_ends_with_its_gateway_and_goes_on_at_another(cluster: Cluster, 
 # --- With a real guardian ---
 
 
-def test_a_watch_ends_if_its_gateway_stands_still(tmp_path: Path) -> None:
-    """Its guardian kills it."""
+def test_watch_ends_if_its_gateway_hangs(tmp_path: Path) -> None:
+    """The guardian kills the hung gateway."""
     node = RealNode(tmp_path)
     second = Gateway(ADDRESS, [f"{node.run_dir}/client.sock"], port=23_794)
     try:
@@ -223,7 +221,7 @@ def test_clients_on_other_machines_use_tls_as_the_page_says(tmp_path: Path) -> N
         subprocess.run(["ip", "address", "delete", f"{ELSEWHERE}/32", "dev", "lo"], check=True)
 
 
-def test_the_agents_parameter_starts_it_and_food_state_tells_its_trouble(tmp_path: Path) -> None:
+def test_agent_parameter_starts_the_gateway_and_food_state_reports_its_problems(tmp_path: Path) -> None:
     node = RealNode(tmp_path)
     try:
         node.up(OCF_RESKEY_etcd_port="23793", OCF_RESKEY_etcd_progress_s="1")

@@ -29,10 +29,10 @@ KEYS = "k1", "k2", "k3"
 
 
 class Clients:
-    """Threads that write and read, and write down what they saw. After an error each goes on at the next gateway."""
+    """Threads that write and read, and record their history. After an error, each moves to the next gateway."""
 
     def __init__(self, gateways: Sequence[Endpoint]):
-        self.history: list[tuple[Any, ...]] = []  # as tests/support/linearizability.py wants it
+        self.history: list[tuple[Any, ...]] = []  # in the format of tests/support/linearizability.py
         self.written: dict[str, int] = {}  # the revision of each value whose write was acknowledged
         self._ending = threading.Event()
         self._threads = [
@@ -53,7 +53,7 @@ class Clients:
             invoked, result = time.monotonic(), None
             try:
                 result = self._put(gateway, key, value) if value else self._get(gateway, key)
-            except (OSError, http.client.HTTPException, KeyError):  # KeyError: the answer is an error
+            except (OSError, http.client.HTTPException, KeyError):  # KeyError: the response is an error
                 gateway = next(others)
             returned = time.monotonic() if result else None
             self.history.append((name, op, key, value, result, invoked, returned))
@@ -109,7 +109,7 @@ def test_clients_see_one_store_and_every_event_once_through_many_failovers() -> 
 
 
 def fail_over(cluster: Cluster, primary: Node, nodes: dict[str, Gateway], with_gateway: bool) -> Node:
-    """Returns the next primary, once the killed node is back."""
+    """Kill and restart the primary, and return the newly promoted node."""
     primary.kill()
     if with_gateway:
         nodes[primary.name].close()
@@ -134,7 +134,7 @@ def key(number: int) -> bytes:
 
 
 def watch(gateway: Endpoint, numbers: Sequence[int]) -> list[socket.socket]:
-    """Each watcher has a connection of its own, as programs on many machines have."""
+    """Open one watch per number, each on its own connection, as programs on many machines would."""
     host, _, port = gateway.endpoint.partition(":")
     opened = [socket.create_connection((host, int(port)), timeout=HANG_TIMEOUT_S) for _ in numbers]
     for connection, number in zip(opened, numbers, strict=True):

@@ -1,4 +1,4 @@
-"""The guardian as a process: a real fork, pipe, locks and signals; the daemon and the cluster's tools are stand-ins."""
+"""The guardian as a process, with a real fork, pipe, locks and signals. The daemon and Pacemaker's CLI are fakes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ DAEMON = SUPPORT / "fake_daemon.py"
 
 
 class Guarded:
-    """A guardian's directory, and the guardian."""
+    """A guardian process and its directory."""
 
     def __init__(self, directory: Path) -> None:
         self.tools = FakeCli(directory / "tools")
@@ -41,7 +41,7 @@ class Guarded:
         self.arguments += ["--user", pwd.getpwuid(os.geteuid()).pw_name, "--daemon", str(DAEMON)]
         self.directory = directory
         self.environment = {**os.environ, **self.tools.environment(), "PYTHONPATH": str(ROOT)}
-        self.constants: dict[str, float] = {}  # of the guardian, as `setting` takes them
+        self.constants: dict[str, float] = {}  # the guardian's constants, in the form that `setting` takes
         self.process: subprocess.Popen[str] | None = None
 
     def start(self, *more: str, **environment: str) -> subprocess.Popen[str]:
@@ -53,7 +53,7 @@ class Guarded:
             stderr=subprocess.PIPE,
             text=True,
             cwd=self.directory,
-            start_new_session=True,  # so that `close` can kill the guardian together with its successor
+            start_new_session=True,  # so that `close` can kill the guardian together with its crash reporter
         )
         return self.process
 
@@ -129,7 +129,7 @@ def test_own_address_replaces_only_this_nodes(guarded: Guarded) -> None:
     assert eventually("hello", guarded.heard)[0]["hello"]["nodes"] == {"n1": "192.168.7.1", "n2": "10.0.0.2"}
 
 
-def test_the_daemon_is_told_a_changed_node_list(guarded: Guarded) -> None:
+def test_daemon_is_notified_of_a_changed_node_list(guarded: Guarded) -> None:
     guarded.constants["controllers.corosync.READ_AGAIN_S"] = 0.2
     guarded.up()
     nodes = guarded.tools.directory / "nodelist"
@@ -138,7 +138,7 @@ def test_the_daemon_is_told_a_changed_node_list(guarded: Guarded) -> None:
     eventually("new list", lambda: any("n3" in packet.get("nodes", {}) for packet in guarded.heard()))
 
 
-def test_stop_ends_all_and_takes_the_score_away(guarded: Guarded) -> None:
+def test_stop_terminates_all_processes_and_clears_the_score(guarded: Guarded) -> None:
     guarded.up()
     guarded.say({"order": 2, "attributes": {"food-state": "in sync"}})
     eventually("attribute", lambda: guarded.tools.calls("attrd_updater", "food-state", "-U"))
@@ -149,7 +149,7 @@ def test_stop_ends_all_and_takes_the_score_away(guarded: Guarded) -> None:
     assert not guarded.tools.calls("--fail")
 
 
-def test_what_the_daemon_orders_as_a_stop_begins_leaves_nothing(guarded: Guarded) -> None:
+def test_daemon_requests_during_a_stop_leave_nothing_behind(guarded: Guarded) -> None:
     guarded.up()
     orders = [{"order": 2, "score": 1000}, {"order": 3, "attributes": {"food-state": "in sync"}}]
     (guarded.run_dir / "last").write_text("".join(f"{json.dumps(order)}\n" for order in orders))
@@ -202,7 +202,7 @@ def test_a_killed_backup_is_reported_at_once(guarded: Guarded) -> None:
     assert guarded.tools.score is None
 
 
-def test_failures_are_counted_beyond_the_restart_that_follows_each(guarded: Guarded) -> None:
+def test_failure_count_survives_restarts(guarded: Guarded) -> None:
     guarded.up()
     assert guarded.heard()[0]["hello"]["failures"] == 0
     os.kill(guarded.daemon_pid, signal.SIGKILL)
@@ -218,8 +218,8 @@ def test_failures_are_counted_beyond_the_restart_that_follows_each(guarded: Guar
     assert guarded.stop() == 0
 
 
-def test_the_will_is_written_although_no_attribute_was_yet(guarded: Guarded) -> None:
-    """The daemon dies right after its start, and the other one of two members waits for the proof."""
+def test_exit_attributes_are_written_even_if_no_attribute_was_set_before(guarded: Guarded) -> None:
+    """The daemon dies right after it starts, while its peer in a two-node cluster waits for the proof."""
     guarded.up()
     guarded.say({"order": 2, "attributes": {}, "will": {"food-store": "a, start 1, ended"}})
     eventually("order answered", lambda: {"done": 2, "error": None} in guarded.heard())
@@ -231,16 +231,15 @@ def test_the_will_is_written_although_no_attribute_was_yet(guarded: Guarded) -> 
 
 
 def test_a_suspended_daemon_is_killed_and_the_reason_says_why(guarded: Guarded) -> None:
-    guarded.constants["controllers.stall.EXTENDED_TIMEOUT_S"] = (
-        HOUR_S  # which is for a daemon that no other can replace
-    )
+    # The extended timeout applies to a daemon that no other can replace.
+    guarded.constants["controllers.stall.EXTENDED_TIMEOUT_S"] = HOUR_S
     guarded.up("backup", 100, "--watchdog-ms", "500")
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
     eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"))
     assert "loop stalled" in guarded.reason
 
 
-def test_a_suspended_daemon_is_spared_while_the_other_one_stands_still_too(guarded: Guarded) -> None:
+def test_suspended_daemon_is_spared_while_its_peer_is_paused_too(guarded: Guarded) -> None:
     guarded.constants["controllers.stall.EXTENDED_TIMEOUT_S"] = HOUR_S
     guarded.up("primary", 1000, "--watchdog-ms", "500")
     (guarded.tools.directory / "score.n2").write_text("99\n")
@@ -253,7 +252,7 @@ def test_a_suspended_daemon_is_spared_while_the_other_one_stands_still_too(guard
     assert guarded.daemon_pid == pid and not guarded.tools.calls("--fail")
 
 
-def test_the_floor_is_written_and_outlasts_a_stop(guarded: Guarded) -> None:
+def test_default_score_is_written_and_survives_a_stop(guarded: Guarded) -> None:
     guarded.up("primary", 1000)
     floors = [guarded.tools.directory / name for name in ("floor", "floor.n2")]
     eventually("the floors", lambda: all(path.exists() and path.read_text() == "-INFINITY\n" for path in floors))
@@ -262,7 +261,7 @@ def test_the_floor_is_written_and_outlasts_a_stop(guarded: Guarded) -> None:
     assert all(path.exists() for path in floors)
 
 
-def test_attributes_that_cannot_be_noted_are_set_once_they_can(guarded: Guarded) -> None:
+def test_attributes_are_set_only_once_their_names_can_be_persisted(guarded: Guarded) -> None:
     guarded.up()
     obstacle = guarded.run_dir / "attributes.new"
     obstacle.mkdir()
@@ -276,7 +275,7 @@ def test_attributes_that_cannot_be_noted_are_set_once_they_can(guarded: Guarded)
     assert (guarded.run_dir / "attributes").read_text() == "food-state"
 
 
-def test_a_hanging_tool_holds_nothing_up(guarded: Guarded) -> None:
+def test_hung_cli_command_blocks_nothing(guarded: Guarded) -> None:
     guarded.constants["adaptive_timeout.BASE_TIMEOUT_S"] = HOUR_S
     guarded.up("primary", 1000, "--watchdog-ms", "500")
     (guarded.tools.directory / "hang.attrd_updater").touch()
@@ -286,7 +285,7 @@ def test_a_hanging_tool_holds_nothing_up(guarded: Guarded) -> None:
     eventually("score gone", lambda: guarded.tools.score is None)
 
 
-def test_a_tool_that_hangs_is_ended_and_tried_again(guarded: Guarded) -> None:
+def test_hung_cli_command_is_killed_and_retried(guarded: Guarded) -> None:
     hang = guarded.tools.directory / "hang.crm_master"
     guarded.up()
     hang.touch()
@@ -296,7 +295,7 @@ def test_a_tool_that_hangs_is_ended_and_tried_again(guarded: Guarded) -> None:
     eventually("second try", lambda: guarded.tools.score == "10")
 
 
-def test_without_crm_master_its_successor_is_used(guarded: Guarded) -> None:
+def test_replacement_for_crm_master_is_used_if_it_is_missing(guarded: Guarded) -> None:
     (guarded.tools.bin / "crm_master").write_text("#!/bin/sh\nexit 127\n")
     guarded.up()
     assert guarded.tools.calls("crm_attribute --promotion=food -N n1 -l reboot -v 100")
@@ -316,7 +315,7 @@ def test_no_orphan_when_the_guardian_is_killed(guarded: Guarded) -> None:
     eventually("the daemon follows", ended(pid))
 
 
-def test_what_a_killed_guardian_left_is_cleared(guarded: Guarded) -> None:
+def test_killed_guardians_leftovers_are_cleaned_up(guarded: Guarded) -> None:
     guarded.up()
     guarded.say({"order": 2, "attributes": {"food-state": "in sync"}})
     eventually("attribute", lambda: guarded.tools.calls("attrd_updater", "food-state", "-U"))
@@ -328,7 +327,7 @@ def test_what_a_killed_guardian_left_is_cleared(guarded: Guarded) -> None:
     assert not (guarded.run_dir / "attributes").exists()
 
 
-def test_what_is_not_there_counts_as_cleared(guarded: Guarded) -> None:
+def test_missing_attribute_counts_as_cleaned_up(guarded: Guarded) -> None:
     for tool in ("crm_master", "attrd_updater"):
         (guarded.tools.bin / tool).write_text("#!/bin/sh\nexit 105\n")
     guarded.run_dir.mkdir()
@@ -337,7 +336,7 @@ def test_what_is_not_there_counts_as_cleared(guarded: Guarded) -> None:
     assert not (guarded.run_dir / "attributes").exists()
 
 
-def test_a_tool_that_outlives_its_guardian_does_not_undo_the_clearing(guarded: Guarded) -> None:
+def test_orphaned_cli_process_does_not_undo_the_cleanup(guarded: Guarded) -> None:
     guarded.constants["cleanup.ORPHANS_LIMIT_S"] = HOUR_S
     slow = guarded.tools.directory / "slow.crm_master"
     guarded.up()
@@ -352,8 +351,8 @@ def test_a_tool_that_outlives_its_guardian_does_not_undo_the_clearing(guarded: G
 
 
 @only_long
-def test_what_could_not_be_cleared_is_cleared_by_the_next_attempt(guarded: Guarded) -> None:
-    """The file `attributes` stays until then, whether the guardian failed to clear them or --clear did."""
+def test_failed_cleanup_is_completed_by_the_next_attempt(guarded: Guarded) -> None:
+    """The file `attributes` remains until then, whether the guardian or --clear failed to delete the attributes."""
     guarded.up()
     guarded.say({"order": 2, "attributes": {"food-state": "in sync"}})
     eventually("attribute", lambda: guarded.tools.calls("attrd_updater", "food-state", "-U"))
@@ -373,13 +372,13 @@ def test_what_could_not_be_cleared_is_cleared_by_the_next_attempt(guarded: Guard
     assert not (guarded.run_dir / "attributes").exists()
 
 
-def test_a_daemon_that_does_not_come_up_ends_the_guardian_with_its_reason(guarded: Guarded) -> None:
+def test_guardian_exits_with_the_reason_if_its_daemon_fails_to_start(guarded: Guarded) -> None:
     assert guarded.start(FAKE_DAEMON="dies").wait(HANG_TIMEOUT_S) == 1
     assert "made of cheese" in guarded.reason
     assert not guarded.tools.calls("--fail")
 
 
-def test_without_a_node_list_the_guardian_keeps_asking(guarded: Guarded) -> None:
+def test_guardian_keeps_polling_for_a_missing_node_list(guarded: Guarded) -> None:
     broken = guarded.tools.directory / "fail.corosync-cmapctl"
     broken.write_text("Failed to initialize the cmap API")
     guarded.start()
@@ -400,7 +399,7 @@ def test_the_daemon_is_told_the_reloaded_parameters(guarded: Guarded) -> None:
     eventually("new limit", lambda: "stalled" in guarded.reason)
 
 
-def test_a_configuration_file_on_a_disk_that_hangs_holds_nothing_up(guarded: Guarded) -> None:
+def test_configuration_file_on_a_hung_disk_blocks_nothing(guarded: Guarded) -> None:
     config = guarded.directory / "food.toml"
     config.touch()
     switch = guarded.directory / "switch"
@@ -579,7 +578,7 @@ def test_a_host_name_is_looked_up_again_if_that_failed(guarded: Guarded) -> None
     assert eventually("hello", guarded.heard)[0]["hello"]["nodes"]["n2"] == "10.0.0.9"
 
 
-def test_other_files_in_the_place_of_its_own_do_no_harm(guarded: Guarded) -> None:
+def test_foreign_files_in_place_of_the_guardians_own_do_no_harm(guarded: Guarded) -> None:
     guarded.run_dir.mkdir(parents=True, exist_ok=True)
     for name in ("attributes", "adopting", "adopted"):
         os.mkfifo(guarded.run_dir / name)
@@ -596,7 +595,7 @@ def test_other_files_in_the_place_of_its_own_do_no_harm(guarded: Guarded) -> Non
 
 
 def gateway_pid(guarded: Guarded) -> int | None:
-    """Of the guardian's children, the one that was started as the gateway."""
+    """Return the PID of the guardian's gateway child, or None."""
     with contextlib.suppress(OSError):
         for pid in Path(f"/proc/{guarded.guardian_pid}/task/{guarded.guardian_pid}/children").read_text().split():
             if b"food.gateway" in Path(f"/proc/{pid}/cmdline").read_bytes():
@@ -605,7 +604,7 @@ def gateway_pid(guarded: Guarded) -> int | None:
 
 
 def looping_gateway(guarded: Guarded) -> int | None:
-    """The gateway, once it has its event loop."""
+    """Return the gateway's PID once it has created its event loop, or None."""
     pid = gateway_pid(guarded)
     with contextlib.suppress(OSError):
         if any("eventpoll" in os.readlink(link) for link in Path(f"/proc/{pid}/fd").iterdir()):
@@ -614,12 +613,12 @@ def looping_gateway(guarded: Guarded) -> int | None:
 
 
 def complaints(guarded: Guarded) -> str:
-    """What the daemon is to show in food-state."""
+    """Return the guardian's latest warnings, which the daemon shows in food-state."""
     return "; ".join(next((packet["complaints"] for packet in reversed(guarded.heard()) if "complaints" in packet), []))
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=only_long)])
-def test_a_gateway_that_dies_or_stands_still_is_started_again(guarded: Guarded, number: int) -> None:
+def test_dead_or_hung_gateway_is_restarted(guarded: Guarded, number: int) -> None:
     assert HEARTBEAT_TIMEOUT_S < 5, "food/gateway/README.md promises that its streams end by then"
     guarded.up("backup", 100, "--etcd-port", "23799")
     first = eventually("a gateway", lambda: looping_gateway(guarded))

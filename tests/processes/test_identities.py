@@ -1,4 +1,4 @@
-"""Real daemons with users: who a request counts as, by each way in."""
+"""Real daemons with authentication enabled: which user a request counts as, on each listener."""
 
 import os
 import subprocess
@@ -36,7 +36,10 @@ class Caller:
         return self.channels.run(Request(kind, op, args, credential=credential), timeout_s)
 
     def may(self, key, credential=None):
-        """The reason of a refusal, or True. Writes, reads and watches must agree."""
+        """Return True if access to the key is allowed, or the refusal's reason.
+
+        Writes, reads and watches must agree.
+        """
         found = set()
         for request in (("w", "put", key, b""), ("r", "get", key), ("s", "get", key), ("e", "", key, key + b"\0")):
             try:
@@ -64,9 +67,12 @@ def key_file(cluster, secret):
 
 @pytest.fixture(scope="module")
 def cluster():
-    """n1 is the primary. Root has made the users at n2's socket, and taken everything from the shared key."""
+    """Provide a cluster with n1 as the primary.
+
+    Root has created the users through n2's socket, and revoked all permissions of the shared key.
+    """
     with Cluster(3, PORT) as made:
-        del os.environ["FOOD_KEY_FILE"]  # the cluster has set it, and puts back what was there
+        del os.environ["FOOD_KEY_FILE"]  # the cluster set this, and restores the previous value
         made.promote("n1")
         with closing(Caller([socket_of(made["n2"])])) as root:
 
@@ -84,7 +90,7 @@ def cluster():
 
 
 @pytest.mark.parametrize("node", ["n1", "n2"])
-def test_root_on_any_node_gets_in_and_may_speak_for_others(cluster, node):
+def test_root_on_any_node_is_admitted_and_may_act_for_other_users(cluster, node):
     with closing(Caller([socket_of(cluster[node])])) as root:
         assert root.may(b"secret") is True and root.may(b"secret", credentials.GATEWAY) is True
         assert [root.may(key, credentials.for_user("alice")) for key in (b"app/k", b"secret")] == [True, "permission"]
@@ -93,7 +99,7 @@ def test_root_on_any_node_gets_in_and_may_speak_for_others(cluster, node):
 
 
 @pytest.mark.parametrize("way", ["tcp", "the primary's socket", "a backup's socket"])
-def test_a_key_is_the_same_user_by_every_way(cluster, way):
+def test_key_maps_to_the_same_user_on_every_listener(cluster, way):
     endpoints = cluster.endpoints if way == "tcp" else [socket_of(cluster["n1" if "primary" in way else "n2"])]
     with closing(Caller(endpoints, key_file(cluster, ALICE))) as alice:
         assert [alice.may(key) for key in (b"app/k", b"secret")] == [True, "permission"]
@@ -103,7 +109,7 @@ def test_a_key_is_the_same_user_by_every_way(cluster, way):
         assert shared.may(b"app/k") == "permission"
 
 
-def test_a_claim_without_the_proof_gains_nothing(cluster):
+def test_credential_without_proof_grants_nothing(cluster):
     shared = Caller(cluster.endpoints, cluster.key_file)
     with closing(shared), closing(Caller(cluster.endpoints, key_file(cluster, ALICE))) as alice:
         for credential in (
@@ -125,7 +131,7 @@ socket.send_multipart([*map(bytes.fromhex, sys.argv[2:])]); print(socket.recv().
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="it becomes another user")
-def test_the_group_at_the_socket_is_the_user_shared(cluster):
+def test_socket_group_maps_to_the_user_shared(cluster):
     def ask(*frames):
         argv = [sys.executable, "-c", AS_ANOTHER_USER, cluster["n1"].run_dir, *(frame.hex() for frame in frames)]
         return unpack(bytes.fromhex(subprocess.check_output(argv, text=True)), 4096)[2]
@@ -138,7 +144,7 @@ def test_the_group_at_the_socket_is_the_user_shared(cluster):
     assert ask(pack([1, "k", None])).keys() == {"server", "secret"}
 
 
-def test_a_withdrawn_key_stops_working_on_an_open_connection(cluster):
+def test_revoked_key_stops_working_on_an_open_connection(cluster):
     secret = b"b" * 32
     with closing(Caller([socket_of(cluster["n1"])])) as root:
         root("w", "auth", "add_key", ["alice", public_key_of(secret)])
@@ -162,7 +168,7 @@ def test_a_withdrawn_key_stops_working_on_an_open_connection(cluster):
         eventually("a new connection is refused with the reason", is_told)
 
 
-def test_a_users_key_opens_no_port_of_the_nodes(cluster):
+def test_user_key_is_refused_on_the_peer_ports(cluster):
     with zmq.Context() as context, context.socket(zmq.SUB) as log:
         log.setsockopt(zmq.LINGER, 0)
         encrypt_connection(log, ClientKeys(client_keys(cluster.keys).server, ALICE))

@@ -38,7 +38,7 @@ def foodctl(cluster, *words, timeout_s=HANG_TIMEOUT_S):
 
 
 def on_disks(cluster):
-    """Stops the daemons. Returns the rows and leases, which all of them must have alike."""
+    """Kill the daemons, and return the rows and leases on their disks, which must be identical."""
     level(cluster)
     found = []
     for node in cluster:
@@ -59,7 +59,7 @@ def gateway_of(node):
 
 @contextmanager
 def before_step(number, action):
-    """Has foodctl do that before its step with this number, from 0 on."""
+    """Make foodctl run `action` before the import step with this zero-based number."""
     steps, real = count(), Client.import_step
 
     def step(self, *args):
@@ -78,7 +78,7 @@ def interrupt():
 
 @pytest.fixture
 def wanted(tmp_path, monkeypatch):
-    """In tmp_path / "etcd.db"."""
+    """Generate the content to import, and save it as tmp_path / "etcd.db"."""
     monkeypatch.setattr(etcd_import, "CHUNK_ITEMS", 100)
     made = content(0, keys=100 * PIECES)
     made.save(tmp_path / "etcd.db")
@@ -112,12 +112,12 @@ def test_a_sample_with_users_comes_through_a_pipe(tmp_path, capsys):
 
 
 def outcome_of(watch):
-    """A watch's first response after the one that creates it."""
+    """Return a watch's first response after the one that confirms its creation."""
     with closing(watch):
         return next(found["result"] for found in watch if not found["result"].get("created"))
 
 
-def test_what_clients_and_operators_see(tmp_path, wanted, capsys):
+def test_import_as_seen_by_clients_and_operators(tmp_path, wanted, capsys):
     path, (key, _, revision, *_) = tmp_path / "etcd.db", wanted.rows[0]
     with Cluster(1, PORT, plaintext=True) as cluster:
         cluster.promote("n1")
@@ -163,7 +163,7 @@ def test_what_clients_and_operators_see(tmp_path, wanted, capsys):
 
 @contextmanager
 def counting(cluster):
-    """Clients that count the keys all the time, at the primary and at each node. Yields what they were told."""
+    """Run clients that keep counting the keys, at the primary and at each node. Yield a tally of their results."""
     seen, ended = Counter(), threading.Event()
 
     def look(names, stale):
@@ -187,7 +187,7 @@ def counting(cluster):
             thread.join()
 
 
-# Before a step, or so many seconds into it.
+# When to interrupt: before a step, or this many seconds into it.
 POINTS = [(0, 0.002), (1, None), (1, 0.001), (2, 0.002), (6, None), (7, 0.003), (STEPS - 2, 0.002), (STEPS - 1, None)]
 POINTS += [(STEPS - 1, 0.0005), (STEPS - 1, 0.003)]
 DEPTHS = {(6, None): (), (1, 0.001): only_long, (7, 0.003): only_long, (STEPS - 1, 0.0005): only_long}
@@ -197,7 +197,7 @@ DEPTHS = {(6, None): (), (1, 0.001): only_long, (7, 0.003): only_long, (STEPS - 
     ("step", "delay_s"), [pytest.param(*one, marks=DEPTHS.get(one, only_release)) for one in POINTS]
 )
 def test_the_primary_is_killed(tmp_path, wanted, step, delay_s):
-    """The next one is promoted too late for the command. The former one returns after a snapshot has become due."""
+    """The next primary is promoted too late for the command. The former one returns once it needs a snapshot."""
     with Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")]) as cluster:
         cluster.promote("n1")
         killer = threading.Timer(delay_s or 0, cluster["n1"].kill)
@@ -231,7 +231,7 @@ def test_the_primary_is_killed(tmp_path, wanted, step, delay_s):
 
 
 @only_long
-def test_an_older_member_keeps_imports_and_leases_below_0_out(tmp_path, wanted, capsys):
+def test_older_member_blocks_imports_and_negative_lease_ids(tmp_path, wanted, capsys):
     cluster, path = Cluster(3, PORT, plaintext=True), tmp_path / "etcd.db"
     (tmp_path / "older").mkdir()
     install(cluster["n3"], source_tree(RELEASE, tmp_path / "older"))

@@ -1,4 +1,4 @@
-"""From a real etcd to food, and back to the same etcd. FOOD_ETCD=DIR takes its programs from there instead of PATH."""
+"""Round trips from a real etcd to food and back. FOOD_ETCD=DIR selects etcd's programs instead of PATH."""
 
 import http.client
 import json
@@ -34,7 +34,7 @@ def program(name):
 
 
 class Station:
-    """etcd or a gateway, by etcd's JSON."""
+    """A client for the JSON API of etcd or a gateway."""
 
     def __init__(self, endpoint, daemon=""):
         self.endpoint, self.daemon, self.token, self.login = endpoint, daemon, "", []
@@ -75,7 +75,7 @@ class Station:
         return rows, {int(number): int(self("lease/timetolive", ID=number)["grantedTTL"]) for number in numbers}
 
     def rights(self):
-        """What each user can do after a login with its password. Root is logged in afterwards."""
+        """Return what each user can read after logging in with a password. Root is logged in afterwards."""
         found = {}
         for name, password in reversed(PASSWORDS.items()):
             self.log_in(name, password)
@@ -122,7 +122,7 @@ def food_from(path):
 
 def back_to_etcd(food, wanted, directory):
     assert food.content() == wanted
-    if food.login:  # with its users, etcd would come up closed: see test_etcd_snapshots.py
+    if food.login:  # with its users, etcd would deny all access: see test_etcd_snapshots.py
         backup = ["backup", "--format", "etcd", "--no-users", str(directory / "food.db")]
         assert main(["--endpoints", food.daemon, "--timeout", "60", *backup]) == 0
     else:
@@ -138,7 +138,7 @@ def back_to_etcd(food, wanted, directory):
 
 
 @pytest.mark.parametrize("name", ["compacted-3.4", "history-auth-3.5"])
-def test_a_sample(tmp_path, name):
+def test_sample_survives_a_round_trip(tmp_path, name):
     path, said = sample(name, tmp_path)
     with food_from(path) as food:
         if said.get("auth_enabled"):
@@ -186,7 +186,7 @@ def add_users(store):
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 2, 6)))
-def test_a_random_store(tmp_path, seed):
+def test_random_store_survives_a_round_trip(tmp_path, seed):
     with etcd(tmp_path / "first") as first:
         fill(first, Random(seed))
         if with_users := seed % 2:

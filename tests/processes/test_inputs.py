@@ -1,4 +1,4 @@
-"""Input that needs its own process: endless streams under a cap on memory, and a name with only an IPv6 address."""
+"""Input tests that need their own process: endless streams under a memory limit, and an IPv6-only host name."""
 
 from __future__ import annotations
 

@@ -83,7 +83,7 @@ def test_remove_is_refused_while_a_guardian_runs(tmp_path: Path) -> None:
 
 
 @only_long
-def test_what_is_missing_is_named(tmp_path: Path) -> None:
+def test_missing_prerequisites_are_named(tmp_path: Path) -> None:
     done = in_scratch(
         tmp_path,
         f"""
@@ -96,7 +96,7 @@ def test_what_is_missing_is_named(tmp_path: Path) -> None:
 
 
 @only_long
-def test_another_python(tmp_path: Path) -> None:
+def test_install_with_another_python(tmp_path: Path) -> None:
     done = in_scratch(
         tmp_path,
         f"""
@@ -111,8 +111,8 @@ def test_another_python(tmp_path: Path) -> None:
 
 
 @only_long
-def test_remove_keeps_the_note_of_a_store_that_may_still_be_there(tmp_path: Path) -> None:
-    """And the user who owns that store. It leaves no enabled unit."""
+def test_remove_keeps_the_record_of_a_store_that_may_still_exist(tmp_path: Path) -> None:
+    """Removal also keeps the user who owns that store, and leaves no enabled unit."""
     done = in_scratch(
         tmp_path,
         f"""
@@ -138,12 +138,12 @@ write("/etc/food/gone.place", dict(data_dir="/var/lib/food/gone", mount="/var/li
 
 
 def virtual_environment(place: str) -> str:
-    """Lines that make one, with Debian's libraries."""
+    """Return the shell command that creates a virtual environment with Debian's libraries."""
     return f"/usr/bin/python3 -m venv --without-pip --system-site-packages {place}"
 
 
 def test_fips_mode_is_refused_before_anything_changes(tmp_path: Path) -> None:
-    """The stand-in for RHEL's BLAKE2b is only in the Python that would run food, not in the installer's."""
+    """The fake of RHEL's BLAKE2b is only in the Python that would run food, not in the installer's."""
     done = in_scratch(
         tmp_path,
         f"""
@@ -181,7 +181,7 @@ def test_a_virtual_environment_that_the_daemons_user_cannot_read_is_refused_befo
 
 @only_long
 def test_a_running_food_is_upgraded_and_the_installed_copy_removes_itself(tmp_path: Path) -> None:
-    """The virtual environment lies beside that copy, and stays."""
+    """The virtual environment is next to that copy, and is kept."""
     done = in_scratch(
         tmp_path,
         f"""

@@ -1,4 +1,4 @@
-"""Lists of keys from real daemons: every key is there, whatever its size and whatever is written meanwhile."""
+"""Key listings from real daemons are complete, regardless of value sizes and concurrent writes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from food.client.transaction import Put
 from food.foodctl.command_line import main as foodctl
 
 PORT = 20_080
-LARGE = 300_000  # four such values fill an answer
+LARGE = 300_000  # four such values fill a reply
 FORGETFUL = """
 import food.core.memory_budget, food.daemon.__main__
 food.core.memory_budget.HISTORY_BYTES_MAX = 100_000
@@ -45,7 +45,7 @@ def test_foodctl_lists_every_key_even_if_the_values_are_large(
 
 
 @only_long
-def test_what_is_not_touched_is_listed_once_while_others_write(cluster: Cluster) -> None:
+def test_untouched_keys_are_listed_once_during_concurrent_writes(cluster: Cluster) -> None:
     kept = [b"%05d" % number for number in range(0, 6_000, 2)]
     ended = threading.Event()
 
@@ -71,7 +71,7 @@ def test_what_is_not_touched_is_listed_once_while_others_write(cluster: Cluster)
             thread.join()
 
 
-def test_a_snapshot_shows_one_revision_while_others_write_more_than_nodes_remember() -> None:
+def test_snapshot_shows_one_revision_while_writes_exceed_the_history() -> None:
     names = [f"large {number}" for number in range(12)]
     ended = threading.Event()
     with Cluster(1, PORT, program=["-c", FORGETFUL]) as cluster, client(cluster) as reader:
@@ -100,7 +100,7 @@ def test_a_snapshot_shows_one_revision_while_others_write_more_than_nodes_rememb
 def test_the_last_node_gives_all_its_keys_without_a_primary(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """As the operator's handbook says for a lost majority: they are saved first."""
+    """The handbook's procedure for a lost majority saves the keys first."""
     with client(cluster) as writer:
         for number in range(8):
             writer.put(b"large %d" % number, b"x" * LARGE)

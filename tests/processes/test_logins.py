@@ -28,7 +28,7 @@ APP = {"key": b"app/", "range_end": b"app0"}
 
 
 class Login:
-    """A client of one gateway. Without a name it has not logged in."""
+    """A client of one gateway, which logs in if it is given a user name."""
 
     def __init__(self, gateway, name="", password="secret"):
         self.gateway, self.token = gateway, ""
@@ -44,7 +44,7 @@ class Login:
             yield response
 
     def __call__(self, path, **fields):
-        """The answer, or the text of an error."""
+        """Send a request, and return the response or the error's text."""
         with self.open(path, **fields) as response:
             answer = json.loads(response.read())
         return answer.get("message", answer)
@@ -78,7 +78,7 @@ def world():
             yield cluster, found
 
 
-def test_without_a_login_only_the_pages_are_open(world):
+def test_only_http_endpoints_are_open_without_a_login(world):
     nobody = Login(world[1]["n3"])
     calls = ["lease/leases", "lease/grant", "lease/timetolive", "cluster/member/list"]
     calls += ["maintenance/alarm", "maintenance/hash", "kv/txn", "kv/compaction", "auth/user/list", "auth/disable"]
@@ -89,7 +89,7 @@ def test_without_a_login_only_the_pages_are_open(world):
     assert nobody("kv/range", key=b"k") == OLD_LOGIN
 
 
-def test_a_user_has_its_keys_and_may_look_at_itself(world):
+def test_user_can_access_its_keys_and_query_itself(world):
     alice = Login(world[1]["n2"], "alice")
     alice.ok("kv/put", key=b"app/k", prev_kv=True)
     assert alice.ok("lock/lock", name=b"app/lock")["key"] and alice.ok("maintenance/status")
@@ -110,7 +110,7 @@ def test_a_failed_login_costs_time_here_and_the_primary_nothing(world):
     assert 'food_etcd_refusals_total{reason="login"} 4.0' in nobody.gateway.get("/metrics")[1]
 
 
-def test_a_withdrawn_permission_ends_a_watch_before_the_next_change(world):
+def test_revoked_permission_ends_a_watch_before_the_next_change(world):
     root, alice = Login(world[1]["n1"], "root"), Login(world[1]["n3"], "alice")
     with alice.open("watch", create_request={"key": b"app/", "range_end": b"\0"}) as watch:
         (refused,) = (json.loads(line)["result"] for line in watch)
@@ -127,7 +127,7 @@ def test_a_withdrawn_permission_ends_a_watch_before_the_next_change(world):
     root.ok("auth/user/grant", user="alice", role="app")
 
 
-def test_the_same_password_again_ends_no_login(world):
+def test_setting_the_same_password_keeps_logins_valid(world):
     root, alice = Login(world[1]["n1"], "root"), Login(world[1]["n3"], "alice")
     root.ok("auth/user/changepw", name="alice", password="secret")
     argv = [sys.executable, "-m", "food.foodctl", f"--endpoints={world[0]['n1'].run_dir}/client.sock"]
@@ -135,7 +135,7 @@ def test_the_same_password_again_ends_no_login(world):
     alice.ok("kv/put", key=b"app/k")
 
 
-def test_a_tokens_end_that_one_gateway_has_put_off_reaches_the_others(world):
+def test_token_expiry_extended_by_one_gateway_reaches_the_others(world):
     cluster, found = world
 
     async def used_elsewhere():

@@ -1,4 +1,4 @@
-"""Every store is gone: food waits, and the commands that it names work (food/daemon/former_store.py)."""
+"""After every store is lost, food waits, and the recovery commands it names work (food/daemon/former_store.py)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ OK, INSTALLED = 0, 5
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[RealNode]:
-    """A primary with a key."""
+    """Provide a primary that has stored one key."""
     found = RealNode(tmp_path)
     try:
         found.up()
@@ -46,7 +46,7 @@ def commands(text: str) -> list[str]:
 
 
 def restart_and_wait(node: RealNode) -> str:
-    """Returns what food says."""
+    """Restart the node, wait until it logs that it is waiting, and return the reason from its status."""
     assert node("stop") == OK and node("start") == OK, node.errors
     eventually("food says that it waits", lambda: WAITS in node.log)
     assert node.cli.score is None
@@ -54,7 +54,7 @@ def restart_and_wait(node: RealNode) -> str:
 
 
 @pytest.mark.parametrize("loss", ["mv data old", pytest.param("mkdir old && mv data/* old", marks=only_long)])
-def test_a_store_leaves_under_the_running_daemon_and_is_brought_back(node: RealNode, loss: str) -> None:
+def test_store_moved_away_under_a_running_daemon_can_be_brought_back(node: RealNode, loss: str) -> None:
     subprocess.run(loss, shell=True, cwd=node.directory, check=True)
     eventually("the daemon notices", lambda: "was moved, deleted or replaced while food ran" in node.log)
     move = commands(restart_and_wait(node))[1]
@@ -66,7 +66,9 @@ def test_a_store_leaves_under_the_running_daemon_and_is_brought_back(node: RealN
         assert food.get("lamp")
 
 
-def test_a_founding_needs_the_command_and_its_yes(node: RealNode, capsys: pytest.CaptureFixture[str]) -> None:
+def test_new_bootstrap_needs_the_command_and_its_confirmation(
+    node: RealNode, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert node("stop") == OK
     shutil.rmtree(node.data_dir)
     _, *words = commands(restart_and_wait(node))[3].split()
@@ -98,7 +100,7 @@ def test_a_machine_that_refuses_the_hash_function_keeps_its_store(node: RealNode
 
 
 @only_long
-def test_a_released_food_founds_nothing_with_a_node_whose_store_was_set_aside(tmp_path: Path) -> None:
+def test_released_version_does_not_bootstrap_with_a_node_whose_store_was_quarantined(tmp_path: Path) -> None:
     older_versions.source_tree(RELEASE, tmp_path)
     with Cluster(2, PORT, environment={"FOOD_LOG_DIRECTORY": str(tmp_path)}) as cluster:
         n1, n2 = cluster

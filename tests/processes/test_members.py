@@ -1,4 +1,4 @@
-"""foodctl member on real daemons, under load: replace a lost disk, add a node, remove one, found with two of three."""
+"""foodctl member on real daemons under load: replace a disk, add or remove a node, bootstrap with two of three."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ALL = {f"n{i}": f"127.0.1.{i}" for i in range(1, 5)}
 
 
 def foodctl(cluster: Cluster, *words: str, code: int = 0) -> None:
-    """Given the endpoint of n2 only: the backup names the primary."""
+    """Run `foodctl member` with only n2's endpoint, and check the exit code. The backup node names the primary."""
     assert main(["--endpoints", cluster["n2"].endpoint, "--timeout", "60", "member", *words]) == code
 
 
@@ -34,17 +34,17 @@ def members(node: Node) -> list[str]:
 
 
 def why(node: Node) -> str:
-    """Why the node's score is as it is; "" if it does not answer."""
+    """Return the reason for the node's score, or "" if it does not respond."""
     return str(report(node).get("self", {}).get("why", ""))
 
 
 def votes(primary: Node, name: str) -> list[bool]:
-    """Whether each store that the primary knows of that node votes."""
+    """Return, for each store of that node that the primary knows, whether it votes."""
     return sorted(row["voting"] for row in report(primary)["members"] if row["node"] == name)
 
 
 def wiped(node: Node) -> str:
-    """Restarts the node with an empty disk. Returns the id of the store that it lost."""
+    """Restart the node with an empty disk, and return the ID of the store that it lost."""
     store = str(report(node)["self"]["store"])
     node.kill()
     shutil.rmtree(node.data_dir)
@@ -112,7 +112,7 @@ def test_a_node_is_added_and_one_removed_under_load(capsys: pytest.CaptureFixtur
         assert members(n4) == ["n1", "n2", "n4"]
 
 
-def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture[str]) -> None:
+def test_two_of_three_bootstrap_and_the_third_is_added(capsys: pytest.CaptureFixture[str]) -> None:
     with Cluster(3, PORT) as cluster:
         n1, n2, n3 = cluster
         n3.kill()
@@ -167,14 +167,17 @@ def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture
         assert ask(n2, [3, "m", ["remove", 2, "n3", "s", False]])[1] == "not_primary"
 
 
-def test_the_survivor_of_two_goes_on_alone(capsys: pytest.CaptureFixture[str]) -> None:
-    """Once it is known that the other one has ended. An operator may then keep that one from coming back by itself."""
+def test_survivor_of_two_continues_alone(capsys: pytest.CaptureFixture[str]) -> None:
+    """The survivor continues once its peer is known to have terminated.
+
+    An operator may then prevent the peer from rejoining automatically.
+    """
     with Cluster(2, PORT) as cluster:
         n1, n2 = cluster
         cluster.promote("n2")
         eventually("n1 is shown in Pacemaker", lambda: n1.shown()["process"])
         eventually("n2 asks whether n1 runs", lambda: [order for order in n2.guardian_requests if "look" in order])
-        eventually("n2 has seen that n1 runs", lambda: _either_could_go_on(cluster))
+        eventually("n2 has seen that n1 runs", lambda: _either_could_continue_alone(cluster))
         n1.kill()
         assert main(["--endpoints", n2.endpoint, "--timeout", "60", "put", "k", "v"]) == 0
         capsys.readouterr()
@@ -188,13 +191,16 @@ def test_the_survivor_of_two_goes_on_alone(capsys: pytest.CaptureFixture[str]) -
 
 @only_long
 def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture[str]) -> None:
-    """The command gives no silent store up. A new store is a member when it ends, by the command or by itself."""
+    """The command never drops a store merely because it is silent.
+
+    When it returns, the new store is a member, whether the command added it or it joined automatically.
+    """
     with Cluster(2, PORT) as cluster:
         n1, n2 = cluster
         cluster.promote("n2")
         with Load(cluster) as load:
             eventually("n1 is in sync", lambda: n1.score == 100)
-            eventually("n2 has seen that n1 runs", lambda: _either_could_go_on(cluster))
+            eventually("n2 has seen that n1 runs", lambda: _either_could_continue_alone(cluster))
             n1.kill(signal.SIGSTOP)
             eventually("n2 misses n1", lambda: "writes wait: n1 is silent" in why(n2))
             time.sleep(RESPONSIVE_MS / 1000)
@@ -211,12 +217,12 @@ def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture
             voting = {row["node"]: row["store"] for row in report(n2)["members"] if row["voting"]}
             assert voting.keys() == {"n1", "n2"} and voting["n1"] == report(n1)["self"]["store"] != old
             eventually("n1 is in sync with its new disk", lambda: n1.score == 100)
-            eventually("n1 has seen that n2 runs", lambda: _either_could_go_on(cluster))
+            eventually("n1 has seen that n2 runs", lambda: _either_could_continue_alone(cluster))
             n2.kill()  # from now on only the new disk has what was acknowledged
             cluster.promote("n1")
             load.judge()
 
 
-def _either_could_go_on(cluster: Cluster) -> bool:
-    """The primary says that each of the two could prove the other one's end."""
+def _either_could_continue_alone(cluster: Cluster) -> bool:
+    """Return whether the primary reports that each of the two nodes could prove its peer's termination."""
     return any(report(node).get("failover") == {"n1": "", "n2": ""} for node in cluster)

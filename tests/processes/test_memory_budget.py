@@ -1,4 +1,4 @@
-"""Three daemons and their gateways, each under a limit on its data: no client can end one, and refusals are clear."""
+"""Three daemons and their gateways under memory limits: no client can crash one, and refusals are clear."""
 
 import os
 import time
@@ -61,7 +61,7 @@ def memory_mib(request):
 
 
 def at_once(count, call):
-    """How many succeeded. All others must have been refused clearly."""
+    """Make `count` calls concurrently, and return how many succeeded. All others must be refused clearly."""
     with ThreadPoolExecutor(count) as threads:
         found = Counter(threads.map(call, range(count)))
     assert [text for text in found if text and not any(words in text for words in CLEAR)] == []
@@ -84,7 +84,7 @@ def by_grpc(door, path, *fields):
 
 
 def own_clients_write(cluster, count, value=VALUE):
-    """Each has a connection of its own. They wait, and all are served unless the store is full."""
+    """Write from `count` clients, each on its own connection. All must be served unless the store is full."""
     outcomes = []
     with closing(ClientPool(cluster.endpoints, count)) as pool:
         for number in range(count):
@@ -112,7 +112,7 @@ def test_many_write_a_megabyte_at_once_and_many_read_the_whole_store(memory_mib)
 
 
 def add_until_full(food, prefix, value, batch):
-    """Returns how many batches fitted."""
+    """Write batches until the quota is reached, and return how many fit."""
     for number in range(10**6):
         try:
             food.txn(then=[Put(f"{prefix}/{number % 8}/{number}/{n}", value) for n in range(batch)])

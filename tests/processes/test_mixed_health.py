@@ -39,7 +39,10 @@ def wait_for_check(tree, primary, level):
 
 
 def wait_for_only_condition(primary, expected):
-    """The condition must be listed exactly once at all times. Others, such as a backup's lag, must clear."""
+    """Wait until `expected` is the only health condition.
+
+    It must be listed exactly once at all times. Others, such as a backup node's lag, must clear.
+    """
 
     def is_only_condition():
         conditions = foodctl(ROOT, primary, "status")["conditions"]

@@ -87,7 +87,7 @@ def promtool(*arguments: str | Path) -> str:
 
 
 def series(values: dict[str, str], cluster: str, node: str = "n1") -> list[dict[str, str]]:
-    """What Prometheus reads of one node."""
+    """Return one node's metrics as input series for promtool."""
     found = []
     for name, value in values.items():
         metric, _, labels = name.rstrip("}").partition("{")
@@ -120,7 +120,7 @@ def started(*options: str) -> Iterator[tuple[Cluster, dict[str, Gateway]]]:
     with Cluster(3, PORT) as cluster:
         cluster.promote("n1")
         cluster["n1"].request("demote")
-        cluster.promote("n2")  # so that there is a failover to tell of
+        cluster.promote("n2")  # so that there is a failover to report
         with gateways(cluster, *options) as doors:
             yield cluster, doors
 
@@ -156,14 +156,14 @@ def scraped() -> set[str]:
 
 
 def no_failover() -> list[str]:
-    """The summary of each alert FoodNoFailover. It has one while it waits for its time to fire, too."""
+    """Return the summary of each FoodNoFailover alert, whether pending or firing."""
     alerts = ask("alerts")["alerts"]
     return [alert["annotations"]["summary"] for alert in alerts if alert["labels"]["alertname"] == "FoodNoFailover"]
 
 
 @only_long
 def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Path) -> None:
-    """By metrics_port, beside a closed etcd port."""
+    """Prometheus scrapes metrics_port, while access to the etcd port is restricted."""
     issue(tmp_path, "127.0.0.1")
     files = f"--cert={tmp_path}/node.pem", f"--key={tmp_path}/node.key", f"--ca={tmp_path}/ca.pem"
     with started("--local=group", f"--metrics-port={METRICS_PORT}", *files) as (cluster, doors):
@@ -197,7 +197,7 @@ def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Pa
             eventually("the alert ends", lambda: not no_failover())
 
 
-def test_a_node_counts_its_failures_and_what_clients_ask(tmp_path: Path) -> None:
+def test_node_counts_its_failures_and_client_requests(tmp_path: Path) -> None:
     """Agent, guardian and daemon are real. After a failure Pacemaker stops and starts the node, as is done here."""
     node, began = RealNode(tmp_path), time.monotonic()
     try:

@@ -1,4 +1,4 @@
-"""Update one node after the other to a food that knows one operation more, while clients write."""
+"""A rolling upgrade, under write load, to a version that supports one more operation."""
 
 from __future__ import annotations
 

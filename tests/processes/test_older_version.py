@@ -1,11 +1,11 @@
-"""Upgrade one node after the other, and go back: a store and a peer of the version below work with today's.
+"""Rolling upgrades and downgrades: stores and peers of older versions work with the current one.
 
-What is promised: a daemon starts on a store that either version has written, and daemons of both versions form one
-cluster, in which each can be the primary and each can send the other its log or a snapshot. That holds for going back,
-too, until the last member was updated: then the log's version rises. Agent, guardian and daemon of one node always have
-the same version, because deploy/install replaces them together.
+The guarantee: a daemon starts on a store written by either version, and daemons of both versions form one cluster, in
+which each can be the primary and send the other its log or a snapshot. Downgrades work until the last member is
+upgraded, which raises the log version. A node's agent, guardian and daemon always have the same version, because
+deploy/install replaces them together.
 
-The older versions are taken out of this repository's history.
+The older versions are extracted from this repository's history.
 """
 
 from __future__ import annotations
@@ -33,17 +33,17 @@ FLUSH_S = 1.5  # so that the state's tables hold something, too, not only the lo
 
 @pytest.fixture(scope="module")
 def older(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The older version's source tree."""
+    """Provide the older version's source tree."""
     return source_tree(getattr(request, "param", NOVEMBER), tmp_path_factory.mktemp("older"))
 
 
 def versions(*commits: object) -> pytest.MarkDecorator:
-    """Runs a test with other older versions than November's alone."""
+    """Parametrize a test with these older versions instead of the default, NOVEMBER."""
     return pytest.mark.parametrize("older", commits, indirect=True)
 
 
 def replace(node: Node, tree: Path, load: Load) -> None:
-    """What an operator does on each node: stop, install the other version, start. Returns when it can be promoted."""
+    """Stop the node, install another version and start it, as an operator would. Wait until it can be promoted."""
     if node.alive:
         node.kill(signal.SIGTERM)
     install(node, tree)
@@ -53,8 +53,11 @@ def replace(node: Node, tree: Path, load: Load) -> None:
 
 
 def learn_the_member_list(cluster: Cluster) -> None:
-    """Each has to learn that the other one knows it. They ask four times a second, and no status shows that."""
-    for _ in range(70):  # counted in answers, which are as slow as the daemons
+    """Give each node time to learn that its peer knows the membership.
+
+    The nodes poll four times a second, and no status field shows the result.
+    """
+    for _ in range(70):  # counted in replies, so that the wait scales with the daemons' speed
         time.sleep(0.01)
         assert all(map(report, cluster))
 
@@ -90,7 +93,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(older: Path) -> None:
 
 @only_long
 @versions(DECEMBER)
-def test_a_node_goes_back_to_the_older_version_under_load(older: Path) -> None:
+def test_node_is_downgraded_under_load(older: Path) -> None:
     cluster = Cluster(3, PORT)
     install(cluster["n3"], older)  # it was not updated yet
     with cluster:
@@ -105,7 +108,7 @@ def test_a_node_goes_back_to_the_older_version_under_load(older: Path) -> None:
 
 @only_long
 @versions(DECEMBER)
-def test_two_nodes_are_upgraded_after_one_of_them_went_on_alone(older: Path) -> None:
+def test_two_nodes_are_upgraded_after_one_continued_alone(older: Path) -> None:
     cluster = Cluster(2, PORT)
     n1, n2 = cluster
     for node in cluster:
@@ -131,8 +134,8 @@ def test_two_nodes_are_upgraded_after_one_of_them_went_on_alone(older: Path) -> 
 
 @only_long
 @versions(DECEMBER)
-def test_a_food_that_knows_no_node_that_is_away_refuses_the_store_and_leaves_it(older: Path, tmp_path: Path) -> None:
-    """It could not read the member list, and would take the only disk with what was written alone for damaged."""
+def test_version_without_away_members_refuses_the_store_and_leaves_it_intact(older: Path, tmp_path: Path) -> None:
+    """That version cannot read the membership, and would treat the only copy of the writes made alone as damaged."""
     cluster = Cluster(2, PORT)
     n1, n2 = cluster
     install(n2, older)  # so the log's version does not rise, which would raise the store's format, too
@@ -160,7 +163,7 @@ def test_a_food_that_knows_no_node_that_is_away_refuses_the_store_and_leaves_it(
             assert found and found.value == b"x"
 
 
-def test_once_the_last_member_was_updated_no_node_goes_back(older: Path) -> None:
+def test_downgrade_is_refused_once_the_last_member_is_upgraded(older: Path) -> None:
     with Cluster(3, PORT) as cluster:
         n3 = cluster["n3"]
         cluster.promote("n1")
@@ -201,13 +204,13 @@ def test_each_version_sends_the_other_a_snapshot(older: Path, reader: str, tmp_p
                 writer.put(b"key %d" % number, b"x" * 100)
         n3.start()
         level(cluster)
-        n3.kill(signal.SIGTERM)  # SIGKILL could come between its status answer and its save
+        n3.kill(signal.SIGTERM)  # SIGKILL could arrive between its status reply and its save
         assert recovered(n3).log.base.index > before, "the snapshot is not on its disk"
     assert "installed a snapshot" in (tmp_path / "food.log").read_text(), "it was sent entries, not a snapshot"
 
 
 @only_long
-def test_todays_client_lists_keys_of_an_older_primary_whole_or_says_that_it_cannot(
+def test_current_client_lists_all_keys_of_an_older_primary_or_reports_that_it_cannot(
     older: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = Cluster(3, PORT)

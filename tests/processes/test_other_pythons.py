@@ -1,4 +1,4 @@
-"""Agent and guardian where Python, or the directory that they start in, is not as Debian and Pacemaker have it."""
+"""Agent and guardian with a Python build or working directory that differs from Debian's and Pacemaker's."""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-"""deploy/package: what is in the packages, and the Debian one's life from a checkout's installation to its purge."""
+"""deploy/package: the packages' contents, and the Debian package's life cycle from installation to purge."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def output(*words: str | Path) -> str:
 
 @pytest.fixture(scope="module")
 def changes(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The file that names the source package and the package."""
+    """Build the source package, and return the .changes file that lists it and the binary package."""
     return build(tmp_path_factory.mktemp("source"), "--source")
 
 
@@ -88,7 +88,7 @@ def test_lintian_finds_nothing(changes: Path) -> None:
 @only_long
 def test_the_rpm_has_the_same_files_and_names_what_it_needs(rpm: Path, unpacked: Path) -> None:
     def common(paths: set[str]) -> set[str]:
-        """Only Debian compresses manual pages here, and each has its own place for the license."""
+        """Filter out expected differences: only Debian compresses man pages here, and the license paths differ."""
         own = re.compile(r"/doc/food/(changelog|copyright)|/licenses/")
         return {path.removesuffix(".gz") for path in paths if not own.search(path)}
 
@@ -100,7 +100,7 @@ def test_the_rpm_has_the_same_files_and_names_what_it_needs(rpm: Path, unpacked:
         assert name in needs
 
 
-def test_wrong_words_are_refused() -> None:
+def test_invalid_arguments_are_refused() -> None:
     for words, text in (("--rpn",), "--rpn is not an option"), (("a", "b"), "one folder only"):
         done = subprocess.run([ROOT / "deploy/package", *words], capture_output=True, text=True, check=False)
         assert done.returncode == 1 and text in done.stderr
@@ -110,7 +110,10 @@ def test_wrong_words_are_refused() -> None:
 
 
 def in_order(directory: Path, script: str) -> str:
-    """The output of a script that ends at its first failing line. So no line has `&&`, and each `!` is in brackets."""
+    """Run a script that must reach its end, and return its output.
+
+    The script stops at the first failing line, so no line may use `&&`, and each `!` must be in parentheses.
+    """
     done = in_scratch(directory, f"{script}\necho complete")
     assert done.stdout.endswith("complete\n"), done.stdout + done.stderr
     return done.stdout + done.stderr
@@ -188,7 +191,7 @@ def test_a_running_food_is_upgraded_but_not_removed_and_purging_keeps_the_data(d
     assert "kept /var/lib/food, which holds data, and the user food" in said
 
 
-# A systemctl that notes, at each reload, whether food's drop-in for Pacemaker is there.
+# A fake systemctl that records, at each reload, whether food's drop-in for Pacemaker exists.
 NOTES_RELOADS = """
 mkdir -p /run/systemd/system
 cat >/usr/bin/systemctl <<'END'
@@ -220,7 +223,7 @@ def test_systemd_forgets_a_removed_package_and_purging_leaves_nothing(deb: Path,
 @only_long
 @as_root
 def test_the_rpm_tells_systemd_when_it_is_erased(rpm: Path, tmp_path: Path) -> None:
-    """With Debian's rpm, and so without its dependencies."""
+    """This uses Debian's rpm, so the package's dependencies are not checked."""
     in_order(
         tmp_path,
         f"""{NOTES_RELOADS}

@@ -1,4 +1,4 @@
-"""A full store as operators and clients of etcd meet it, and the largest values."""
+"""A full store as operators and etcd clients see it, and values of the maximum size."""
 
 import json
 import os
@@ -16,7 +16,7 @@ from food.foodctl.command_line import main
 PORT, MIB = 19_320, 1024 * 1024
 
 
-def test_a_full_store_refuses_tells_everybody_and_recovers(capsys):
+def test_full_store_refuses_writes_reports_it_everywhere_and_recovers(capsys):
     def foodctl(*words):
         return main(["--endpoints", ",".join(cluster.endpoints), *words]), capsys.readouterr().out
 

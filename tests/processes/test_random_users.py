@@ -1,6 +1,6 @@
-"""Random roles and requests of every kind, through both doors of a real node, beside a simple model.
+"""Random roles and requests through both APIs of a real node (food's and etcd's), checked against a simple model.
 
-Nothing may be allowed that the model forbids, and nothing refused that it allows. A refusal changes no key.
+A request must be allowed exactly if the model allows it. A refused request changes no key.
 """
 
 import http.client
@@ -32,7 +32,7 @@ PORT = 21_730
 REQUESTS = size(800, 10_000, 100_000)
 USERS, ROLES, LEASES = ("u1", "u2", "u3"), ("r1", "r2", "r3"), (1, 2, 3)
 KEYS = [first + more for first in (b"a", b"b", b"c") for more in (b"", b"\0", b"/", b"0")]
-READ, WRITE, ROOT = "read", "write", "root"  # a need is one of them, with its range
+READ, WRITE, ROOT = "read", "write", "root"  # a required permission is one of these, with a key range
 
 
 def one(key):
@@ -86,7 +86,7 @@ class World:
         for lease in {*LEASES} - {*self.root("r", "leases")}:
             self.root("w", "grant", lease, 3_600_000)
 
-    # --- The parts of a request, each with what it needs ---
+    # --- The parts of a request, each with the permissions it requires ---
 
     def range(self, wide=False):
         first, end = sorted(self.rng.sample(KEYS, 2))
@@ -106,7 +106,7 @@ class World:
         return [need for lease in self.root("r", "leases") for need in self.of_lease(lease, READ)]
 
     def operation(self, kind, depth=0):
-        """As food has it, as etcd has it, and what it needs in each."""
+        """Return a random operation in food's form and in etcd's, and the permissions that each form requires."""
         rng, keys = self.rng, self.range()
         more = rng.random() < 0.3
         if kind == "put":
@@ -132,7 +132,7 @@ class World:
                 needs, etcd_needs = needs + more_needs, etcd_needs + more_etcd_needs
         return food, etcd, needs, etcd_needs
 
-    # --- food's own door ---
+    # --- food's native API ---
 
     def own_requests(self):
         keys, lease, cluster = self.range(), self.rng.choice(LEASES), self.cluster
@@ -165,7 +165,7 @@ class World:
             "export": lambda: (("r", "export", *keys), reads),
             "backup": lambda: (("r", "export"), only_root),
             "watch": lambda: (("e", "", *keys), reads),
-            "changes": lambda: (("e", "", cluster + "?", *keys, 1), reads),  # is answered at once
+            "changes": lambda: (("e", "", cluster + "?", *keys, 1), reads),  # gets an immediate reply
             "renew": lambda: (("r", "renew", lease), self.of_lease(lease, WRITE)),
             "lease": lambda: (("r", "lease", lease), self.of_lease(lease, READ)),
             "leases": lambda: (("r", "leases"), self.of_all_leases()),
@@ -175,11 +175,11 @@ class World:
         }
 
     def query_local(self, user, request):
-        """Returns whether it was allowed."""
+        """Send a request through the native API, and return whether it was allowed."""
         kind, op, *args = request
         try:
             found = self.doors[user].run(Request(kind, op, (*args,)), HANG_TIMEOUT_S)
-            for number in (1, 2) if op == "export" else ():  # to its end, or it would keep others out
+            for number in (1, 2) if op == "export" else ():  # finish it, or it would block other exports
                 self.doors[user].run(Request("r", "export", (found[0], number)), HANG_TIMEOUT_S)
         except PermissionDenied:
             return False
@@ -189,7 +189,7 @@ class World:
             assert error.code != "bad_request", error
         return True
 
-    # --- etcd's door ---
+    # --- etcd's API ---
 
     def etcd_requests(self):
         keys, lease, only_root = self.range(), self.rng.choice(LEASES), [(ROOT, None)]
@@ -253,7 +253,7 @@ class World:
 
 
 @pytest.mark.timeout(size(600, 600, 1800))  # the largest form takes about eight minutes
-def test_both_doors_allow_what_the_model_allows():
+def test_both_apis_allow_exactly_what_the_model_allows():
     seen = Counter()
     with Cluster(1, PORT) as cluster, ExitStack() as stack:
         del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon

@@ -1,4 +1,4 @@
-"""The agent run by hand, and what it says of a daemon that is gone. Agent and guardian are real."""
+"""Manual agent invocations, and the reasons reported for a terminated daemon. Agent and guardian are real."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def real(tmp_path):
     found.close()
 
 
-def test_a_start_by_hand_leaves_a_primary_alone_and_the_log_says_who_ordered_what(real):
+def test_manual_start_leaves_a_primary_alone_and_the_log_names_each_requester(real):
     real.up()
     assert real("start", **BY_HAND) == 0 and "left as it is" in real.errors
     assert real("monitor") == 8 and "demote ordered" not in real.log
@@ -41,7 +41,7 @@ def test_a_start_by_hand_leaves_a_primary_alone_and_the_log_says_who_ordered_wha
     assert "promote ordered by the cluster" in real.log and "demote ordered by hand, not by the cluster" in real.log
 
 
-def test_a_start_by_hand_does_not_restart_a_daemon_that_is_slow_to_answer(node):
+def test_manual_start_does_not_restart_a_slow_daemon(node):
     assert node("start") == 0
     pid = node.pid(locks.DAEMON_LOCK)
     node.replies(monitor=None)
@@ -49,7 +49,7 @@ def test_a_start_by_hand_does_not_restart_a_daemon_that_is_slow_to_answer(node):
     assert "already runs here" in node.reason and node.pid(locks.DAEMON_LOCK) == pid
 
 
-def test_a_stop_by_hand_is_not_taken_for_a_kill(node):
+def test_manual_stop_is_not_mistaken_for_a_kill(node):
     assert node("start") == 0 and node("stop", **BY_HAND) == 0
     assert node("monitor", **RECURRING) == 7 and "stopped, but not by the cluster" in node.reason
     assert node("monitor") == 7 and not node.reason, "for a probe that is no failure"

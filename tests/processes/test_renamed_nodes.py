@@ -25,13 +25,13 @@ def rename(cluster: Cluster) -> None:
         node.start()
 
 
-def test_renamed_nodes_count_once_and_the_commands_shown_tidy_up(capsys: pytest.CaptureFixture[str]) -> None:
+def test_renamed_nodes_count_once_and_the_suggested_commands_clean_up(capsys: pytest.CaptureFixture[str]) -> None:
     def foodctl(*words: str) -> str:
         main(["--endpoints", ",".join(cluster.endpoints), "--timeout", "60", *words])
         return capsys.readouterr().out
 
     def follow(former: str) -> None:
-        """Types the commands that `check` names for this node."""
+        """Run the commands that `check` suggests for this node."""
         advice = next(part for part in foodctl("check").partition(" | ")[0].split("; ") if f"as {former}:" in part)
         for command in re.findall(r"foodctl (member \w+ [\w.]+)", advice):
             assert foodctl(*command.split()).startswith("member list ")

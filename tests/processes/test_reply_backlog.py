@@ -1,4 +1,4 @@
-"""Clients that ask and never read cost a real daemon and a real gateway little memory, and others are served."""
+"""Clients that never read their replies cost a real daemon and gateway little memory, and others are served."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from food.shared.codec import pack, unpack
 
 PORT = 20_520
 GROWTH_MIB_MAX = 64
-REFUSALS = "busy", "no_quorum"  # the second after a wait of 2 s. Clients ask again after both
+REFUSALS = "busy", "no_quorum"  # the second comes after a wait of 2 s; clients retry after both
 VALUE = bytes(range(256)) * 4096
 
 
@@ -50,7 +50,7 @@ def assert_small(growth: Growth, what: str) -> None:
 
 @contextlib.contextmanager
 def dealers(node: Node, way: str, count: int = 1) -> Iterator[list[zmq.Socket[bytes]]]:
-    """They take next to nothing unless they are read."""
+    """Provide DEALER sockets that buffer almost nothing unless they are read."""
     with zmq.Context() as context, contextlib.ExitStack() as stack:
         found = [stack.enter_context(context.socket(zmq.DEALER)) for _ in range(count)]
         for dealer in found:
@@ -64,7 +64,7 @@ def dealers(node: Node, way: str, count: int = 1) -> Iterator[list[zmq.Socket[by
 
 
 def request(node: Node, kind: str) -> list[Any]:
-    """Its answer has the large value."""
+    """Return a request of this kind whose reply contains the large value."""
     if kind == "e":
         with dealers(node, "ipc") as (dealer,):
             dealer.send(pack([1, "e", [b"", None]]))
@@ -76,7 +76,7 @@ def request(node: Node, kind: str) -> list[Any]:
 
 
 def ask(dealer: zmq.Socket[bytes], asked: list[Any], times: int) -> None:
-    """Then it writes a key, which shows that the daemon has taken everything before."""
+    """Send a request `times` times, then write a marker key that shows when the daemon has processed them all."""
     for number in range(times):
         dealer.send(pack([number, *asked]))
     dealer.send(pack([times, "w", pack([0, 0, 0, "put", b"asked %d" % id(dealer), b""])]))
@@ -99,7 +99,7 @@ def served_after(node: Node, askers: int) -> None:
         ),
     ],
 )
-def test_a_client_asks_600_times_and_reads_only_later(node: Node, kind: str, way: str) -> None:
+def test_client_sends_600_requests_before_reading(node: Node, kind: str, way: str) -> None:
     asked, growth = request(node, kind), Growth(node.process.pid)
     with dealers(node, way) as (dealer,):
         ask(dealer, asked, 600)
@@ -123,7 +123,7 @@ def test_a_client_asks_600_times_and_reads_only_later(node: Node, kind: str, way
 def test_many_clients_never_read(node: Node, way: str) -> None:
     growth = Growth(node.process.pid)
     with dealers(node, way, 100) as found:
-        for _ in range(12):  # in turns, so that all fill their sockets at about the same time
+        for _ in range(12):  # round-robin, so that all fill their sockets at about the same time
             for dealer in found:
                 dealer.send(pack([0, *request(node, "r")]))
             time.sleep(0.05)
@@ -148,7 +148,7 @@ def test_300_reads_at_once_are_all_answered(node: Node) -> None:
     assert_small(growth, "daemon")
 
 
-def test_thousands_of_small_answers_wait_for_a_slow_reader(node: Node) -> None:
+def test_thousands_of_small_replies_wait_for_a_slow_reader(node: Node) -> None:
     with dealers(node, "ipc") as (dealer,):
         ask(dealer, ["r", ["get", b"absent"]], 5_000)
         served_after(node, 1)
@@ -170,7 +170,7 @@ def test_large_requests_wait_in_the_kernel_while_a_small_node_is_busy() -> None:
 
 
 @only_long
-def test_a_small_primary_outlives_a_backup_that_stands_still() -> None:
+def test_small_primary_survives_a_paused_backup() -> None:
     with Cluster(3, PORT, limited(150)) as cluster, client(cluster, "n1") as writer:
         cluster.promote("n1")
         writer.put(b"large", VALUE)
@@ -209,7 +209,7 @@ def grpc_calls(path: str, message: bytes, count: int, window: int, first: int = 
 
 
 def read_answers(connection: socket.socket, count: int) -> int:
-    """Reads until so many calls have ended. Returns the bytes of their answers."""
+    """Read until `count` calls have finished, and return the total size of their responses in bytes."""
     size, file = 0, connection.makefile("rb")
     while count:
         high, low, kind, flags, _ = http2.FRAME_HEADER.unpack(file.read(9))
@@ -222,7 +222,7 @@ def read_answers(connection: socket.socket, count: int) -> int:
 
 
 def at_rest(node: Node) -> None:
-    """Waits until the gateway asks the daemon for nothing more."""
+    """Wait until the gateway sends no more requests to the daemon."""
     seen: list[Any] = []
 
     def unchanged() -> bool:

@@ -1,4 +1,4 @@
-"""Restores with the shared key on a real daemon, begun and ended by today's foodctl and by released ones."""
+"""Restores with the shared key on a real daemon, started and finished by current and released foodctl versions."""
 
 import json
 import os
@@ -88,7 +88,7 @@ def site_of(trees, tmp_path):
         install(cluster["n1"], trees[daemon])
         with cluster:
             cluster.promote("n1")
-            del os.environ["FOOD_KEY_FILE"]  # the cluster has set it, and puts back what was there
+            del os.environ["FOOD_KEY_FILE"]  # the cluster set this, and restores the previous value
             with Client([f"{cluster['n1'].run_dir}/client.sock"], HANG_TIMEOUT_S) as root:
                 assert root.users() == NO_USERS
                 yield Site(cluster, root, trees, tmp_path)
@@ -133,7 +133,7 @@ def test_a_released_versions_grant_is_revoked_although_the_users_have_changed(si
 
 
 @only_long
-def test_a_grant_of_0_3_0_is_named_when_given_up_and_recorded_when_resumed(site_of):
+def test_grant_of_0_3_0_is_named_on_abort_and_recorded_on_resume(site_of):
     with site_of() as site:
         site.foodctl("0.3.0", "restore", site.file, code=KILLED)
         assert "revoke-role shared root" in site.foodctl("today", "restore", "--give-up")
@@ -154,7 +154,7 @@ def test_root_on_a_node_grants_nothing(site_of):
         site.assert_finished()
 
 
-def test_only_giving_up_ends_a_restore_that_holds_the_grant(site_of):
+def test_only_an_abort_ends_a_restore_that_holds_the_grant(site_of):
     with site_of() as site, closing(Gateway.beside(site.cluster["n1"])) as gateway:
         eventually("the gateway becomes healthy", gateway.ready)
         site.foodctl("today", "restore", site.file, code=KILLED)

@@ -1,4 +1,4 @@
-"""Real daemons with keys: what goes over the wire, what a client without the right key is told, keys that change."""
+"""Encryption with real daemons: what is visible on the wire, errors for clients with a wrong key, and key rotation."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ LAST = b"the last packet of the test"
 
 
 class Wiretap:
-    """Everything that goes over loopback between the cluster's ports while the body runs."""
+    """A context manager that captures all loopback traffic between the cluster's ports."""
 
     def __init__(self) -> None:
         self.seen = bytearray()
@@ -113,7 +113,7 @@ def test_a_client_without_the_right_key_is_told_so(
             failed = client.status().failed
             return all(words in failed.get(endpoint, "") for endpoint in cluster.endpoints)
 
-        # Who hangs up first is a matter of luck: tried again, every endpoint gives the reason.
+        # Which side disconnects first is a race. With retries, every endpoint gives the reason.
         eventually(f"every endpoint says {words}", told)
     with Client([str(cluster["n1"].run_dir / "client.sock")], HANG_TIMEOUT_S) as client:
         (own, *_) = (answer["self"] for answer in client.status().answers.values() if answer)
@@ -161,11 +161,11 @@ def test_plaintext_is_shown_and_has_no_key_to_give() -> None:
         assert shown.returncode == 0 and "n1: PLAINTEXT, anyone can read and write." in shown.stdout
 
 
-# --- Keys that change ---
+# --- Key rotation ---
 
 
 def writing(client: Client) -> tuple[Callable[[], int], Callable[[], None]]:
-    """Returns how to count the writes, and how to end them."""
+    """Start a writer thread, and return two functions: one counts its writes, the other stops it."""
     done, ending = [0], threading.Event()
 
     def write() -> None:
@@ -182,8 +182,8 @@ def writing(client: Client) -> tuple[Callable[[], int], Callable[[], None]]:
     return lambda: done[0], end
 
 
-def test_keys_change_under_a_writer_without_a_change_of_role(cluster: Cluster) -> None:
-    """The guardians' part is played here; the file of a client elsewhere is replaced while it writes."""
+def test_keys_rotate_under_write_load_without_a_role_change(cluster: Cluster) -> None:
+    """The test acts as the guardians. A remote client's key file is replaced while that client writes."""
     fresh = derive(bytes(range(64)), "food", "the other file")
     before = [node.process.pid for node in cluster if node.process]
     with Client(cluster.endpoints, timeout_s=HANG_TIMEOUT_S) as client:
@@ -208,7 +208,7 @@ def test_keys_change_under_a_writer_without_a_change_of_role(cluster: Cluster) -
 
 
 @only_long
-def test_a_node_that_missed_the_change_is_alone_and_comes_back_with_the_key(cluster: Cluster) -> None:
+def test_node_that_missed_the_rotation_is_isolated_and_rejoins_with_the_new_key(cluster: Cluster) -> None:
     fresh = derive(bytes(range(64)), "food", "the other file")
     n3 = cluster["n3"]
     n3.kill(signal.SIGSTOP)

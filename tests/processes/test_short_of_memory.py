@@ -1,4 +1,4 @@
-"""Real daemons whose memory is too small: for two states, for state and history, and for the state alone."""
+"""Real daemons with too little memory: for two states, for state and history, and for the state alone."""
 
 from __future__ import annotations
 

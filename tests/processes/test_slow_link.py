@@ -1,7 +1,7 @@
 """A node catches up over 10 Mbit/s with 50 ms of delay each way, while a client writes.
 
-A busy machine stalls the link, too, so repetitions and alarms are figures here. unit/core/test_donor.py and
-test_throttle.py judge them in virtual time.
+A busy machine also stalls the link, so retransmissions and alarms are only reported here. unit/core/test_donor.py and
+test_throttle.py check them in virtual time.
 """
 
 import os
@@ -36,7 +36,7 @@ ROUTES = {
         pytest.param("log", 8, VALUE_BYTES_MAX, marks=only_release),
     ],
 )
-def test_a_catch_up_over_a_slow_link_ends(by, keys, value_bytes, tmp_path):
+def test_catch_up_over_a_slow_link_completes(by, keys, value_bytes, tmp_path):
     program = "-c", SHORT_LOG.format(2 if by == "snapshot" else 20_000)
     cluster = Cluster(3, PORT, program, {"FOOD_LOG_DIRECTORY": str(tmp_path)})
     cluster.addresses["n3"] = "127.0.2.3"

@@ -15,8 +15,8 @@ from food.guardian import locks
 
 @only_long
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a systemd of its own")
-def test_the_start_fails_soon_and_food_comes_by_itself_with_corosync(tmp_path: Path) -> None:
-    """A start that has failed no longer holds up the boot."""
+def test_unit_start_fails_fast_and_food_starts_automatically_with_corosync(tmp_path: Path) -> None:
+    """Once the start has failed, it no longer delays the boot."""
     node = ExternalNode(tmp_path)
     try:
         down = node.cli.directory / "fail.corosync-cmapctl"

@@ -1,6 +1,6 @@
-"""The release is replaced node by node under a real Patroni and under its own clients, and one node goes back.
+"""A rolling upgrade from the release under a real Patroni and the release's clients, with one node downgraded.
 
-FOOD_PATRONI names another Patroni than Debian's. The user postgres must be able to run it.
+FOOD_PATRONI selects a Patroni other than Debian's. The user postgres must be able to run it.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ pytestmark = [only_long, pytest.mark.skipif(os.geteuid() != 0, reason="needs roo
 PORT, REST_PORT, POSTGRES_PORT = 20_720, 28_008, 25_432
 RELEASE = "6071b96"
 WAIT_S = 120.0
-# It writes, reads and watches until its input ends. Any error ends it.
+# A client that writes, reads and watches until its input is closed. It exits on any error.
 PROGRAM = """
 import select, sys
 from food import Client
@@ -47,7 +47,7 @@ with Client(sys.argv[1].split(","), timeout_s=60) as food, food.lease(ttl_s=120)
 
 
 class Patroni:
-    """With its PostgreSQL. It talks to the gateway of its node."""
+    """A Patroni instance with its PostgreSQL, connected to its node's gateway."""
 
     def __init__(self, node, gateway, directory):
         self.name, self._api = node.name, Endpoint(f"{node.address}:{REST_PORT}")
@@ -84,7 +84,10 @@ class Patroni:
         print(f"--- {self.name}\n{self.log.read_text()[-3000:]}")
 
     def get(self, path):
-        """Patroni answers from the keys as its watch has told them."""
+        """Query Patroni's REST API, and return {} on failure.
+
+        Patroni responds from the keys that its watch delivered.
+        """
         with contextlib.suppress(OSError, http.client.HTTPException):
             status, found = self._api.get(path)
             return found if status == 200 else {}
@@ -137,7 +140,7 @@ class Nodes:
         self.start([node], tree)
 
     def all_see(self, leader, mark):
-        """Each Patroni sees this leader, and a change that is made now."""
+        """Change the configuration, and wait until each Patroni sees that change and this leader."""
         with client(self.cluster, timeout_s=WAIT_S) as food:
             config = json.loads(food.get("/service/main/config").value)
             food.put("/service/main/config", json.dumps(config | {"mark": mark}))
@@ -149,7 +152,7 @@ class Nodes:
 
 @contextlib.contextmanager
 def etcd_requests(nodes):
-    """At every gateway that runs, old or new. None may fail."""
+    """Keep sending requests to every running gateway, old or new. None may fail."""
     ended, answers = threading.Event(), []
 
     def ask():
@@ -178,7 +181,7 @@ def etcd_requests(nodes):
 
 
 def lock(stack, nodes, path):
-    """etcdctl holds Go's lock until it is told to end."""
+    """Start `etcdctl lock`, which holds the Go client's lock until it is told to exit."""
     endpoints = ",".join(gateway.endpoint for gateway in nodes.gateways.values())
     with path.open("w") as out:
         argv = ["etcdctl", f"--endpoints={endpoints}", "lock", "--ttl=300", "lock"]

@@ -28,11 +28,11 @@ food.daemon.__main__.main()
 
 
 class Root:
-    """foodctl, run by root on a node."""
+    """Runs foodctl as root on a node."""
 
     def __init__(self, cluster, capsys, monkeypatch):
         self.cluster, self.node, self.capsys = cluster, "n2", capsys
-        os.environ.pop("FOOD_KEY_FILE", None)  # the cluster has set it, and puts back what was there
+        os.environ.pop("FOOD_KEY_FILE", None)  # the cluster set this, and restores the previous value
         monkeypatch.setattr(commands, "local_socket", lambda _: self.socket)
         monkeypatch.setattr("food.foodctl.interface.resolve_endpoints", self.whom_to_ask)
         monkeypatch.setattr(commands, "resolve_endpoints", self.whom_to_ask)
@@ -71,7 +71,7 @@ def test_the_handbooks_steps_work_as_printed(capsys, monkeypatch, tmp_path):
         root("--key-file billing.key get billing/a", 6)
 
 
-def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
+def test_users_survive_from_creation_to_a_restore(capsys, monkeypatch, tmp_path):
     key, backup, other_key = tmp_path / "key", tmp_path / "backup", tmp_path / "other"
     with Cluster(3, PORT, program=("-c", FORGETFUL)) as cluster:
         cluster.promote("n1")
@@ -113,7 +113,7 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
             cluster["n1"].start()
             eventually("n1 starts", lambda: report(cluster["n1"]))
             eventually("n2 is promoted", lambda: cluster["n2"].request("promote")["rc"] == 0)
-            cluster["n3"].start()  # the log's beginning is gone, so it needs a snapshot
+            cluster["n3"].start()  # the log has been compacted, so it needs a snapshot
             level(cluster)
             for root.node in ("n1", "n3", "n2"):
                 assert root.table() == table

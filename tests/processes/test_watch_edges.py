@@ -97,7 +97,7 @@ def nginx(stack, directory, port, gateway):
 
 
 def read_keys(lines, count):
-    """Of etcdctl's output."""
+    """Read up to `count` keys from etcdctl's output."""
     keys = []
     for line in lines:
         keys += [line.strip()] * line.startswith(b"k/")
@@ -108,9 +108,9 @@ def read_keys(lines, count):
 
 @only_long
 def test_watchers_that_do_not_read_hold_little_memory_and_miss_nothing(tmp_path):
-    """Four of them: by JSON, by gRPC, behind nginx, and behind an nginx that stands still itself.
+    """There are four watchers: JSON, gRPC, behind nginx, and behind an nginx that is itself paused.
 
-    The daemon's history and log grow with the writes. So the same writes come first without these watchers.
+    The daemon's history and log grow with the writes, so the same writes run first without watchers, as a baseline.
     """
     keys = [b"k/%03d" % number for number in range(WRITES)]
     with Cluster(1, PORT) as cluster, contextlib.ExitStack() as stack:

@@ -1,7 +1,7 @@
-"""Wrong parameters and wrong clones with a real agent, guardian and daemon: food runs, and says what is wrong.
+"""Invalid parameters and misconfigured clones with a real agent, guardian and daemon: food runs and reports them.
 
-tests/cluster/test_wrong_parameters.py does the same on a real cluster. What a start refuses is in
-tests/faults/test_bad_input.py.
+tests/cluster/test_wrong_parameters.py does the same on a real cluster. tests/faults/test_bad_input.py covers what a
+start refuses.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def parameters(**values: str) -> dict[str, str]:
 
 
 def state(node: RealNode) -> str:
-    """The node attribute food-state."""
+    """Return the node attribute food-state, or "" if it is not set."""
     path = node.cli.directory / "attribute.food-state"
     return path.read_text().strip() if path.exists() else ""
 
@@ -47,7 +47,7 @@ def lose_power(node: RealNode) -> None:
     (node.cli.directory / "attribute.food-state").unlink()
 
 
-def test_what_food_state_says_after_an_update_is_what_holds_after_the_next_start(node: RealNode) -> None:
+def test_food_state_after_an_update_matches_the_state_after_the_next_start(node: RealNode) -> None:
     secret = write_secret(node.directory / "second", bytes(range(100, 164)))
     good = parameters(
         key_file=str(secret),
@@ -109,7 +109,7 @@ def test_a_first_start_with_a_wrong_value_uses_the_default(node: RealNode) -> No
     assert node("monitor", **RECURRING) == 8, "neither needs a restart to be corrected"
 
 
-def test_plaintext_never_returns_by_itself(node: RealNode) -> None:
+def test_plaintext_is_never_reenabled_automatically(node: RealNode) -> None:
     """A misspelt `plaintext` turns encryption on, at the update as at the next start."""
     secret = node.environment.pop("OCF_RESKEY_key_file")
     node.up(**parameters(plaintext="insecure-no-keys"))
@@ -147,7 +147,7 @@ def test_a_secret_that_is_lost_is_noticed_before_the_next_start(node: RealNode) 
     eventually("food-state says so", lambda: state(node).endswith("; food would not start again"))
 
 
-def test_food_says_at_once_if_it_could_not_start_again(node: RealNode) -> None:
+def test_food_warns_at_once_if_it_could_not_restart(node: RealNode) -> None:
     """Its only key file is gone, so nothing can replace the wrong one."""
     node.set_constants({"startup.start_check.EVERY_S": HOUR_S})
     node.up()
@@ -161,7 +161,7 @@ def test_food_says_at_once_if_it_could_not_start_again(node: RealNode) -> None:
     assert f"food agent: start failed: {node.reason}" in node.log
 
 
-def test_a_clone_that_is_not_promotable_is_named_with_the_command_that_mends_it(node: RealNode) -> None:
+def test_unpromotable_clone_is_reported_with_the_command_that_fixes_it(node: RealNode) -> None:
     """Pacemaker runs no monitor for it, so the start must tell the daemon."""
     del node.environment["OCF_RESKEY_CRM_meta_promoted_max"]
     assert node("start", OCF_RESKEY_CRM_meta_clone="0") == 0

@@ -1,8 +1,12 @@
-"""Checks of the store on disks that lose power, fail calls, or flip bits.
+"""Check the store on disks that lose power, fail system calls or flip bits.
 
-Each check runs random workloads with the shim preloaded, makes the disks that a fault may leave, and starts a store on
-them. What must hold: nothing is lost once its save has returned; nothing is there that no save began; a transaction is
-there as a whole or not at all; and a store is called corrupt only if bytes are wrong that had been synced.
+Each check runs random workloads with the shim preloaded, builds the disk images that a fault may leave, and opens a
+store on them. The invariants are:
+
+- Nothing is lost once its save has returned.
+- Nothing is present unless a save had started to write it.
+- Transactions are atomic.
+- A store is reported as corrupt only if synced bytes are wrong.
 """
 
 from __future__ import annotations
@@ -27,16 +31,16 @@ from food.daemon.storage.errors import StoreCorrupt
 from food.daemon.storage.store import Store
 
 DISKS_OF_NEXT_RUN = 1.0
-FURTHER_RUNS = 0.2  # of the stores in which a flipped bit was not noticed
-REMEDIES = ("make room", "replace the disk", "must be there")  # one of them is in the reason with which a daemon ends
+FURTHER_RUNS = 0.2  # fraction of the stores with an undetected bit flip that get another run
+REMEDIES = ("make room", "replace the disk", "must be there")  # a daemon's exit reason must contain one of these
 
 
 class Violation(Exception):
-    """A rule was broken. The text says how."""
+    """An invariant was violated. The message says how."""
 
 
 class Window(NamedTuple):
-    """Numbers of the contents that a start may find: from the last save that returned to the last that began."""
+    """The range of saves that recovery may find: from the last one that returned to the last one that began."""
 
     returned: int
     began: int
@@ -46,7 +50,7 @@ class Window(NamedTuple):
 
 
 class Fault(NamedTuple):
-    """The `at`-th call of these kinds fails, and if `lasting` every later one does."""
+    """Fail call number `at` of the given kinds, and also every later one if `lasting` is set."""
 
     kinds: int = ALL
     at: int = 0
@@ -75,7 +79,7 @@ class DiskCheck:
     # --- Power losses ---
 
     def power_losses(self, runs: int = 3) -> None:
-        """Starts on the disks that a power loss may leave after each call; the next run begins on one of them."""
+        """Check recovery from a power loss after each call. Each run starts from an image left by the previous one."""
         rng, tree, begin = Random(self.seed), Tree(), BLANK
         for number in range(runs):
             self._fill(tree)
@@ -85,7 +89,7 @@ class DiskCheck:
             tree, begin = self._check_power_losses(disk, result, rng, f"seed {self.seed}, run {number}")
 
     def set_aside(self) -> None:
-        """Power losses while a store is set aside that was killed, and so has saves in its write-ahead log alone."""
+        """Check power losses during the quarantine of a killed store, some of whose saves are only in the WAL."""
         rng = Random(self.seed)
         self._fill(Tree())
         with patch.object(workload, "ENDINGS", ("killed",)):
@@ -100,7 +104,7 @@ class DiskCheck:
         self._check_power_losses(RecordedDisk(self._root, tree), second, rng, f"seed {self.seed}")
 
     def _check_power_losses(self, disk: RecordedDisk, result: Run, rng: Random, what: str) -> tuple[Tree, Contents]:
-        """Returns one of the disks at random, and what it holds."""
+        """Check the disk images that a power loss may leave after each call. Return a random one and its contents."""
         seen: set[tuple[int, Window]] = set()
         last, begin = disk.visible, result.saved[0]
         for number, (call, window) in enumerate(self._play(disk)):
@@ -120,11 +124,11 @@ class DiskCheck:
     # --- Calls that fail ---
 
     def all_faults(self) -> None:
-        """Repeats two runs with every kind of fault at each of their calls."""
+        """Repeat two runs with every kind of fault at each of their calls."""
         self._check_faults((0, 1), FAULTS)
 
     def one_fault_per_call(self) -> None:
-        """Repeats the first run of a store (even seeds) or its second, with one kind of fault at each call."""
+        """Repeat a store's first run (even seeds) or second run (odd seeds) with one kind of fault at each call."""
         self._check_faults((self.seed % 2,), ())
 
     def _check_faults(self, runs: tuple[int, ...], faults: tuple[Fault, ...]) -> None:
@@ -165,16 +169,17 @@ class DiskCheck:
     def _check_next_run(
         self, disk: RecordedDisk, left: list[Contents], begin: Contents, rng: Random, what: str
     ) -> None:
-        """Runs on the disk that failed: what a failed sync made the kernel forget can still be read, but is not safe.
+        """Run another workload on the disk that failed, and check power losses during it.
 
-        Until this run's start has returned, a save that did not return in the run before may still be lost.
+        Pages that the kernel marked clean after a failed sync are still readable, but not durable. Until this run has
+        opened the store, a save that did not return in the previous run may still be lost.
         """
         disk.end_process()
         forgot = any(call.op == "f" for call in read(self._recording))
         result = self._run(Random(rng.random()), begin, NONE)
         self._expect(not result.error, f"{what}: the next run ended without a fault: {result.error}")
         for number, (call, window) in enumerate(self._play(disk)):
-            # All disks while it opens on forgotten pages; otherwise a few, most of them early.
+            # Check every call while the store opens after a failed sync; otherwise a few, mostly early ones.
             if (forgot and not window.returned) or rng.random() < DISKS_OF_NEXT_RUN / (number + 10):
                 survivors = rng.choice(SURVIVORS)
                 where = f"{what}, then power lost in the next run at call {number} ({call.op}), {survivors} kept"
@@ -184,9 +189,9 @@ class DiskCheck:
     # --- Flipped bits ---
 
     def flipped_bits(self, count: int = 150) -> None:
-        """Flips bits of a closed store: a start must call it corrupt, or find everything.
+        """Flip bits in a closed store. Opening it must report corruption or recover everything.
 
-        A start does not see damage to free pages or to an index. A later save or start may notice it.
+        Opening does not detect damage to free pages or to an index. A later save or start may detect it.
         """
         rng = Random(self.seed)
         self._fill(Tree())
@@ -231,7 +236,7 @@ class DiskCheck:
         else:
             self.counts[f"noticed later, {region}"] += 1
 
-    # --- What all checks use ---
+    # --- Shared helpers ---
 
     def _fill(self, tree: Tree) -> None:
         shutil.rmtree(self._root, ignore_errors=True)
@@ -239,7 +244,7 @@ class DiskCheck:
         write_tree(self._root, tree)
 
     def _run(self, rng: Random, begin: Contents, fault: Fault) -> Run:
-        """Runs a workload in a process of its own, which ends without closing anything, as a daemon does."""
+        """Run a workload in a child process that exits without closing anything, as a daemon does."""
         pid = os.fork()
         if pid == 0:
             status = 1
@@ -259,7 +264,7 @@ class DiskCheck:
         return found
 
     def _play(self, disk: RecordedDisk) -> Iterator[tuple[Call, Window]]:
-        """Each call after which a power loss may leave another disk, and what a start may find then."""
+        """Replay the recording, and yield each call that affects a power loss, with its window of recoverable saves."""
         returned = began = 0
         for call in read(self._recording):
             if call.op == SAVE_BEGAN:
@@ -272,7 +277,10 @@ class DiskCheck:
         yield Call("end", 0, 0, b""), Window(returned, began)
 
     def _start(self, tree: Tree) -> Contents:
-        """What a start finds on this disk. Raises StoreCorrupt, and Violation for any other failure."""
+        """Open a store on this disk image and return its contents.
+
+        Raise StoreCorrupt for corruption, and Violation for any other failure.
+        """
         shutil.rmtree(self._copy, ignore_errors=True)
         self._copy.mkdir()
         write_tree(self._copy, tree)
@@ -287,14 +295,14 @@ class DiskCheck:
         return recovered_contents(store.recovered)
 
     def _match(self, found: Contents, allowed: list[Contents], what: str) -> Contents:
-        """Which of the allowed contents was found."""
+        """Return the newest of the allowed contents that matches `found`, or raise Violation."""
         fitting = [contents for contents in reversed(allowed) if contents.fits(found)]
         expected = [contents.brief for contents in allowed]
         self._expect(bool(fitting), f"{what}: a start found {found.brief}, not {expected}")
         return fitting[0]
 
     def _check_start(self, tree: Tree, allowed: list[Contents], what: str) -> Contents:
-        """Starts on a disk that kept everything synced: it must not be called corrupt."""
+        """Open a disk image that has all synced data, and return the matching contents. Corruption is a violation."""
         try:
             return self._match(self._start(tree), allowed, what)
         except StoreCorrupt as error:
@@ -312,7 +320,7 @@ LAST_TRANSACTION = "the write-ahead log's last transaction"
 
 
 def random_offset(content: bytearray, rng: Random) -> int:
-    """Half of the flips hit the head of a page, where SQLite keeps most of what it knows about the rows."""
+    """Pick a byte to damage. Half of the picks are in a page header, where SQLite keeps most row metadata."""
     if rng.random() < 0.5:
         return rng.randrange(len(content))
     return rng.randrange(0, len(content), PAGE_BYTES) + rng.randrange(60)

@@ -1,4 +1,4 @@
-"""Defects of the store that the checks must notice. Each leaves out one rule on purpose, and is named after that."""
+"""Seeded store defects that the disk checks must detect. Each breaks one rule, and is named after it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _after_configure(statement: str) -> Callable[[Database], None]:
     return configure
 
 
-def _save_and_go_on(store: Store, save: Save) -> None:
+def _save_ignoring_errors(store: Store, save: Save) -> None:
     try:
         _save(store, save)
     except StoreBroken:
@@ -46,7 +46,7 @@ def _save_in_two(store: Store, save: Save) -> None:
 
 
 def _checkpoint_without_sync(db: Database) -> None:
-    """And the write-ahead log begins anew, so that its frames are lost."""
+    """Checkpoint without syncing, and restart the write-ahead log so that its frames are lost."""
     db.execute("PRAGMA synchronous=OFF")
     db.execute("PRAGMA wal_checkpoint(RESTART)").fetchall()
     db.execute("PRAGMA synchronous=FULL")
@@ -63,7 +63,7 @@ def _nothing(*_: object) -> None:
     pass
 
 
-# Name: the check that notices it, and what is replaced.
+# Maps a defect's name to the check that detects it and the patches that inject it.
 DEFECTS: dict[str, tuple[str, Patches]] = {
     "saves_are_not_synced": (
         "power_losses",
@@ -77,7 +77,7 @@ DEFECTS: dict[str, tuple[str, Patches]] = {
     "a_save_is_two_transactions": ("power_losses", {(Store, "save"): _save_in_two}),
     "the_write_ahead_log_is_quarantined_first": ("set_aside", {(store, "FILES"): tuple(reversed(FILES))}),
     "a_torn_tail_is_called_damage": ("power_losses", {(sqlite_wal, "find_damage"): _every_bad_frame_is_damage}),
-    "a_failed_save_is_ignored": ("one_fault_per_call", {(Store, "save"): _save_and_go_on}),
+    "a_failed_save_is_ignored": ("one_fault_per_call", {(Store, "save"): _save_ignoring_errors}),
     "data_that_was_not_synced_is_trusted": ("one_fault_per_call", {(sqlite_wal, "rewrite"): _nothing}),
     "a_failed_sync_of_the_directory_is_ignored": ("one_fault_per_call", {(store, "_sync_directory"): _nothing}),
     "a_failed_read_is_called_corruption": ("one_fault_per_call", {(Database, "check_readable"): _nothing}),

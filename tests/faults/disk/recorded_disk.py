@@ -1,13 +1,13 @@
-"""Plays recorded file calls back, and says which disks a power loss may leave at any point.
+"""Replay recorded file system calls, and compute the disk images that a power loss may leave at any point.
 
-Everything that was synced is there; of the rest, any part may be. The rules are harsher than any Linux file system:
+Everything that was synced survives, and any part of the rest may. The rules are harsher than any Linux file system:
 
-- A file's bytes are safe once the file was synced, and its name (created, moved, removed) once the directory was. Until
-  then any subset of the changes may be on the disk, in any order. A rename is one change.
-- A write may be there in part, by sectors of 512 bytes or pages of 4096. Bytes beside it are never harmed (SQLite calls
-  this "powersafe overwrite").
-- After a failed sync the kernel forgets that the pages are to be written. Readers still see them, but no later sync
-  saves them; only a page that is written again is saved, as a whole.
+- A file's bytes are durable once the file is synced, and its name (created, moved, removed) once the directory is.
+  Until then, any subset of the changes may be on disk, in any order. A rename is one change.
+- A write may be torn at 512-byte sectors or 4096-byte pages. Adjacent bytes are never damaged (SQLite calls this
+  "powersafe overwrite").
+- After a failed sync, the kernel marks the dirty pages clean. Readers still see them, but no later sync saves them.
+  Only a page that is written again is saved, as a whole.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from typing import NamedTuple
 from faults.disk.shim import Call
 
 SECTOR_BYTES, PAGE_BYTES = 512, 4096
-SURVIVORS = ("none", "all", "some writes", "some sectors", "some pages")  # of what was not synced
+SURVIVORS = ("none", "all", "some writes", "some sectors", "some pages")  # which unsynced changes survive
 Tree = dict[str, bytes]  # files by their path below the root
 
 
 class Change(NamedTuple):
-    """Bytes written at `offset`. Without data the file was cut or extended to `offset`."""
+    """A write of `data` at `offset`. If `data` is None, the file was truncated or extended to `offset`."""
 
     offset: int
     data: bytes | None
@@ -39,7 +39,7 @@ class Change(NamedTuple):
             content[self.offset : self.offset + len(self.data)] = self.data
 
     def parts(self, size: int) -> Iterable[Change]:
-        """The change, cut at multiples of `size`."""
+        """Split the change at multiples of `size`."""
         if self.data is None:
             yield self
             return
@@ -63,7 +63,7 @@ class File:
         self.pending.append(change)
 
     def _with_forgotten(self, change: Change) -> Change:
-        """Writing to a forgotten page saves the whole page."""
+        """Extend a write to cover whole pages where a failed sync had left them unwritten."""
         assert change.data is not None
         begin, end = change.offset, change.offset + len(change.data)
         first, last = begin // PAGE_BYTES, (end - 1) // PAGE_BYTES
@@ -80,7 +80,10 @@ class File:
         self.pending.clear()
 
     def fail_sync(self) -> None:
-        """Changes of size stay pending: they are in the file system's own journal, not in pages."""
+        """Model a failed sync: pending writes stay readable, but will not reach the disk.
+
+        Size changes stay pending, because they are in the file system's journal rather than in pages.
+        """
         for change in self.pending:
             if change.data is not None:
                 end = change.offset + len(change.data)
@@ -99,7 +102,7 @@ class File:
 
 
 class NameChange(NamedTuple):
-    """A name that is given to a file, moved (`to`), or removed (neither)."""
+    """A directory change: `path` is linked to `file`, renamed to `to`, or removed if neither is set."""
 
     path: str
     file: File | None = None
@@ -117,7 +120,7 @@ class NameChange(NamedTuple):
 
 
 class RecordedDisk:
-    """The files below `root`, call by call."""
+    """A model of the files below `root`, updated one recorded call at a time."""
 
     def __init__(self, root: Path, tree: Tree) -> None:
         self._root = str(root)
@@ -128,7 +131,7 @@ class RecordedDisk:
         self._open: dict[int, File | str] = {}  # by descriptor: a file, or a directory's path
 
     def play(self, call: Call) -> bool:
-        """Returns whether a power loss after the call may leave another disk than one before it."""
+        """Apply a recorded call, and return whether it changes the disk images that a power loss may leave."""
         match call.op:
             case "o":
                 self._opened(call)
@@ -153,7 +156,7 @@ class RecordedDisk:
         return call.op not in "oc" or bool(self._pending)
 
     def end_process(self) -> None:
-        """The process ends. What it wrote stays in the kernel's memory."""
+        """Model the exit of the process. What it wrote stays in the page cache."""
         self._open.clear()
 
     def _path(self, path: bytes) -> str:
@@ -188,7 +191,7 @@ class RecordedDisk:
             self._pending.remove(change)
 
     def after_power_loss(self, survivors: str, rng: Random) -> Tree:
-        """One of the disks that may be left now. `survivors`: what is kept of the changes that were not synced."""
+        """Return one disk image that a power loss may leave now. `survivors` selects which unsynced changes persist."""
         names = dict(self._local)
         likely = {"none": 0.0, "all": 1.0}.get(survivors, rng.choice((0.1, 0.5, 0.9)))
         for change in self._pending:
@@ -198,12 +201,12 @@ class RecordedDisk:
 
     @property
     def visible(self) -> Tree:
-        """What a reader sees now."""
+        """The files as a reader sees them now."""
         return _reachable({path: bytes(file.visible) for path, file in self._visible.items()})
 
 
 def _reachable(tree: Tree) -> Tree:
-    """Drops the directories, and files in a directory whose own name is lost."""
+    """Return the tree without directory entries, and without files whose parent directory was lost."""
     return {
         path: content
         for path, content in tree.items()
@@ -212,7 +215,7 @@ def _reachable(tree: Tree) -> Tree:
 
 
 def write_tree(root: Path, tree: Tree) -> None:
-    """Creates these files below `root`, which must be empty."""
+    """Create the files of `tree` below `root`, which must be empty."""
     for path, content in tree.items():
         (root / path).parent.mkdir(exist_ok=True)
         (root / path).write_bytes(content)

@@ -1,4 +1,4 @@
-"""Builds the shim (shim.c), controls it, and reads its recordings."""
+"""Build and control the I/O fault injection shim (shim.c), and read its recordings."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import NamedTuple
 SOURCE = Path(__file__).with_name("shim.c")
 HEAD = struct.Struct("<IIqQ")
 NO_FAULT = 0
-SHORT, HANG = -1, -2  # faults that are no errno
+SHORT, HANG = -1, -2  # faults that are not an errno
 LOOK, READ, NAME, WRITE, SYNC = 1, 2, 4, 8, 16  # kinds of calls
 ALL = LOOK | READ | NAME | WRITE | SYNC
 CHANGING = NAME | WRITE | SYNC  # what a full disk refuses
@@ -32,7 +32,10 @@ class Call(NamedTuple):
 
 
 def build(directory: Path) -> Path:
-    """The shim as a library. Raises RuntimeError if it cannot be built: without it the tests would check nothing."""
+    """Compile the shim and return the library's path.
+
+    Raise RuntimeError if that fails, because the tests would check nothing without it.
+    """
     compiler = shutil.which("gcc") or shutil.which("cc")
     if compiler is None:
         raise RuntimeError("no C compiler: install gcc and libc6-dev")
@@ -65,8 +68,7 @@ class Shim:
         fault: int = NO_FAULT,
         lasting: bool = False,
     ) -> None:
-        """Records calls below `root` from now on. Call number `at` of these kinds fails, and if `lasting` all later
-        ones do."""
+        """Start recording calls below `root`. Fail call `at` of these kinds, and all later ones if `lasting` is set."""
         fd = os.open(recording, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         self._shim.shim_arm(os.fsencode(root), fd, kinds, at, fault, int(lasting))
 
@@ -75,7 +77,7 @@ class Shim:
 
     @property
     def calls(self) -> int:
-        """How many calls of the armed kinds there were since `arm`."""
+        """The number of calls of the armed kinds since `arm`."""
         return int(self._shim.shim_count())
 
 

@@ -1,4 +1,4 @@
-"""One process of tests/faults/disk-faults, with the shim preloaded: reads seeds, prints a line of JSON for each."""
+"""Worker for tests/faults/disk-faults. Runs with the shim preloaded, and prints one JSON line per seed it reads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs checks in parallel, each in a process with the shim preloaded."""
+"""Run disk checks in parallel, each in a process with the shim preloaded."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parents[3]
 class Outcome(NamedTuple):
     check: str
     seed: int
-    violation: str  # how a rule was broken, if one was
+    violation: str  # the violation, if any
     counts: Counter[str]
 
 
@@ -34,6 +34,6 @@ def run(shim: Path, check: str, seed: int, defect: str | None = None) -> Outcome
 
 
 def run_all(shim: Path, jobs: Sequence[tuple[str, int]]) -> Iterator[Outcome]:
-    """Yields the outcomes in the order of the jobs."""
+    """Run the jobs in parallel, and yield their outcomes in order."""
     with ThreadPoolExecutor(os.cpu_count()) as pool:
         yield from pool.map(lambda job: run(shim, *job), jobs)

@@ -1,7 +1,7 @@
-"""A random workload on a store: the real core decides what is saved (food/core/replica_state.py), as in a daemon.
+"""A random store workload, in which the real core (food/core/replica_state.py) decides what to save.
 
-Runs in a process of its own, with the shim preloaded. What a start must find is told by tests/simulator/disk.py, which
-implements the store's promises a second time, over plain lists.
+It runs in its own process, with the shim preloaded. The oracle for recovery is tests/simulator/disk.py, an independent
+implementation of the store's guarantees over plain lists.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ from food.daemon.storage.store import Store, quarantine
 
 NODE = "n1"
 STEPS_MAX = 14
-SET_ASIDE_FIRST = 0.15  # this share of the runs first sets the store aside, as a start does that finds damage
+SET_ASIDE_FIRST = 0.15  # fraction of runs that first quarantine the store, as a start does after damage
 ENDINGS = ("closed", "set aside", "killed", "killed")
 STAMP = "20300101-000000"
-SAVE_BEGAN, SAVE_RETURNED = "B", "R"  # marks in the recording: contents number n may be there, must be there
+SAVE_BEGAN, SAVE_RETURNED = "B", "R"  # marks in the recording: save n may be durable; save n must be durable
 
 
 class Contents(NamedTuple):
-    """What a start finds in a store, without its own count."""
+    """The contents recovered from a store, not counting the start that reads them."""
 
     member: Member | None  # None: a new store, whose id nobody has seen yet
     starts: int
@@ -104,17 +104,17 @@ def recovered_contents(found: Recovered) -> Contents:
 
 
 class Run(NamedTuple):
-    """What a run saved, and how it ended. Contents number n became durable between its two marks."""
+    """What a run saved, and how it ended. `saved[n]` became durable between its two marks in the recording."""
 
     saved: list[Contents]
-    error: str  # why the disk ended it, if it did
-    corrupt: bool  # whether the store was called corrupt
+    error: str  # the disk error that ended the run, if any
+    corrupt: bool  # whether the store was reported as corrupt
     calls: int
 
 
 @contextmanager
 def small_limits(rng: Random) -> Iterator[None]:
-    """With these, a few steps compact the log, checkpoint, stage a snapshot in several pieces, and sweep."""
+    """Lower the limits so that a few steps cause compaction, checkpoints, multi-chunk snapshots and sweeps."""
     with (
         patch.object(replica_state, "FLUSH_ENTRIES", rng.choice((3, 10))),
         patch.object(replica_state, "KEEP_ENTRIES", rng.choice((3, 10))),
@@ -141,7 +141,7 @@ class Workload:
         self._receiving: Iterator[None] | None = None
 
     def run(self) -> None:
-        """Raises StoreBroken."""
+        """Open the store, run random steps, and end in a random way. Raise StoreBroken if the disk fails."""
         if self._rng.random() < SET_ASIDE_FIRST:
             self._quarantine()
         self._open()
@@ -155,7 +155,7 @@ class Workload:
                 self._quarantine()
                 self._open()
 
-    # --- Opening and ending ---
+    # --- Opening and closing ---
 
     def _open(self) -> None:
         self._disk.starts += 1
@@ -189,7 +189,7 @@ class Workload:
     def _save_returned(self) -> None:
         self._shim.mark(SAVE_RETURNED, len(self.saved) - 1)
 
-    # --- A turn ---
+    # --- One loop iteration ---
 
     def _step(self) -> None:
         assert self._store
@@ -229,7 +229,7 @@ class Workload:
         local.append(self._commands(first, local.promise))
 
     def _follow(self) -> None:
-        """A new primary's entries replace some that are not committed."""
+        """Replace some uncommitted entries with those of a new primary."""
         local = self._local
         if local.log.last.index <= max(1, local.commit):
             return
@@ -241,15 +241,15 @@ class Workload:
         self._local.advance(self._rng.randint(self._local.commit, self._local.log.last.index))
 
     def _snapshot(self) -> None:
-        """The next pieces of a snapshot. Some snapshots never become complete."""
+        """Receive the next few chunks of a snapshot. Some snapshots are never completed."""
         for _ in range(self._rng.randint(1, 4)):
             if self._local.installing:
                 return
             if self._receiving is None or next(self._receiving, True):
-                self._receiving = self._pieces()
+                self._receiving = self._stage_chunks()
 
-    def _pieces(self) -> Iterator[None]:
-        """Stages one piece for each `next`, and installs the snapshot after the last."""
+    def _stage_chunks(self) -> Iterator[None]:
+        """Stage one snapshot chunk per iteration, and install the snapshot after the last."""
         local = self._local
         if not local.log.members:
             return
@@ -269,7 +269,7 @@ class Workload:
             local.install(assembly.snapshot, assembly.finish())
 
     def _donor(self) -> tuple[State, Position]:
-        """A state ahead of ours, at a position in our log or beyond its end. The log keeps what is behind that."""
+        """Return a state ahead of ours, and its position within or beyond our log. Later log entries are kept."""
         local, state = self._local, State()
         draft = StateBuilder()
         for key, row in local.state.rows.items():
@@ -310,7 +310,7 @@ class Workload:
 
 
 def run(directory: Path, shim: Shim, rng: Random, begin: Contents) -> Run:
-    """Runs a workload to its end, or until the disk fails."""
+    """Run a workload to completion, or until the disk fails."""
     with small_limits(rng):
         workload = Workload(directory, shim, rng, begin)
         error, corrupt = "", False
