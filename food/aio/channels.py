@@ -67,7 +67,10 @@ class WatchedSockets(Sockets):
         return [(self._by_descriptor[descriptor], POLLIN) for descriptor, _ in self.epoll.poll(0, SIGNALS_MAX)]
 
     def send_all_due(self, requesters: Iterable[Requester], now: float) -> None:
-        """Send all due attempts, batching small ones by node and credential if the node supports batches."""
+        """Send each requester's request or retry that is due now.
+
+        Small ones for the same node and user are combined into one batch message, if the node supports that.
+        """
         batches: dict[tuple[str, bytes | None], Batch] = {}
         for requester in requesters:
             if not (target := requester.due(now)):
@@ -168,7 +171,10 @@ def _call_if_alive(reference: weakref.WeakMethod[Callable[[], None]]) -> None:
 
 
 class Channels:
-    """The transport for the tasks of one event loop. Each concurrent request has its own requester and session."""
+    """The asyncio client's transport, which runs the concurrent requests of one event loop over shared connections.
+
+    Each request in flight has its own `Requester` (retry state machine) and its own session for deduplicating writes.
+    """
 
     def __init__(self, settings: Settings):
         self._sockets = WatchedSockets(settings)
@@ -208,9 +214,10 @@ class Channels:
         return value
 
     def start(self, request: Request, timeout_s: float, done: Done) -> Requester:
-        """Start a request without a task, and call `done` with its outcome later. `done` must not raise.
+        """Start a request without a task, and return the `Requester` that runs it, which `cancel` takes.
 
-        Raise FoodError if the request is invalid or the client is closed.
+        `done` is called later with the outcome, and must not raise. Raise FoodError if the request is invalid or the
+        client is closed.
         """
         if self._closed or not self._loop:  # getting the running loop costs a system call
             self._bind_loop()
@@ -227,9 +234,10 @@ class Channels:
         return requester
 
     def cancel(self, requester: Requester, done: Done) -> None:
-        """Abort a request from `start`, unless it has already ended.
+        """Abort a running request without calling its `done` callback. Do nothing if it has already ended.
 
-        `done` identifies the request, because the requester may be running another one by now.
+        `done` identifies the request, because the requester may be running another one by now. A write may still take
+        effect.
         """
         if self._in_flight.get(requester) is done:
             requester.interrupt()
@@ -246,7 +254,10 @@ class Channels:
         return query.status()
 
     async def close(self) -> None:
-        """Close the sessions if the primary replies soon, then all sockets. Pending requests get OutcomeUnknown."""
+        """Close the client's sessions on the servers if the primary replies soon, then close all sockets.
+
+        Pending requests fail with OutcomeUnknown.
+        """
         if self._closed:
             return
         self._closed = True
@@ -294,9 +305,9 @@ class Channels:
         self._in_flight.pop(requester)(outcome)
 
     def _tick(self) -> None:
-        """Run the retry logic: expire requests, send probes and retries, and schedule the next tick.
+        """Time out overdue requests, send due retries and status probes, read replies, and schedule the next run.
 
-        Ticks stop when no request is in flight, and pause while there are only waiting watches.
+        This timer stops when no request is in flight, and pauses while there are only watches that wait for changes.
         """
         self._tick_timer, self._tick_at = None, math.inf
         if not self._in_flight or self._sockets.closed:
@@ -313,7 +324,7 @@ class Channels:
             self._tick_by(max(now + POLL_S, min(requester.idle_until for requester in self._in_flight)), now)
 
     def _tick_by(self, at: float, now: float) -> None:
-        """Make sure that `_tick` runs no later than the time `at`."""
+        """Make sure that the timer for retries and timeouts fires no later than the monotonic time `at`."""
         assert self._loop
         if at < self._tick_at:
             if self._tick_timer:
@@ -321,7 +332,7 @@ class Channels:
             self._tick_timer, self._tick_at = self._loop.call_later(at - now, self._tick), at
 
     def _send_soon(self, requester: Requester) -> None:
-        """Schedule a requester's next attempt for the next event loop iteration.
+        """Schedule the sending of a requester's request or retry for the next event loop iteration.
 
         Sending an iteration's requests together wakes ZeroMQ's I/O thread less often.
         """
@@ -331,7 +342,10 @@ class Channels:
         self._due[requester] = None
 
     def _exchange(self) -> None:
-        """Send the scheduled attempts, then receive, because sending may consume the signal for an arrived reply."""
+        """Send the requests that were scheduled for this event loop iteration, then process any replies.
+
+        Sending may consume ZeroMQ's edge-triggered signal for a reply that has already arrived.
+        """
         if self._sockets.closed:
             return
         due, self._due, now = self._due, {}, time.monotonic()
@@ -361,7 +375,7 @@ class Channels:
                 self._sockets.finder.infos.get(endpoint, {}).pop("batches", None)
 
     def _take(self, endpoint: str, reply: Sequence[Any], now: float) -> None:
-        """Pass a reply to the requester that its attempt ID belongs to, and end or continue that request."""
+        """Pass a node's reply to the requester that sent the request, then finish or continue that request."""
         number = reply[0] >> REQUESTER_SHIFT
         # A reply that belongs to no requester is a node's status, which any requester can handle.
         requester = self._requesters[number if number < len(self._requesters) else 0]

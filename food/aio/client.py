@@ -24,7 +24,7 @@ class Members(NamedTuple):
 
     Attributes:
         number: The membership's version, which increases with each change.
-        members: The node name and store ID of each member.
+        members: The node name and store ID (which identifies its data directory) of each member.
     """
 
     number: int
@@ -91,7 +91,7 @@ class Client(Keys):
                 indefinitely.
 
         Returns:
-            A context manager that provides the `Term` during which the lock is held.
+            A context manager that provides a `Term`, which represents this holding of the lock.
 
         Raises:
             Taken: Raised on entering if the lock is still held by someone else after `wait_s`.
@@ -107,7 +107,7 @@ class Client(Keys):
         return Locking(key, name, lease, wait_s)
 
     def elect(self, key: Text, name: Text, lease: Lease) -> AsyncIterator[Term]:
-        """Campaign for leadership, and yield a `Term` each time this process becomes the leader.
+        """Campaign for leadership, and yield a `Term` (one period as the leader) each time this process is elected.
 
         The process leads until the lease is lost or `term.end()` is called, and then campaigns again. A lost lease is
         replaced automatically. Iteration stops when the lease is ended. Leaving the loop does not resign.
@@ -210,7 +210,9 @@ class Client(Keys):
         return await self._revision(Request("w", "raise", (revision,)))
 
     async def import_step(self, step: str, *args: Any) -> int:
-        """Run one step of a bulk import, for `foodctl restore`.
+        """Run one step of importing an etcd snapshot's keys, with their revisions, into an empty store.
+
+        `foodctl restore` uses this.
 
         Args:
             step: `"begin"`, `"rows"`, `"end"` or `"give_up"`.
@@ -237,7 +239,7 @@ class Client(Keys):
                 harmless.
             op: `"add"` or `"remove"`.
             node: The member's node name.
-            store: The member's store ID.
+            store: The member's store ID, which identifies its data directory.
             force: Proceed even if remaining members have yet to catch up, which delays writes.
 
         Returns:
@@ -299,10 +301,10 @@ class Client(Keys):
             return False
 
     async def export_with_users(self, stale: bool = False, whole: bool = False) -> tuple[ChunkedExport, Users]:
-        """Start an export, and read the users and roles as of the same moment.
+        """Start an export (a consistent read of all keys), and read the users and roles as of the same moment.
 
-        An unfinished restore's temporary grant of the role root is omitted, unless the export is `whole`: then the
-        export includes the lease that records the grant.
+        A restore temporarily grants the role root to the built-in user. That grant is left out of the result, unless
+        the export is `whole` and so includes the lease that records the grant.
 
         Args:
             stale: Read from a node that need not be the primary, as in `export`.

@@ -61,8 +61,9 @@ class Sockets:
     queue_max = 64  # frames that wait to be sent to a node
 
     def __init__(self, settings: Settings, others: Sockets | None = None):
-        """Create the context. `others`, from the same client, shares its encryption keys and known members.
+        """Create a ZeroMQ context for the endpoints in `settings`, without connecting yet.
 
+        If `others`, another set of the same client's sockets, is given, share its encryption keys and known members.
         Raise ValueError for an invalid endpoint, KeyUnusable for an unusable key file, and Unavailable if there are too
         few file descriptors.
         """
@@ -105,9 +106,10 @@ class Sockets:
                 self._unsent_probes.discard(endpoint)
 
     def _send(self, endpoint: str, frame: bytes, credential: bytes | None = None) -> bool:
-        """Send a frame without blocking. Return False if the endpoint is not connected or its queue is full.
+        """Send a frame without blocking, connecting first if needed, and return whether it was queued.
 
-        The poller then wakes up as soon as the socket is writable.
+        If the endpoint is not connected yet or its queue is full, the poller is set to wake up once the socket is
+        writable.
         """
         connection = self._connections.get(endpoint) or self._open(endpoint)
         if connection is None:
@@ -176,7 +178,10 @@ class Sockets:
         return connection
 
     def _check(self, connection: Connection, now: float) -> None:
-        """Record a connection's latest failure, and close the connection if only a new one can succeed."""
+        """Record a connection's latest failure, if any, and close the connection if it must be reopened to succeed.
+
+        After a failed handshake, this also reloads the encryption keys, which may have been rotated.
+        """
         failure = connection.failure()
         if failure is None:
             return
@@ -197,7 +202,10 @@ class Sockets:
 
 
 class Channel:
-    """A set of sockets and a session, on which one thread runs one blocking request at a time."""
+    """A set of sockets on which one thread runs one blocking request at a time.
+
+    It has its own session, which lets the servers deduplicate retried writes.
+    """
 
     def __init__(self, settings: Settings, abandoned: list[int], others: Sockets | None = None):
         self.sockets = Sockets(settings, others)
@@ -220,12 +228,15 @@ class Channel:
         return query.status()
 
     def abandon(self) -> None:
-        """Close all sockets, and leave the session for another channel to close."""
+        """Close this channel's sockets without contacting the servers.
+
+        Its server-side session is queued, so that another channel of the client closes it before the next write.
+        """
         self._requester.session.abandon()
         self.sockets.close()
 
     def close(self, timeout_s: float) -> None:
-        """Close the session if the primary replies within `timeout_s`, then close all sockets."""
+        """Close this channel's server-side session if the primary replies within `timeout_s`, then its sockets."""
         try:
             if self._requester.finish(time.monotonic(), timeout_s):
                 self._run_until_done(None)
@@ -290,7 +301,7 @@ class StatusQuery:
 
 
 class Channels:
-    """A thread-safe pool of channels, which grows to the number of concurrent requests."""
+    """A thread-safe pool of channels (sets of sockets), which grows to one channel per concurrent request."""
 
     def __init__(self, settings: Settings):
         self._settings = settings

@@ -23,7 +23,9 @@ class CompactedReplies:
     def verdict(self, now: float, finder: PrimaryFinder, *, last_chance: bool = False) -> Compacted | None:
         """Return the Compacted error to raise, or None while another member may still have the changes.
 
-        `last_chance` means that the request's deadline has passed, which shortens the wait.
+        The error is final once all members have replied "compacted", or after a short wait for the rest. `last_chance`
+        means that the request's deadline has passed, which shortens that wait. This may also add the other members to
+        the endpoints of `finder`.
         """
         if len(finder.others) >= len(finder.endpoints):  # the client was not given all members
             finder.learn_others(now)

@@ -36,19 +36,25 @@ _REASONS = (
 
 
 def refusal_reason(code: str, text: str) -> str:
-    """Return the reason of a refusal that was sent without one, or "" if it has none."""
+    """Derive an error's reason code from its `code` and message `text`, for old daemons that send no reason.
+
+    Return "" if the message matches no known reason.
+    """
     return next((reason.value for status, form, reason in _REASONS if status == code and re.fullmatch(form, text)), "")
 
 
 def refusal_detail(code: str, text: str) -> str:
-    """Return the detail of a refusal that was sent without one, or "" if it has none."""
+    """Derive an error's detail code from its `code` and message `text`, for old daemons that send no detail.
+
+    The only such detail is that the role root is needed. Return "" for any other error.
+    """
     return Reason.NEEDS_ROOT.value if code == "denied" and text.endswith(" needs the role root for this") else ""
 
 
 def add_status_codes(status: NodeStatus) -> NodeStatus:
-    """Return the status with the codes and flags that a released daemon leaves out.
+    """Return the status with the codes and flags that food 0.3.0 and older omit, derived from its texts.
 
-    A current daemon also relays the conditions of released peers without codes.
+    A current daemon's status may need this too, because it relays the health conditions of older peers without codes.
     """
     status = replace(status, members=tuple(_add_member_codes(member, status) for member in status.members))
     if status.why_code is Code.UNSPECIFIED:

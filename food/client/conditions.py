@@ -43,7 +43,7 @@ class Condition(NamedTuple):
     operand: Text | SupportsIndex
 
     def unchanged(self) -> Condition:
-        """Return this condition itself, which makes it a `Checkable`."""
+        """Return this condition itself, so that it has the same interface as an `Item` or a held lock."""
         return self
 
     def packed(self) -> list[Any]:
@@ -58,7 +58,10 @@ class Condition(NamedTuple):
 
 
 class Checkable(Protocol):
-    """An object that can serve as a condition: a `Condition`, an `Item` or a `Term`."""
+    """An object that can serve as the condition of a write or transaction.
+
+    It is a `Condition`, an `Item` (the key must be unchanged), or a `Term` (the lock or leadership must still be held).
+    """
 
     def unchanged(self) -> Condition: ...
 

@@ -60,7 +60,10 @@ def hostname_to_resolve(endpoint: str) -> str:
 
 
 class Connection:
-    """A DEALER socket to one endpoint. Without `monitor` it needs fewer sockets, but reports no failures."""
+    """A ZeroMQ DEALER socket to one node.
+
+    With `monitor`, it also has a monitor socket, from which it reports connection failures.
+    """
 
     def __init__(
         self,
@@ -97,6 +100,7 @@ class Connection:
     def send(self, frame: bytes, credential: bytes | None = None) -> None:
         """Send a frame without blocking, preceded by a credential frame if there is a credential.
 
+        A credential identifies the user; the default is the connection's own.
         Raise zmq.Again if the message cannot be queued. Only its first part can fail, so it is never half sent.
         """
         if credential := credential or self._credential:
@@ -167,7 +171,10 @@ def _set_options(socket: zmq.Socket[bytes], keys: ClientKeys | None) -> None:
 
 
 def describe_handshake_failure(event: int, value: int, has_key: bool) -> str:
-    """Return an error message for a failed handshake's monitor event. `has_key`: the client uses encryption."""
+    """Return an error message with a remedy for a failed handshake, given ZeroMQ's monitor `event` and its `value`.
+
+    `has_key` tells whether the client uses encryption.
+    """
     if event == FAILED_PROTOCOL and value == MISMATCH:
         if has_key:
             return "it answers in plaintext, and this client only speaks with a key: is plaintext set there?"

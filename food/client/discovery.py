@@ -128,7 +128,7 @@ class PrimaryFinder:
         return frame
 
     def on_info(self, endpoint: str, info: Any, now: float) -> None:
-        """Record a node's reply to a status probe, and update the target."""
+        """Record a node's reply to a status probe, and update which endpoint the client treats as the primary."""
         if not isinstance(info, dict):
             return
         self.infos[endpoint] = info
@@ -156,7 +156,10 @@ class PrimaryFinder:
         self._seeking_since = None
 
     def on_refused(self, endpoint: str, hint: Any, text: str, now: float) -> None:
-        """Record a not_primary reply from `endpoint`. `hint` is the primary's endpoint, if that node knows it."""
+        """Record that `endpoint` refused a request because it is not the primary, and choose another node to try.
+
+        `hint` is the primary's endpoint, if that node knows it. `text` is kept for error messages.
+        """
         self._last_seen[endpoint] = LastSeen(now, text)
         self._not_primary(endpoint, now)
         self._hint(hint, None, now)
@@ -174,7 +177,7 @@ class PrimaryFinder:
         return {e: info for e, info in self.infos.items() if self._last_seen[e].at >= since}
 
     def confirmed(self, since: float) -> bool:
-        """Return whether the target has announced itself as primary after the time `since`."""
+        """Return whether the presumed primary has itself confirmed that role after the time `since`."""
         announcement = self._announcements.get(self.target or "")
         return announcement is not None and announcement.at > since
 
@@ -193,7 +196,10 @@ class PrimaryFinder:
         return "; ".join(parts)
 
     def explain_timeout(self, now: float) -> str:
-        """Return what the client knows about a failover, with the remedy, or "" if nothing points to one."""
+        """Return a hint for a request's timeout error if a failover or silent nodes explain it, otherwise "".
+
+        The hint describes the state that the nodes last reported, and the remedy.
+        """
         since = now - STATUS_FRESH_S
         if statuses := [status for at, status in self._statuses.values() if at >= since]:
             return failover_hint(statuses)
@@ -208,7 +214,10 @@ class PrimaryFinder:
             self._set_target(None, -1)
 
     def _hint(self, endpoint: Any, node: str | None, now: float) -> None:
-        """Handle a node's report that `endpoint` is the primary: learn it, and target it if there is no target."""
+        """Handle another node's report that the primary is `node`, at `endpoint`.
+
+        Add the endpoint to those that are probed, and send requests there if no primary is known.
+        """
         if node is not None:  # prefer the configured endpoint of the same node: that one can be reached from here
             own = [known for known in self.configured if self.infos.get(known, {}).get("node") == node]
             endpoint = own[0] if own else endpoint
@@ -223,7 +232,10 @@ class PrimaryFinder:
             self._set_target(endpoint, -1)
 
     def _learn(self, endpoint: str) -> bool:
-        """Add an endpoint to the learned ones, evicting the oldest beyond LEARNED_MAX. Return False if invalid."""
+        """Add an endpoint that a node reported to those that the client probes, and return whether it is valid.
+
+        Beyond LEARNED_MAX such endpoints, the oldest is forgotten.
+        """
         if len(endpoint) > ENDPOINT_CHARS_MAX:
             return False
         try:
@@ -237,7 +249,10 @@ class PrimaryFinder:
         return True
 
     def _choose(self, now: float) -> None:
-        """Target the node whose unexpired announcement as primary has the highest epoch."""
+        """Direct requests to the node that has recently announced itself as primary with the highest epoch.
+
+        An epoch below the current primary's is accepted only after a delay, because it may come from a deposed primary.
+        """
         fresh = {
             e: announcement
             for e, announcement in self._announcements.items()

@@ -35,7 +35,8 @@ def require_linux() -> None:
 def default_endpoints(node_id: str | None = None, run_dir: str = RUN_DIR) -> list[str]:
     """Return the endpoints in FOOD_ENDPOINTS, or else the local instance's socket.
 
-    `node_id` always selects a local instance. Raise Unavailable if no single local instance is found.
+    If `node_id`, a Pacemaker resource ID, is given, return that local instance's socket and ignore FOOD_ENDPOINTS.
+    Raise Unavailable if no single local instance is found.
     """
     require_linux()
     if not node_id and os.environ.get("FOOD_ENDPOINTS"):

@@ -128,10 +128,10 @@ class ListChanged(Refused):
 
 
 class Behind(Refused):
-    """A member's store must catch up before the membership can change.
+    """A membership change was refused because a member's log must catch up first.
 
     Attributes:
-        entries: The number of log entries that the store lacks.
+        entries: The number of log entries that the member lacks.
     """
 
     def __init__(self, text: str, entries: int):
@@ -176,7 +176,10 @@ _BY_CODE: dict[str, type[FoodError]] = {
 
 
 def error_from_reply(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> FoodError:
-    """Build the exception for an error reply. `fields` comes from the server and may contain anything."""
+    """Build the exception for an error reply from `endpoint`, choosing its class by the error `code`.
+
+    `fields` holds the reply's other data, which is not validated yet. An unknown code gives a ProtocolError.
+    """
     error = _error_of(code, text or f"{endpoint} answered {short_repr(code)}, without a reason", fields, endpoint)
     error.code = code if isinstance(code, str) else ""
     reason, detail = fields.get("reason"), fields.get("detail")

@@ -101,7 +101,10 @@ def request_keys(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms
 
 
 def parse_keys_reply(frame: bytes) -> ClientKeys | None:
-    """Parse the daemon's reply to `request_keys`; None means plaintext. Raise InvalidFrame if it is malformed."""
+    """Parse the daemon's reply to a request for the encryption keys. Return None if the cluster uses plaintext.
+
+    Raise InvalidFrame if the reply is malformed.
+    """
     match unpack(frame, REPLY_BYTES_MAX):
         case [1, 0, None]:
             return None

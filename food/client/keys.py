@@ -145,7 +145,8 @@ class Keys:
             value: The value, at most 1.5 MiB.
             lease: A `Lease` or a lease number. The key is deleted when that lease ends. By default it never expires.
             only_if: Makes the write conditional. Pass the key's expected revision (0 if the key must be absent), a
-                `Term` that must still be held, an `Item` that must be unchanged, or a `Condition`.
+                `Term` (one holding of a lock) that must not have ended, an `Item` that must be unchanged, or a
+                `Condition`.
 
         Returns:
             The key's new revision.
@@ -258,8 +259,8 @@ class Keys:
         """Run a transaction: check conditions, then run one of two branches atomically, under one revision.
 
         Args:
-            when: The conditions. Each is a `Condition`, an `Item` that must be unchanged, or a `Term` that must still
-                be held.
+            when: The conditions. Each is a `Condition`, an `Item` that must be unchanged, or a `Term` (one holding of
+                a lock) that must not have ended.
             then: The `Put`, `Delete` and `Get` operations to run if all conditions hold.
             otherwise: The operations to run if a condition does not hold.
 
@@ -309,8 +310,8 @@ class Keys:
     def _read_consistently(self, start: bytes, end: bytes, limit: int = sys.maxsize) -> Listed:
         """Read up to `limit` keys of a range, all at one revision.
 
-        Paging takes the fewest requests, but under heavy writing the servers may compact the pages' revision. An export
-        is the fallback, because the servers keep its revision until the client has read it.
+        Paging takes the fewest requests, but under heavy writing the servers may compact the pages' revision. The
+        fallback is an export, a read whose revision the servers retain until the client has fetched it.
         """
         for _ in range(SNAPSHOT_TRIES):
             with suppress(Compacted):
@@ -389,7 +390,7 @@ class Keys:
         raise ProtocolError("invalid reply to export: expected a name, a revision and a key count")
 
     def keep_export(self, name: str, stale: bool = False) -> None:
-        """Keep an export from `export_pieces` alive for another 10 s without fetching a chunk.
+        """Keep an export (a chunked read at one revision) from expiring for another 10 s, without fetching a chunk.
 
         Args:
             name: The `name` of the `ChunkedExport`.
@@ -664,13 +665,20 @@ class Keys:
             raise
 
     def _start_watch(self) -> Changes:
-        """Fetch the current revision and the cluster's name, which identifies whose revision it is."""
+        """Return the starting point for a watch: the current revision and the cluster's name, with no events.
+
+        The name is also cached. Later watch requests send it, so that the servers can detect a revision from a
+        different cluster.
+        """
         changes = parse_changes(self._watch_request(b"", b""))
         self._cluster = changes.cluster
         return changes
 
     def _watch_request(self, *args: Any) -> Any:
-        """Send one watch request and return the raw reply. Retry if it timed out because this process was paused."""
+        """Send one long-poll request for changes, and return the raw reply.
+
+        Retry if it timed out only because this process was paused.
+        """
         timeout_s = WATCH_S + self.timeout_s  # the servers hold the request for WATCH_S if nothing changes
         while True:
             began = time.monotonic()
@@ -763,7 +771,10 @@ class Keys:
     # --- Internals ---
 
     def _write(self, op: Put | Delete, only_if: Checkable | int | None) -> Txn:
-        """Run one Put or Delete as a transaction. Raise CompareFailed if `only_if` does not hold."""
+        """Run one Put or Delete as a transaction. Raise CompareFailed if `only_if` does not hold.
+
+        An integer `only_if` is the key's expected revision.
+        """
         if only_if is None:
             return self.txn(then=[op])
         try:
@@ -790,7 +801,10 @@ class Keys:
         return revision
 
     def _list(self, op: str, args: tuple[Any, ...], stale: bool) -> Any:
-        """Run a query that legacy nodes may not support. Raise OlderNode if the node rejects it."""
+        """Run the read query `op`, and return the raw reply. With `stale`, any node may respond.
+
+        Raise OlderNode if the node rejects the query, which means that its version is too old for it.
+        """
         try:
             return self._run(Request("s" if stale else "r", op, args))
         except BadRequest as error:  # `span` has validated the arguments, so the operation must be unknown

@@ -52,8 +52,8 @@ class Lease:
         self.food = food
         self.ttl_s = ttl_s
         self.number = 0
-        self.terms: dict[int, Term | None] = {}  # held terms by token; None marks a key that `free` is deleting
-        # Terms of elections whose loop was left, by key and name. `terms` keeps them alive while they are held; a
+        self.terms: dict[int, Term | None] = {}  # held locks by fencing token; None marks a key that `free` is deleting
+        # Leaderships whose `elect` loop was exited, by key and name. `terms` keeps them alive while they are held; a
         # strong reference here would leave a cycle once they are over.
         self.left: WeakValueDictionary[tuple[bytes, bytes], Term] = WeakValueDictionary()
         self.stopped = True  # set by `end`, cleared by `begin`
@@ -123,7 +123,10 @@ class Lease:
                 self.food.revoke(number, min(self.ttl_s, self.food.timeout_s))
 
     def _keep_alive(self) -> None:
-        """Renew the lease periodically until it ends or is lost."""
+        """Renew the lease periodically until it ends or is lost, and then mark it and its locks as no longer held.
+
+        After each renewal, also check whether the key of one of its locks was deleted.
+        """
         ended, next_s = self._ended, self._expires_at - self.ttl_s + self.ttl_s / RENEWALS
         try:
             while not ended.wait(max(0.0, next_s - now_s())):
@@ -144,10 +147,10 @@ class Lease:
                 self._mark_lost()
 
     def _renew(self, timeout_s: float, until: float = math.inf) -> None:
-        """Renew the lease once. Raise LeaseLost if the reply arrives after the time `until`.
+        """Renew the lease once. Raise LeaseLost if the reply arrives after `until`, the lease's previous expiry time.
 
-        By then `held` was false, and the application may have acted on that. If the lease became held again, a lock
-        that its holder considers lost would never be released.
+        By then the lease has counted as lost, and the application may have acted on that. If the lease became held
+        again, a lock that its holder considers lost would never be released.
         """
         sent = now_s()
         self.food.renew(self, timeout_s)
@@ -156,7 +159,10 @@ class Lease:
         self._expires_at = sent + self.ttl_s
 
     def _check_terms(self) -> None:
-        """Mark each term as over whose key was deleted, for example by an operator to force a handover."""
+        """Fetch the lease's keys, and mark each lock or leadership (`Term`) whose key is gone as no longer held.
+
+        An operator may delete such a key to force a handover.
+        """
         terms = [term for term in list(self.terms.values()) if term]
         if terms:
             info = self.food.lease_info(self)
@@ -165,7 +171,7 @@ class Lease:
                     term.over()
 
     def _mark_lost(self) -> None:
-        """Mark the lease as ended and all its terms as over, without contacting the store."""
+        """Mark the lease, and all its locks and leaderships, as no longer held, without contacting the store."""
         self._ended.set()
         for term in list(self.terms.values()):
             if term:
@@ -183,7 +189,8 @@ class Lease:
             otherwise: Operations to run if the key exists or a condition fails.
 
         Returns:
-            The new `Term`, or None if the key was not acquired, and the transaction's result.
+            A pair: the `Term` that represents the held lock (None if it was not acquired), and the transaction's
+            result.
 
         Raises:
             LeaseLost: The lease has ended or was never started.
@@ -202,7 +209,7 @@ class Lease:
         return (Term(self, number, key, done.revision) if done else None), done
 
     def free(self, key: bytes, token: int = 0) -> None:
-        """Delete, in the background, a lock key that this lease may own although no `Term` holds it.
+        """Delete, in the background, an orphaned lock key: one that this lease may own although no caller holds it.
 
         Such a key remains after an interrupted acquire or release, and would block others as long as the lease lives.
 
@@ -213,7 +220,11 @@ class Lease:
         start(partial(self._free, key, token, self.number, self._ended))
 
     def _free(self, key: bytes, token: int, number: int, ended: Flag) -> None:
-        """Retry deleting an orphaned lock key until that succeeds or the lease ends."""
+        """Delete a lock key that an interrupted acquire or release left behind, retrying until `ended` is set.
+
+        `token` is the revision that created the key. If it is 0 (unknown), the key is deleted only if it belongs to the
+        lease with the ID `number` and no caller holds the lock. `ended` is set when that lease ends.
+        """
         while not ended.wait(FREE_BACKOFF_S):
             with suppress(FoodError):
                 if not token:
@@ -227,7 +238,7 @@ class Lease:
 
 
 class Term:
-    """The period during which this process holds a lock or is the elected leader.
+    """One holding of a lock, or one period as an election's leader. It is unrelated to Raft's term.
 
     `Client.lock` and `Client.elect` provide terms. `held` may be out of date by the time you act on it, because the
     process can be paused at any moment. To be safe, let the store check: pass the term to `put` as `only_if`.
@@ -240,7 +251,12 @@ class Term:
     """
 
     def __init__(self, lease: Lease, number: int, key: Text, token: int):
-        """Register the term with `lease`, whose number was `number` when the key was written."""
+        """Record that this process holds the lock `key`, and register that with `lease`.
+
+        `number` is the ID of the lease that the key was written with, and `token` is the revision that created the key.
+        If that lease was lost meanwhile, the lock counts as lost at once. Earlier holdings of the same key are marked
+        as lost.
+        """
         self.key: bytes = to_bytes(key)
         self.token = token
         self.lease_number = number
@@ -259,13 +275,13 @@ class Term:
         return not self._over.is_set() and self._lease.held
 
     def wait(self, seconds: float | None = None) -> bool:
-        """Wait until the term is over, or until a timeout.
+        """Wait until this lock or leadership is released or lost, or until a timeout.
 
         Args:
             seconds: The timeout. The default is to wait indefinitely.
 
         Returns:
-            Whether the term is still held.
+            Whether it is still held, which means that the wait timed out.
         """
         self._over.wait(seconds)
         return self.held
@@ -283,21 +299,28 @@ class Term:
             raise
 
     def unchanged(self) -> Condition:
-        """Return the condition that this term still holds its key, for `only_if` and transactions."""
+        """Return the condition that this lock or leadership is still held, for `only_if` and transactions.
+
+        It checks that the key has not been deleted since this holder created it.
+        """
         return Condition(self.key, "created", "=", self.token)
 
     def over(self) -> None:
-        """Mark the term as over and wake its waiters, without deleting the key. Applications call `end` instead."""
+        """Mark this lock or leadership as no longer held, and wake the callers of `wait`, without deleting its key.
+
+        Applications call `end` instead, which also deletes the key.
+        """
         self._over.set()
         if self._lease.terms.get(self.token) is self:
             self._lease.terms.pop(self.token, None)  # another thread may do the same at this moment
 
 
 def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = None, *, elect: bool = False) -> Term:
-    """Wait until a lock key is absent, create it under `lease`, and return the new term.
+    """Wait until the lock `key` is free, create it with the value `name` under `lease`, and return the holding.
 
-    With `elect`, resume a still-held term whose election loop was left. Raise Taken after `wait_s`, and LeaseLost if
-    the lease ends.
+    The result is a `Term` (one holding of a lock). With `elect`, if this process is still the leader from an earlier
+    `Client.elect` loop that it broke out of, return that leadership again. Raise Taken after `wait_s` seconds, and
+    LeaseLost if the lease ends.
     """
     food, began, which = lease.food, now_s(), (to_bytes(key), to_bytes(name))
     while True:
@@ -347,10 +370,11 @@ class Locking:
 
 
 def terms(key: Text, name: Text, lease: Lease) -> Iterator[Term]:
-    """Yield a term each time this process wins the election, until the lease is ended.
+    """Campaign in the election `key`, and yield a `Term` (one period as the leader) each time this process wins.
 
-    A caller that leaves the loop remains the leader. So the next election with the same lease, key and name resumes
-    that term: nobody could be elected before it is over.
+    After each period ends, campaign again, replacing a lost lease, until the lease is ended. Breaking out of the
+    iteration does not resign. So a later call with the same lease, key and name yields the ongoing period again,
+    instead of waiting forever for its own key to disappear.
     """
     lease.stopped = False
     while not lease.stopped:

@@ -178,7 +178,10 @@ def parse_page(answer: Any, start: bytes) -> Page:
 
 
 def parse_legacy_list(answer: Any, limit: int | None) -> list[Item] | None:
-    """Parse a legacy node's list of keys. Return None if the node may have silently truncated it."""
+    """Parse the reply to an old node's unpaged range query for at most `limit` keys.
+
+    Return None if the node may have silently truncated the list at its own size limits.
+    """
     items = parse_items(answer)
     size = sum(len(item.key) + len(item.value) for item in items)
     whole = len(items) == limit or (len(items) < LEGACY_LIST_KEYS and size <= LEGACY_LIST_BYTES)
@@ -252,8 +255,8 @@ class Changes(NamedTuple):
 def parse_changes(answer: Any, asked: str = "") -> Changes:
     """Parse the reply to a watch request, and compute the revision to resume from after each event.
 
-    `asked` is the cluster name in the request. It overrides the reply's, which may have changed while the request
-    waited.
+    `asked` is the cluster name that the request contained. If given, the result uses it instead of the reply's name,
+    which may have changed while the request waited. Raise ProtocolError if the reply is malformed.
     """
     match answer:
         case [str(name), int(revision), [*rows]]:

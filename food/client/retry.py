@@ -199,7 +199,7 @@ def _not_bytes(op: str, name: str, given: object) -> BadRequest:
 
 
 class Call:
-    """The retry state of one message to the servers, across all its attempts.
+    """The retry state of one message to the servers, across all its attempts (transmissions).
 
     `open_attempts` maps each attempt that may still get a reply, or be executed without one, to its endpoint. A refused
     attempt was not executed, so it is removed. `sent_to` is None when the next attempt may be sent.
@@ -258,7 +258,10 @@ class Call:
         return self.maybe_executed or bool(self.open_attempts)
 
     def due(self, now: float, finder: PrimaryFinder) -> str | None:
-        """Return the endpoint to send the next attempt to now, or None if no attempt is due."""
+        """Return the endpoint to which this message should be sent or resent now, or None if it must wait.
+
+        If no primary is known or a reply is late, this also tells `finder` to probe the nodes.
+        """
         if self.endpoint:  # requests to a fixed endpoint are idempotent
             again_at = self.pause_until if self.sent_to is None else self.sent_at + RESEND_AFTER_S
             return self.endpoint if now >= again_at else None
@@ -281,7 +284,7 @@ class Call:
         return None
 
     def _due_anywhere(self, now: float, finder: PrimaryFinder) -> str | None:
-        """Return the next endpoint, round robin, for a call that any node can serve, or None if no attempt is due."""
+        """Return the next endpoint, round robin, for a stale read or watch, or None if no send is due now."""
         if (self.sent_to is not None and now < self.late_at and not self.compacted) or now < self.pause_until:
             return None
         if not self.attempts:  # fix the starting point: other requests change `last_responder`, which could skip a node
@@ -307,16 +310,20 @@ class Call:
             self.late_at = now + WATCH_S + LATE_AFTER_S
 
     def on_unsendable(self, now: float, finder: PrimaryFinder) -> None:
-        """Record that the target has no connection yet, and start probing for another primary."""
+        """Record that an attempt could not be sent for lack of a connection, and have `finder` probe for the primary.
+
+        A stale read or watch moves on to the next node after a short pause.
+        """
         finder.needs_primary = True
         if self.kind in ANYWHERE:
             self.attempts += 1
             self.pause_until = now + REFUSED_PAUSE_S
 
     def on_reply(self, attempt: int, code: Any, result: Any, now: float, finder: PrimaryFinder) -> Outcome | None:
-        """Handle the reply to an attempt, and return the outcome if the reply ends this call.
+        """Handle a node's reply to the transmission with the ID `attempt`, and return the outcome if it is final.
 
-        Return None if the call continues, or if the reply belongs to an earlier call.
+        `code` is 0 for success, or an error code. Return None if the message will be retried, or if the reply belongs
+        to an earlier message.
         """
         endpoint = self.open_attempts.get(attempt)
         if endpoint is None:
@@ -357,9 +364,10 @@ class Call:
     def _on_memory_granted(
         self, endpoint: str, attempt: int, code: Any, result: Any, now: float, finder: PrimaryFinder
     ) -> None:
-        """Handle the reply to a memory request for a large write: allow the write, or back off.
+        """Handle a node's reply to the request for buffer memory that precedes a large write.
 
-        A late grant counts too, because a busy node may reply to each request only after the next one was sent.
+        If the memory is granted, the write may be sent at once; if the node is busy or not the primary, back off. A
+        late grant counts too, because a busy node may reply to each request only after the next one was sent.
         """
         if code not in ("busy", "not_primary"):
             self.granted_at, self.sent_to, self.pause_until = endpoint, None, now
@@ -385,7 +393,11 @@ class Call:
         return self.compacted.verdict(now, finder)
 
     def _pause_s(self, code: str, endpoint: str, primary: Any, text: str, now: float, finder: PrimaryFinder) -> float:
-        """Return the backoff in seconds after a refusal, and tell the finder if the primary may have changed."""
+        """Return the seconds to wait before retrying after the error `code` from `endpoint`.
+
+        If the error suggests that the primary has changed, also tell `finder`. `primary` is the node's hint at the new
+        one.
+        """
         match code:
             case "not_primary":
                 finder.on_refused(endpoint, primary, text, now)
@@ -420,7 +432,7 @@ class Session:
         self.id, self.seq = number, 0
 
     def command(self, request: Request) -> bytes:
-        """Encode a write with the next sequence number. The number advances only when `used` is called."""
+        """Encode a write with this session's ID and next sequence number, without consuming that number yet."""
         command: bytes = pack([self.id, self.seq + 1, self.seq, request.op, *request.args])
         return command
 
@@ -435,7 +447,7 @@ class Session:
         self.id = 0
 
     def next_abandoned(self) -> int:
-        """Return the ID of an abandoned session to close, or 0 if there is none.
+        """Return the ID of a session that the client has stopped using and must still close, or 0 if there is none.
 
         The ID moves to the end of the list, so that concurrent requesters pick different sessions.
         """
@@ -451,14 +463,18 @@ class Session:
 
 
 class Requester:
-    """The state machine that runs one request at a time within one session, including retries.
+    """The state machine that runs one client request at a time, including its retries. It does no I/O.
 
-    A write may need several calls: close an abandoned session, open a new one, then write. `_phase` names the current
-    call: close, open, write, read or members.
+    Writes use a server-side session, which deduplicates retries. So a write may need several messages (calls): close an
+    abandoned session, open a new one, then write. `_phase` names the current call: close, open, write, read or members.
     """
 
     def __init__(self, finder: PrimaryFinder, abandoned: list[int] | None = None, number: int = 0):
-        """Create an idle requester. Those with different `number`s can share connections (see REQUESTER_SHIFT)."""
+        """Create an idle request state machine that uses `finder` to locate the primary.
+
+        `abandoned` is a shared list of the IDs of sessions that must be closed before the next write. `number` becomes
+        the high bits of every message ID, so that requesters with different numbers can share connections.
+        """
         self.finder = finder
         self.session = Session([] if abandoned is None else abandoned)
         self._closing = 0  # the session that is being closed
@@ -475,13 +491,16 @@ class Requester:
 
     @property
     def can_batch(self) -> bool:
-        """Whether the next attempt may be sent in a batch. Retries are sent alone, as a batch is lost as a whole."""
+        """Whether the pending request may share a batch message with others: it is a read or small write, not yet sent.
+
+        Retries are sent alone, because a batch is lost as a whole.
+        """
         call = self.call
         return call is not None and call.kind in "wrs" and not call.attempts and not call.is_large
 
     @property
     def idle_until(self) -> float:
-        """The time until which a waiting watch needs no call of `due` or `expire`; 0 for other requests.
+        """The time until which a watch that waits for changes needs no retry or timeout check; 0 for other requests.
 
         A received frame can end the wait earlier.
         """
@@ -493,7 +512,7 @@ class Requester:
     def is_awaiting_reply(self, now: float) -> bool:
         """Return whether the request was sent to the current primary and its reply is not late yet.
 
-        While that is true, `due` and `expire` have nothing to do.
+        While that is true, the request needs no retry or timeout check.
         """
         call = self.call
         if not call or call.sent_to is None or call.kind in ANYWHERE or call.endpoint or not self.finder.target:
@@ -510,7 +529,7 @@ class Requester:
         return None
 
     def finish(self, now: float, timeout_s: float) -> bool:
-        """Start closing this session and all abandoned ones on the servers. Return False if there are none."""
+        """Start closing this client's sessions on the servers, and return whether there are any to close."""
         assert self.call is None, "one request at a time"
         self.session.abandon()
         if not self.session.abandoned:
@@ -520,7 +539,7 @@ class Requester:
         return self.busy  # another thread may have closed the last one just now
 
     def due(self, now: float) -> str | None:
-        """Return the endpoint to send `frame()` to now, or None if no attempt is due."""
+        """Return the endpoint to which the current request should be sent or resent now, or None if it must wait."""
         call = self.call
         target = call.due(now, self.finder) if call else None
         if call and call.is_large:
@@ -528,7 +547,10 @@ class Requester:
         return target
 
     def frame(self) -> bytes:
-        """Encode the next attempt. Each gets a unique ID, so that a reply identifies the attempt it belongs to."""
+        """Encode the current request for sending, with a new ID, so that a reply identifies the attempt it answers.
+
+        For a large write that has not been granted buffer memory yet, encode the request for that memory instead.
+        """
         assert self.call
         self._attempts += 1
         kind, body = ("i", len(self.call.body)) if self.call.asks else (self.call.kind, self.call.body)
@@ -562,7 +584,11 @@ class Requester:
         return self._write_ended(outcome) if self._phase == "write" else self._call_ended(outcome)
 
     def expire(self, now: float) -> Outcome | None:
-        """End the request if it has timed out or a watch's "compacted" is final. Return the outcome, or None."""
+        """End the current request with an error if its time is up, and return that outcome. Otherwise return None.
+
+        A timeout gives OutcomeUnknown if a change may have been executed, and Unavailable otherwise. A watch that one
+        node answered with "compacted" fails with Compacted once the other nodes have agreed or had time to reply.
+        """
         if self.call is None:
             return None
         refusals = self.call.compacted
@@ -589,7 +615,7 @@ class Requester:
             self._end(Outcome(None, OutcomeUnknown("interrupted")))
 
     def _next_call(self) -> None:
-        """Set up the request's next call: close an abandoned session, open a session, or send the request itself."""
+        """Prepare the next message: close an abandoned session, open one for a write, or send the request itself."""
         session, request = self.session, self.request
         must_close = session.abandoned and (request is None or request.kind == "w")
         self._closing = session.next_abandoned() if must_close else 0
@@ -610,7 +636,10 @@ class Requester:
             self.call = Call("w", session.command(request))
 
     def _call_ended(self, outcome: Outcome) -> Outcome | None:
-        """Handle the end of any call except a write. Return the outcome, or None if another call follows."""
+        """Handle the final reply to a read, a membership request, or the opening or closing of a session.
+
+        Return the request's outcome, or None if another message, such as the write itself, must follow.
+        """
         session, error = self.session, outcome.error
         if self._phase in ("read", "members") or (error and not isinstance(error, SessionLost)):
             return self._end(outcome)
@@ -624,7 +653,10 @@ class Requester:
         return None if self.call else Outcome(None)
 
     def _write_ended(self, outcome: Outcome) -> Outcome | None:
-        """Handle the end of a write call. Return the outcome, or None if the write is retried in a new session."""
+        """Handle the final reply to a write. Return the outcome, or None if the write is retried in a new session.
+
+        It is retried only if the servers have dropped the session and no attempt can have been executed.
+        """
         call, error = self.call, outcome.error
         assert call
         if isinstance(error, SessionLost):

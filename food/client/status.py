@@ -94,7 +94,7 @@ class Status:
 
     @property
     def conditions(self) -> dict[str, tuple[Condition, ...]]:
-        """The health conditions by node name, for the queried nodes and the peers that they hear from.
+        """The current health warnings by node name, for the queried nodes and the peers that they hear from.
 
         A node's own report takes precedence over what other nodes relay. Nodes without conditions are omitted.
         """
@@ -105,7 +105,7 @@ class Status:
 
     @property
     def troubles(self) -> dict[str, tuple[Trouble, ...]]:
-        """The health conditions by node name, as kind and text only. `conditions` also has their codes."""
+        """The current health warnings by node name, each as a kind and a text, without the codes of `conditions`."""
         return {node: tuple(Trouble(one.kind, one.text) for one in found) for node, found in self.conditions.items()}
 
     @property

@@ -59,13 +59,16 @@ class Users(NamedTuple):
         return self == NO_USERS
 
     def with_shared_as_root(self, is_root: bool) -> Users:
-        """Return a copy in which the shared key has the role root, or lacks it."""
+        """Return a copy in which the built-in user "shared" has the role root if `is_root`, and otherwise lacks it.
+
+        That user stands for clients that use the cluster's shared key or are in the group food.
+        """
         shared = self.users[SHARED]
         roles = {*shared.roles, ROOT} if is_root else {*shared.roles} - {ROOT}
         return self._replace(users=self.users | {SHARED: shared._replace(roles=sorted(roles))})
 
     def for_loading(self) -> list[Any]:
-        """Return the users and roles as the table that the `load` change takes, before packing."""
+        """Return the users and roles as nested lists, in the format with which a restore loads them into a cluster."""
         users = [[name, user.password, 0, user.roles, user.keys] for name, user in self.users.items()]
         return [self.enabled, 1, users, [[name, permissions] for name, permissions in self.roles.items()]]
 

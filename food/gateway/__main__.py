@@ -60,7 +60,10 @@ def main() -> int:
 
 
 def check(args: argparse.Namespace) -> int:
-    """Validate the certificates, the CRL and kernel support for `--check`, and return the exit code."""
+    """Load the certificates and the CRL, test kernel support for etcd_local=group, and return the exit code.
+
+    This implements `--check`. A problem is printed to standard error.
+    """
     from food.gateway.listen.local_users import check_kernel
     from food.gateway.listen.revocation import read_crl
     from food.gateway.listen.tls import context

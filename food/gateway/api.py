@@ -85,7 +85,7 @@ class Method:
 async def convert_response(convert: Callable[[Schema, Message], bytes], schema: Schema, response: Message) -> bytes:
     """Encode a response with `convert`, in a thread if it contains many keys.
 
-    If the event loop stalled, the guardian would kill the process.
+    The guardian (the gateway's supervisor) kills a gateway whose event loop stalls.
     """
     keys = len(response.get("kvs", ()))
     for found in response.get("responses", ()):
@@ -120,10 +120,10 @@ class Services:
 
 
 class Api:
-    """The method table for one group of listeners.
+    """The table of etcd API methods and their handlers that one group of listening sockets serves.
 
-    `url_of` returns the URL at which their clients reach a given node. If it is None, the table is empty and only the
-    monitoring endpoints are served. That is for clients that have not been admitted.
+    `url_of` returns the URL at which these sockets' clients reach a given node. If it is None, the table is empty and
+    only /metrics and the health endpoints are served. That variant is for metrics_port and for refused clients.
     """
 
     def __init__(self, services: Services, url_of: Callable[[str, str], str] | None):
@@ -214,7 +214,10 @@ class Api:
 
 
 def _with_leader_check(method: Method, connectivity: Connectivity) -> Method:
-    """Return a variant of `method` that fails with "no leader" when this node is isolated."""
+    """Return a variant of `method` that fails with "no leader" when this node is cut off from the primary for long.
+
+    Clients choose this variant with the `hasleader` header.
+    """
 
     async def unary(request: Message) -> Message:
         assert method.unary

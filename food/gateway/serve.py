@@ -80,13 +80,16 @@ def keep_threads_from_preempting() -> None:
 
 
 class ParentGone(Exception):
-    """The guardian has exited. The next guardian starts its own gateway."""
+    """The parent process, the guardian (food's supervisor), has exited, so this gateway must exit too.
+
+    The next guardian starts its own gateway.
+    """
 
 
 async def live_with_parent(parent: int, beats: bool) -> None:
     """Watch the parent process, and raise ParentGone when it exits.
 
-    If `beats` is set, also send the guardian a heartbeat every second: an empty line on standard error.
+    If `beats` is set, also send the parent a heartbeat every second: an empty line on standard error.
     """
     while os.getppid() == parent:
         if beats:

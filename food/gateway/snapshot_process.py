@@ -59,7 +59,10 @@ def main() -> None:
 
 
 def _export(client: Client, tries: int = TRIES_MAX) -> Writer:
-    """Export the store into a snapshot writer, starting over if the export is refused."""
+    """Read all keys, leases and users into a writer of etcd's snapshot format, and return the writer.
+
+    If the export is refused, as after a change of primary, start over, for at most `tries` attempts in total.
+    """
     try:
         export, users = client.export_with_users(whole=True)
         table = () if users.empty else users.for_loading()

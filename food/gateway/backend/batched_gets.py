@@ -42,7 +42,8 @@ class GetBatcher:
     def start(self, key: bytes, stale: bool, credential: bytes, on_result: GetCallback) -> bool:
         """Add a read of `key` to a batch, and return whether it was accepted.
 
-        If so, `on_result` is called later. Otherwise the caller must send its own query.
+        If so, `on_result` is called later with the result, an error, or None if the read must be repeated unbatched. If
+        not, the caller must send its own query. `stale` lets any node reply, and `credential` identifies the user.
         """
         if self._in_flight >= IN_FLIGHT_MAX or key in self._large or len(key) > KEY_BYTES_MAX:
             return False
@@ -91,9 +92,11 @@ class GetBatcher:
         return None
 
     def _on_failure(self, group: Group, error: EtcdError) -> None:
-        """Complete the calls of a failed batch, each with the error or with None to repeat it unbatched.
+        """Complete the reads of a failed batch, each with the error or with None, which means "repeat it unbatched".
 
         The calls are repeated individually because a refusal may concern only one of the keys.
+
+        If the daemon is too old for batches, batching is also turned off for a while.
         """
         keys, waiting = group
         self._in_flight -= len(keys)

@@ -28,7 +28,8 @@ CALLER = ContextVar("caller", default=NOBODY)
 def acting_as(caller: Caller) -> Iterator[None]:
     """Send the requests within the block on behalf of `caller`.
 
-    GATEWAY has every permission. Use it only for data that the client never sees, or for work already authorized.
+    The caller GATEWAY (the gateway's own identity) has every permission. Use it only for data that the client never
+    sees, or for work already authorized.
     """
     before = CALLER.set(caller)
     try:

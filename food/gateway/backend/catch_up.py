@@ -28,7 +28,10 @@ class CatchUp:
         return self._awaited < self._identity.revision
 
     async def wait(self) -> None:
-        """Wait up to WAIT_S until stale reads reach the newest revision that this gateway has returned."""
+        """Wait until stale (serializable) reads reach the newest revision that this gateway has returned to a client.
+
+        Give up silently after WAIT_S or on an error. Later calls do not wait for that revision again.
+        """
         if not self.is_due:
             return
         shown = self._identity.revision

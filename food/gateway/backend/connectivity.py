@@ -43,9 +43,10 @@ def reach_of(status: NodeStatus) -> Reachable:
 
 
 class Connectivity:
-    """Tracks whether this node reaches a primary, only a majority, or neither.
+    """A tracker of whether this node reaches a primary, a majority without a primary, or neither.
 
-    The `waits` arguments mark calls that block until something else happens: Watch, Observe, Lock and Campaign.
+    It decides when a call fails with "no leader". In its methods, `waits` is true for calls that block until another
+    client acts: Watch, Observe, Lock and Campaign.
     """
 
     def __init__(self, daemons: Daemons):
@@ -59,7 +60,7 @@ class Connectivity:
         ] = {}  # open calls that require a leader, and whether each one waits
 
     async def on_status(self, own: NodeStatus) -> None:
-        """Update the state from the local daemon's status, and cancel calls that need a leader if isolated.
+        """Update what this node reaches from its daemon's status `own`, and cancel leader-only calls if it is isolated.
 
         While the local daemon is down, the other daemons may still serve the gateway, so their statuses are used.
         """
@@ -75,16 +76,21 @@ class Connectivity:
                 timeout.reschedule(0)
 
     def is_isolated(self, waits: bool) -> bool:
-        """Return whether the outage has lasted long enough to fail a call with "no leader"."""
+        """Return whether this node has lacked a primary for long enough to fail a call with "no leader".
+
+        The grace period is short without a majority, and long with one. `waits` marks a blocking call such as a watch,
+        which gets extra time in a two-node cluster, so that it survives fencing.
+        """
         if self.reaches is Reachable.MINORITY:
             return self._seen - self._since >= (FENCING_S if waits and self._members <= 2 else CUT_OFF_S)
         return self.reaches is Reachable.MAJORITY and self._seen - self._since >= OUTAGE_S_MAX
 
     @asynccontextmanager
     async def require_leader(self, waits: bool) -> AsyncIterator[None]:
-        """Cancel the block and raise "no leader" as soon as this node is isolated.
+        """Cancel the `async with` block and raise "no leader" once this node has lacked a primary for too long.
 
-        Do not use this around a write: clients take that error to mean that nothing was executed.
+        `waits` marks a blocking call such as a watch, which may get a longer grace period. Do not use this around a
+        write: clients take that error to mean that nothing was executed.
         """
         refuse_if(self.is_isolated(waits), NO_LEADER)
         timeout = asyncio.timeout(None)
@@ -102,7 +108,8 @@ class Connectivity:
     async def retry_during_failover(self, query: Callable[[], Awaitable[Found]]) -> Found:
         """Return the result of `query`, retrying it while a failover explains why no daemon replies.
 
-        Any other error from `query` propagates.
+        Its error propagates once this node counts as isolated, if a primary was reachable throughout the attempt, or if
+        the error is not about an unreachable primary.
         """
         clock = asyncio.get_running_loop().time
         while True:
@@ -119,7 +126,7 @@ class Connectivity:
             await asyncio.sleep(RETRY_S)
 
     async def _refresh(self, after: float) -> None:
-        """Poll the daemon's status if the last poll predates `after` and saw a primary.
+        """Poll the local daemon's status again if the last poll was before the time `after` and still showed a primary.
 
         This keeps a call from failing on outdated information. Concurrent callers share one poll.
         """

@@ -47,7 +47,10 @@ class Daemons:
         return self.read(query.op, *query.args, stale=stale)
 
     def read(self, op: str, *args: Any, stale: bool = False) -> Awaitable[Any]:
-        """Run a read operation. With `stale`, any node may reply, usually the local one."""
+        """Send the read operation `op` to the primary as the current user, and return an awaitable of its result.
+
+        With `stale`, any node may reply, usually the local one.
+        """
         return self._run(Request("s" if stale else "r", op, args, None, CALLER.get().credential))
 
     def start(self, request: Request, done: Done) -> Cancel:
@@ -66,7 +69,11 @@ class Daemons:
         return self._run(Request("s", *query, self._own, CALLER.get().credential))
 
     async def exchange_token_expiries(self, packed: bytes) -> list[bytes]:
-        """Send the packed token expiry table to all daemons, and return the tables that they send back in time."""
+        """Send this gateway's table of login token expiry times to all daemons, and return the tables they send back.
+
+        This is how a token that is used at one gateway stays valid at the others. Daemons that fail or are slow are
+        skipped.
+        """
         requests = (
             Request("s", *queries.token_expiries(packed), endpoint, GATEWAY.credential) for endpoint in self.endpoints
         )
@@ -91,16 +98,21 @@ class Daemons:
         return None
 
     async def secret(self) -> bytes:
-        """Return the secret that all gateways share and no client knows, or b"" if the cluster has no keys."""
+        """Fetch the cluster-wide secret from which all gateways derive the key that signs login tokens.
+
+        The local daemon gives it only to clients of client.sock that run as root or as the daemon's user. Return b"" if
+        it gives none, as in a cluster without encryption keys. Raises EtcdError.
+        """
         keys = await self._run(Request("k", "", (), self._own))
         secret: bytes = (keys or {}).get("proof", b"")
         return secret
 
     async def watch(self, *args: Any, timeout_s: float) -> Sequence[Any]:
-        """Poll for changes, and return a revision, all events up to it, and the user table's hash.
+        """Long-poll a daemon for key changes, and return a revision, the events up to it, and the user table's hash.
 
-        The hash is absent if the cluster never had users. `args` are a queries.Watch or WATCH_START. The request runs
-        as the gateway; permissions.py authorizes the clients. Raises Compacted or Unavailable.
+        The hash is absent if the cluster never had users. `args` select the keys and the start revision (a
+        queries.Watch), or ask only for the current revision (WATCH_START). The request runs with the gateway's full
+        permissions; permissions.py authorizes the clients. Raises Compacted, Unavailable or Refused.
         """
         reply: list[Any] = await self._channels.run(Request("e", "", args, None, GATEWAY.credential), timeout_s)
         return reply[1:]

@@ -38,14 +38,21 @@ class FastChannel(Channels):
             super()._send_soon(requester)
 
     def _is_alone(self, requester: Requester) -> bool:
-        """Record this small request, and return whether no two small requests have overlapped within BUSY_S."""
+        """Return whether no two small requests have been in flight together recently, counting this requester's.
+
+        Also remember this request for the next call. Only a lone request bypasses ZeroMQ; concurrent ones are faster in
+        batches.
+        """
         last, self._last = self._last, requester
         if last is not requester and last.request and last.request.small:
             self._busy_until = requester.started + BUSY_S
         return requester.started >= self._busy_until
 
     def _send_now(self, requester: Requester, request: Request) -> bool:
-        """Try to send the request over gateway.sock, and return whether it was sent."""
+        """Try to send the request directly to the local daemon over gateway.sock, and return whether it was sent.
+
+        Only a first attempt that is due for the local daemon qualifies.
+        """
         now = time.monotonic()
         if not request.credential or not requester.can_batch or requester.due(now) != self._own:
             return False

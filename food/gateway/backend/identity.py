@@ -59,15 +59,19 @@ class Identity:
         self.health_changed = asyncio.Event()  # pulsed when readiness changes; never left set
 
     def header(self, revision: int = 0) -> Message:
-        """Return a ResponseHeader for `revision`, by default the newest known one.
+        """Return a ResponseHeader for `revision`, or if that is 0, for the newest revision that this gateway knows.
 
-        Neither the newest known revision nor the term ever decreases: clients rely on that.
+        A newer `revision` is also recorded as the newest known one. Neither that nor the Raft term ever decreases:
+        clients rely on it.
         """
         self.revision = max(self.revision, revision)
         return {**self._header_ids, "revision": revision or self.revision, "raft_term": self.epoch}
 
     async def refresh(self) -> None:
-        """Poll the local daemon's status, and update the cached view. Raises ClusterChanged."""
+        """Poll the local daemon's status, and update the cached cluster ID, members, epoch, revision and connectivity.
+
+        Raises ClusterChanged if the daemon now belongs to another cluster.
+        """
         status = await self._daemons.status()
         if is_ready(status) != is_ready(self.status):
             self.health_changed.set()
@@ -112,7 +116,10 @@ class Identity:
     # --- The Cluster and Maintenance services ---
 
     async def members(self, url_of: Callable[[str, str], str], request: Message) -> Message:
-        """Handle Cluster.MemberList: list the voters and the members that are away."""
+        """Handle Cluster.MemberList: list the voters, and a two-node cluster's peer that was dropped until it rejoins.
+
+        `url_of` maps a member's node name and address to the URL that the client should use.
+        """
         found = []
         for member in self._members:
             if member.voting or member.away:

@@ -29,7 +29,10 @@ HTTP2_PREFIX, TLS_PREFIX = b"PRI ", b"\x16\x03"
 
 @dataclass
 class ListenerPolicy:
-    """The rules of one listening socket."""
+    """The admission settings of one listening socket: which clients it accepts, and which API they are served.
+
+    It also tracks the socket's unauthenticated connections and its TLS connections, so that they can be closed.
+    """
 
     api: Api
     monitoring_api: Api  # exposes no keys; unadmitted clients get this API, if only to receive their refusal
@@ -44,7 +47,7 @@ class ListenerPolicy:
         self.certified: dict[Connection, Chain] = {}  # all TLS connections
 
     def drop_untrusted(self, connections: Collection[Connection]) -> None:
-        """Abort those of the connections whose certificate was revoked, or whose authority has left etcd_ca."""
+        """Abort each of the TLS connections whose certificate was revoked, or whose CA is no longer in etcd_ca."""
         assert self.trust
         for connection in [*connections]:
             chain, name = self.certified[connection], connection.peer.common_name
@@ -57,7 +60,10 @@ class ListenerPolicy:
 
 
 class Connection(asyncio.Protocol):
-    """A client connection that admits the client and detects HTTP/1 or HTTP/2 from the first bytes."""
+    """A client connection, which checks the client's identity and then hands its data to an HTTP/1 or HTTP/2 server.
+
+    The first bytes decide the HTTP version.
+    """
 
     def __init__(self, policy: ListenerPolicy):
         self._policy = policy
@@ -97,7 +103,11 @@ class Connection(asyncio.Protocol):
             self._policy.drop_untrusted([self])
 
     def _admit(self, rejection: str) -> None:
-        """Assign the full API, or only the monitoring API if there is a `rejection` reason or no capacity."""
+        """Give the connection the full etcd API, unless the client is refused, and process any data received so far.
+
+        The client is refused if `rejection` gives a reason or the connection limit is reached. It then gets an API
+        without methods, and each of its requests is answered with the reason.
+        """
         if self._closed:
             return
         policy = self._policy
@@ -122,7 +132,10 @@ class Connection(asyncio.Protocol):
             self.data_received(b"")
 
     def _touch_guest(self) -> None:
-        """Mark this as the most recently active unauthenticated connection, and evict the oldest if over the limit."""
+        """Mark this as the most recently active unauthenticated connection of its listener.
+
+        If the listener has too many such connections, abort the one that has been idle longest.
+        """
         guests = self._policy.guests
         guests.pop(self, None)
         guests[self] = None
@@ -162,7 +175,10 @@ class Connection(asyncio.Protocol):
         self._protocol.receive(data)
 
     def eof_received(self) -> bool:
-        """Return whether to keep the connection half-open for pending responses, which asyncio's TLS cannot do."""
+        """Handle the client's half-close, and return whether to keep the connection open for a pending response.
+
+        That is possible only for HTTP/1 without TLS: asyncio's TLS does not support half-open connections.
+        """
         return isinstance(self._protocol, Http1) and not self.peer.tls and self._protocol.on_eof()
 
     def pause_writing(self) -> None:

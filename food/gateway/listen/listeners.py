@@ -92,7 +92,10 @@ class Listeners:
         await self._renew(services)
 
     async def renew_certificates(self, services: Services) -> None:
-        """Reload the files periodically, for new connections and to end those that are no longer trusted."""
+        """Reload the TLS certificates and the CRL periodically, forever.
+
+        New connections use the reloaded files, and open connections that are no longer trusted are closed.
+        """
         while True:
             await asyncio.sleep(LOAD_EVERY_S)
             await self._renew(services)
@@ -177,7 +180,7 @@ class Listeners:
         return f"{'http' if self._plaintext else 'https'}://{address}:{self._port}" if address else ""
 
     def _local_url(self, identity: Identity) -> Callable[[str, str], str]:
-        """Return the function that gives member URLs to loopback clients: this node's URL, and "" for the others.
+        """Return a function that maps a member to its URL for loopback clients: 127.0.0.1 for this node, "" for others.
 
         Loopback clients may lack the certificate that other nodes require.
         """

@@ -67,7 +67,7 @@ def _describe(family: int, source: tuple[str, int], target: tuple[str, int]) -> 
 
 
 def check_kernel() -> None:
-    """Raise OSError if the kernel cannot report socket owners, which `peer_uid` needs."""
+    """Raise OSError if the kernel cannot report which user owns a TCP socket (sock_diag), as etcd_local=group needs."""
     with socket.create_server(("127.0.0.1", 0)) as server, suppress(OSError):  # a firewall cannot block this probe
         if _describe(socket.AF_INET, server.getsockname(), ("0.0.0.0", 0)):
             return
@@ -75,7 +75,7 @@ def check_kernel() -> None:
 
 
 def why_not(uid: int, gid: int) -> str:
-    """Return why the user is refused, or "" if the user is in the group. May block on a directory service."""
+    """Return "" if user `uid` is in group `gid`, or else a refusal message. May block on a directory service."""
     name, group = str(uid), str(gid)
     with suppress(KeyError, OSError):
         group = grp.getgrgid(gid).gr_name
@@ -88,7 +88,10 @@ def why_not(uid: int, gid: int) -> str:
 
 
 class LocalUsers:
-    """Admits the users who can open client.sock: root, the gateway's own user, and members of its group."""
+    """The access check for loopback clients under etcd_local=group.
+
+    It admits root, the gateway's own user, and members of the gateway's group: the users who can open client.sock.
+    """
 
     def __init__(self) -> None:
         # A separate pool: a slow directory service must not delay large responses.
@@ -96,7 +99,10 @@ class LocalUsers:
         self._lookups: dict[int, tuple[asyncio.Future[str], float]] = {}  # by uid: the result and its expiry
 
     def check_user(self, uid: int | None) -> str | asyncio.Future[str]:
-        """Return why the user is refused, or "" if admitted; or a future of that while the lookup runs."""
+        """Return "" if the local user `uid` may use the etcd port, or else the reason for refusing it.
+
+        While the group lookup is still running, return a future of that string. An unknown user (None) is refused.
+        """
         if uid is None:
             return UNKNOWN
         if uid in (0, os.geteuid()):

@@ -32,7 +32,7 @@ def read_crl(path: str) -> frozenset[int]:
 
 
 class Chain(NamedTuple):
-    """What must be kept of a client's certificates to check them against files that are loaded later."""
+    """A summary of a client's certificate chain, kept to recheck its connection when the CRL or CA file changes."""
 
     serials: tuple[int, ...]  # of all certificates that were sent or used for verification, except roots
     anchors: frozenset[bytes]  # `_identity` of each certificate on the verified path: etcd_ca must have one of them
@@ -40,7 +40,7 @@ class Chain(NamedTuple):
 
 
 class ClientTrust:
-    """The revoked serial numbers and the authorities, from the last files that loaded successfully."""
+    """The revoked serial numbers and trusted CAs for client certificates, as last loaded successfully."""
 
     def __init__(self) -> None:
         self.revoked_serials: frozenset[int] = frozenset()
@@ -55,9 +55,10 @@ class ClientTrust:
             self._intermediates.setdefault(one.subject, []).append(one)
 
     def chain_of(self, tls: ssl.SSLObject) -> Chain:
-        """Return the chain of a client that has finished its handshake. Raises ValueError if it is not known.
+        """Return a summary of the certificate chain of a client that has finished its TLS handshake.
 
-        A resumed TLS 1.2 session has no verified path, so it gets that of the certificate's last full handshake.
+        A resumed TLS 1.2 session has no verified chain, so it gets the one cached at its certificate's last full
+        handshake. Raises ValueError if none is cached.
         """
         key = hashlib.sha256(tls.getpeercert(binary_form=True) or b"").digest()
         if not tls.session_reused:
@@ -73,7 +74,10 @@ class ClientTrust:
         return not self._anchors.isdisjoint(chain.anchors)
 
     def find_revoked(self, chain: Chain) -> int | None:
-        """Return a revoked serial number of the chain, or of an authority above it that is in etcd_ca."""
+        """Return a revoked serial number from a client's certificate chain, or None if nothing is revoked.
+
+        Intermediate CAs in etcd_ca that are above the chain are checked too.
+        """
         serials, names = [*chain.serials], [*chain.issuers]
         for name in names:  # the list grows during the loop
             for authority in self._intermediates.get(name, ()):
@@ -103,7 +107,11 @@ def _peer_certificates(tls: Any, method: str) -> list[x509.Certificate]:
 
 
 def _without_roots(certificates: Iterable[x509.Certificate]) -> list[x509.Certificate]:
-    """Drop self-issued certificates: a root's serial number may be that of another certificate on its own list."""
+    """Return the certificates that are not self-issued (root CAs).
+
+    Roots are exempt from the revocation check, because a root may share its serial number with a certificate that it
+    has revoked.
+    """
     return [one for one in certificates if one.issuer != one.subject]
 
 

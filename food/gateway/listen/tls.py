@@ -56,7 +56,11 @@ def context(cert: str, key: str, ca: str, tls12: bool = False) -> ServerContext:
 
 
 def expiries(cert: str, ca: str, now: float) -> dict[str, tuple[int, int]]:
-    """Return (renewal time, expiry time) as Unix timestamps for each of etcd_cert and etcd_ca."""
+    """Return (renewal time, expiry time) as Unix timestamps for the files `cert` and `ca`.
+
+    The keys are "etcd_cert" and "etcd_ca". The renewal time is when warnings should start. An unreadable file is
+    omitted.
+    """
     found = {}
     for name, path in (("etcd_cert", cert), ("etcd_ca", ca)):
         with suppress(ValueError):  # the file is being replaced
@@ -78,7 +82,10 @@ def _memory_file(content: bytes) -> Iterator[str]:
 
 
 def _read(name: str, path: str, kind: str) -> bytes:
-    """Return a parameter's file as canonical PEM. Raises OSError, naming the file and the problem."""
+    """Read the PEM blocks of type `kind` from `path`, and return them in canonical form.
+
+    Raises OSError, naming the resource parameter `name`, the file and the problem.
+    """
     try:
         return read_pem(path, kind)
     except UnreadableFile as error:

@@ -35,7 +35,7 @@ TOO_LARGE = (
 
 @dataclass(slots=True)
 class Share:
-    """The memory charged to one call."""
+    """The part of the gateway's memory budget that one API call uses, with a callback that closes its connection."""
 
     abort: Callable[[], None]
     since: float
@@ -44,7 +44,10 @@ class Share:
 
 class Budget:
     def __init__(self, limits: memory.Limits, daemons_bytes: Callable[[], int] = int):
-        """Size the budget from the memory limits. `daemons_bytes` returns the local daemon's memory use."""
+        """Derive the byte budget for large calls, and the connection limit, from the process's memory limits.
+
+        `daemons_bytes` returns the local daemon's memory use.
+        """
         self.bytes_max = max(BYTES_MIN, limits.memory // PART)
         self.connections_max = min(CONNECTIONS_MAX, max(CONNECTIONS_MIN, limits.memory // CONNECTION_BYTES))
         self.bytes = 0  # total of all shares except the one that may exceed the budget
@@ -53,7 +56,12 @@ class Budget:
         self._over_budget: Share | None = None
 
     def charge(self, call: Call, size: int, refusable: bool) -> None:
-        """Charge a call for its copies of `size` bytes. Raises EtcdError if `refusable` and memory is short."""
+        """Charge an API call for `size` bytes, multiplied by the number of copies that it keeps in memory.
+
+        One call at a time may exceed the budget. If `refusable`, raise EtcdError when another call already does, or
+        when the node lacks the memory. In the first case, calls that have held memory for too long are also
+        disconnected.
+        """
         share = self._shares.get(call.task)
         if share is None:
             if call.task.done():  # a cleanup task has outlived the call
@@ -91,7 +99,7 @@ class Budget:
 
 
 class Account:
-    """Link a connection's calls to the budget. `abort` is the connection's method that closes it.
+    """The link from one connection to the gateway's memory budget, which lets the budget close that connection.
 
     The reference to the connection is weak: the connection owns its account, and timers that copy a call's context
     would keep a closed connection and its TLS buffers.
@@ -118,16 +126,20 @@ _CALL: ContextVar[tuple[Account, weakref.ref[asyncio.Task[Any]], int] | None] = 
 
 
 def begin_call(account: Account | None, copies: int) -> None:
-    """Make the current task, and the tasks that it starts, chargeable to `account`.
+    """Count the memory of the current task, and of the tasks that it starts, against the budget of `account`.
 
-    Use this only for unary calls that do not wait for other clients.
+    `copies` is how many copies of its data the call keeps in memory. If `account` is None, nothing is counted. Use this
+    only for unary calls that do not wait for other clients.
     """
     if account and (task := asyncio.current_task()):
         _CALL.set((account, weakref.ref(task), copies))
 
 
 def charge(size: int, refusable: bool = True) -> None:
-    """Charge the current call for `size` more bytes of data. Raises EtcdError if memory is short."""
+    """Count `size` more bytes of the current API call against the gateway's memory budget.
+
+    Small sizes are not counted. Raises EtcdError if memory is short and `refusable` is true.
+    """
     if size > FREE_BYTES and (call := _CALL.get()):
         account, task_reference, copies = call
         if task := task_reference():

@@ -20,9 +20,10 @@ class RequestBuffers:
         self._requests: dict[object, tuple[int, Callable[[], None]]] = {}  # in the order in which they began
 
     def track(self, request: object, size: int, refuse: Callable[[], None]) -> None:
-        """Record that `request` now buffers `size` bytes, and evict the oldest requests if over the limit.
+        """Record that `request` now buffers `size` bytes, and drop the oldest requests while the total is too large.
 
-        `refuse` is called when this request is evicted, and must release its bytes.
+        A size of 0 ends the tracking. `refuse` is called if this request is dropped, now or later, and must free its
+        buffer.
         """
         before, _ = self._requests.get(request, (0, None))
         self.bytes += size - before

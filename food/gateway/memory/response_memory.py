@@ -39,7 +39,7 @@ class ResponseMemory:
         self._waiting: deque[tuple[Reservation, asyncio.Future[None]]] = deque()
 
     async def acquire(self, call: Reservation) -> None:
-        """Wait until memory for an estimated response is reserved for `call`.
+        """Wait until memory for a response of the estimated size is reserved for `call`.
 
         Call this in the call's own task. `release` must follow, even after a cancellation.
         """
@@ -81,9 +81,10 @@ class ResponseMemory:
 
 
 async def acquire_paging_lock() -> None:
-    """Wait until the current call holds its connection's paging lock.
+    """Wait for the lock that lets only one call per connection read a multi-page range at a time.
 
-    Await this before reading beyond the first page. Several tasks of one call may do so.
+    Await this before reading beyond the first page. Several tasks of one call may do so. The lock is held until the
+    call's response has been sent. Calls without a memory reservation, as in HTTP/1, return at once.
     """
     if call := _CALL.get():
         # An empty context, because this one refers to the call, which would form a cycle.

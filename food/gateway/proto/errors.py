@@ -24,7 +24,8 @@ class EtcdError(Exception):
     def copy(self) -> EtcdError:
         """Return the same error without a traceback.
 
-        Store or raise a copy wherever the traceback's frames would refer to the error's holder, which is a cycle.
+        Store or raise a copy if the original's traceback refers to the object that stores it, to avoid a reference
+        cycle.
         """
         return EtcdError(self.code, self.text, self.reason)
 

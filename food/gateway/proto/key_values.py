@@ -84,7 +84,7 @@ class _Fields(dict[int, bytes]):
 
 
 class _Lows(dict[int, bytes]):
-    """A cache from a number's low 14 bits to the first two bytes of its varint, for varints that are longer."""
+    """A cache from a number's low 14 bits to the first two bytes of its varint, for varints of three bytes or more."""
 
     def __missing__(self, bits: int) -> bytes:
         self[bits] = found = bytes((bits & 0x7F | 0x80, bits >> 7 | 0x80))

@@ -185,9 +185,9 @@ def _schema(name: str) -> Schema:
 
 
 class ItemLimit:
-    """The number of items that may still be decoded in one message.
+    """A countdown of the fields and list elements that may still be decoded in one message.
 
-    Without a limit, a huge message could keep the gateway busy until its guardian kills it.
+    Without a limit, a huge message could block the gateway until the guardian (its supervisor) kills it.
     """
 
     left = ITEMS_MAX
@@ -234,9 +234,10 @@ def decode(schema: Schema, data: bytes, begin: int = 0) -> Message:
 
 
 def _decode(schema: Schema, data: bytes, at: int, end: int, limit: ItemLimit, message: Message | None) -> Message:
-    """Decode the protobuf message in data[at:end], merging it into `message` if that is an earlier part of it.
+    """Decode the protobuf message in data[at:end], and return it.
 
-    The data is read in place, because a copy for each nesting level could take gigabytes.
+    If `message` is given, it is an earlier occurrence of the same field, and the new fields are merged into it. `limit`
+    bounds the number of fields. The data is read in place, because a copy for each nesting level could take gigabytes.
     """
     message, by_tag = message or schema.defaults.copy(), schema.by_tag
     while at < end:
@@ -278,7 +279,10 @@ def _decode(schema: Schema, data: bytes, at: int, end: int, limit: ItemLimit, me
 
 
 def _decode_other_field(schema: Schema, tag: int, data: bytes, at: int, limit: ItemLimit, message: Message) -> int:
-    """Read a packed list of numbers or skip an unknown field, and return the offset after it."""
+    """Decode a packed list of numbers into `message`, or skip an unknown field, and return the offset after it.
+
+    Raises InvalidMessage if a known field has the wrong wire type.
+    """
     field = schema.by_number.get(tag >> 3)
     if field is None:
         return _skip(tag, data, at, limit)
@@ -358,9 +362,10 @@ def _around_revision(cluster_id: int, member_id: int, raft_term: int) -> tuple[b
 
 
 def encode_put(header: Message, in_transaction: bool) -> bytes:
-    """Encode a PutResponse, or the TxnResponse of a single successful put.
+    """Encode a PutResponse as protobuf, or with `in_transaction`, the TxnResponse of a single successful put.
 
-    The result equals that of `encode`. It is special-cased for speed, because most writes get such a response.
+    The bytes equal those from the generic encoder. This is special-cased for speed, because most writes get such a
+    response.
     """
     packed = _header(**header)
     if not in_transaction:

@@ -54,10 +54,11 @@ class FastPath:
         done(to_etcd_error(outcome.error) if outcome.error else encode_put(self._header(outcome.value), False))
 
     def txn(self, request: Message, credential: bytes, done: Done) -> Cancel | None:
-        """Start a transaction that is one compare and one put on the same key, or return None for any other.
+        """Start a transaction of one compare and one put on the same key, and return a function that cancels it.
 
-        The failure branch may get that key. The get is omitted here, because the value may have any size; if the
-        compare fails, kv.py repeats the transaction.
+        Return None for any other transaction. `done` later receives the response or error. The failure branch may get
+        the same key, but that get is not sent, because the value may have any size. If it turns out to be needed,
+        `done` receives None, and the regular handler repeats the transaction.
         """
         compares, then, otherwise = request["compare"], request["success"], request["failure"]
         if len(compares) != 1 or len(then) != 1 or len(otherwise) > 1 or not (put := then[0]["request_put"]):
@@ -83,4 +84,4 @@ class FastPath:
 
 
 def _cancel_nothing() -> None:
-    """Cancel a batched get by doing nothing, because other calls share its query."""
+    """Do nothing: this is the cancel function of a batched get, whose query other calls still need."""

@@ -28,7 +28,11 @@ def is_alive(identity: Identity) -> bool:
 
 
 def _failure(identity: Identity, check: str) -> str:
-    """Return why the LOCAL or CLUSTER check fails, or "" if it passes."""
+    """Return why the named health check fails, or "" if it passes.
+
+    "serializable_read" needs only a responding local daemon. "linearizable_read" also needs a reachable primary and no
+    unfinished import.
+    """
     if not is_alive(identity):
         return NO_DAEMON
     if check == LOCAL or is_ready(identity.status):
@@ -54,7 +58,7 @@ def http_response(identity: Identity, path: str, query: str) -> Response:
 
 
 def _state(identity: Identity) -> int:
-    """Return the gRPC health status.
+    """Return the gRPC health status: SERVING if this node can serve linearizable reads, else NOT_SERVING.
 
     A full store still counts as serving: a client that dropped the node could not delete keys to free space.
     """

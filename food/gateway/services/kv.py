@@ -113,10 +113,10 @@ class Kv:
         return await self._read_consistently(request["revision"], lambda: self._range(request))
 
     async def _read_consistently(self, revision: int, read: Callable[[], Awaitable[Message]]) -> Message:
-        """Run a multi-page read, and restart it if the revision of its first page is no longer readable.
+        """Run the multi-page `read`, and restart it if the revision of its first page is no longer readable.
 
-        That happens after a compaction, or if the history is short. If the client named a `revision`, there is no
-        retry.
+        That happens after a compaction, or if the history is short. If the client named a `revision` (nonzero), there
+        is no retry. Raises EtcdError after a few failed attempts.
         """
         for _ in range(READS_MAX):
             try:
@@ -164,7 +164,11 @@ class Kv:
     async def _page_with_count(
         self, page: Query[Page], keys: Span, revision: int, stale: bool
     ) -> tuple[Page, int | None, int]:
-        """Return a page, the key count of the whole range (None if unknown), and the store's revision."""
+        """Run the query `page`, and return its page, the number of keys in the range `keys`, and the store's revision.
+
+        The keys are counted at `revision`, where 0 means the current one. The count is None if an older daemon cannot
+        count at a past revision.
+        """
         if revision:
             try:
                 query = queries.with_count_and_revision(page, queries.count(*keys, revision))
@@ -180,7 +184,10 @@ class Kv:
     async def read_remaining(
         self, first: bytes, end: bytes | None, keys_only: bool, revision: int, stale: bool, most: int
     ) -> tuple[list[Row], bytes | None]:
-        """Return at most `most` rows from `first` on, as they were at this revision, and the next key."""
+        """Read up to `most` rows of the key range [first, end) as of `revision`, in as many pages as needed.
+
+        Return the rows and the next unread key, which is None at the end of the range.
+        """
         await acquire_paging_lock()
         found: list[Row] = []
         next_key: bytes | None = first
@@ -194,7 +201,10 @@ class Kv:
     async def _pages(
         self, first: bytes, end: bytes | None, keys_only: bool, revision: int, stale: bool
     ) -> AsyncIterator[list[Row]]:
-        """Yield the pages from `first` on, as they were at this revision. The caller charges for what it keeps."""
+        """Yield the rows of the key range [first, end) as of `revision`, one page at a time.
+
+        The caller must count the rows that it keeps against the memory budget.
+        """
         await acquire_paging_lock()
         next_key: bytes | None = first
         while next_key is not None:
@@ -203,10 +213,10 @@ class Kv:
             yield rows
 
     async def _selected_rows(self, selection: Selection, second_page: bytes, revision: int, stale: bool) -> list[Row]:
-        """Finish a selection, and fetch the values that it has deferred.
+        """Return the rows of a range that remain after its filters and limit, fetching any values they still lack.
 
-        The first page always comes with values, so that a small range takes one round trip. `second_page` is the first
-        key after it.
+        Rows from the key `second_page` on may have been read without values, which are now read as of `revision`. The
+        first page always comes with values, so that a small range takes one round trip.
         """
         rows, returned = await selection.finish()
         if selection.defers_values:
@@ -215,10 +225,12 @@ class Kv:
         return rows
 
     async def _fetch_values(self, rows: list[Row], revision: int, stale: bool) -> None:
-        """Fill in the values of rows that were read without them at `revision`, or written by the transaction after it.
+        """Fill in, in place, the values of rows that were read with their keys and metadata only.
 
-        Invariant: a row only gets the value that was written at its own mod_revision. One query returns the current
-        small values of many keys; large values and keys that have changed since are read from the history.
+        Each value is read as of `revision`, or as of the row's mod_revision if that is later because the current
+        transaction wrote it. Invariant: a row only gets the value that was written at its own mod_revision; otherwise
+        this raises "compacted". One query returns the current small values of many keys; large values and keys that
+        have changed since are read from the history.
         """
         current: list[queries.GetResult] = [None] * len(rows)
         try:
@@ -376,7 +388,7 @@ class Kv:
         return {"header": self._identity.header(revision)}
 
     async def _range_or_refusal(self, request: Message) -> Message | str:
-        """Return the response to a range at a past revision, or the error text if that revision is unavailable.
+        """Return the response to a range request at a past revision, or the error text if that revision is unavailable.
 
         The state at a past revision never changes, so it can be read before the transaction that contains the range.
         """
@@ -388,7 +400,11 @@ class Kv:
             return error.text
 
     async def _responses(self, ops: Sequence[Message], results: Iterator[Any], context: TxnContext) -> list[Message]:
-        """Build etcd's responses to the executed operations from food's `results` for the output of `ops_of`."""
+        """Build one etcd ResponseOp for each operation in `ops`, the executed branch of a transaction.
+
+        `results` yields the daemon's results in order, including those of the extra gets that were added for prev_kv.
+        Ranges that the daemon truncated are completed with further reads.
+        """
         found = []
         for op in ops:
             match kind_of(op):
@@ -425,8 +441,9 @@ class Kv:
     async def _txn_rows(self, request: Message, page: Any, context: TxnContext) -> tuple[list[Row], int]:
         """Return the rows that a range in a transaction needs for its response, and the number of keys in the range.
 
-        `page` has the first rows; the others are read now. A transaction changes a key at most once. So the range saw
-        the keys that were written before it as they are afterwards, and all others as they were before.
+        `page` has the first rows, from the transaction's own result; the others are read now. A transaction changes a
+        key at most once. So keys that its earlier operations wrote are read at the revision after the transaction, and
+        all other keys at the revision before it.
         """
         rows, next_key = page[0], page[1]
         charge_rows(rows, refusable=False)  # the transaction may have written
@@ -448,7 +465,11 @@ class Kv:
 
 @dataclass(slots=True)
 class TxnContext:
-    """The state needed to build a transaction's response: what each operation could see."""
+    """The state for building an executed transaction's response, operation by operation.
+
+    It holds the revisions before and after the transaction, the key ranges written by the operations so far, and the
+    responses to ranges at past revisions, which were read in advance.
+    """
 
     before: int  # the revision before the transaction
     revision: int  # the revision after the transaction
@@ -458,7 +479,7 @@ class TxnContext:
 
     @property
     def visible(self) -> int:
-        """The revision that the current operation sees."""
+        """The revision that the current operation reads: the transaction's own after a write, else the previous one."""
         return self.revision if self.written else self.before
 
 
@@ -475,7 +496,10 @@ def overlap(one: Span, other: Span) -> bool:
 
 
 def txn_of(request: Message, old: Old) -> tuple[list[Any], list[Any], list[Any]]:
-    """Translate a TxnRequest into food's compares, success operations and failure operations."""
+    """Translate a TxnRequest into food's compares, success operations and failure operations.
+
+    `old` holds the responses to its ranges at past revisions, which were read in advance and are not sent again.
+    """
     return (
         [*map(translate_compare, request["compare"])],
         ops_of(request["success"], old),
@@ -492,7 +516,11 @@ def translate_compare(compare: Message) -> list[Any]:
 
 
 def ops_of(ops: Sequence[Message], old: Old) -> list[Any]:
-    """Translate etcd's operations into food's, adding a get before each write that wants prev_kv."""
+    """Translate etcd's operations into food's, adding a get before each write that wants prev_kv.
+
+    `old` holds the results of ranges at past revisions, which were read in advance. Such a range is omitted, or if its
+    read failed, replaced by an operation that fails the transaction.
+    """
     found: list[Any] = []
     for op in ops:
         match kind_of(op):
@@ -550,9 +578,9 @@ def check(request: Message, kind: str) -> None:
 
 
 def check_txn(request: Message, left: int = OPS_MAX) -> None:
-    """Validate a transaction and its nested transactions. Raises EtcdError.
+    """Validate a transaction and its nested transactions, and raise EtcdError if one is invalid.
 
-    `left` is the operation limit, minus the longest list of each enclosing transaction.
+    `left` is the maximum length of each list of compares or operations. As in etcd, nested transactions get less.
     """
     most = max(len(request["compare"]), len(request["success"]), len(request["failure"]))
     refuse_if(most > left, TOO_MANY_OPS)

@@ -71,7 +71,7 @@ class Leases:
     async def _renew(self, lease_id: int) -> tuple[int, float]:
         """Renew a lease, retrying during a failover, and return its ID and expiry time.
 
-        An expired token is accepted, as it is on a stream that was opened before the expiry. The daemons still
+        An expired login token is accepted, as it is on a stream that was opened before the expiry. The daemons still
         authorize its user. Patroni 3.0 does not log in again when a renewal is refused, so it would demote PostgreSQL
         whenever its token expires.
         """

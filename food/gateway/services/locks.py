@@ -37,15 +37,15 @@ def message(name: str, **fields: Any) -> Message:
 
 
 def queue(name: bytes) -> Message:
-    """Return the key range of the queue for the lock or election `name`."""
+    """Return the key range under `name/`, whose keys are the holder and the waiters of that lock or election."""
     return {"key": name + b"/", "range_end": name + b"0"}
 
 
 async def retry_during_outage(step: Callable[[], Awaitable[Message]]) -> Message:
-    """Run `step`, and retry it for up to OUTAGE_S_MAX while there is no primary.
+    """Return the result of `step`, retrying it for up to OUTAGE_S_MAX while it fails with UNAVAILABLE.
 
-    It retries even on an isolated node, because the client might lose its place in the queue by moving to another node.
-    A client that prefers to move sends `hasleader`.
+    It retries even on an isolated node, because the client might lose its place in the lock's queue by moving to
+    another node. A client that prefers to move sends `hasleader`.
     """
     clock = asyncio.get_running_loop().time
     deadline = clock() + OUTAGE_S_MAX
@@ -86,7 +86,10 @@ class Locks:
         return {"header": done["header"]}
 
     async def resign(self, request: Message) -> Message:
-        """Give up the leadership. As in etcd, this also succeeds for a former leader, so it is safe to retry."""
+        """Handle Election.Resign: delete the leader's key, which ends its leadership.
+
+        As in etcd, this also succeeds for a former leader, so it is safe to retry.
+        """
         leader = request["leader"] or SCHEMAS["LeaderKey"].defaults
         delete = message("DeleteRangeRequest", key=leader["key"])
         return {"header": (await self._if_leader(leader, {"request_delete_range": delete}))["header"]}
@@ -102,9 +105,10 @@ class Locks:
         return {"header": found["header"], "kv": found["kvs"][0]}
 
     async def observe(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
-        """Yield the leader's key now, and again for each new leader and each proclaimed value.
+        """Handle Election.Observe: yield the leader's key and value now, and again whenever either changes.
 
-        If changes to the queue are compacted before the client has read them, the stream ends with that error.
+        If changes to the election's keys are compacted before the client has read them, the stream ends with that
+        error.
         """
         async for request in requests:
             found = await self._connectivity.retry_during_failover(partial(self._oldest, request["name"], limit=0))
@@ -133,7 +137,11 @@ class Locks:
         return await self._kv.range(message("RangeRequest", **queue(name), **order))
 
     async def _reach_front(self, name: bytes, lease: int, value: bytes) -> tuple[Message, Message]:
-        """Join the queue, wait until the client's key is the oldest, and return a header and the LeaderKey."""
+        """Acquire the lock or win the election `name`, and return a response header and the LeaderKey.
+
+        Write a key with `value` under `name/`, attached to `lease` (a new one if 0), and wait until it is the oldest
+        key there. If the wait fails or is canceled, the key is removed again.
+        """
         lease = lease or (await retry_during_outage(lambda: self._leases.grant({"TTL": LEASE_S, "ID": 0})))["ID"]
         key = b"%b/%x" % (name, lease)
         absent = message("Compare", key=key, target=CREATION)
@@ -162,7 +170,10 @@ class Locks:
         return own["header"], {"name": name, "key": key, "rev": created, "lease": lease}
 
     async def _join(self, request: Message, key: bytes) -> Message:
-        """Run the transaction that adds `key` to the queue, and clean up if the call ends before it does."""
+        """Run the transaction `request`, which adds `key` to a lock's queue of waiters, and return its response.
+
+        If the client's call is canceled or times out first, a background task removes the key once it has been written.
+        """
 
         async def write() -> Message:
             RETRY_UNTIL_KNOWN.set(True)  # otherwise it is unknown whether this call wrote the key and must remove it
@@ -181,7 +192,7 @@ class Locks:
             del joining  # a failed task holds its exception, whose traceback holds this frame
 
     async def _leave(self, joining: asyncio.Task[Message], key: bytes) -> None:
-        """Wait for the pending join of a call that has ended, and remove the key if the join created it."""
+        """Wait for `joining`, a canceled call's pending write to a lock's queue, and delete `key` if it was created."""
         with suppress(EtcdError):
             done = await joining
             if done["succeeded"]:
@@ -189,9 +200,9 @@ class Locks:
         del joining  # as in `_join`
 
     async def _remove(self, key: bytes, written: int) -> None:
-        """Delete a queue key if it was last written at revision `written`, and retry until that succeeds.
+        """Delete a lock waiter's key if it was last written at revision `written`, retrying until the request succeeds.
 
-        A leftover key would acquire the lock for a client that does not know it.
+        Do nothing if `written` is 0. A leftover key would acquire the lock for a client that does not know it.
         """
         with acting_as(GATEWAY):  # the user wrote the key, but may have lost that permission since
             while written:

@@ -89,7 +89,10 @@ def admission(refusals: Mapping[str, int], expiries: Mapping[str, tuple[int, int
 
 
 def failover_blockers(status: NodeStatus) -> Iterator[Metric]:
-    """Yield the gauge of failover blockers per node, which only the primary knows."""
+    """Yield the gauge that tells, for each node, whether and why writes would stop if that node failed now.
+
+    Only the primary knows this; other nodes yield nothing.
+    """
     if status.failover:
         text = "Whether writes would stop if the node `lost` failed now; `why` gives the reason."
         blocked = GaugeMetricFamily("food_failover_blocked", text, labels=["lost", "why"])
@@ -99,7 +102,7 @@ def failover_blockers(status: NodeStatus) -> Iterator[Metric]:
 
 
 def legacy_conditions(status: NodeStatus) -> Metric:
-    """Return the gauge food_trouble: the health conditions of each node, labeled with their text.
+    """Return the gauge food_trouble: the current health warnings of each node, labeled with their text.
 
     It covers all nodes that reply to this one, because a node's own gateway may be down.
     """
@@ -115,7 +118,7 @@ def legacy_conditions(status: NodeStatus) -> Metric:
 
 
 def conditions(status: NodeStatus) -> Metric:
-    """Return the gauge food_condition: each node's health conditions by code, which survives a rewording."""
+    """Return the gauge food_condition: each node's current health warnings, labeled with a stable code and severity."""
     found = GaugeMetricFamily(
         "food_condition", "Health conditions of `node`, by code.", labels=["node", "code", "severity"]
     )

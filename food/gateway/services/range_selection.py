@@ -26,15 +26,19 @@ def needs_no_values(request: Message) -> bool:
 
 
 def limit_comes_first(request: Message) -> bool:
-    """Return whether the limit applies before the sort, as it does in etcd if no order is given."""
+    """Return whether a range request has a limit that can be applied in key order, before any sorting.
+
+    As in etcd, that is so if it has no revision filter, and either no sort order or ascending keys.
+    """
     as_stored = request["sort_order"] == NONE or (request["sort_order"], request["sort_target"]) == (ASCEND, KEY)
     return request["limit"] > 0 and as_stored and not any(request[name] for name in BOUNDS)
 
 
 def build_response(request: Message, rows: list[Row], count: int | None = None) -> Message:
-    """Build the response from rows in key order.
+    """Build a RangeResponse without its header, by applying the request's filters, sort order and limit to `rows`.
 
-    `rows` is the whole range. If `count` is given, it may omit rows that affect neither the result nor `more`.
+    `rows` is the whole range, in key order. If `count`, the range's number of keys, is given, `rows` may omit rows that
+    affect neither the result nor `more`.
     """
     count = len(rows) if count is None else count
     if request["count_only"]:
@@ -60,7 +64,7 @@ def _within_bounds(request: Message, rows: list[Row]) -> list[Row]:
 
 
 def _in_requested_order(request: Message, rows: list[Row]) -> list[Row]:
-    """Sort rows that are in key order. Ties stay in that order."""
+    """Return the rows, given in key order, sorted as the range request specifies. Ties stay in key order."""
     target, descends = request["sort_target"], request["sort_order"] == DESCEND
     if target == KEY:
         return rows[::-1] if descends else rows
@@ -68,13 +72,17 @@ def _in_requested_order(request: Message, rows: list[Row]) -> list[Row]:
 
 
 class Selection:
-    """Collect the pages of a range, in any order, and keep only the rows that its response may need.
+    """A collector of a range read's pages, which keeps only the rows that may pass the request's filters and limit.
 
-    Between pages it holds at most twice the limit, plus two rows. The running call is charged for the peak.
+    Pages may come in any order. Between pages it holds at most twice the request's limit, plus two rows. Its peak size
+    counts against the gateway's memory budget.
     """
 
     def __init__(self, request: Message, first_page: list[Row]):
-        """Start a selection with `first_page`, which the caller has already charged to the memory budget."""
+        """Start collecting rows for the range `request`, beginning with `first_page`.
+
+        The caller has already counted that page against the memory budget.
+        """
         self._request = request
         self._has_bounds = any(request[name] for name in BOUNDS)
         self._limit = max(0, request["limit"])
@@ -88,7 +96,10 @@ class Selection:
         self._append(first_page)
 
     async def add(self, page: list[Row]) -> None:
-        """Add a page of rows. Raises EtcdError if the memory budget is exhausted."""
+        """Add a page of a range's rows, and drop rows that the request's filters or limit exclude.
+
+        Raises EtcdError if the memory budget is exhausted.
+        """
         self._append(page)
         if self._limit and len(self._rows) > 2 * (self._limit + 1):
             await self._trim()
@@ -97,7 +108,10 @@ class Selection:
             self._charged_bytes = self._bytes
 
     async def finish(self) -> tuple[list[Row], list[Row]]:
-        """Return the rows for `build_response`, and the subset whose values it needs, both in key order."""
+        """Return the kept rows, and those of them that the client will receive, both in key order.
+
+        The first list may have one extra row beyond the request's limit, which only shows that there are more keys.
+        """
         await self._trim()
         return self._rows, await in_thread_if_large(self._returned_rows, len(self._rows))
 
@@ -112,7 +126,10 @@ class Selection:
         self._rows, self._bytes = await in_thread_if_large(self._best_rows, len(self._rows))
 
     def _best_rows(self) -> tuple[list[Row], int]:
-        """Return the rows within the limit plus one, which signals `more`, and their size in bytes."""
+        """Return the rows that rank within the request's limit, in key order, and their size in bytes.
+
+        One extra row is kept, so that the response can set `more`. Without a limit, all rows are returned.
+        """
         rows = sorted(self._rows, key=itemgetter(ROW_KEY))
         if not self._limit:
             return rows, self._bytes
@@ -128,5 +145,8 @@ class Selection:
 
 
 async def in_thread_if_large(work: Callable[[], Result], row_count: int) -> Result:
-    """Run work on many rows in a thread: if the event loop stalled, the guardian would kill the process."""
+    """Return the result of `work`, running it in a thread if `row_count` is large.
+
+    The guardian (the gateway's supervisor) kills a gateway whose event loop stalls.
+    """
     return work() if row_count < LARGE_KEYS else await asyncio.to_thread(work)

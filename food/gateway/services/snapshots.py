@@ -69,7 +69,8 @@ class Snapshots:
     async def _require_root(self) -> None:
         """Raise EtcdError unless the caller may administer the cluster.
 
-        The daemons also authorize each chunk, but other users must not be able to start a process or occupy a slot.
+        The daemons also authorize each chunk of a snapshot, but other users must not be able to start a snapshot
+        process, of which only a few may run.
         """
         try:
             await self._daemons.query(queries.authorize("administer"), stale=True)
@@ -86,7 +87,10 @@ class _SnapshotProcess:
     _transport: asyncio.Transport | None = None
 
     async def start(self, endpoints: list[str], credential: bytes) -> tuple[int, int]:
-        """Start the subprocess, and return the store's revision and the file size once it has all keys."""
+        """Start the snapshot subprocess, wait until it has read all keys, and return the revision and the file's size.
+
+        It reads from the daemons at `endpoints`, as the user that `credential` identifies.
+        """
         try:
             ours, theirs = socket.socketpair()
             with theirs:

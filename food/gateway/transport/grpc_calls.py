@@ -56,7 +56,10 @@ _OPENS, _CLOSES = frame(HEADERS, END_HEADERS, 0, RESPONSE)[:5], frame(HEADERS, E
 
 
 class FastPathCall:
-    """A call on the fast path, which takes the place of the stream's asyncio task."""
+    """A simple gRPC call (a get or a put) that runs by callbacks, without an asyncio task, for speed.
+
+    It takes the task's place in the stream, so that the call can be canceled.
+    """
 
     __slots__ = ("began", "calls", "stop", "stream")
 
@@ -97,7 +100,10 @@ class GrpcCalls:
     # --- Requests ---
 
     def begin(self, stream: Stream) -> bool:
-        """Start a gRPC call whose headers have arrived, and return False if it was refused."""
+        """Validate a gRPC call's headers, select its method and set its deadline. Return whether it was accepted.
+
+        A refused call gets its error response here. A bidirectional call starts at once; others wait for their request.
+        """
         headers = stream.headers
         # Browsers never use HTTP/2 without TLS, or send gRPC without Origin. So the host name needs no check.
         if refusal := self._peer.check_request("", headers.has_origin):
@@ -140,7 +146,10 @@ class GrpcCalls:
         return self._streams.track_buffered(stream, self._abort)
 
     def _split(self, stream: Stream, data: bytes) -> tuple[int, str] | None:
-        """Buffer `data`, move complete messages to `stream.requests`, and return a refusal if they are invalid."""
+        """Buffer `data`, and move each complete gRPC message to `stream.requests`.
+
+        Return (gRPC status code, text) if the data is invalid, otherwise None.
+        """
         received = stream.received
         received += data
         while len(received) >= 5:
@@ -176,7 +185,10 @@ class GrpcCalls:
     # --- Calls without a task: fast_path.py ---
 
     def _start_fast_path(self, stream: Stream, sent: bytes) -> bool:
-        """Try to start a call on the fast path, and return whether that succeeded."""
+        """Try to start a simple get or put without an asyncio task, and return whether it was started.
+
+        `sent` is the length-prefixed request message. After False, the caller must run the call in a task.
+        """
         method = stream.method
         assert method
         if not method.fast_path or not self._streams.can_send:
@@ -192,7 +204,10 @@ class GrpcCalls:
         return call.stop is not None
 
     def end_fast_path(self, stream: Stream, result: Message | bytes | EtcdError | None) -> int | None:
-        """Send a fast-path call's result and return its status code, or restart it in a task and return None."""
+        """Send the response or error of a call that ran without a task, and return its gRPC status code.
+
+        If `result` is None, or is a read that cannot be sent yet, rerun the call in a regular task and return None.
+        """
         assert stream.method
         if isinstance(result, bytes):
             self._respond(stream, result)
@@ -235,7 +250,7 @@ class GrpcCalls:
     # --- Calls ---
 
     async def _run_unary(self, stream: Stream) -> int:
-        """Run a unary call, send its response or error, and return the response size in bytes."""
+        """Run a unary call, send its response or error, and return the response size in bytes, or 0 after an error."""
         method = stream.method
         assert method and method.unary
         self._api.begin_call(stream.headers.token, self._peer.common_name)
@@ -332,10 +347,10 @@ class GrpcCalls:
         self._streams.send(stream, DATA, 0, PREFIX.pack(0, len(message)) + message)
 
     def _abort(self, stream: Stream, refusal: tuple[int, str] = TOO_MANY_REQUESTS) -> None:
-        """End a call immediately with an error.
+        """End a gRPC call immediately with `refusal`, a status code and text.
 
-        A blocked stream is reset instead, because trailers would queue behind a partly sent message that the client is
-        not reading.
+        A stream that is blocked by flow control is reset instead, because trailers would queue behind a partly sent
+        message that the client is not reading.
         """
         if stream in self._streams.blocked:
             self._streams.reset(stream.id, CANCEL if refusal == DEADLINE_ERROR else ENHANCE_YOUR_CALM)

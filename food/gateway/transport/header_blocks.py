@@ -34,9 +34,10 @@ class BlockDecoder:
         self.changed = False  # the last block changed the table, so the same bytes may now decode differently
 
     def decode(self, block: bytes) -> tuple[tuple[Field, ...], bytes | None]:
-        """Decode a header block into its fields and the value of `grpc-timeout`. Raises Http2ConnectionError.
+        """Decode an HPACK header block, and return its fields and the value of `grpc-timeout`, or None if it has none.
 
-        Among the fields, `grpc-timeout` is replaced by TIMEOUT_PLACEHOLDER, so that they can serve as a cache key.
+        Among the fields, `grpc-timeout` gets an empty value, so that they can serve as a cache key. Raises
+        Http2ConnectionError.
         """
         table, at, end = self._table, 0, len(block)
         fields: list[Field] = []

@@ -19,7 +19,10 @@ REASONS = {status.value: status.phrase for status in HTTPStatus}
 
 
 class Http1:
-    """One HTTP/1 connection. It handles one request at a time, so it also serves as each request's json_api.Reply."""
+    """The server side of one HTTP/1 connection.
+
+    It handles one request at a time, so it also provides the methods that send the current response (json_api.Reply).
+    """
 
     def __init__(self, transport: asyncio.Transport, api: Api, peer: Peer):
         self.peer = peer
@@ -45,13 +48,20 @@ class Http1:
         self._track_buffered()
 
     def _track_buffered(self) -> None:
-        """Report the buffered request bytes to the shared limit, excluding the request being handled."""
+        """Report this connection's buffered request bytes to the memory limit that all connections share.
+
+        The request being handled is not counted. If the limit is exceeded, the oldest buffers are dropped, possibly
+        this connection's.
+        """
         if self._tracked_bytes != (size := self._requests.size):
             self._tracked_bytes = size
             self._api.request_buffers.track(self, size, self._evict)
 
     def _evict(self) -> None:
-        """Drop the buffered requests because the shared limit is exceeded, and end the connection."""
+        """Drop this connection's buffered requests and end it, because all connections together buffer too much.
+
+        If no request is being handled, the client first gets a "too many requests" response.
+        """
         self._requests.clear()
         if self._task or self._transport.is_closing():
             self._transport.abort()
@@ -61,10 +71,10 @@ class Http1:
             asyncio.get_running_loop().call_later(LINGER_S, self._transport.close)
 
     def on_eof(self) -> bool:
-        """Handle the client's half-close, and return whether a response is still due.
+        """Handle the client's half-close, and return whether the connection must stay open for a pending response.
 
-        The client may have disconnected entirely. So a call that waits for other clients ends: a lock must not go to a
-        client that is gone.
+        The client may have disconnected entirely. So return False for a call that waits for other clients, which ends
+        it: a lock must not go to a client that is gone.
         """
         self._eof_received = True
         method = self._request and self._api.by_json_path.get(self._request.headers.call)
@@ -141,7 +151,7 @@ class Http1:
         )
 
     async def wait_writable(self) -> None:
-        """Return at once: `drain` has already waited, and nothing else writes to this connection."""
+        """Do nothing: in HTTP/1, the wait after the previous chunk already ensured that the socket is writable."""
 
     def write_chunk(self, data: bytes) -> None:
         assert self._request

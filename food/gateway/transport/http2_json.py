@@ -21,7 +21,10 @@ class JsonCalls:
         self._endpoint_memory = ResponseMemory(READS_MAX)  # separate, so that a health check never waits for a range
 
     def begin(self, stream: Stream) -> bool:
-        """Start a request whose headers have arrived, and return False if it was refused."""
+        """Check the headers of a non-gRPC request, and return whether it was accepted.
+
+        A refused request gets its error response here. An accepted one gets "100 Continue" if it expects that.
+        """
         if error := self._peer.check_request(stream.headers.host, stream.headers.has_origin):
             Reply(self._streams, stream).send_response(error_response(error))
             # A refused client's streams must hold no memory, even if it does not read.
@@ -65,7 +68,7 @@ class JsonCalls:
 
 
 class Reply:
-    """The json_api.Reply implementation for one HTTP/2 stream."""
+    """The writer of a non-gRPC response, whole or in chunks, on one HTTP/2 stream (implements json_api.Reply)."""
 
     def __init__(self, streams: Streams, stream: Stream):
         self._streams, self._stream = streams, stream

@@ -84,7 +84,10 @@ class Stream:
         self.drained: asyncio.Event | None = None
 
     def cancel_call(self) -> None:
-        """Cancel the call, unless it is the running task, and drop the reference to it: it refers to this stream."""
+        """Cancel the task or callback that handles this stream's request, unless it is the running task.
+
+        The reference to it is dropped in any case, to avoid a reference cycle.
+        """
         task, self.task = self.task, None
         if isinstance(task, asyncio.Task):
             if task is not asyncio.current_task():
@@ -121,7 +124,10 @@ class Streams:
     # --- Requests ---
 
     def track_buffered(self, stream: Stream, abort: Callable[[Stream], None]) -> None:
-        """Report a stream's buffered request bytes to the shared limit, which calls `abort` to evict it."""
+        """Report a stream's buffered request bytes to the memory limit that all connections share.
+
+        If that limit is exceeded and this stream is the oldest, now or later, `abort` is called with it.
+        """
         size = len(stream.received) + stream.waiting
         if size != stream.kept:
             stream.kept = size
@@ -147,7 +153,11 @@ class Streams:
         self._drop(stream_id, False)
 
     def linger(self, stream_id: int) -> None:
-        """Close a stream whose response is complete before its request, and reset it after LINGER_S if needed."""
+        """Close a stream whose response was sent before the client finished its request.
+
+        If the client has not ended the stream after LINGER_S, send RST_STREAM. An immediate reset would make some
+        clients discard the response.
+        """
         self._drop(stream_id, True)
         asyncio.get_running_loop().call_later(LINGER_S, self._end_lingering, stream_id)
 
@@ -158,7 +168,8 @@ class Streams:
     def ignores(self, stream_id: int, is_last: bool) -> bool:
         """Return whether frames for this closed stream are to be ignored, because we closed it recently.
 
-        `is_last` says that the client ends the stream with this frame, so that no delayed reset is needed.
+        `is_last` means that the client ends the stream with this frame. That is recorded, and cancels any delayed
+        RST_STREAM.
         """
         if is_last and stream_id in self.dropped:
             self.dropped[stream_id] = False
@@ -182,9 +193,10 @@ class Streams:
     async def respond_with_reservation(
         self, memory: ResponseMemory, handler: Callable[[Stream], Coroutine[Any, Any, int]], stream: Stream
     ) -> None:
-        """Run `handler` with a memory reservation that lasts until its response has been sent.
+        """Reserve response memory from `memory`, run `handler`, and release the memory once the response has been sent.
 
-        A client may request a lot of data and never read it. `handler` returns the response size.
+        This applies backpressure to a client that requests a lot of data and never reads it. `handler` returns the
+        response size.
         """
         call = Reservation(memory)
         try:
@@ -224,9 +236,9 @@ class Streams:
     # --- Sending ---
 
     def try_send_response(self, stream: Stream, size: int, frames: bytes) -> bool:
-        """Send a complete response with `size` bytes of DATA at once if possible, and return whether it was sent.
+        """Send the encoded `frames` of a whole response and close the stream, if flow control allows `size` DATA bytes.
 
-        Nearly every response takes this path.
+        Return whether the response was sent. Nearly every response takes this path.
         """
         if size > self.window or size > self.initial_window + stream.credit or self.must_resize:
             return False

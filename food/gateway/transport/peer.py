@@ -35,7 +35,9 @@ class Peer:
     def check_request(self, host: str, has_origin: bool) -> EtcdError | None:
         """Return the error that refuses a request with these Host and Origin headers, or None if it is allowed.
 
-        Both HTTP servers call this before they handle a request.
+        A request is refused if its connection was not admitted. Without TLS, it is also refused if it may come from a
+        web page: it has an Origin header or, on loopback, a foreign Host. Both HTTP servers call this before they
+        handle a request.
         """
         if self.over_capacity:
             self.on_refusal("connections", self.rejection_reason)

@@ -49,7 +49,10 @@ class Logins:
         self._users_on = False  # as last reported
 
     async def refresh(self) -> None:
-        """Reload the token signing secret, and exchange token expiries with the daemons."""
+        """Reload the secret that signs login tokens, and the setting whether authentication is enabled.
+
+        If it is enabled, also exchange token expiry times with the daemons, so that all gateways agree on them.
+        """
         with suppress(EtcdError):
             self.tokens.use_secret(await self._daemons.secret(), self._identity.cluster)
         if self._identity.status.users_on is not None:
@@ -66,7 +69,7 @@ class Logins:
             await self.refresh()
 
     def begin_call(self, token: str, common_name: str | None) -> None:
-        """Set the current call's user from its token or certificate.
+        """Set the user of the current API call from its login token, or else from its certificate's common name.
 
         The gRPC and JSON transports call this in each call's task, before its handler.
         """
@@ -119,6 +122,7 @@ class Logins:
     async def _user(self, name: str, stale: bool) -> queries.Password | None:
         """Return a user's password hash and generation, or None if there is no such user.
 
+        The generation changes with the password, which invalidates older login tokens. `stale` lets any node reply.
         Raises EtcdError if authentication is disabled.
         """
         with acting_as(GATEWAY):
@@ -139,10 +143,10 @@ class Logins:
         return await self._matches(name, password.encode(errors="replace"), user)
 
     async def _matches(self, name: str, password: bytes, user: Any) -> bool:
-        """Return whether the password matches the user's stored hash.
+        """Return whether the password matches the hash in `user`, which is (hash, generation), or None if unknown.
 
-        Identical checks share one computation. The name is part of the cache key, because otherwise the timing would
-        reveal which users do not exist.
+        Successful checks are cached, and identical concurrent checks share one computation. The name is part of the
+        cache key, because otherwise the timing would reveal which users do not exist.
         """
         stored = user[0] if user else b""
         key = hmac.digest(self._pepper, pack([name, stored, password]), "sha256")

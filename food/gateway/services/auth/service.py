@@ -47,7 +47,7 @@ class Auth:
         return parse_users(found) if found else NO_USERS
 
     async def _table_for(self, user: str = "", role: str = "") -> Users:
-        """Return the user table if the caller may look up this user or role.
+        """Return all users and roles, or raise EtcdError if the caller may not look up the given user or role.
 
         As in etcd, users may look up themselves and their own roles. Anything else needs root.
         """

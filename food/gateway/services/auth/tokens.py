@@ -50,9 +50,10 @@ class Tokens:
         return urlsafe_b64encode(self._signature(signed) + signed).decode()
 
     def caller(self, token: str, common_name: str | None) -> Caller:
-        """Return the caller that a token identifies, and extend the token's expiry.
+        """Return the user that a login token identifies, and extend the token's expiry.
 
-        Without a token, use `common_name`, which comes from a verified client certificate.
+        An invalid or expired token gives a user that the daemons reject if authentication is enabled. Without a token,
+        the user is `common_name`, which comes from a verified client certificate, or else anonymous.
         """
         if not token:
             return Caller(credentials.for_user(common_name), common_name) if common_name else NOBODY
@@ -67,7 +68,10 @@ class Tokens:
         return caller
 
     def _verify(self, token: str) -> tuple[Caller, int, bytes]:
-        """Verify a token's signature, and return its caller, signed expiry and digest. The digest is b"" if invalid."""
+        """Verify a login token's signature, and return its user, its signed expiry time, and an identifying digest.
+
+        The digest is b"" if the token is invalid. A valid token is cached; its expiry is not checked here.
+        """
         try:
             data = urlsafe_b64decode(token.removeprefix("Bearer ")) if len(token) <= TOKEN_CHARS_MAX else b""
         except ValueError:

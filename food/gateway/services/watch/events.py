@@ -79,10 +79,10 @@ def _encoded(watch_id: int, fragment: bool) -> bytes:
 
 
 class Batch:
-    """One reply from a daemon: all changes to the requested keys, up to `revision`."""
+    """One reply from a daemon to a watch query: all changes to the requested keys up to a revision, indexed by key."""
 
     def __init__(self, header: Message, changes: Sequence[Any]):
-        """Index `changes` by key. Each is a pair [row, previous row], as in food/core/watches.py."""
+        """Store the response header, and index `changes`, a list of [new row, previous row] pairs, by key."""
         self.header = Header(header)
         self.revision: int = header["revision"]
         self._changes = changes
@@ -97,7 +97,7 @@ class Batch:
         return len({row[ROW_REVISION] for row, _ in self._changes})
 
     def events_for(self, keys: Span, prev_kv: bool) -> Events:
-        """Return the events within a key range, in revision order."""
+        """Return the watch events within a key range, in revision order, with previous values if `prev_kv` is set."""
         found = self._lists.get((keys, prev_kv))
         if found is None:
             first, end = keys

@@ -88,7 +88,10 @@ class Feed:
             self.end(stream, EtcdError(*error.args))
 
     def _skip_ahead(self) -> None:
-        """Advance the feed to the newest known revision if no watch follows it, since no watch needs the gap."""
+        """Move the shared poll for changes to the newest known revision, if it currently serves no watch.
+
+        No watch needs the skipped changes from that poll.
+        """
         if not self._following:
             self.after = max(self.after, self._identity.revision)
 
@@ -99,7 +102,10 @@ class Feed:
         self._wanted.set()
 
     def _detach(self, watcher: Watcher, delivered: int) -> None:
-        """Take a watch off the feed, which has served it up to revision `delivered`, so that it catches up."""
+        """Remove a watch from the live poll that all up-to-date watches share, and let it catch up from the history.
+
+        `delivered` is the revision up to which the shared poll has served it.
+        """
         self._following.remove(watcher.keys, watcher)
         watcher.following = False
         if watcher.after > delivered:  # only a daemon knows whether its start revision occurred or was skipped
@@ -109,7 +115,10 @@ class Feed:
             self._place(watcher)
 
     def _place(self, watcher: Watcher) -> None:
-        """Attach a watch to the feed if it is up to date, or else let it catch up with its stream."""
+        """Add a watch to the shared live poll for changes if it is up to date.
+
+        Otherwise add it to its stream's lagging watches, and start the task that catches them up from the history.
+        """
         stream = watcher.stream
         if watcher.after >= self.after:
             stream.behind.pop(watcher, None)
@@ -134,7 +143,11 @@ class Feed:
                 self._notify_idle_watches()
 
     async def _step(self, delivered: int) -> None:
-        """Poll for the changes after revision `delivered`, and deliver them to the following watches."""
+        """Poll once for all changes after revision `delivered`, and queue them for the up-to-date watches.
+
+        Watches whose queue is full, or that might miss a change, leave this shared poll and catch up separately. If no
+        daemon serves the poll, all streams end with an error.
+        """
         try:
             revision, changes = await self._history.changes(ALL_KEYS, delivered)
         # Also raised for a revision too large for one reply, which may concern few watches.
@@ -166,9 +179,10 @@ class Feed:
         is_served: Callable[[Watcher], bool],
         if_full: Callable[[Watcher], None] | None = None,
     ) -> None:
-        """Queue a batch's events for each of the watches for which `is_served` is true.
+        """Queue a batch's events on the stream of each watch for which `is_served` is true, and advance that watch.
 
-        If a watch's stream is full, call `if_full` instead. Without `if_full`, queue the events regardless.
+        If a watch's stream has no room, call `if_full` with the watch and queue nothing for it. Without `if_full`,
+        queue the events regardless.
         """
         work = 0
         for watcher in watchers:
@@ -191,7 +205,10 @@ class Feed:
         watcher.querying = asyncio.create_task(self._run_own_query(watcher))
 
     async def _run_own_query(self, watcher: Watcher) -> None:
-        """Query the changes that one watch has missed, and deliver them or cancel the watch as compacted."""
+        """Query the changes that one lagging watch has missed, and deliver them or cancel the watch as compacted.
+
+        The watch then joins the up-to-date watches, or goes on catching up. Any other error ends its stream.
+        """
         stream = watcher.stream
         CALLER.set(stream.caller)  # this task may have been started for another client
         try:
@@ -232,7 +249,10 @@ class Feed:
             self.end(stream, error if isinstance(error, EtcdError) else internal_error(error))
 
     async def _catch_up_step(self, watchers: Sequence[Watcher]) -> None:
-        """Fetch and deliver the next batch for several lagging watches, with one query that covers all their keys."""
+        """Fetch and deliver the next changes for several lagging watches, with one query that covers all their keys.
+
+        If those changes are compacted, each affected watch retries with a query of its own.
+        """
         after, ends = min(watcher.after for watcher in watchers), [watcher.keys[1] for watcher in watchers]
         keys = min(watcher.keys[0] for watcher in watchers), max(filter(None, ends)) if all(ends) else None
         try:
@@ -269,7 +289,10 @@ class Feed:
                 stream.put({"header": self._identity.header(self.after), "watch_id": NO_ID})
 
     def _notify_idle_watches(self) -> None:
-        """Send the periodic progress notification to each watch that wants one and has had no events."""
+        """Send the periodic progress notification to each watch that wants one and has had no events since the last.
+
+        Watches that lag behind, or whose stream's queue is full, are skipped.
+        """
         for watcher in self._following:
             if watcher.progress and watcher.quiet and self._is_in_sync(watcher) and not watcher.stream.is_full:
                 watcher.stream.put({"header": self._identity.header(self.after), "watch_id": watcher.id})

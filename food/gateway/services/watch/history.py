@@ -34,14 +34,18 @@ Changes = tuple[int, Sequence[Any]]  # a revision, and [row, previous row] for a
 
 class History:
     def __init__(self, daemons: Daemons, identity: Identity, on_users: Callable[[int], Awaitable[None]]):
-        """Store `on_users`, which is awaited with each reply's user table hash before the reply is passed on."""
+        """Prepare to query the daemons for key changes on behalf of watches.
+
+        `on_users` is awaited with the hash of the user table in each reply before that reply is used, so that the
+        watches' permissions can be rechecked first.
+        """
         self._daemons, self._identity, self._on_users = daemons, identity, on_users
 
     async def start_revision(self, resumed: bool = False) -> int:
-        """Return the revision after which a new watch starts. Raises EtcdError.
+        """Return the store's current revision, after which a new watch starts. Raises EtcdError.
 
-        During an import, new watches are refused. But a watch that is `resumed` from a revision waits, and gets
-        "compacted" when the import ends.
+        While an etcd snapshot is being imported, new watches are refused. The exception is a `resumed` watch, whose
+        client named a start revision: it waits, and gets "compacted" when the import ends.
         """
         try:
             revision, _ = await self._watch(queries.WATCH_START)
@@ -72,10 +76,11 @@ class History:
         return revision, changes
 
     async def missed(self, keys: Span, after: int, prev_kv: bool) -> Changes:
-        """Return the changes that a single watch has missed since revision `after`.
+        """Return a revision, and the changes to `keys` after revision `after` up to it, for one lagging watch.
 
-        If the history is too short, try to reconstruct the changes of a single key. Otherwise raise Compacted, which
-        cancels the watch.
+        If the history is too short and the watch is on a single key, try to reconstruct the changes from the key's row.
+        Otherwise raise Compacted, which cancels the watch. If the missing revision is the newest one, an empty revision
+        is committed first, so that the client's next watch can succeed.
         """
         try:
             return await self.changes(keys, after)
@@ -92,8 +97,9 @@ class History:
     async def _reconstruct_one_key(self, keys: Span, after: int, since: int, prev_kv: bool) -> Changes | None:
         """Reconstruct one key's changes after revision `after` from its row, or return None if that is impossible.
 
-        The row shows when the key was last written. This matters for the Go client's locks and elections: they fail if
-        their watch is canceled, and they wait for the deletion of a key that may be older than the history.
+        The row is read as of `since`, where the history begins, or else as it is now, and shows when the key was last
+        written. This matters for the Go client's locks and elections: they fail if their watch is canceled, and they
+        wait for the deletion of a key that may be older than the history.
         """
         found = await self.page(keys, 1, since) or await self.page(keys, 1, 0)
         if found and found[0]:
@@ -106,10 +112,11 @@ class History:
         return None
 
     async def _commit_empty_revision(self, revision: int) -> None:
-        """Commit an empty revision after `revision`, which is the newest one and is not in the history.
+        """Raise the store's revision to `revision` + 1 without changing any key. On failure, only pause briefly.
 
-        Patroni watches from the very revision at which it has read. If that is refused, it reads and watches again
-        without a delay, and would keep being refused until another client writes.
+        This is for when the newest revision is not in the history. Patroni watches from the very revision at which it
+        has read. If that is refused, it reads and watches again without a delay, and would keep being refused until
+        another client writes.
         """
         try:
             with acting_as(GATEWAY):
@@ -118,7 +125,7 @@ class History:
             await asyncio.sleep(RETRY_S)
 
     async def page(self, keys: Span, limit: int, revision: int) -> queries.Page | None:
-        """Return a page of rows as of `revision`, or None if that revision is not available."""
+        """Return up to `limit` rows of a key range as of `revision` (0: now), or None if the history lacks it."""
         # The local history may be longer or shorter than the primary's.
         for stale in (True, False) if revision else (False,):
             try:
@@ -140,9 +147,10 @@ class PreviousValues:
         self._rows: dict[bytes, Any] | None = {}  # None if compacted; etcd has no previous values then either
 
     async def add_to(self, event: Event, remaining: int) -> Event:
-        """Return the event with its previous value, if that is still available. Raises EtcdError.
+        """Return the watch event with its previous value (prev_kv), or unchanged if that is no longer available.
 
-        `remaining` is the number of events that may still need one, and limits the read-ahead.
+        `remaining` is the number of events that may still need a previous value, and limits how many keys are read
+        ahead. Raises EtcdError.
         """
         key = event["kv"]["key"]
         if event.revision != self._revision or (self._rows is not None and key not in self._rows):

@@ -33,7 +33,8 @@ class Permissions:
     async def check(self, caller: Caller, keys: Span) -> str:
         """Return why `caller` may not watch `keys`, or "" if the watch is allowed. Raises EtcdError.
 
-        An allowed watch must be added without awaiting anything first, or it could miss a recheck.
+        The caller must register an allowed watch without awaiting anything first, or the watch could miss the recheck
+        that follows a change of permissions.
         """
         reason, rounds = "", 0
         while rounds != self._rounds:  # a round that starts meanwhile does not include this watch
@@ -42,7 +43,10 @@ class Permissions:
         return reason
 
     async def on_users(self, users: int) -> None:
-        """Recheck all watches if the user table's hash, `users`, has changed. Raises EtcdError."""
+        """Reauthorize all watches if `users`, the hash of the table of users and roles, has changed.
+
+        Watches whose user has lost permission are canceled. Raises EtcdError.
+        """
         if users == self._checked_hash:
             return
         async with self._recheck_lock:

@@ -77,9 +77,9 @@ class Stream:
             await self._dequeued.wait()
 
     def admits(self, batch: Batch) -> bool:
-        """Return whether the queue accepts the batch.
+        """Return whether this client's response queue has room for a batch of watch events.
 
-        Once a batch is accepted for one watch, it is accepted for all, because they share its values.
+        Once a batch is accepted for one watch of the stream, it is accepted for all, because they share its values.
         """
         if self._admitted is not batch.header and self.bytes > QUEUE_BYTES_MAX:
             return False
@@ -124,7 +124,7 @@ class Stream:
             await self._wakeup.wait()
 
     async def _parts(self, response: Message, watcher: Watcher) -> AsyncGenerator[Message, None]:
-        """Yield a response with its previous values added, split into fragments if the watch allows that.
+        """Yield a watch response with missing prev_kv values filled in, split into fragments if the watch allows that.
 
         Only one fragment is in memory at a time, however much was deleted.
         """
