@@ -69,7 +69,7 @@ class Instance(Guardian):
         self.files = Files()
         self.gateway = self.had_store = self.last_good = self.start_check = self.pauses = NOTHING
         self.arguments = self.parameters = None
-        self.gateway_command = self.provide_for_own_death = self.adoption = NOTHING
+        self.gateway_command = self.maintain_crash_reporter = self.adoption = NOTHING
         self.conditions = list
         self.daemon = Daemon(self)
         self.link = self.new_link()
