@@ -257,7 +257,7 @@ def test_a_damaged_snapshot_is_asked_for_again(local: ReplicaState, backup: Back
 
 def test_invalid_snapshot_header_is_refused(local: ReplicaState, backup: Backup) -> None:
     backup.on_chunk(Chunk(TWO, Position(TWO, 9), 0, False, b"\x01"), 0)
-    assert any("refused" in event for _, event in local.take_ready(0).log_lines)
+    assert any("rejected" in event for _, event in local.take_ready(0).log_lines)
     assert backup.matched == 1
 
 

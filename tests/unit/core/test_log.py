@@ -130,7 +130,7 @@ def test_an_equal_epoch_continues_the_log_whichever_object_it_is() -> None:
 
 def test_a_log_that_was_not_bootstrapped_is_never_compacted() -> None:
     log = Log(entries=[command(1)])
-    with pytest.raises(AssertionError, match="founded"):
+    with pytest.raises(AssertionError, match="has a membership"):
         log.compact(1)
 
 
