@@ -68,7 +68,9 @@ def _recommended(part: str, short: bool, directory: Path) -> dict[str, Any]:
     losses, floor_losses, rounds = (1, 1, 1) if short else (POWER_LOSSES, FLOOR_POWER_LOSSES, ROUNDS)
     if setup == "quorum-device":  # it takes no part in a move or a kill
         rounds = 0
-    return recommended.measure(recommended.Plan(setup, losses, floor_losses, rounds), directory)
+    result = recommended.measure(recommended.Plan(setup, losses, floor_losses, rounds), directory)
+    del result["plan"]["checkout"]  # the result is committed, and a local path means nothing elsewhere
+    return result
 
 
 def _etcd_pauses(short: bool, directory: Path) -> dict[str, Any]:
