@@ -40,7 +40,11 @@ NOTIFY_LISTS = {  # the daemon's name for each list of nodes: Pacemaker's curren
 
 
 class NotReady(OcfError):
-    """The daemon replied with an error or an invalid reply. During a start, it may just need more time."""
+    """The daemon is not ready for the action. During a start, a later attempt may succeed.
+
+    It replied with an error or an invalid reply, or a file that the request needs could not be written to the run
+    directory.
+    """
 
 
 class RequestTimeout(OcfError):
@@ -94,8 +98,9 @@ def request_without_libraries(
 ) -> tuple[int, str]:
     """Send the daemon a monitor request as JSON, because pyzmq or msgpack is broken. Fail any other request.
 
-    A broken check must not make Pacemaker stop a healthy daemon, which could not even start again. The role still comes
-    from the daemon itself, so a hung one fails its monitor. The daemon reports the fault in food-state.
+    If the monitor failed only because the agent cannot load these libraries, Pacemaker would stop a healthy daemon,
+    which could not start again without them. The role still comes from the daemon itself, so a hung one fails its
+    monitor. The daemon reports the broken library in the food-state node attribute.
     """
     import json
     import select
@@ -148,7 +153,7 @@ def parse_reply(action: str, decode: "Callable[[bytes], Any]", frame: bytes) -> 
 
 
 def configuration_warning() -> str | None:
-    """Describe what is wrong with the resource's configuration, for food-state and the log.
+    """Describe what is wrong with the resource's configuration, for the food-state node attribute and the log.
 
     Returns "" if nothing is, and None if this action cannot tell.
     """

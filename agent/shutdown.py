@@ -31,7 +31,8 @@ def stop_instance() -> None:
 def terminate_processes(kill_at: float) -> None:
     """Send SIGTERM to the guardian (the daemon's supervisor), and wait until it and the daemon have exited.
 
-    Send SIGKILL to both at the monotonic time `kill_at`. Raises OcfError if the action's time runs out.
+    Send SIGKILL to both at the monotonic time `kill_at`, or at once if only the daemon is left. If systemd runs the
+    instance, also return as soon as it has started a new guardian. Raises OcfError if the action's time runs out.
     """
     is_external, first_guardian = is_guardian_external(), lock_holder(GUARDIAN_LOCK)
     terminated = 0

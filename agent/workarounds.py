@@ -53,7 +53,10 @@ def masked_code_of_killed_primary() -> int:
 
 
 def is_recently_killed_primary() -> bool:
-    """Return whether the primary was just killed, has not exited, and its role is being moved."""
+    """Return whether this node's daemon was killed as primary a moment ago, and has not been able to exit yet.
+
+    The file `moving` in the run directory records when it died, and means that a failover is in progress.
+    """
     try:
         killed_s = float(read_run_file("moving") or os.lstat(run_path("moving")).st_mtime)  # empty if /run is full
     except (OSError, ValueError):
@@ -83,10 +86,11 @@ def is_promote_pending() -> bool:
 
 
 def clear_stale_fail_count(node: str) -> None:
-    """Delete a start failure count that only attrd still has. This runs after a successful start.
+    """Delete this node's fail count for the start action from attrd if it is INFINITY and the daemon is running.
 
-    When a node's controller restarts, the CIB loses its fail counts but attrd keeps them. They return when another node
-    leaves or joins, and that of a failed start then stops this instance.
+    This runs after a successful start, so any such count is outdated. When a node's controller restarts, the CIB loses
+    its fail counts but attrd keeps them. They return when another node leaves or joins, and that of a failed start then
+    stops this instance.
 
     Versions: seen in Pacemaker 2.1.5; no version is known to be fixed.
     Test: test_a_start_lifts_a_ban_that_only_attrd_knows in test_commands.py

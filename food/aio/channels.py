@@ -59,7 +59,9 @@ class WatchedSockets(Sockets):
     def readable(self) -> list[tuple[Any, int]]:
         """Return the sockets that may have messages, in the format of `poller.poll`.
 
-        This is cheaper than `poller.poll`, which makes system calls for every socket, including idle ones.
+        If sockets were used since the last call, only those are checked, and the event loop reports the others later.
+        Otherwise epoll is queried. This is cheaper than `poller.poll`, which makes system calls for every socket,
+        including idle ones.
         """
         if self._used:  # the event loop reports the others
             used, self._used = self._used, set()

@@ -177,7 +177,8 @@ class Client(Keys):
     async def history(self, stale: bool = False) -> list[Promotion]:
         """Return the cluster's recent promotions.
 
-        All members are queried, because a member whose disk was replaced knows only the promotions since then.
+        A member whose disk was replaced knows only the promotions since then, so the lists of all members that respond
+        are merged. Members that are down or too old for this request are skipped, so the result may have gaps.
 
         Args:
             stale: Do not require a primary. The newest promotions may then be missing.
@@ -301,14 +302,17 @@ class Client(Keys):
             return False
 
     async def export_with_users(self, stale: bool = False, whole: bool = False) -> tuple[ChunkedExport, Users]:
-        """Start an export (a consistent read of all keys), and read the users and roles as of the same moment.
+        """Start an export (a consistent read of the keys), and read the users and roles as of the same moment.
 
-        A restore temporarily grants the role root to the built-in user. That grant is left out of the result, unless
-        the export is `whole` and so includes the lease that records the grant.
+        Keys that have a lease are left out unless `whole` is set.
+
+        While a restore runs, it grants the role root to the built-in user, as which clients with the shared key act. It
+        marks that grant as temporary with a special lease. Without `whole`, the export lacks that lease, so the grant
+        is left out of the returned users too.
 
         Args:
             stale: Read from a node that need not be the primary, as in `export`.
-            whole: Include leases and all fields, as in `export_pieces`.
+            whole: Include the leases, the keys that have a lease, and all fields of each key.
 
         Returns:
             The export, and the users and roles.

@@ -77,9 +77,9 @@ class ChunkedExport(NamedTuple):
     Attributes:
         revision: The revision that the rows are from.
         keys: The number of rows.
-        pieces: An iterator over lists of rows. A row is `[key, value, revision]`. In a whole export, `created`,
-            `version` and `lease` follow.
-        leases: `[number, ttl_ms]` for each lease. Empty unless the export is whole.
+        pieces: An iterator over lists of rows. A row is `[key, value, revision]`. If the export was started with
+            `whole=True`, `created`, `version` and `lease` follow, and keys that have a lease are included.
+        leases: `[number, ttl_ms]` for each lease. Empty without `whole=True`.
         name: The export's ID, for `Client.keep_export`.
     """
 
@@ -812,7 +812,8 @@ class Keys:
     async def _list(self, op: str, args: tuple[Any, ...], stale: bool) -> Any:
         """Run the read query `op`, and return the raw reply. With `stale`, any node may respond.
 
-        Raise OlderNode if the node rejects the query, which means that its version is too old for it.
+        Raise OlderNode if the node replies with BadRequest: the arguments were already validated, so its version must
+        be too old for the query. All other errors, such as PermissionDenied, propagate unchanged.
         """
         try:
             return await self._run(Request("s" if stale else "r", op, args))

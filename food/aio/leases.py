@@ -317,9 +317,10 @@ class Term:
 async def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = None, *, elect: bool = False) -> Term:
     """Wait until the lock `key` is free, create it with the value `name` under `lease`, and return the holding.
 
-    The result is a `Term` (one holding of a lock). With `elect`, if this process is still the leader from an earlier
-    `Client.elect` loop that it broke out of, return that leadership again. Raise Taken after `wait_s` seconds, and
-    LeaseLost if the lease ends.
+    The result is a `Term` (one holding of a lock). Raise Taken after `wait_s` seconds, and LeaseLost if the lease ends.
+
+    `Client.elect` sets `elect`. A program that breaks out of an `elect` loop keeps the lock. If it starts another such
+    loop while it still holds the lock, the existing `Term` is returned at once.
     """
     food, began, which = lease.food, now_s(), (to_bytes(key), to_bytes(name))
     while True:

@@ -81,7 +81,7 @@ def predates_codes(status: NodeStatus) -> bool:
 
 
 def reports_changed_secret(food_state: str) -> bool:
-    """Return whether the text of a node's food-state attribute reports that the cluster secret has changed.
+    """Return whether the text of a node's food-state node attribute reports that the cluster secret has changed.
 
     Released daemons do not set the attribute food-secret, so this text is the only sign.
     """

@@ -419,8 +419,9 @@ class Call:
 class Session:
     """A client's session on the servers, which numbers its writes so that retries are deduplicated.
 
-    No two writes share a sequence number, and every write up to `seq` has received its reply. Sessions may share the
-    list `abandoned`, even across threads. Closing a session twice is harmless.
+    No two writes share a sequence number, and every write up to `seq` has received its reply. `abandoned` lists the IDs
+    of sessions that were given up and must be closed on the servers before the next write. Sessions may share that
+    list, even across threads. Closing a session twice is harmless.
     """
 
     def __init__(self, abandoned: list[int]) -> None:
@@ -586,8 +587,9 @@ class Requester:
     def expire(self, now: float) -> Outcome | None:
         """End the current request with an error if its time is up, and return that outcome. Otherwise return None.
 
-        A timeout gives OutcomeUnknown if a change may have been executed, and Unavailable otherwise. A watch that one
-        node answered with "compacted" fails with Compacted once the other nodes have agreed or had time to reply.
+        A timeout gives OutcomeUnknown if a change may have been executed, and Unavailable otherwise. A request with
+        `until_known` does not time out once it may have been executed. A watch that one node answered with "compacted"
+        fails with Compacted once the other nodes have agreed or had time to reply.
         """
         if self.call is None:
             return None

@@ -1,6 +1,6 @@
 """The conditions that food reports: member states, health conditions, failover blockers and refusal reasons.
 
-catalog.py defines each condition once. The food-state attribute, `foodctl status`, `check` and `doctor`, the metrics,
-the log and the manual's reference page all render from it. Programs decide by a condition's code, kind and severity,
-never by its text. This package is pure, and cheap enough for the guardian to import.
+catalog.py defines each condition once. The food-state node attribute, `foodctl status`, `check` and `doctor`, the
+metrics, the log and the manual's reference page all render from it. Programs decide by a condition's code, kind and
+severity, never by its text. This package is pure, and cheap enough for the guardian to import.
 """

@@ -4,8 +4,8 @@ A condition's code is its name in lower case. Codes are stable, because they app
 Messages may be reworded, except for the phrases that released programs and operators' scripts match;
 tests/unit/conditions/test_catalog.py pins those. After a change, run deploy/manual to update the reference page.
 
-Conditions in food-state and failover blockers hold no numbers that change all the time: each change is a write to the
-CIB, and a new value of a metric label.
+Conditions in the food-state node attribute and failover blockers hold no numbers that change all the time: each change
+is a write to the CIB, and a new value of a metric label.
 """
 
 from __future__ import annotations

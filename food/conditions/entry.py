@@ -32,7 +32,7 @@ class Kind(StrEnum):
     RESOURCE = "resource"
     PACEMAKER = "pacemaker"
     GUARDIAN = "guardian"  # parameters, files and the gateway
-    # These never appear in food-state or in the label `kind`:
+    # These never appear in the food-state node attribute or in the label `kind`:
     PEER = "peer"  # the state of another node, in a status
     FAILOVER = "failover"  # a reason why the loss of a node would stop writes
     CLUSTER = "cluster"  # why Pacemaker does not run or promote food; foodctl reads it from the CIB

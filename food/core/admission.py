@@ -108,8 +108,9 @@ class Admission:
     def _reserve_for(self, op: str, args: list[Any], wanted: int) -> int:
         """Return how many bytes above the quota a write that grows the store by `wanted` bytes may use.
 
-        Small writes get a reserve, so that applications can fail over on a full store: all of it for leases with few
-        keys, otherwise half. Large writes, and new keys without a lease, get 0.
+        Applications need small writes, such as taking a lock, to fail over even when the store is full. Small writes
+        may therefore use a reserve above the quota: all of it for leases with few keys, otherwise half. Large writes,
+        and new keys without a lease, get 0.
         """
         if wanted > SMALL_BYTES:
             return 0
@@ -125,8 +126,9 @@ class Admission:
     def _recount(self) -> None:
         """Recompute the upper bound on the store's size from the applied state and the writes in flight.
 
-        Between recounts, the bound grows with each write and ignores deletions. Do nothing until half of the entries
-        from the last recount are applied, so that each is scanned about twice.
+        Between recounts, the bound grows with each write and ignores deletions. A recount scans all entries in flight.
+        To limit that cost, do nothing until half of the entries from the last recount are applied; each entry is then
+        scanned about twice.
         """
         local, state = self._local, self._local.state
         while self._spenders and self._spenders[0][0] <= local.commit:
@@ -172,8 +174,8 @@ class Admission:
 def _write_digest(session: int, seq: int, done: int, op: str, args: list[Any]) -> bytes:
     """Return a digest of a write's session, sequence number, operation and arguments, to recognize its retries.
 
-    `done`, the last sequence number whose result the client has received, is left out because it can differ between
-    retries. With the sequence number alone, a large write could pass as a retry of a small one that arrived out of
-    order.
+    The digest omits `done`, the last sequence number whose result the client has received, because that can differ
+    between retries. It covers the arguments because retries are exempt from the quota. If only sequence numbers were
+    compared, a large write could be mistaken for a retry of a small one that arrived out of order.
     """
     return blake2b(msgpack.packb([session, seq, op, args]), digest_size=16).digest()

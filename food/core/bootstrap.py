@@ -38,6 +38,7 @@ class Bootstrap:
     def advertised_nodes(self) -> tuple[str, ...]:
         """The names of the nodes that must bootstrap together, as reported to peers.
 
-        A node that refuses to bootstrap reports the placeholder HAD_STORE, which matches no peer's list.
+        A node that refuses to bootstrap reports the placeholder HAD_STORE instead. A bootstrap requires equal lists on
+        all nodes, so this also keeps its peers from bootstrapping with it.
         """
         return HAD_STORE if self.refused else self.nodes

@@ -188,8 +188,8 @@ class Candidate:
     def _try_bootstrap(self) -> None:
         """Win a new cluster's first election once every bootstrap node has voted with an empty log.
 
-        Losing a disk meanwhile is harmless, because the first membership names the stores that voted. The promotion
-        fails if a voter has another node list, or once had data.
+        The promotion fails if a voter has another node list, or once had data. It is harmless if a voter loses its disk
+        after voting: the first membership lists the store IDs that voted, so the new disk does not count as a member.
         """
         local = self._local
         sealed = {self._members[store]: answer for store, answer in self._sealed.items()}
@@ -239,7 +239,7 @@ class Candidate:
     def on_fetch_reply(self, sender: Member, message: FetchReply, now_ms: int) -> None:
         """Merge entries fetched from a voter with a more up-to-date log, then recount the votes.
 
-        A partly fetched log is a valid, shorter log.
+        It is safe to stop between replies, because the entries fetched so far form a valid, shorter log.
         """
         if self._fetcher is None or self._fetcher.source != sender or message.prev.index != self._matched:
             return

@@ -85,13 +85,16 @@ class CommitStall:
     def on_demote(self, now_ms: int) -> None:
         """If commits were stalled at this demote, record that and double the wait before giving up the role again.
 
-        This also applies if the primary was only isolated: connections break intermittently when large packets are
-        lost.
+        A demote while the primary was isolated counts too. A network that loses large packets breaks connections from
+        time to time, so the same fault can appear as isolation.
         """
         if self._at and now_ms - self._since_ms >= min(STALL_MS, self._local.environment.isolation_ms):
             self._yielded_ms, self._offer_ms = now_ms, min(2 * self._offer_ms, OFFER_BACKOFF_MS_MAX)
 
     def has_yielded(self, now_ms: int) -> bool:
-        """Return whether this node was just demoted during a commit stall, and another member could take over."""
+        """Return whether this node recently gave up the primary role because it could not commit, and can be replaced.
+
+        That is the case for YIELD_MS (10 s) after such a demote, provided that another member could take over.
+        """
         is_recent = self._yielded_ms is not None and now_ms - self._yielded_ms < YIELD_MS
         return is_recent and self._has_successor(now_ms)

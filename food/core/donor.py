@@ -97,8 +97,9 @@ class Donor:
     def _needs_snapshot(self, after: int) -> bool:
         """Return whether a catching-up node needs a snapshot instead of the log entries after index `after`.
 
-        It does if they were compacted. An empty store also does after `foodctl member survive`: the log still starts
-        with the former cluster's name, so a store with only a prefix would assume that it belongs to that cluster.
+        It does if those entries were compacted. After `foodctl member survive`, which changes the cluster ID, an empty
+        node needs one too. The log's early entries still carry the former ID, so a node that had received only those
+        would conclude that it belongs to the former cluster.
         """
         members = self._local.committed_members
         return after < self._local.log.base.index or (after == 0 and members is not None and bool(members.replaces))
@@ -259,8 +260,8 @@ class Donor:
     def _is_urgent(self, sender: Member, fetch: Fetch | FetchChunk) -> bool:
         """Return whether a fetch request is exempt from the catch-up rate limit.
 
-        It is if it comes from a candidate, because there are then no clients to protect, or if writes threaten to
-        outrun a snapshot transfer.
+        The limit protects the latency of clients. A candidate's request is exempt, because no clients are served during
+        an election. A request is also exempt if client writes threaten to outrun a snapshot transfer.
         """
         return sender.store == fetch.epoch.candidate or self._falling_behind()
 

@@ -28,4 +28,4 @@ class Environment(NamedTuple):
     unpromoted: Condition | None = None  # set if Pacemaker promotes no node although this one is ready
     recovery_commands: str = ""  # the commands that bring back a store that this node had; empty if it never had one
     low_memory_quota: int | None = None  # the quota while this process is low on memory
-    conditions: tuple[Condition, ...] = ()  # the health conditions in this node's food-state, for the other nodes
+    conditions: tuple[Condition, ...] = ()  # those in the food-state node attribute, for the other nodes

@@ -31,8 +31,8 @@ class Shell(Protocol):
     def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
         """Load the state from the snapshot that the last save installed on disk.
 
-        Meanwhile, periodically resend `reminders`, which are (node, message) pairs. They make the snapshot's sender
-        retain the log entries that follow it.
+        Loading can take long. Meanwhile, periodically resend `reminders`, which are (node, message) pairs, so that the
+        snapshot's sender keeps the log entries that this node will need next.
         """
 
     def send(self, node: str, message: Message) -> None:
@@ -44,7 +44,7 @@ class Shell(Protocol):
     def log_line(self, severity: Severity, text: str) -> None:
         """Write a log line.
 
-        Writing a debug line must not change anything else.
+        Writing a line of severity debug must have no other effect.
         """
 
 

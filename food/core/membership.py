@@ -22,7 +22,8 @@ IN_SYNC_ENTRIES = 1_000  # the most lag that counts as caught up: under load, ev
 class MembershipChange(NamedTuple):
     """An operator's request to add or remove one member.
 
-    It applies only to the membership with the version `number`, so a retry cannot change anything twice.
+    It applies only to the membership with the version `number`. Applying it raises that version, so a retry of the
+    request cannot take effect a second time.
     """
 
     number: int  # of the membership that the operator saw
@@ -95,7 +96,8 @@ def _without_removed(removed: Member, current: MemberList, local: ReplicaState) 
 def _missing_of_two(current: MemberList, present: Collection[str]) -> Result | None:
     """Return a refusal if a member of a two-member cluster is not among the responsive stores, else None.
 
-    Either may continue alone after the other terminates, so a membership change needs both (T6).
+    Either of the two may continue alone after the other terminates. A change that only one of them knew about could
+    conflict with that, so a membership change needs both (PROTOCOL.md, T6).
     """
     silent = [member.node for member in current.members if member.store not in present]
     if len(current.members) != 2 or not silent:
@@ -114,8 +116,8 @@ def _why_not_committable(
 ) -> Result | None:
     """Return a refusal if the new membership lacks a responsive, caught-up majority, else None.
 
-    With `force`, the majority only has to be responsive. An added member must have caught up even then: it enlarges
-    the majority but could not contribute to it.
+    With `force`, the majority only has to be responsive. A member that is being added must have caught up even then.
+    Adding it can raise the number of acknowledgments that a commit needs, and it cannot supply one while it lags.
     """
     silent = [member.node for member in new.members if member.store not in present]
     if not quorum.has_majority(new.stores, present):
@@ -151,8 +153,8 @@ def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:
     """Set the nodes that must bootstrap the cluster, as named by an operator; return them or a refusal.
 
     The operator runs this on each of them. It is safe because every named node must still be empty and have been given
-    the same names. It is also the consent that a node which once had a store needs to bootstrap (M10). The setting
-    lasts until this process exits.
+    the same names. It is also the consent that a node which once had a store needs to bootstrap (PROTOCOL.md, M10). The
+    setting lasts until this process exits.
     """
     node, nodes = local.member.node, local.nodes
     named = tuple(sorted(set(names)))

@@ -47,7 +47,7 @@ class MemoryBudget(NamedTuple):
     def read_bytes_per_iteration(self) -> int:
         """The maximum bytes of values to copy for reads in one loop iteration.
 
-        Watches get the same allowance, so both copies can be in memory at once.
+        Watches may copy the same amount again in that iteration, so up to twice this much can be in memory at once.
         """
         return self.replies // 4
 
@@ -81,7 +81,7 @@ class MemoryBudget(NamedTuple):
     def for_state_size(self, state_bytes: int) -> MemoryBudget:
         """Return a copy with less memory for the change history and the applied log, to make room for a large state.
 
-        Together they shrink by as much as `state_bytes` exceeds the quota that this node's memory allows.
+        If `state_bytes` exceeds the quota that this node's memory allows, the two limits together shrink by the excess.
         """
         excess = max(0, state_bytes - self.default_quota) * STATE_PERCENT // 100
         shared = self.history + self.kept_log
@@ -93,7 +93,8 @@ class MemoryBudget(NamedTuple):
     def for_low_memory(self) -> MemoryBudget:
         """Return a copy with less memory for the change history and the applied log, for when memory is short.
 
-        Memory freed by dropping small changes from the history cannot be reused for large ones.
+        The history can occupy more than its limit suggests: memory that is freed by dropping small changes cannot be
+        reused for large ones.
         """
         history, kept_log = (
             max(min(part, LOW_MEMORY_BYTES), part // SHORT_PART) for part in (self.history, self.kept_log)

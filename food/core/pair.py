@@ -92,8 +92,8 @@ class Pair:
     def tick(self) -> None:
         """Mark this process as paired once a poll reply shows that the peer has committed the same membership.
 
-        Only a paired member may continue alone. The fact is stored because later replies from a lagging peer may not
-        show it.
+        Being paired is a precondition for continuing alone after the peer terminates. It is remembered, because a later
+        reply from a peer that lags behind may no longer show that the membership is committed.
         """
         members, peer = self._local.committed_members, self._other_member()
         if members is None or peer is None or peer.reply.membership_number != members.number:
@@ -104,7 +104,7 @@ class Pair:
     def paired_peer(self) -> Peer | None:
         """Return the other of two members if it is known to have committed the same membership, else None.
 
-        This is called being paired, and is a precondition for continuing alone (T1).
+        This is called being paired, and is a precondition for continuing alone (PROTOCOL.md, T1).
         """
         members, peer = self._local.committed_members, self._other_member()
         return peer if members and peer and self._paired == (members.number, _process(peer)) else None
@@ -112,7 +112,8 @@ class Pair:
     def _other_member(self) -> Peer | None:
         """Return the other member of a two-member cluster, with its last poll reply.
 
-        Return None for other cluster sizes, if its process is unknown, or if it has restarted since that reply (T3).
+        Return None for other cluster sizes, if its process is unknown, or if it has restarted since that reply
+        (PROTOCOL.md, T3).
         """
         own, members, peers = self._local.member, self._local.committed_members, self._peers
         if members is None or len(members.members) != 2 or own not in members.members:
@@ -134,9 +135,10 @@ class Pair:
     def may_rejoin(self, member: Member, now_ms: int) -> bool:
         """Return whether a dropped member that has returned may become a voter again.
 
-        Pacemaker must show its process running, or SEEN_WITHIN_MS must have passed since the first call for that
-        process. If the process died before Pacemaker showed it, its termination could not be proven, and writes would
-        block. The process that was taken for dead may never rejoin: it must restart.
+        The member has to wait until Pacemaker shows its daemon as running. If it rejoined earlier and then died,
+        Pacemaker could not prove its termination, and writes would block. The wait ends at the latest SEEN_WITHIN_MS
+        after the first call for that process. The very process that this node considered terminated may never rejoin:
+        it must restart.
         """
         peer = self._peers.known[member.store]
         if self._is_evicted(member.node):
@@ -150,8 +152,8 @@ class Pair:
     def _returning(self, now_ms: int) -> Peer | None:
         """Return a peer that was dropped from the membership and replies again, but that Pacemaker does not show yet.
 
-        Return None if there is none, or if this process started with a membership and has not been primary since: only
-        a primary lets nodes rejoin.
+        Return None if there is no such peer. Only a primary lets nodes rejoin, so also return None if this process
+        started with a membership and has not been primary since.
         """
         members = self._local.log.members
         if members is None or self._list_at_start:
@@ -179,7 +181,8 @@ class Pair:
     def on_goodbye(self, sender: Member, ended: Goodbye, now_ms: int) -> None:
         """Accept a peer's Goodbye, its last message at a clean shutdown, as proof that its process has terminated.
 
-        If the process was already reported as fenced, that report was false: a fenced node sends nothing.
+        A fenced node cannot send anything. So if this process had already been reported as fenced, the Goodbye shows
+        that the report was false.
         """
         process = _named(sender, ended.incarnation)
         if self._proofs.termination_cause(sender.node, process) == "fenced":
@@ -191,8 +194,8 @@ class Pair:
     def _refute(self, sender: Member, reply: PollReply, now_ms: int) -> None:
         """Discard evidence of the sender's termination that its poll reply disproves.
 
-        If the sender had been reported as fenced or stopped, log an error. A membership that was already created
-        without the sender is never undone (T8).
+        If the sender had been reported as fenced or stopped, log an error. If this node has already removed the sender
+        from the membership because of that report, the removal stays in effect (PROTOCOL.md, T8).
         """
         process = _named(sender, reply.own_incarnation)
         if how := self._proofs.on_poll_reply(sender.node, process, reply.round):
@@ -253,7 +256,8 @@ class Pair:
     def on_pause(self, paused_s: float) -> None:
         """Forbid continuing alone until the peer replies again, because this process was paused for a long time.
 
-        The peer may believe that it has fenced this node meanwhile (T9).
+        During the pause, the peer may have concluded that this node was fenced, and continued alone. If this node did
+        the same, both would accept writes (PROTOCOL.md, T9).
         """
         self._unpair(f"this node was paused for {paused_s:.1f} s")
 
@@ -264,9 +268,9 @@ class Pair:
         self._paired, self._unpaired_round = None, self._peers.round
 
     def verdict_on(self, sender: Member, poll: Poll) -> Verdict:
-        """Return whether this node regards the process that sent `poll` as running, terminated or evicted (T10).
+        """Return whether this node regards the process that sent `poll` as running, terminated or evicted.
 
-        Evicted means that this node has already continued alone without that process.
+        Evicted means that this node has already continued alone without that process. See PROTOCOL.md, T10.
         """
         process = _named(sender, poll.incarnation)
         if self._evicted.get(sender.node) == process:
@@ -287,8 +291,8 @@ class Pair:
     def goodbye_recipients(self) -> list[str]:
         """Return the nodes to notify when this process exits.
 
-        A peer that this process took for dead and continued without is excluded. It could otherwise continue alone in
-        turn, without the writes that it missed.
+        If this node has continued alone without a peer, that peer is not notified. It would take the message as
+        permission to continue alone itself, although it lacks the writes that were made without it.
         """
         return [node for node in self._local.peers() if not self._is_evicted(node)]
 
@@ -302,10 +306,10 @@ class Pair:
         return members is not None and members.members == (self._local.member,) and node in members.away
 
     def may_follow(self, sender: Member) -> bool:
-        """Return whether this node may follow `sender` as primary (T11).
+        """Return whether this node may follow `sender` as primary (PROTOCOL.md, T11).
 
-        After continuing alone without the sender's node, it may only if the sender has a newer membership, because
-        both may have accepted writes.
+        If this node has continued alone without the sender's node, both may have accepted writes, and following the
+        sender could discard ours. It then follows only a sender that has a newer membership.
         """
         members = self._local.log.members
         if members is None or not self.is_alone_without(sender.node):
@@ -368,8 +372,8 @@ class Pair:
     def _terminated_peer(self, now_ms: int) -> Member | None:
         """Return the other of two members if its process has provably terminated, else None.
 
-        It must be known to have committed the same membership (paired). Pacemaker's report counts only once the peer
-        has also stopped replying to polls (T13).
+        The peer must be known to have committed the same membership as this node. Pacemaker's report of the termination
+        may be wrong, so it counts only once the peer has also stopped replying to status polls (PROTOCOL.md, T13).
         """
         peer = self.paired_peer()
         if peer is None or not self.termination_cause(peer):
@@ -441,10 +445,11 @@ class Pair:
             self._local.outbox.log("warning", "member survive canceled: another node has data")
 
     def leadership_blocker(self, since_ms: int) -> Condition | None:
-        """Return why a process that started as the only member must not lead yet, or None if it may (T5).
+        """Return why a process that started as the only member must not lead yet, or None if it may (PROTOCOL.md, T5).
 
-        Another node may have created a newer membership while this one was down, or before its disk was restored. So
-        every other node must reply, or a Pacemaker query begun after `since_ms` must show that it runs no daemon.
+        Its membership may be outdated: another node may have created a newer one while this node was down, or this
+        node's disk may have been restored from an older copy. So it waits until each other node has either replied, or
+        been shown to run no daemon by a Pacemaker query that began after `since_ms`.
         """
         local, members = self._local, self._local.log.members
         if members is None or len(members.members) != 1 or members.number != self._list_at_start:
@@ -463,8 +468,8 @@ class Pair:
     def absent_since(self, now_ms: int) -> int:
         """Return the time before which a Pacemaker report that a node runs no daemon is too old to rely on.
 
-        This applies outside a promotion, which needs a fresh report. A report from a slow query stays valid until the
-        next query about the same node can have finished.
+        A query can be slow, so its report stays valid until the next query about the same node can have finished. A
+        promotion does not use this time, because it needs a fresh report.
         """
         return now_ms - ABSENT_MS - 2 * len(self._local.nodes) * self._check_took_ms
 
@@ -480,7 +485,8 @@ class Pair:
     def on_lead(self) -> None:
         """Clear the state that matters only until this process becomes primary.
 
-        That is the startup check for a newer membership on other nodes, and a pending `foodctl member survive`.
+        This ends the startup check for a newer membership on other nodes, and clears a pending `foodctl member
+        survive`.
         """
         self._list_at_start, self.forced_membership = 0, None
 
@@ -518,8 +524,9 @@ class Pair:
     def _unknown_node(self, now_ms: int) -> str | None:
         """Return the next node about which to query Pacemaker, or None if there is no need.
 
-        A returning peer that waits to rejoin comes first. Otherwise choose the least recently checked among the peer
-        of a two-member cluster and, for a sole member, the nodes that have never replied.
+        A dropped peer that waits to rejoin comes first. The other candidates are the peer in a two-member cluster and,
+        if this node is the only member, the nodes that have never replied. Of those, choose the one that was queried
+        least recently.
         """
         peer, nodes = self.paired_peer(), self._unanswered()
         if peer and not self.termination_cause(peer):
@@ -559,7 +566,8 @@ class Pair:
 def _named(sender: Member, incarnation: str) -> ProcessId:
     """Return the ID of the sender's process: its store ID and the start count from `incarnation`.
 
-    The start number is 0 for versions without two-node support, which can never be paired.
+    The start count is 0 if the sender's version of food lacks two-node support. This node never continues alone without
+    such a peer.
     """
     return ProcessId(sender.store, start_number(incarnation))
 

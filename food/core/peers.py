@@ -84,7 +84,8 @@ class Peers:
     def awaits_identity(self) -> bool:
         """Whether this is a two-member cluster in which the peer has not sent its process ID yet.
 
-        A first reply may omit the ID (see `Replica._on_poll`). Without it, the peer's exit cannot be proven.
+        The peer's first reply to a status poll may omit the ID (see `Replica._on_poll`). Evidence of termination refers
+        to one specific process, so this node cannot prove the peer's exit until it has the ID.
         """
         voters = self._local.voters
         return len(voters) == 2 and not self.identified.intersection(voters)
@@ -123,7 +124,8 @@ class Peers:
     def _remember_start(self, store: str, starts: int, incarnation: str) -> None:
         """Persist how often a peer's store was started, so that an older copy of it is recognized.
 
-        Late messages carry lower counts. If two processes claim the same count, the first one wins.
+        A lower count than the recorded one is ignored, because it may come from a delayed message. If two processes
+        report the same count, the first one is remembered.
         """
         if starts > self._local.known_starts.get(store, (0, ""))[0]:
             self._local.record(store, starts, incarnation)
@@ -163,8 +165,9 @@ class Peers:
     def foreign_store_condition(self, now_ms: int, max_ms: int) -> Condition | None:
         """Return a condition if the local store seems to belong to another cluster than its peers, else None.
 
-        It does if at least as many nodes hold a foreign store as hold one of our cluster. Without this check, a
-        store that is its own only member would lead a separate cluster among the other nodes.
+        That is assumed if at least as many nodes have data of another cluster as have data of ours. Without this check,
+        a misplaced data directory from a single-member cluster would need nobody's vote, and would become a second
+        primary among these nodes.
         """
         if not self._foreign_ms:
             return None

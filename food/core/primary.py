@@ -112,9 +112,10 @@ class Primary:
         """Validate and append a client's command; the reply follows once it is committed and applied.
 
         The command is refused at once if it is invalid or exceeds the quota, or if this primary is overloaded or not
-        serving. Raise NeedsVersion, without replying, if the command needs a newer log version. From that version on,
-        each command is prefixed with its caller. No user can be created before that version is applied here, so every
-        command after the first user has a caller.
+        serving. Raise NeedsVersion, without replying, if the command needs a newer log version.
+
+        From that version on, each command in the log records its caller, so that permissions can be checked. Users can
+        be created only after that version is applied here. So once a user exists, no command lacks a caller.
         """
         if not self.serving or self.draining:
             return self._refuse(request, "not_primary", "the primary is changing: ask again")
@@ -162,8 +163,8 @@ class Primary:
     def _refuse_by_sizes(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
         """Send `refusal`, which rejects a write as too large or over the quota, if the caller may make that write.
 
-        Such a refusal reveals the sizes of stored keys. For a caller without permission, append a no-op that needs the
-        same permissions, so that the caller gets the usual "permission denied" when it is applied.
+        Such a refusal depends on the sizes of stored keys, which a caller without permission must not learn. For that
+        caller, append a no-op that needs the same permissions. Applying it gives the usual "permission denied".
         """
         state = self._local.state
         op, args = decode_committed(command)[3:]
@@ -295,7 +296,8 @@ class Primary:
         while self._published.index < log.last.index:
             entries = log.after(self._published.index, APPEND_BYTES_MAX)
             append = Append(self.epoch, self._published, entries, self._local.commit)
-            # A membership must be saved before it is published, because it takes effect on append (M5).
+            # A membership must be saved before it is published, because it takes effect on append
+            # (PROTOCOL.md, M5).
             after_save = ready.publish_saved or any(entry.kind == Kind.MEMBERS for entry in entries)
             (ready.publish_saved if after_save else ready.publish).append(append)
             self._published = Position(entries[-1].epoch, entries[-1].index)
@@ -337,7 +339,8 @@ class Primary:
     def _serve_reads(self, now_ms: int) -> None:
         """Serve the reads of each heartbeat round that a majority has confirmed in this epoch.
 
-        Every write acknowledged before the round began is already applied here, because replies follow the apply.
+        These reads see every write that was acknowledged before the round began, because this node acknowledges a write
+        only after it has applied it.
         """
         if not self._reads_sent:
             return

@@ -38,7 +38,8 @@ PEER_SILENT = {
 class DesiredScore(NamedTuple):
     """The promotion score that this node should have, and why; a score of None means that it must not be promoted.
 
-    With `if_replaceable`, the current score is kept until another node shows one, and so can take over.
+    If `if_replaceable` is set, this node keeps its current score until another node has published a score, which shows
+    that the other node could take over.
     """
 
     score: int | None
@@ -115,8 +116,9 @@ def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
 def _backup_score(inputs: ScoreInputs) -> DesiredScore:
     """Return the promotion score of a node that is neither primary nor candidate.
 
-    A voter is eligible if it knows the newest membership and reaches a majority. Being in sync only adds points:
-    after a full restart, some node must be eligible although there is no primary to be in sync with.
+    A voter gets a score if it knows the newest membership and reaches a majority. Being in sync with the primary raises
+    the score, but is not required. After all nodes have restarted there is no primary, so that requirement would leave
+    Pacemaker with no node to promote.
     """
     if inputs.diverged:
         return DesiredScore(None, inputs.diverged)
@@ -149,8 +151,8 @@ def _backup_score(inputs: ScoreInputs) -> DesiredScore:
 def _isolated_score(inputs: ScoreInputs, members: MemberList) -> DesiredScore:
     """Return the promotion score of a backup that cannot reach a majority.
 
-    In a two-member cluster it keeps its score when the peer dies: it holds every acknowledged write, and Pacemaker
-    needs a node to promote.
+    In a two-member cluster, the backup keeps its score when its peer dies. That is safe because every acknowledged
+    write is on both members. Without the score, Pacemaker would have no node to promote.
     """
     if inputs.can_take_over and inputs.fencing:
         return DesiredScore(SCORE_IN_SYNC, _waiting_for_proof(inputs).preceded_by(Code.IN_SYNC()))
@@ -179,8 +181,8 @@ def _silent_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
 def _replaced_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
     """Return the members whose data is gone: their node replies with another store ID, as after a disk replacement.
 
-    A member whose name has left Corosync's list counts as renamed and replaced if a node with a new name replies with
-    an unknown store ID, and all nodes with new names reply.
+    A node may also have been renamed at the same time, so that the member's name is no longer in Corosync's node list.
+    Such a member is included if all nodes with new names reply, and one of them has an unknown store ID.
     """
     answering = {inputs.member.node, *(peer.member.node for peer in inputs.peers.values())}
     with_new_store = {peer.member.node for peer in inputs.peers.values() if peer.member.store not in members.stores}
@@ -242,8 +244,9 @@ def _waiting_in_doubt(inputs: ScoreInputs) -> Condition | None:
 def _leads_with_newer_list(peer: Peer, members: MemberList) -> bool:
     """Return whether a peer has a newer membership than `members` and could be promoted in this node's place.
 
-    An uncommitted membership may be known only to members that it removes. They show no score, so nobody would ever
-    send that membership to this node.
+    This node should defer only to such a peer. An uncommitted membership may be known only to the members that it
+    removes. Those have no promotion score, so they never become primary and never replicate it. If this node deferred
+    to them too, it would wait forever.
     """
     reply = peer.reply
     return reply.membership_number > members.number and (reply.score is not None or reply.role_age_ms < SETTLE_MS)
@@ -252,9 +255,9 @@ def _leads_with_newer_list(peer: Peer, members: MemberList) -> bool:
 def _bootstrap_score(inputs: ScoreInputs) -> DesiredScore:
     """Return the promotion score of an empty node before bootstrap.
 
-    Bootstrap needs every bootstrap node, each with an empty store and the same node list. An empty node that an
-    operator left out still blocks it while it replies, because its list is longer. All nodes are then present, and
-    can bootstrap together.
+    The node gets a score only if all nodes that are to form the cluster reply, are empty, and report the same list of
+    such nodes. If an operator has shortened that list, an omitted empty node that replies anyway blocks the bootstrap,
+    because it reports the full list. Omitting it is then unnecessary: it is running, and can take part.
     """
     peers, nodes = inputs.peers.values(), inputs.bootstrap_nodes
     if with_data := [peer for peer in peers if peer.reply.last != START]:
@@ -278,8 +281,8 @@ def _bootstrap_score(inputs: ScoreInputs) -> DesiredScore:
 def _after_loss(inputs: ScoreInputs, missing: str) -> Condition:
     """Return the health condition that tells an operator what to do about a node that has lost its data.
 
-    It suggests a bootstrap only once every node reports being empty, because a silent one may hold all the data.
-    `missing` names the nodes that do not reply.
+    The condition suggests bootstrapping a new cluster only once every node has reported that it is empty, because a
+    node that does not reply may still hold all the data. `missing` names the nodes that do not reply.
     """
     if missing:
         return Code.EMPTY_AWAITING_PEERS(missing=missing)
@@ -299,8 +302,8 @@ class Hysteresis:
     def update(self, desired: DesiredScore, now_ms: int, at_once: bool) -> None:
         """Publish the score `desired`: immediately if it is lower, and after a hold time if it is higher.
 
-        `at_once` skips the hold time, as after a role change. Losing the score soon after gaining it doubles the hold
-        time.
+        `at_once` skips the hold time, as after a role change. If the node loses its score soon after gaining it, the
+        hold time doubles, so that an unstable node does not keep changing its score.
         """
         current = self.current
         if desired.score == current.score and desired.if_replaceable == current.if_replaceable:

@@ -5,7 +5,7 @@ outdated CIB status section. Only new evidence counts: newer than when Pacemaker
 and newer than the process's last poll reply.
 
 A peer check takes time, and its observations may date from any moment of it. It is therefore stamped with the poll
-rounds at both its start and its end (T12).
+rounds at both its start and its end (PROTOCOL.md, T12).
 
 Invariants:
 - No proof rests on a peer check that began before a poll to which the process replied.
@@ -33,7 +33,8 @@ class ProcessId(NamedTuple):
 class Moment(NamedTuple):
     """A point in time: the local clock, and the sequence number of the last poll sent to the peers by then.
 
-    The number shows whether a poll was sent before or after this moment.
+    Polls are numbered in order, so comparing a poll's number with this one shows whether it was sent before or after
+    this moment.
     """
 
     ms: int
@@ -82,7 +83,9 @@ class Baseline(NamedTuple):
     def including(self, later: Baseline) -> Baseline:
         """Merge two records of cluster events seen while a peer was alive: this one and `later`.
 
-        A baseline only grows, because a cleaned-up fencing history or a reverted CIB status may reappear.
+        No event is ever dropped from the record. An old event can vanish and reappear, for example after a cleanup of
+        the fencing history or when the CIB's status reverts. If it had been forgotten, it would look like a new event
+        that terminated the peer.
         """
         joins = self.joins if later.joins is None else later.joins
         return Baseline(self.fenced | later.fenced, max(self.operation, later.operation), joins)
@@ -90,21 +93,24 @@ class Baseline(NamedTuple):
     def has_later_operation(self, check: PeerCheck) -> bool:
         """Return whether `check` shows a Pacemaker resource operation newer than the one recorded in this baseline.
 
-        Compare (time, call ID), because call IDs reset when Pacemaker restarts.
+        Operations are compared by time first and by call ID second, because call IDs start again when Pacemaker
+        restarts.
         """
         return check.operation is not None and check.operation > self.operation
 
     def has_new_fencing(self, check: PeerCheck) -> bool:
         """Return whether the fencing history has a successful fencing that is not in this baseline.
 
-        Timestamps are unusable: they come from whichever node did the fencing, and may have whole seconds only.
+        A fencing's timestamp cannot show whether it is new: it comes from the clock of whichever node did the fencing,
+        and may have whole seconds only.
         """
         return bool(Counter(check.fenced) - self.fenced)
 
     def was_lost_since(self, check: PeerCheck) -> bool:
         """Return whether the node has left or rejoined Corosync's membership since this baseline.
 
-        A node that never left was not powered off. One that boots fast may be back before any check sees it missing.
+        A node that was really powered off must have left the membership. A rejoin counts too, because a node that boots
+        quickly may be back before any query has seen it missing.
         """
         return check.lost or (None not in (check.joins, self.joins) and check.joins != self.joins)
 
@@ -112,7 +118,8 @@ class Baseline(NamedTuple):
 class Termination(NamedTuple):
     """A report that a peer's daemon process was stopped or fenced, with the poll numbers at which it was obtained.
 
-    It counts as proof unless the process replies to a later poll.
+    The report counts as proof of termination. If the process replies to a status poll that was sent after the report,
+    it is evidently alive, and the report no longer counts.
     """
 
     how: str  # "stopped" or "fenced"
@@ -184,8 +191,8 @@ class TerminationProofs:
     def prove(self, node: str, process: ProcessId, end: Termination) -> None:
         """Record the report `end` that a peer's process has terminated.
 
-        An earlier report is kept instead if the process has not replied to a poll sent since. Either way, remember
-        whether the process or its supervisor confirmed the exit.
+        If there is an earlier report, and the process has not replied to any poll sent since, that report is still
+        valid and is kept instead. In both cases, remember whether the process or its supervisor confirmed the exit.
         """
         record = self._record(node, process)
         first = record.proof or end
@@ -194,8 +201,9 @@ class TerminationProofs:
     def on_poll_reply(self, node: str, process: ProcessId, answered_round: int) -> str:
         """Record that `process` replied to poll number `answered_round`, and discard older evidence of its termination.
 
-        Return the cause from a disproven report ("stopped" or "fenced"), or "". A reply to a poll sent while Pacemaker
-        was being queried disproves nothing, because the process may have terminated since.
+        Return the cause from a disproven report ("stopped" or "fenced"), or "". Only a reply to a poll that was sent
+        after the Pacemaker query had finished disproves its report. The process could have answered an earlier poll and
+        then terminated.
         """
         record = self._known(node, process)
         record.answered_round = max(record.answered_round, answered_round)
@@ -225,7 +233,8 @@ class TerminationProofs:
 def _how_ended(past: Baseline, check: PeerCheck) -> str:
     """Return "stopped" or "fenced" if Pacemaker's report `check` shows that a peer's daemon has terminated, else "".
 
-    Only events that are not in `past`, which was recorded while the daemon was alive, count.
+    `past` holds the events that were already known while the daemon was alive. They cannot have terminated it, so only
+    other events count.
     """
     if check.process:
         return ""

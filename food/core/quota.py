@@ -17,8 +17,8 @@ from food.core.state import growth
 from food.core.state.machine import Result
 
 RESERVE_BYTES_MAX, RESERVE_PART = 16 * MIB, 8  # beyond the quota, for failovers of applications: food/core/admission.py
-# The "full" condition clears only below this share of the quota, because each change of food-state makes Pacemaker
-# recompute its transition.
+# The "full" condition clears only below this share of the quota, because each change of the food-state node
+# attribute makes Pacemaker recompute its transition.
 RELIEVED_PERCENT = 90
 
 

@@ -1,4 +1,4 @@
-"""The core's output: effects for the shell to carry out, like `Ready` in etcd's raft library.
+"""The core's output: effects for the daemon to carry out, like `Ready` in etcd's raft library.
 
 The protocol is safe only if a Ready is carried out in the order of its fields (iteration.py).
 """

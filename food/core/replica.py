@@ -19,7 +19,7 @@ A promotion:
 
 A write:
     propose, Primary.propose    appends the command to the log
-    ready, Primary.publish      broadcasts it; then the shell saves it (iteration.py)
+    ready, Primary.publish      broadcasts it; then the daemon saves it (iteration.py)
     saved; step with an Ack     this node, or a backup, holds it durably
     Primary.maybe_commit        commits it once a majority holds it, applies it, and replies
 """
@@ -125,7 +125,10 @@ class Replica:
 
     @environment.setter
     def environment(self, environment: Environment) -> None:
-        """Replace the environment; this is how the shell reports external changes to the core."""
+        """Replace the external facts that the core relies on, such as Corosync's node list and the lack of disk space.
+
+        The core does no I/O, so the daemon (or the simulator) sets this whenever one of those facts changes.
+        """
         self.local.environment = environment
 
     @property
@@ -218,8 +221,9 @@ class Replica:
     def _raise_log_version(self, primary: Primary, demanded: bool = False) -> None:
         """Raise the log's format version to the newest that all members support.
 
-        Do nothing while a dropped member is expected to rejoin, since its version is unknown. ON_DEMAND_VERSION
-        prevents a downgrade, so it is enabled only if `demanded` says that a client's command needs it (U4).
+        Do nothing while a dropped member is expected to rejoin, because it might not support the new version. Once the
+        log has reached ON_DEMAND_VERSION, food can no longer be downgraded. That version is therefore enabled only if
+        `demanded` is set, which means that a client's command needs it (PROTOCOL.md, U4).
         """
         local, members = self.local, self.local.log.members
         if primary.log_version >= self.environment.log_version or members is None or members.away:
@@ -312,7 +316,10 @@ class Replica:
 
     @property
     def _followed_ms(self) -> int:
-        """When this node was last caught up with a primary."""
+        """When this node was last caught up with the primary that it follows.
+
+        If it follows none at present, this is when it last heard from a serving primary.
+        """
         return self._caught_up_ms if self.backup else self.former_primary.last_served_ms
 
     def change_members(self, request: object, change: MembershipChange, now_ms: int) -> None:
@@ -338,8 +345,8 @@ class Replica:
     def survive(self, request: object, now_ms: int) -> None:
         """Handle `foodctl member survive`: make the next promotion abandon the other, permanently lost members.
 
-        The cluster gets a new ID, so an abandoned store that returns counts as foreign. The command is refused if
-        another node with data replies, or if this member can continue without it.
+        The cluster gets a new ID, so that an abandoned member that returns is treated as part of another cluster. The
+        command is refused if another node with data replies, or if this member can continue without the command.
         """
         local, members = self.local, self.local.log.members
         answering = self.peers.recent(now_ms, RESPONSIVE_MS).values()
@@ -410,7 +417,7 @@ class Replica:
     def _on_same_store(self, sender: Member, message: Message, now_ms: int) -> None:
         """Handle a message from a node with our own store ID, which means that one data directory is a copy.
 
-        Raise StoreUnusable if ours counts as the copy; otherwise ignore the message.
+        If this node's directory counts as the copy, raise StoreUnusable. Otherwise ignore the message.
         """
         if sender.node == self.local.member.node or now_ms - self._began_ms < START_MS:
             return
@@ -486,12 +493,13 @@ class Replica:
             self._step_down(self.divergence.reason.text)
 
     def _may_vote_for(self, sender: Member) -> bool:
-        """Return whether this node may vote for or follow `sender`: its data must not be a stale copy (M8).
+        """Return whether this node may vote for or follow `sender`, which requires that our own data is no stale copy.
 
-        A majority, and `sender` itself, must have reported what they remember of this store. A copied or rolled-back
-        store has lost promises, and the first poll replies expose it (peers.py). The check also applies to a store
-        that is missing from its own membership, because peers may hold a newer one. An empty store has no
-        membership.
+        A data directory that was copied or rolled back has forgotten its votes, and could vote twice. Peers remember
+        this daemon's starts, so their replies to status polls expose such a directory (peers.py). This node therefore
+        waits until a majority, and `sender` itself, have replied (PROTOCOL.md, M8). It does so even if its own
+        membership does not list it, because peers may hold a newer one that does. An empty node has no membership, and
+        needs no majority.
         """
         local, known = self.local, self.peers.known
         if local.copied_from or sender.store not in known:
@@ -613,9 +621,9 @@ class Replica:
     def _on_fetch(self, sender: Member, message: Fetch | FetchChunk, now_ms: int) -> None:
         """Serve a request for entries or a snapshot chunk from a backup, or from a candidate that got our vote.
 
-        A restarted primary serves nothing in its former epoch. Entries that it published may never have reached its
-        disk, and its shorter log would truncate what a backup has matched. A request from any other epoch than the
-        promised one is answered with Refused.
+        A primary that has restarted serves no requests in the epoch that it led. It sends entries before it saves them,
+        so it may have lost entries that a backup already holds. Serving its shorter log would make that backup delete
+        them. A request from any other epoch than the promised one is answered with Refused.
         """
         if message.epoch != self.local.promise:
             return self._refuse(sender)
@@ -694,7 +702,7 @@ class Replica:
     def _returning(self, primary: Primary, now_ms: int) -> Member | None:
         """Return a node that was dropped from a two-node cluster and may now become a voter again, or None.
 
-        It must have acknowledged the entry that dropped it, and have caught up.
+        The node must have caught up, and must have acknowledged the log entry that removed it from the membership.
         """
         local, members = self.local, self.local.log.members
         if not members or not members.away or local.members_pending or not primary.serving:
@@ -705,10 +713,11 @@ class Replica:
         return next((m for m in away if primary.has_caught_up(m, index) and self.pair.may_rejoin(m, now_ms)), None)
 
     def _list_before_return(self, primary: Primary, now_ms: int) -> MemberList | None:
-        """Return the former single-member membership if a peer that was added back has not acknowledged that in time.
+        """Return the former single-member membership if a rejoining peer has not acknowledged its return in time.
 
-        Otherwise return None. The entry that added the peer is uncommitted, so the peer never counted, and continuing
-        without it needs no proof that it has terminated (T7).
+        Otherwise return None. Without that acknowledgment, the entry that added the peer was never committed, so the
+        peer never became a full member. This node may therefore continue alone without proof that the peer's process
+        has terminated (PROTOCOL.md, T7).
         """
         log, (index, since_ms) = self.local.log, primary.rejoin_index
         if index != log.members_index or not self.local.members_pending:
@@ -793,9 +802,9 @@ class Replica:
     def _in_sync(self, peers: Mapping[str, Peer], now_ms: int) -> bool:
         """Return whether this backup is caught up with the primary or, without one, with all responsive peers.
 
-        It still counts as caught up for IN_SYNC_MS after it last had all of the primary's entries. Backups also stay
-        in sync when their primary falls silent: if their promotion scores dropped and rose again during the failover,
-        Pacemaker would recompute it.
+        A backup still counts as caught up for IN_SYNC_MS after it last had all of the primary's entries. It also stays
+        in sync when its primary stops responding. Otherwise its promotion score would drop and rise again during the
+        failover, and each change would make Pacemaker plan the failover again.
         """
         if self.backup and now_ms - self.backup.received_ms <= self.environment.isolation_ms:
             caught_up_ms = now_ms if not self.backup.lag_entries else self._caught_up_ms

@@ -87,7 +87,7 @@ class ReplicaState:
         self.store = recovered.member.store
         self.incarnation = incarnation(recovered.starts, nonce)
         self.environment = environment
-        self.budget = budget  # the shell replaces it at a reload
+        self.budget = budget  # the daemon replaces it at a reload
         # Called during long work, so that it is not taken for a hang.
         self.feed_watchdog: Callable[[], None] = lambda: None
         self.bootstrap = Bootstrap(lambda: self.environment)
@@ -167,7 +167,8 @@ class ReplicaState:
     def record_node_name(self) -> None:
         """Persist this node's name in the store, so that a copy on another node can be detected.
 
-        Call this periodically: after a rename, the former name may leave Corosync's list at any time.
+        Call this periodically. After a rename, the new name can be recorded only once the former one has left
+        Corosync's node list, which may happen at any time.
         """
         if self._recorded_node != self.member.node and not self.copied_from:
             self._recorded_node = self.member.node
@@ -185,12 +186,14 @@ class ReplicaState:
 
     @property
     def extra_quorum_stores(self) -> tuple[str, ...]:
-        """The store IDs that a quorum must include while a change from a two-member cluster is uncommitted (T6).
+        """The store IDs that a quorum must include while a change from a two-member cluster is uncommitted.
 
-        Either of the two may continue alone once the other has terminated, so nobody may lead or commit without both
-        until the change is committed. There are two exceptions. A store whose process has provably terminated is not
-        needed. And if the new membership lists the missing node as `away`, its majority is enough: that node's process
-        had terminated, or its rejoin was never committed. At all other times, this is empty.
+        Either of the two may continue alone once the other has terminated, which could conflict with the change. So
+        until the change is committed, elections and commits need both. At all other times, this is empty.
+
+        There are two exceptions. A member whose process has provably terminated is not needed. Nor is one that the new
+        membership lists as `away` (dropped until it rejoins), because its process had terminated or its rejoin was
+        never committed. A majority of the new membership is then enough. See PROTOCOL.md, T6.
         """
         log = self.log
         if log.members is None or log.members_index <= self.commit:
@@ -285,7 +288,7 @@ class ReplicaState:
     def enforce_view_budget(self) -> None:
         """Abort exports and outgoing snapshots while the overwritten rows that they retain exceed their memory limit.
 
-        Exports to clients go first, because a backup node needs its snapshot.
+        Exports to clients are aborted first, because a backup node cannot catch up without its snapshot.
         """
         views = self.state.views
         while views and sum(view.kept_bytes for view in views) > self.budget.views:
@@ -481,8 +484,9 @@ class ReplicaState:
     def _save_history(self, bytes_max: int) -> bool:
         """Add up to about `bytes_max` of unsaved change history to the next disk write; return whether that is all.
 
-        The keys may be flushed only then, because after a restart the history is usable only if it reaches their
-        revision. If it grows faster than it can be saved, the backlog is skipped.
+        The keys may be flushed to disk only once all of it is saved. Otherwise, after a restart, the history would end
+        before the keys' revision and be unusable. If the history grows faster than it can be saved, the backlog is
+        skipped.
         """
         recent = self.state.recent
         if self._postponed > 2 * recent.bytes_max // HISTORY_SAVE_BYTES:  # it grows faster than it is saved

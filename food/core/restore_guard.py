@@ -30,8 +30,8 @@ REFUSE = ["txn", [], [["refuse", GRANT_OUTSTANDING]], []]
 def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Sequence[Any] | None:
     """Return a failing no-op to append in place of a command that tampers with a restore's marker leases.
 
-    Return None if the command is allowed. The no-op is a list of an operation and its arguments. Refusing through the
-    log gives a retried write the same result.
+    Return None if the command is allowed. The no-op is a list of an operation and its arguments. The refusal goes
+    through the log so that its result is recorded, and a retry of the write gets the same result.
     """
     if op == "txn":
         is_guarded = state.access.table.enabled and any(put.lease in RESTORE_LEASES for put in growth.puts(op, args))

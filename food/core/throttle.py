@@ -73,7 +73,8 @@ class CatchUpThrottle:
     def allows(self, now_ms: int) -> bool:
         """Refill the token bucket, and return whether catch-up data may be sent now.
 
-        Newly appended bytes are added too, or a reader would never catch up with a fast writer.
+        The bucket also gains as many tokens as bytes were appended to the log. Otherwise a node would never catch up
+        while clients write faster than the rate limit.
         """
         passed_ms = now_ms - (now_ms if self._refilled_ms is None else self._refilled_ms)
         appended_bytes = self._local.log.appended_bytes
@@ -102,7 +103,8 @@ class ReaderLink:
     def is_in_flight(self, asked: object, now_ms: int) -> bool:
         """Record a fetch request, and return whether it is a retry whose reply is probably still in flight.
 
-        On a slow link, a second copy would only delay the next chunk. A new request adjusts the window size.
+        Such a retry should be dropped: on a slow link, sending the reply again would only delay the next chunk. A
+        request that is no retry adjusts the window size.
         """
         self.requested_ms, passed_ms = now_ms, now_ms - self.sent_ms
         if asked == self._asked:
@@ -116,7 +118,8 @@ class ReaderLink:
     def chunk_bytes(self, now_ms: int, gentle: bool) -> int:
         """Return the next chunk's size limit, which is smaller if `gentle` is set to protect client latency.
 
-        It is at least twice what was written since the last chunk, so that the reader gains on the writers.
+        The limit is at least twice what clients have written since the last chunk, so that the lag of the node that is
+        catching up keeps shrinking.
         """
         log, (index, appended_bytes) = self._local.log, self._log
         size = self._window_bytes

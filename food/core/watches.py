@@ -297,8 +297,8 @@ class Watches:
     def _authorize(self, caller: bytes, keys: Span, result: Result) -> Result:
         """Return `result` if the caller may still read `keys`, else a refusal, so that lost permissions apply at once.
 
-        A gateway watches all keys for its clients. It also gets the user table's hash, and rechecks their
-        permissions when that changes.
+        A gateway watches all keys on behalf of its clients, so it has to check their permissions itself. Its replies
+        therefore include a hash of the user table, and it repeats its checks when that hash changes.
         """
         access = self._local.state.access
         if not access.in_use:

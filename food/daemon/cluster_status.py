@@ -135,7 +135,9 @@ def _promotion_blocker(status: ClusterStatus, node: str) -> Condition | None:
 def _why_unpromoted(status: ClusterStatus, node: str) -> Condition | None:
     """Return the reason why Pacemaker is promoting no node, or None if there is nothing to report.
 
-    Pacemaker neither fences for an unmanaged clone nor notices that its promoted instance has died.
+    `node` is the node that could be promoted. An unmanaged clone is examined even if the status shows a promoted
+    instance or pending actions, because Pacemaker neither notices that its promoted instance has died nor fences for
+    it.
     """
     if not status.clone or (status.managed and (status.busy or status.promoted)):
         return None

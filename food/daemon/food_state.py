@@ -113,7 +113,10 @@ def _away_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
 
 
 def departed_members(replica: Replica) -> list[str]:
-    """Return the members that left Corosync's node list. They still vote until an operator removes them."""
+    """Return the names of the members that left Corosync's node list, except those whose node was only renamed.
+
+    They still count as voters until an operator removes them.
+    """
     renamed = renamed_members(replica)
     return [member.node for member in _unlisted(replica) if member.node not in renamed]
 

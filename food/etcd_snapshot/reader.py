@@ -37,7 +37,7 @@ Progress = Callable[[int, int], None]  # (done, total)
 
 
 class InvalidSnapshot(ValueError):
-    """The file is not a snapshot of etcd, or a damaged one."""
+    """The file cannot be read as an etcd snapshot: it is none, or it is damaged, unsupported or too large."""
 
 
 class NoHash(InvalidSnapshot):

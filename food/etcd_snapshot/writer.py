@@ -34,8 +34,9 @@ class Writer:
     def __init__(self, revision: int, leases: Mapping[int, int], users: Sequence[Any] = ()):
         """Start a snapshot of the data at `revision`. The snapshot's own revision is `revision + 1`.
 
-        The extra, empty revision keeps a watcher of the restored etcd from missing the last deletions. `leases` maps
-        IDs to TTLs in seconds, and `users` is food's table of users and roles in wire format.
+        The snapshot holds no deleted keys, so a watch on the restored etcd that starts at `revision` would silently
+        miss that revision's deletions. With the extra, empty revision, such a watch fails as compacted instead.
+        `leases` maps IDs to TTLs in seconds, and `users` is food's table of users and roles in wire format.
         """
         self._small = {records.FOOD: {records.MADE: int(time.time()).to_bytes(8)}}  # buckets
         if users:

@@ -171,10 +171,11 @@ def do_list(options: argparse.Namespace) -> int:
 
 
 def _items(client: Client, where: dict[str, Any], limit: int | None, keys_only: bool) -> Iterator[Item]:
-    """Yield up to `limit` keys in the range that `where` selects, with their values, fetching them page by page.
+    """Yield up to `limit` keys in the range that `where` selects, page by page, with values unless `keys_only` is set.
 
     During an upgrade, the primary may be too old for pagination. The keys are then fetched in one request, which works
-    only if they fit into one reply.
+    only if they fit into one reply. That fallback always includes the values, and ignores `limit` if there is a start
+    key or some pages were already fetched.
     """
     start, end = where["start"], where["end"]
     try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import time
 
-WARNING_PREFIX = "trouble: "  # shown in food-state for as long as it is repeated
+WARNING_PREFIX = "trouble: "  # shown in the food-state node attribute for as long as it is repeated
 NOTICE_PREFIX = "note: "  # written to the log
 EXPIRES_PREFIX = "expires: "  # certificate expiry times as Unix timestamps, for `foodctl check`
 REASONS = ("user", "origin", "host", "revoked", "login", "handshake", "connections")

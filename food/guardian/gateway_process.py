@@ -1,6 +1,6 @@
 """Supervise the etcd gateway, the guardian's second child, and restart it whenever it exits. Nothing here blocks.
 
-Role, score and monitor do not depend on the gateway. If it is down, `food-state` says so.
+Role, score and monitor do not depend on the gateway. If it is down, the `food-state` node attribute says so.
 """
 
 import contextlib

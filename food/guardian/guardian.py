@@ -498,8 +498,9 @@ class Guardian:
     def reload(self, changed: dict[str, object]) -> None:
         """Apply the reloadable parameters that the agent sent through the daemon.
 
-        A parameter that the agent does not set falls back to the configuration file. With `external`, it falls back to
-        the command line first. An invalid value is replaced by the last good one (last_good.py).
+        A parameter that the agent does not set falls back to the configuration file. If systemd started this instance
+        (the resource parameter external=true), the command line's value takes precedence over that file. An invalid
+        value is replaced by the last good one (last_good.py).
         """
         self.arguments = {**self.given, **self.reloaded(changed)}
         self.start_check.expedite()

@@ -217,9 +217,10 @@ class Membership:
         return self._number(f"runtime.members.{state.id}.join_count")
 
     def pause_threshold_s(self) -> float | None:
-        """Return the longest pause of this machine that is too short for Corosync to lose it and get it fenced (T9).
+        """Return how many seconds this machine can be paused without the risk of having been fenced meanwhile.
 
-        The result is in seconds, or None if Corosync's timeouts are unknown.
+        After a longer pause, Corosync on the other nodes may have declared it lost (core/PROTOCOL.md, T9). Return None
+        if Corosync's timeouts are unknown.
         """
         threshold_ms = pause_threshold_ms(self._values)
         return None if threshold_ms is None else threshold_ms / 1000

@@ -144,9 +144,10 @@ def get_history(instance: Instance, since: int) -> Argv:
 
 
 def parse_history(status: int, output: str) -> tuple[bool, bool]:
-    """Parse the result of cibadmin's query for a failure-free operation history into (success, healthy).
+    """Parse cibadmin's reply to a query that matches only if the CIB records no failed operation of this instance.
 
-    Healthy means that the query matched, so Pacemaker does not know of the instance's failure yet.
+    Return (whether the query worked, whether it matched). The query is made after the daemon has failed, so a match
+    means that Pacemaker does not know of that failure yet.
     """
     return status in (EXIT_OK, EXIT_NO_SUCH), status == EXIT_OK
 

@@ -75,9 +75,10 @@ def describe_exit_status(status: int) -> str:
 
 
 def environment(source: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment for child processes, with the system PATH, a fixed locale and no OCF_ variables.
+    """Return the environment for child processes: `source` with a fixed locale and without OCF_ variables.
 
-    crm_attribute would otherwise take its resource and its node from those variables.
+    crm_attribute would otherwise take its resource and its node from those variables. The system directories are
+    appended to the inherited PATH, which takes precedence.
     """
     kept = {name: value for name, value in source.items() if not name.startswith("OCF_")}
     kept["PATH"] = f"{kept['PATH']}:{SYSTEM_PATH}" if kept.get("PATH") else SYSTEM_PATH

@@ -14,4 +14,7 @@ and `pip install --upgrade` or `pip uninstall` cannot take food away from under 
 
 
 class Refused(Exception):
-    """The installation or removal cannot proceed. The message gives the reason and the remedy."""
+    """The installation or removal cannot proceed, because a check or one of its steps failed.
+
+    Earlier steps may already have changed the node. The message gives the reason and, where one is known, the remedy.
+    """

@@ -50,7 +50,8 @@ def main(wheel_directory: str) -> int:
 def _install(libraries: dict[Path, bytes]) -> bool:
     """Install food from `libraries` (the wheels' files, by path), and return whether anything changed.
 
-    Do nothing if the node already has exactly these files. Otherwise also delete unused virtual environments.
+    Do nothing if the node already has exactly these files. After installing, delete the other virtual environments,
+    except the previously installed one and those that running processes use.
     """
     previous = _installed_environment()
     environment = next((path for path in _environments() if _matches(path, libraries)), None)

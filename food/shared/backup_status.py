@@ -9,9 +9,11 @@ STATUS_FILE_BYTES = 2048
 
 
 def write_backup_status(path: str, trouble: str, from_s: float) -> None:
-    """Write the warning that the food-state attribute should show from Unix time `from_s` on.
+    """Write a scheduled backup's warning `trouble` to the status file `path`, which the daemon's supervisor reads.
 
-    The file is overwritten in place, which works on a full disk.
+    The warning appears in the food-state node attribute from Unix time `from_s` on. A time in the future lets a
+    successful backup leave a warning for the case that the next one is overdue. The file is overwritten in place, which
+    works on a full disk.
     """
     text = "".join(char if char.isascii() and char.isprintable() else "?" for char in trouble[: STATUS_FILE_BYTES // 4])
     data = json.dumps({"trouble": f"{BACKUP} {text}", "from": from_s}).encode().ljust(STATUS_FILE_BYTES)

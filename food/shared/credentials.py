@@ -32,9 +32,10 @@ def for_user(name: str, generation: int = 0) -> bytes:
 
 
 def for_key(secret: bytes) -> bytes:
-    """Return the credential that presents a secret key on client.sock, which has no CURVE handshake.
+    """Return the credential (the message frame that identifies the caller) for a client with the secret key `secret`.
 
-    A client with a key file is thus the same user on every node.
+    The frame contains the secret itself. It is for the local socket client.sock, which has no CURVE handshake to
+    identify the client. A client with a key file is thus the same user on every node.
     """
     return _packed(secret)
 

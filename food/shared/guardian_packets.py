@@ -113,8 +113,8 @@ class ToDaemon(TypedDict, total=False):
     keys: Keys
     nodes: Addresses
     adopted: str | None  # the resource that now manages the daemon
-    complaints: list[str]  # the texts of the guardian's conditions, for food-state
+    complaints: list[str]  # the texts of the guardian's conditions, for the food-state node attribute
     complaint_codes: list[str]  # their codes, which a released guardian does not send
-    unreported: str  # the error of a failed CIB update, which food-state therefore cannot show
+    unreported: str  # the error of a failed CIB update, which the food-state node attribute therefore cannot show
     expiries: Any  # of the gateway's certificates
     failures: int

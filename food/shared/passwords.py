@@ -76,7 +76,9 @@ def _matches_bcrypt(password: bytes, stored: bytes) -> bool:
 def verify_password(password: bytes, stored: bytes) -> bool:
     """Return whether a password matches a stored hash. Raise OSError if bcrypt is needed but unavailable.
 
-    A missing or invalid hash takes just as long, so that timing does not reveal which users exist.
+    For a missing or invalid hash, the password is hashed anyway, so that an unknown user takes as long as one whose
+    hash food created. A bcrypt hash imported from etcd takes a different time, so timing can reveal that such a user
+    exists.
     """
     if is_bcrypt(stored):
         return _matches_bcrypt(password, stored)

@@ -1,8 +1,8 @@
-"""Derive from Corosync's timeouts how long a node may pause before it must assume that it was fenced (rule T9).
+"""Derive from Corosync's timeouts how long a node may pause before it must assume that it was fenced.
 
 Invariant: the threshold is below the shortest pause that can get the node fenced. The margin is the hardware clock's
 resolution, or half of that pause if that is less. The threshold never exceeds the token timeout, and equals it with
-Corosync's default consensus.
+Corosync's default consensus. See core/PROTOCOL.md, T9.
 """
 
 from __future__ import annotations

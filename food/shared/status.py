@@ -315,7 +315,10 @@ class NodeStatus:
 
     @property
     def writes_wait(self) -> str:
-        """The reason why the primary (this node or the one it follows) acknowledges no writes; "" if it does."""
+        """The reason why the primary (this node or the one it follows) acknowledges no writes, or "" if none is known.
+
+        It is also "" if no primary is known, so "" does not prove that writes succeed.
+        """
         conditions = self.conditions.get(self.primary_node or "", ())
         return next((condition.text for condition in conditions if condition.kind is Kind.WRITES), "")
 

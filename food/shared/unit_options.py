@@ -56,7 +56,10 @@ def read_statements(path: str) -> list[tuple[int, str, str | None]]:
 
 
 def _statements(text: str) -> Iterator[tuple[int, str, str | None]]:
-    """Yield (line number, name, value) for each statement. The value is None if there is no `=`."""
+    """Yield (line number, name, value) for each NAME=VALUE assignment in the text of a systemd EnvironmentFile.
+
+    The value is None for a line without `=`.
+    """
     line, counted = 1, 0
     for found in re.finditer(_STATEMENT, text, re.S):
         if found["name"]:

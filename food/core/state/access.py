@@ -216,8 +216,9 @@ def _transaction_requirements(compares: Sequence[Any], *branches: Sequence[Any])
 def as_refused_txn(op: str, args: Sequence[Any]) -> list[Any]:
     """Return the arguments of a no-op transaction that requires the same permissions as this put, cas or txn.
 
-    The primary appends it in place of an unauthorized write that is also too large. The caller then gets "permission
-    denied", and learns nothing about stored sizes. If it has gained the permissions meanwhile, it is told to retry.
+    The primary appends it in place of an unauthorized write that is also too large. Whether a write is too large can
+    depend on the keys that are already stored, so that error would reveal their sizes. The caller gets
+    "permission denied" instead. If it has gained the permissions meanwhile, it is told to retry.
     """
     if op == "txn":
         inner = _without_values(["txn", *args])

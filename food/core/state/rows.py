@@ -267,10 +267,11 @@ class View:
                 yield key, row
 
     def take(self, bytes_max: int, row_bytes: int) -> tuple[list[bytes], list[Row | None], int]:
-        """Read the next batch, and return its keys, their rows and their size, counting `row_bytes` extra per row.
+        """Read the next batch of keys as they were when this point-in-time view of the store was opened.
 
-        A row is None for a key created after the view was opened. The batch ends at the latest with the key that
-        brings the size to `bytes_max`. For speed, no Python code runs per unchanged key.
+        Return the keys, their rows and their total size, counting `row_bytes` extra per row. A row is None for a key
+        that was created later. The batch ends at the latest with the key that brings the size to `bytes_max`. For
+        speed, only the keys that were written since the view was opened are handled in a Python loop.
         """
         assert self._left and not self.aborted, "there is nothing to take"
         assert bytes_max > 0 and row_bytes >= VALUE_AT, "sizes must rise from key to key"

@@ -1,8 +1,8 @@
 """The steps before and after writing the keys when a food backup is restored into a serving cluster.
 
 From before the first key until after the last step, the cluster holds a mark: a lease without keys that practically
-never expires. Its TTL identifies the restore. This lets food-state report an unfinished restore, and lets the same
-command resume although the cluster has keys.
+never expires. Its TTL identifies the restore. This lets the food-state node attribute report an unfinished restore, and
+lets the same command resume although the cluster has keys.
 
 Users are loaded before keys, so that the keys are never unprotected. If that needs a temporary grant
 (restore_grant.py), a second lease records it, and every way to end the restore revokes the grant.

@@ -18,10 +18,11 @@ PREFIXES = {"export", "set", "declare", "x", "readonly", "environment", "food", 
 
 
 def find_ignored_setting(clone: str, in_effect: Mapping[str, str]) -> str:
-    """Describe the first setting that has no effect, with its remedy. Return "" if there is none.
+    """Describe the first line of /etc/default/food-backup@CLONE that systemd ignores, with its remedy, or return "".
 
-    `in_effect` has this run's values by variable. A line that asks for the same value is harmless: a cron job may have
-    read the file with a shell.
+    `in_effect` maps each variable to the value that the running backup uses. A line is not reported if its value is in
+    effect anyway. That happens when a cron job reads the file with a shell, which accepts lines such as `export
+    KEEP=90`.
     """
     path = PATH.format(clone)
     try:

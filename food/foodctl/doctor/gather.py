@@ -209,7 +209,7 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
 def parameters_of(resource: Resource) -> dict[str, str]:
     """Return the resource's effective parameters, including `args`, the unit's options and the configuration file."""
     for read_parameters in (in_effect, on_command_line):
-        with suppress(ValueError):  # food-state reports these errors
+        with suppress(ValueError):  # the food-state node attribute reports these errors
             return read_parameters(resource.id, resource.parameters)
     return dict(resource.parameters)
 

@@ -1,4 +1,4 @@
-"""Findings for the health conditions that the daemons themselves report in food-state."""
+"""Findings for the health conditions that the daemons themselves report in the food-state node attribute."""
 
 from __future__ import annotations
 

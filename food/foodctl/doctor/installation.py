@@ -35,7 +35,11 @@ def _by_value(values: Mapping[str, str]) -> str:
 
 
 def _restart(facts: Facts, resource: Resource, node: str) -> str:
-    """Return the command that restarts the instance on one node, through systemd if external=true."""
+    """Return the shell command that restarts the instance on one node.
+
+    With external=true, it puts the node in standby, which moves all its resources away, restarts the systemd unit, and
+    ends the standby.
+    """
     if not is_true(resource.parameters.get("external")):
         return facts.commands.restart(resource.top, node)
     unit = ["systemctl", *(() if node == facts.local else ("--host", node)), "restart", f"food@{resource.id}"]

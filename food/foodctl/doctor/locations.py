@@ -63,5 +63,8 @@ def size(facts: Facts, food: FoodResource) -> int:
 
 
 def is_pair(facts: Facts, food: FoodResource) -> bool:
-    """Return whether the resource has exactly two members, so that its writes are only as safe as the fencing."""
+    """Return whether the resource has exactly two members, so that its writes are only as safe as the fencing.
+
+    If no daemon has reported its members, the nodes that are expected to run the resource are counted instead.
+    """
     return size(facts, food) == 2

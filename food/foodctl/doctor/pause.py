@@ -208,9 +208,11 @@ def _watchdog_timeout_s(cib: Cib, sbd: SbdTimeouts) -> float:
 
 
 def _advice(facts: Facts) -> Iterator[Advice]:
-    """Yield the recommended changes to `consensus` and `transition-delay` that would speed up a failover.
+    """Yield the recommended changes to Corosync's `consensus` and Pacemaker's `transition-delay`.
 
-    A shorter fencing delay is never suggested: its margin keeps two nodes from turning each other off.
+    Each comes with the seconds that it would save in a failover. A shorter `consensus` is suggested only if it is
+    allowed and saves enough. A `transition-delay` below the recommended value is always reported, whatever raising it
+    saves. A shorter fencing delay is never suggested: its margin keeps two nodes from turning each other off.
     """
     now = _settings(facts)
 

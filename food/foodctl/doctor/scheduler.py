@@ -94,7 +94,8 @@ class Scheduler:
     def locations(self) -> list[Location]:
         """Return the location scores of food, the resources colocated with its primary, and the fence devices.
 
-        Pacemaker evaluates each rule, pattern, tag and set.
+        There is one `Location` per constraint, resource and node. The scores are obtained from Pacemaker, so that
+        constraints with rules, patterns, tags or resource sets need not be interpreted here.
         """
         cib, foods = self._facts.cib, [food.resource for food in self._facts.foods]
         named = {one.get("rsc") for one in cib.constraints if one.tag == "rsc_location"}

@@ -92,9 +92,11 @@ class GetBatcher:
         return None
 
     def _on_failure(self, group: Group, error: EtcdError) -> None:
-        """Complete the reads of a failed batch, each with the error or with None, which means "repeat it unbatched".
+        """Handle a failed batch of reads: either fail all of them with `error`, or have each repeated individually.
 
-        The calls are repeated individually because a refusal may concern only one of the keys.
+        They fail if there is no leader, or if the batch had only one key and the daemon supports batches. Otherwise
+        each callback gets None, which means "repeat the read unbatched", because the refusal may concern only one of
+        the keys.
 
         If the daemon is too old for batches, batching is also turned off for a while.
         """

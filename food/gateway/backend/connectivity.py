@@ -60,9 +60,11 @@ class Connectivity:
         ] = {}  # open calls that require a leader, and whether each one waits
 
     async def on_status(self, own: NodeStatus) -> None:
-        """Update what this node reaches from its daemon's status `own`, and cancel leader-only calls if it is isolated.
+        """Update whether this node reaches a primary and a majority, from the local daemon's status `own`.
 
-        While the local daemon is down, the other daemons may still serve the gateway, so their statuses are used.
+        If the node is isolated, cancel the calls whose clients asked to fail without a leader (etcd's "require
+        leader"). While the local daemon is down, `own` names no node. The other daemons may still serve the gateway, so
+        they are queried and the best of their statuses counts.
         """
         statuses = [own] if own.node else await self._daemons.statuses()
         reachable = min(map(reach_of, statuses), key=lambda reaches: reaches.value, default=Reachable.MINORITY)

@@ -38,10 +38,10 @@ class FastChannel(Channels):
             super()._send_soon(requester)
 
     def _is_alone(self, requester: Requester) -> bool:
-        """Return whether no two small requests have been in flight together recently, counting this requester's.
+        """Return whether small requests have recently come one at a time, including the one from `requester`.
 
-        Also remember this request for the next call. Only a lone request bypasses ZeroMQ; concurrent ones are faster in
-        batches.
+        Also remember this request for the next call. A lone request is fastest over the direct socket to the local
+        daemon. Concurrent ones are faster in batches over ZeroMQ.
         """
         last, self._last = self._last, requester
         if last is not requester and last.request and last.request.small:

@@ -31,7 +31,8 @@ HTTP2_PREFIX, TLS_PREFIX = b"PRI ", b"\x16\x03"
 class ListenerPolicy:
     """The admission settings of one listening socket: which clients it accepts, and which API they are served.
 
-    It also tracks the socket's unauthenticated connections and its TLS connections, so that they can be closed.
+    It also tracks two sets of connections, so that they can be closed: `guests`, whose clients were refused or may use
+    only the monitoring endpoints, and `certified`, which are all TLS connections.
     """
 
     api: Api

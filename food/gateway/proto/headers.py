@@ -50,7 +50,11 @@ class RequestHeaders:
 
 
 def merge_fields(fields: Sequence[Field]) -> dict[bytes, bytes]:
-    """Return header values by name, joining repeated ones with commas (RFC 9110, 5.3). Raises HttpError."""
+    """Return header values by name, joining repeated ones with commas (RFC 9110, 5.3).
+
+    Of a repeated `token` or `authorization`, only the first is kept, as in etcd. A repeated `host` or pseudo-header
+    raises HttpError.
+    """
     found: dict[bytes, bytes] = {}
     for name, value in fields:
         if name not in found:

@@ -141,7 +141,11 @@ class Streams:
             self.track_buffered(stream, self.forget)
 
     def send_window_update(self, stream: Stream) -> None:
-        """Send a WINDOW_UPDATE for the stream once half of its window is used and its requests are consumed."""
+        """Send a WINDOW_UPDATE, which lets the client send more, once it has used over half of the stream's window.
+
+        Nothing is sent while received request messages still wait in the stream's queue, or after the client has ended
+        the stream.
+        """
         if stream.unread > WINDOW_BYTES // 2 and not stream.requests and not stream.ended and stream.id in self.open:
             self.write(frame(WINDOW_UPDATE, 0, stream.id, NUMBER.pack(stream.unread)))
             stream.unread = 0

@@ -216,7 +216,10 @@ class NodeListController(Controller):
 
 
 def check_addresses(own: str, addresses: dict[str, str]) -> str:
-    """Return an error if node `own` is not in the node list or has an address that its peers cannot reach, else ""."""
+    """Return an error if node `own` is missing from Corosync's node list or wrongly has a loopback address, else "".
+
+    A loopback address is wrong if some other node has none. Actual reachability is not tested.
+    """
     if own not in addresses:
         text = f"this node, {own}, is not in Corosync's node list ({', '.join(addresses)})"
         nameless = any(map(is_numeric_address, addresses))  # Pacemaker uses `uname -n` then

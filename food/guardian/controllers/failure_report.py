@@ -51,7 +51,8 @@ class FailureReportController(Controller):
     def role_moved(self, now: float) -> None:
         """Postpone `crm_resource --fail` after Pacemaker demoted the dead primary, so it can promote another node.
 
-        Usually a monitor finds the failure meanwhile. One that runs before the promote leaves it to this report.
+        Usually Pacemaker's next monitor action detects the dead daemon meanwhile. A monitor that runs before the other
+        node's promote does not report the failure, so the postponed command is still needed for that case.
         """
         self.at = now + ROLE_MOVE_LIMIT_S
 

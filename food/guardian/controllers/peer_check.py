@@ -36,7 +36,8 @@ class PeerCheckController(Controller):
         self._state: NodeState | None = None
         self._membership: Membership | None = None
         self._begun: list[Job] = []  # jobs of this check; results of an earlier check may predate the fencing history
-        self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S  # a shorter pause cannot get this node fenced (T9)
+        # A shorter pause cannot get this node fenced (core/PROTOCOL.md, T9).
+        self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S
         self._started_outside: set[str] = set()  # nodes whose food-store attribute last said "external"
         self._backoff = Backoff("checking the peer's state in Pacemaker", outbox)
 

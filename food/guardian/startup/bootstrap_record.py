@@ -30,7 +30,7 @@ class BootstrapRecord:
         self._writer = ChildTask()
         self._written, self._write_at = False, 0.0
         self.had_store = False  # whether this node had such a store; never reset
-        self.condition: Condition | None = None  # for food-state
+        self.condition: Condition | None = None  # for the food-state node attribute
 
     def load(self, data_dir: str) -> None:
         """Read the file which records whether this node has had cluster data, and write it if it is missing.

@@ -1,8 +1,8 @@
 """Fall back to the last good value of an invalid parameter. Root keeps these values in a file next to data_dir.
 
 An invalid value does not disturb a running instance. So it may persist when food starts again, perhaps on all nodes at
-once after a power loss, and that start must not fail because of it. Starts and reloads choose in the same way, so
-what food-state says after `pcs resource update` also applies after the next start.
+once after a power loss, and that start must not fail because of it. Starts and reloads choose in the same way, so what
+the food-state node attribute says after `pcs resource update` also applies after the next start.
 
 - **A reloadable parameter** is replaced individually.
 - **The configuration file** is replaced as a whole if it cannot be read, or has any other error. But food must

@@ -120,10 +120,10 @@ def make_owned_directory(path: str, mode: int, owner: Owner) -> None:
 
 
 def check_directory(path: str, owner: Owner) -> None:
-    """Raise StartRefused if `path` is not a directory that `owner` can safely take over.
+    """Raise StartRefused if `path` exists and is not a directory that `owner` can safely take over.
 
-    That excludes a non-empty directory of another user, and one of root's with files but none of food's. With
-    data_dir=/tmp, for example, nobody else could use /tmp any more.
+    A missing path passes. A non-empty directory of another user is refused, and so is one of root's with files but none
+    of food's. With data_dir=/tmp, for example, nobody else could use /tmp any more.
     """
     with refuse_on_os_error(path), contextlib.suppress(FileNotFoundError):
         if os.path.lexists(path) and not os.path.isdir(path):

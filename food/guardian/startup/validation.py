@@ -2,8 +2,9 @@
 
 `validate` rejects every error, whereas a start tolerates some. It replaces an invalid reloadable value (last_good.py).
 It leaves the address to the daemon, which waits a while for it. It leaves the certificates to the gateway, which
-reports errors in food-state and reloads them, because a certificate must not keep the store down. Nor must a line in
-the unit's options that systemd skips, if the node has been running with it: start_check.py reports that.
+reports errors in the food-state node attribute and reloads them, because a certificate must not keep the store down.
+Nor must a line in the unit's options that systemd skips, if the node has been running with it: start_check.py reports
+that.
 """
 
 import contextlib
