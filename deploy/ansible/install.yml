@@ -33,6 +33,19 @@
           The installation needs all of these nodes in the group food, at least two, and no --limit.
         quiet: true
 
+    # A node derives from its own token timeout how soon its peer could fence it.
+    - name: Require the same token timeout on all nodes
+      vars:
+        tokens: >-
+          {{ ansible_play_hosts_all | map('extract', hostvars, ['food_cluster', 'stdout']) | join('\n')
+             | regex_findall('totem[.]token .* = (\d+)') | unique | sort }}
+      ansible.builtin.assert:
+        that: [tokens | length == 1]
+        fail_msg: >-
+          Corosync's token timeout differs between the nodes: {{ tokens | join(', ') }} ms.
+          Give corosync.conf the same value on every node, and run corosync-cfgtool -R.
+        quiet: true
+
     - name: Copy the bundle
       ansible.builtin.import_tasks: tasks/copy-bundle.yml
 

@@ -5,10 +5,14 @@
     ansible_play_hosts_all | map('extract', hostvars, ['food_cluster', 'stdout'])
     | reject('search', '(?m)^runtime.config.totem.consensus .* = 600$') | list | length > 0
   block:
-    # An older daemon could miss a pause that now gets its node fenced.
+    # An older daemon, of any clone, could miss a pause that now gets its node fenced.
     - name: Require the installed version and a safe configuration on both nodes
       ansible.builtin.shell: |
-        {{ food_is_current }} || { echo "another version of food is running here: use upgrade.yml" >&2; exit 1; }
+        for lock in /run/food/*/daemon.lock; do
+          flock --nonblock --shared "$lock" true || [ "$lock" -nt /usr/local/lib/food/food/__init__.py ] && continue
+          echo "another version of food holds $lock: upgrade and restart it first" >&2
+          exit 1
+        done
         foodctl --id food doctor
       changed_when: false
 
