@@ -66,7 +66,7 @@ def outdated_arguments() -> str:
 
 
 def restart_or_fail_if_outdated(monitor_code: int) -> None:
-    """If non-reloadable parameters have changed, restart an unpromoted instance in the background.
+    """Restart an unpromoted instance in the background if non-reloadable parameters have changed.
 
     For any other `monitor_code`, or if that is impossible, raise OcfError so that Pacemaker restarts the instance. Do
     nothing for an unmanaged resource.

@@ -102,7 +102,7 @@ def clear_stale_fail_count(node: str) -> None:
 
 
 def delete_stale_history(node: str) -> None:
-    """After a stop, delete forever-pending monitors and never-expiring failures from the node's history in the CIB.
+    """Delete forever-pending monitors and never-expiring failures from the node's history in the CIB after a stop.
 
     Deleting such a failure also refreshes the resource. No Pacemaker command removes only these entries. Never delete
     `_last_0`: in a two-node cluster, the peer reads it as evidence of this stop.

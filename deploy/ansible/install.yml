@@ -77,6 +77,7 @@
       register: food_firewall
       changed_when: "'opened' in food_firewall.stdout_lines"
 
+    # The template is a shell script, which ansible-lint cannot see through the lookup.
     - name: Create the clone with the recommended settings
       run_once: true
       ansible.builtin.shell: "{{ lookup('ansible.builtin.template', 'create-clone.sh.j2') }}"  # noqa: command-instead-of-shell

@@ -83,7 +83,7 @@ class CommitStall:
         return any(reply.score is not None and not reply.failover_blocker and reply.independent for reply in replies)
 
     def on_demote(self, now_ms: int) -> None:
-        """If commits were stalled at this demote, record that and double the wait before giving up the role again.
+        """Record a demote during a commit stall, and double the wait before giving up the role again.
 
         A demote while the primary was isolated counts too. A network that loses large packets breaks connections from
         time to time, so the same fault can appear as isolation.

@@ -177,7 +177,7 @@ class GuardianClient:
         return Code.BLOCKED_RESTART_PENDING(node=local.member.node)
 
     def _report_members(self) -> None:
-        """If the membership changed, tell the guardian (the supervisor) which other nodes vote.
+        """Tell the guardian (the supervisor) which other nodes vote, if the membership has changed.
 
         The packet also says how many of them are needed to continue without this node. The guardian must know who could
         take over if this daemon stalled (food/guardian/controllers/stall.py).

@@ -22,6 +22,7 @@
         executable: /bin/sh
       changed_when: true
 
+    # One reload reaches both nodes. run_once is safe, because install.yml sets the linear strategy.
     - name: Reload Corosync's configuration
       run_once: true  # noqa: run-once[task]
       ansible.builtin.command: corosync-cfgtool -R

@@ -33,7 +33,7 @@ class StartCheck:
     def begin_if_due(
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None, now: float
     ) -> None:
-        """If it is due, fork a periodic check of whether a restart of food would fail or use different settings.
+        """Fork the periodic check of whether a restart of food would fail or use different settings, if it is due.
 
         `given` holds the parameters that a start would get now. `running` and `keys` are the parameters and encryption
         keys in use. The check also looks for a failed scheduled backup.
