@@ -24,7 +24,7 @@ from support.process_tree import descendants
 RECORDS = ROOT / ".pytest_cache" / "runs"
 APART = ROOT / "tests" / "support" / "python-apart"
 PYTHON = sys.executable
-LOOK_S, PROGRESS_S, END_S = 1.0, 300.0, 20.0
+POLL_S, PROGRESS_S, END_S = 1.0, 300.0, 20.0
 # Per-test timeout by depth: a test that takes longer is considered hung.
 HANGS_S = {"quick": 600, "plain": 900, "long": 1800, "release": 14_400, "kubernetes": 1800, "machines": 2400}
 FOOD_LONG = {"long": "yes", "release": "release"}
@@ -161,7 +161,7 @@ def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[Running]:
             for number, lane in enumerate(lanes):
                 if lane and number not in running:
                     running[number] = Running(lane.pop(0), depth, records)
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
             for number, stage in list(running.items()):
                 stage.look()
                 if stage.status is not None:

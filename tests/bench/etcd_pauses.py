@@ -17,7 +17,7 @@ from typing import Any
 
 from bench.systems import BenchError
 from lab import Lab, layout, packages
-from lab.host_process import Inside
+from lab.host_process import HostProcess
 
 WRITER = Path(__file__).with_name("etcd_writer.py")
 CLIENT_PORT, PEER_PORT = 2379, 2380
@@ -38,7 +38,7 @@ def measure(rounds: dict[str, int], directory: Path) -> dict[str, Any]:
 class Members:
     def __init__(self, lab: Lab, directory: Path, stack: contextlib.ExitStack) -> None:
         self._lab, self._directory, self._stack = lab, directory, stack
-        self._processes: dict[str, Inside] = {}
+        self._processes: dict[str, HostProcess] = {}
         self._etcd, self._etcdctl = (shutil.which(name) or name for name in ("etcd", "etcdctl"))
 
     def _url(self, node: str, port: int = CLIENT_PORT) -> str:

@@ -14,7 +14,7 @@ from typing import Any
 
 from bench.systems import BenchError
 from cluster import recipes
-from cluster.operations import Cluster, Load, judge
+from cluster.operations import Cluster, Load, check_loads
 from cluster.pairs import LEADS, times_logged, wait_served
 from lab import Lab, baselines, layout
 from lab.clone import RESOURCE
@@ -67,7 +67,7 @@ def measure(plan: Plan, directory: Path) -> dict[str, Any]:
             run.moves_and_kills(load)
             for number in range(plan.power_losses):
                 run.power_loss(load, number)
-        verdict = judge(load)
+        verdict = check_loads(load)
         if verdict.problems or verdict.lost or verdict.duplicated or verdict.stale:
             raise BenchError(f"the load's check failed: {verdict.problems}; its history is {load.path}")
         if plan.floor_power_losses:
@@ -110,7 +110,7 @@ class Run(Cluster):
         wait_served(self, load)
         gap_ms = round(write_gap_ms(load.history(), began, before_s=0.1, after_s=time.monotonic() - began - 0.1))
         samples.setdefault(event, []).append(gap_ms)
-        self.say(f"{event}{'' if samples is self.food_ms else ', untuned'}: writes paused for {gap_ms} ms")
+        self.log(f"{event}{'' if samples is self.food_ms else ', untuned'}: writes paused for {gap_ms} ms")
 
     @contextlib.contextmanager
     def _until_promotion(self) -> Iterator[None]:
@@ -176,7 +176,7 @@ class Run(Cluster):
         with self._until_promotion():
             self.lab.kill(victim)
         self._record_gap(self.food_ms, "power_off", load, began)
-        self.say(f"that was {victim}; the doctor expected {self.doctor_s[-1]} s")
+        self.log(f"that was {victim}; the doctor expected {self.doctor_s[-1]} s")
         self._boot(victim)
 
     def _boot(self, node: str) -> None:
@@ -203,7 +203,7 @@ class Run(Cluster):
             self._floor_kill()
         for number in range(self.plan.floor_power_losses):
             self._floor_power_loss(number)
-        self.say(f"Pacemaker alone: {self.pacemaker_ms} ms")
+        self.log(f"Pacemaker alone: {self.pacemaker_ms} ms")
 
     def _floor_move(self) -> None:
         old, command = self._wait_floor_idle(), ["crm_resource", "--resource", f"{FLOOR}-clone"]

@@ -31,8 +31,8 @@ def measure(plan: Plan, directory: Path) -> dict[str, Any]:
         pacemaker_ms = {}
         for name, times in Counter(plan.events).items():
             if floor := baselines.BASELINES.get(name):
-                pacemaker_ms[name] = [demo.own_share(name, floor(lab, FLOOR)) for _ in range(times)]
-                run.say(f"Pacemaker alone, {name}: {pacemaker_ms[name]} ms")
+                pacemaker_ms[name] = [demo.pacemaker_share_ms(name, floor(lab, FLOOR)) for _ in range(times)]
+                run.log(f"Pacemaker alone, {name}: {pacemaker_ms[name]} ms")
         lab.run(lab.nodes[0], ["pcs", "resource", "delete", FLOOR], timeout_s=COMMAND_S)
         run.create("etcd_port=2379")
         with run.load():

@@ -87,7 +87,7 @@ class ControlPlane:
 
     def type(self, node: str, command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         command = in_the_lab(command)
-        self.cluster.say(f"{node}# {command}")
+        self.cluster.log(f"{node}# {command}")
         if piped := re.fullmatch(r"(.*) \| ssh (n[12]) (.*)", command):  # the lab has no sshd
             between = self.cluster.directory / "piped"
             self._shell(node, f"{piped[1]} >{between}")

@@ -94,7 +94,7 @@ class Load:
             raise LabError(f"load {self.name} ended with {self._process.returncode}: {log}")
 
 
-def judge(*loads: Load, skipped_revisions: int = 0) -> Verdict:
+def check_loads(*loads: Load, skipped_revisions: int = 0) -> Verdict:
     """Return the verdict on loads that have ended. `skipped_revisions` is by how much food raised its revision."""
     final, histories = load.Final(), []
     for one in loads:
@@ -253,7 +253,7 @@ class Cluster(Operator):
         """Print and return the failures that crm_mon shows. Assert that each has an exit reason."""
         found = self.failures()
         for failure in found:
-            self.say(f"crm_mon: {failure.operation} on {failure.node}: {failure.status}: {failure.reason}")
+            self.log(f"crm_mon: {failure.operation} on {failure.node}: {failure.status}: {failure.reason}")
             assert failure.reason, f"a failure without an exit reason: {failure}"
         return [f"{failure.node}: {failure.reason}" for failure in found]
 
@@ -372,7 +372,7 @@ class Cluster(Operator):
 
 def assert_clean(*loads: Load) -> Verdict:
     """Assert that there were writes and reads, that no write was lost or duplicated, and that no read was stale."""
-    verdict = judge(*loads)
+    verdict = check_loads(*loads)
     print(verdict)
     assert (verdict.lost, verdict.duplicated, verdict.stale) == (0, 0, 0), verdict.problems
     assert verdict.acknowledged > FIRST_ACKS
@@ -380,4 +380,4 @@ def assert_clean(*loads: Load) -> Verdict:
     return verdict
 
 
-__all__ = ["AGENT", "CLONE", "RESOURCE", "Action", "Cluster", "Load", "Verdict", "assert_clean", "judge"]
+__all__ = ["AGENT", "CLONE", "RESOURCE", "Action", "Cluster", "Load", "Verdict", "assert_clean", "check_loads"]

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from cluster.operations import RESOURCE, Cluster
 from lab import Lab
-from lab.host_process import Inside
+from lab.host_process import HostProcess
 from support import units
 from support.waiting import eventually
 
@@ -20,7 +20,7 @@ class Units:
 
     def __init__(self, lab: Lab, unit: str = UNIT) -> None:
         self.lab, self._unit = lab, unit
-        self.running: dict[str, Inside] = {}
+        self.running: dict[str, HostProcess] = {}
 
     def _cgroup(self, node: str) -> str:
         return f"food-{self.lab.settings.name}-{node}"

@@ -22,7 +22,7 @@ def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
     lab.path(node, FILE).unlink(missing_ok=True)
     settled.operator("foodctl", "put", "lamp", "on", node=node)
     with settled.load():
-        settled.say(settled.operator("foodctl", "backup", FILE, node=node).strip())
+        settled.log(settled.operator("foodctl", "backup", FILE, node=node).strip())
     revision = settled.status(node)["revision"]
     keys = settled.operator("foodctl", "check-backup", FILE, node=node).split()[0]
     settled.operator("pcs", "resource", "disable", f"{RESOURCE}-clone", "--wait=60")

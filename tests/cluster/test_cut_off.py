@@ -41,7 +41,7 @@ def test_unfenced_old_primary_serves_neither_writes_nor_linearizable_reads(unfen
         with cluster.load("--shared", *counters, host=old, writers=2, readers=2) as inside:
             cluster.lab.cut(old)
             cut = time.monotonic()
-            cluster.say(f"{old} is cut off from {' and '.join(rest)}, Corosync too; no-quorum-policy is {policy}")
+            cluster.log(f"{old} is cut off from {' and '.join(rest)}, Corosync too; no-quorum-policy is {policy}")
             cluster.wait(
                 lambda: baselines.promoted_node(cluster.lab, RESOURCE, rest[0]) in rest, "a primary among the others"
             )
@@ -49,9 +49,9 @@ def test_unfenced_old_primary_serves_neither_writes_nor_linearizable_reads(unfen
             new = baselines.promoted_node(cluster.lab, RESOURCE, rest[0])
             cluster.wait(lambda: outside.acknowledged(promoted) > ACKS, "writes of the majority")
             believed = baselines.promoted_node(cluster.lab, RESOURCE, old)
-            cluster.say(f"promoted by the others' books: {new}; by {old}'s: {believed or 'nobody'}")
+            cluster.log(f"promoted by the others' books: {new}; by {old}'s: {believed or 'nobody'}")
             asked = cluster.lab.run(old, ["foodctl", "--timeout", "2", "get", f"{outside.name}/first"], check=False)
-            cluster.say(f"a linearizable read on {old}: exit code {asked.returncode}: {asked.stderr.strip()}")
+            cluster.log(f"a linearizable read on {old}: exit code {asked.returncode}: {asked.stderr.strip()}")
             assert asked.returncode == 3, "the isolated node answered a linearizable read"
             healed = time.monotonic()
             cluster.lab.heal()

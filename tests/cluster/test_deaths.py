@@ -155,7 +155,7 @@ def back_to_health(cluster: Cluster, node: str) -> None:
     what = "a healthy cluster, or a fenced node"
     cluster.wait(lambda: not cluster.lab.on(node) or cluster.healthy(), what, PACEMAKER_WAITS_S)
     if not cluster.lab.on(node):
-        cluster.say(f"Pacemaker fenced {node}")
+        cluster.log(f"Pacemaker fenced {node}")
         cluster.lab.wait_fenced(node)
         cluster.lab.start(node)
         cluster.settle()
@@ -174,6 +174,6 @@ def test_scores_are_restored_after_a_pacemaker_daemon_is_killed(settled: Cluster
         time.sleep(SETTLED_FOR_S)
         back_to_health(settled, primary)
     moved = settled.primary() != primary
-    settled.say(f"{of_pacemaker} killed on {primary}: " + ("the role moved" if moved else "the role stayed"))
+    settled.log(f"{of_pacemaker} killed on {primary}: " + ("the role moved" if moved else "the role stayed"))
     settled.reasons()
     assert_clean(load)

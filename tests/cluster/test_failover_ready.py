@@ -58,7 +58,7 @@ def wait_warned(cluster: Cluster, lost: list[str], why: str) -> None:
 
     cluster.wait(warned, f"{why!r} as the obstacle for {lost}")
     code, line = check(cluster)
-    cluster.say(line)
+    cluster.log(line)
     assert code == 1 and f"in sync; losing {lost[0]}" in line and why in line and "failover_ready=0" in line
     assert f"\nFailover: losing {lost[0]}" in status(cluster)
 
@@ -123,7 +123,7 @@ def test_a_process_that_pacemaker_never_showed_is_a_warning_until_it_is_shown(pa
         pair.wait_restarted(backup, pid)
         words = f"losing {backup} would stop writes: Pacemaker does not show food on {backup}"
         pair.wait(lambda: words in check(pair)[1], words)
-        pair.say(check(pair)[1])
+        pair.log(check(pair)[1])
         assert check(pair)[0] == 1
     finally:
         pair.lab.run(backup, ["umount", tool])
@@ -143,7 +143,7 @@ def test_survivor_reports_missing_promotion_once_its_peer_is_fenced(pair: Cluste
                 pair.operator("stonith_admin", "--confirm", primary)
             pair.wait_state(backup, NOBODY_PROMOTED)
             shown, (code, line) = status(pair), check(pair)
-            pair.say(f"\n{shown}{line}")
+            pair.log(f"\n{shown}{line}")
             for text in (pair.states()[backup], shown, line):
                 assert "pcs constraint" in text and f"pcs resource clear {CLONE}" in text
             assert code == 2 and shown.startswith("Nobody is primary")

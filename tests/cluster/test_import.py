@@ -38,12 +38,12 @@ def test_an_import_is_finished_after_a_failover(tmp_path):
                 first.kill()
                 os.kill(first.pid, signal.SIGCONT)  # nsenter stops together with its program
         checked = lab.run(here, ["foodctl", "check"], check=False)
-        cluster.say(checked.stdout)
+        cluster.log(checked.stdout)
         assert checked.returncode == 2 and "UNFINISHED" in checked.stdout
         assert "unfinished" in lab.run(here, ["foodctl", "list", "--count"], check=False).stderr
         cluster.wait_state(cluster.primary(), "import unfinished")
         said = lab.run(here, ["foodctl", "--timeout", "60", "restore", FILE], timeout_s=300).stdout
-        cluster.say(said)
+        cluster.log(said)
         assert said.startswith("200,000 keys and 5 leases imported; an earlier run had imported")
         cluster.repair()
         cluster.assert_converged()

@@ -357,7 +357,7 @@ def test_nothing_is_lost_or_restarted_in_ten_events(running: ControlPlane, figur
                 events.move(cluster.primary())
                 cluster.settle()
             events.title = f"Kubernetes, {number}: {kind}, {'primary' if at_primary else 'backup'}"
-            cluster.say(f"{events.title}, on {node}")
+            cluster.log(f"{events.title}, on {node}")
             staying = [plane.other(node)] if kind == "power loss" else plane.nodes
             with no_watch_is_cancelled(plane, {one: watchers[one] for one in staying}):
                 with contextlib.ExitStack() as stack:

@@ -24,12 +24,12 @@ def test_the_primary_is_cut_from_the_others(settled: Cluster, direction: str) ->
     mark = settled.mark()
     with settled.load() as load:
         settled.lab.cut(old, links="food", direction=direction)
-        settled.say(f"food's links of {old} are cut ({direction}), Corosync's are not")
+        settled.log(f"food's links of {old} are cut ({direction}), Corosync's are not")
         new = settled.wait_primary_not(old)
         wait_served(settled, load)
         time.sleep(CUT_S)
         assert settled.score(old) is None, "the isolated node can be promoted"
-        settled.say(f"{old}: {settled.states()[old]}")
+        settled.log(f"{old}: {settled.states()[old]}")
         settled.lab.heal(old)
         settled.settle()
         settled.wait(lambda: settled.score(old), "a score for the node whose connections work again")
@@ -50,10 +50,10 @@ def test_a_backup_is_cut_from_the_others(settled: Cluster) -> None:
     before, pid = (primary, settled.daemon(primary), settled.epoch(primary)), settled.daemon(backup)
     with settled.load() as load:
         settled.lab.cut(backup, links="food")
-        settled.say(f"food's links of {backup} are cut, Corosync's are not")
+        settled.log(f"food's links of {backup} are cut, Corosync's are not")
         settled.wait(lambda: settled.score(backup) is None, "the isolated backup without a score")
         settled.wait(lambda: "in sync" not in settled.states().get(backup, "in sync"), "its attribute")
-        settled.say(f"{backup}: {settled.states()[backup]}; {primary}: {settled.states()[primary]}")
+        settled.log(f"{backup}: {settled.states()[backup]}; {primary}: {settled.states()[primary]}")
         wait_served(settled, load)
         settled.lab.heal(backup)
         settled.settle()

@@ -56,7 +56,7 @@ def ends(state: str) -> str:
 def state_says(cluster: Cluster, node: str, words: str) -> None:
     """Wait until the node attribute food-state contains these words, and print it."""
     cluster.wait(lambda: words in cluster.states().get(node, ""), f"{words!r} in the state of {node}")
-    cluster.say(f"{node}: {cluster.states()[node]}")
+    cluster.log(f"{node}: {cluster.states()[node]}")
 
 
 def without_errors(load: Load) -> None:
@@ -79,7 +79,7 @@ def test_a_disk_is_lost_and_replaced(settled: Cluster) -> None:
         shutil.rmtree(lab.path(lost, f"/var/lib/food/{RESOURCE}"))
         lab.start(lost)
         state_says(settled, lost, f"foodctl member replace {lost}")
-        settled.say(settled.operator("foodctl", "member", "replace", lost, node=other).strip())
+        settled.log(settled.operator("foodctl", "member", "replace", lost, node=other).strip())
         wait_for_members(settled, *lab.nodes)
         wait_served(settled, load)
     stores = listed(settled, lost)["stores"]
@@ -120,28 +120,28 @@ def test_a_node_is_added_and_one_is_removed(growing: Cluster) -> None:
     stays, goes = (node for node in lab.settings.first_names if node != primary)
     left = sorted((primary, stays, "n4"))
     with growing.load(nodes=lab.settings.first_names) as load:
-        growing.say("n4 is added to Corosync")
+        growing.log("n4 is added to Corosync")
         lab.list_nodes("n1", "n2", "n3", "n4")
         lab.start("n4")
         lab.wait_online()
         state_says(growing, "n4", "foodctl member add n4")
-        growing.say(growing.operator("foodctl", "member", "add", "n4", node=stays).strip())
+        growing.log(growing.operator("foodctl", "member", "add", "n4", node=stays).strip())
         wait_for_members(growing, "n1", "n2", "n3", "n4")
         wait_served(growing, load)
     without_errors(load)
     with growing.load(nodes=left) as load:
-        growing.say(f"{goes} is removed from Corosync")
+        growing.log(f"{goes} is removed from Corosync")
         lab.shut_down(goes)
         lab.list_nodes(*left)
         growing.operator("crm_node", "-R", goes, "--force", node=primary)
         state_says(growing, primary, f"{goes} left Corosync, still counts: foodctl member remove {goes}")
-        growing.say(growing.operator("foodctl", "member", "remove", goes, node="n4").strip())
+        growing.log(growing.operator("foodctl", "member", "remove", goes, node="n4").strip())
         wait_for_members(growing, *left)
         wait_served(growing, load)
     without_errors(load)
     found = listed(growing, "n4")
     assert [row["node"] for row in found["stores"]] == left and found["number"] == 3
-    growing.say(f"{primary} loses its power: the new node's vote is needed, and that of {goes} is not")
+    growing.log(f"{primary} loses its power: the new node's vote is needed, and that of {goes} is not")
     lab.kill(primary)
     lab.wait_fenced(primary)
     growing.wait_primary_not(primary)
@@ -155,13 +155,13 @@ def test_three_of_four_bootstrap_by_command_and_the_fourth_is_added(growing: Clu
     lab.list_nodes("n1", "n2", "n3", "n4")
     create(growing)
     state_says(growing, "n1", "first start needs every node: waiting for n4")
-    growing.say(growing.operator("foodctl", "member", "found", "n1", "n2", "n3", "--yes", node="n2").strip())
+    growing.log(growing.operator("foodctl", "member", "found", "n1", "n2", "n3", "--yes", node="n2").strip())
     wait_for_members(growing, "n1", "n2", "n3")
     with growing.load(nodes=["n1", "n2", "n3"]) as load:
         lab.start("n4")
         lab.wait_online()
         state_says(growing, "n4", "foodctl member add n4")
-        growing.say(growing.operator("foodctl", "member", "add", "n4", node="n4").strip())
+        growing.log(growing.operator("foodctl", "member", "add", "n4", node="n4").strip())
         wait_for_members(growing, "n1", "n2", "n3", "n4")
         wait_served(growing, load)
     without_errors(load)

@@ -63,7 +63,7 @@ def test_a_kill_at_any_instant_of_a_move(settled: Cluster) -> None:
             settled.operator("pcs", "resource", "clear", CLONE)
             settled.settle()
             seconds = time.monotonic() - began
-        settled.say(
+        settled.log(
             f"round {number + 1}: {old} to {new}, {' and '.join(victims)} of {node} killed after {at * 1000:.0f} ms: "
             f"pcs ended with {status}, {settled.primary()} is primary, healthy after {seconds:.1f} s"
         )

@@ -91,7 +91,7 @@ def a_spare_takes_part(cluster: Cluster) -> None:
         cluster.operator("pcs", "node", "standby", gone)
         cluster.wait(lambda: len(instances(cluster)) == INSTANCES and gone not in instances(cluster), "a spare")
         (spare,) = set(instances(cluster)) - set(left)
-        cluster.say(f"{spare} has the instance that {gone} had")
+        cluster.log(f"{spare} has the instance that {gone} had")
         primary = cluster.primary()
         cluster.operator("foodctl", "--id", FEW, "member", "add", spare, node=primary)
         cluster.operator("foodctl", "--id", FEW, "member", "remove", gone, node=primary)

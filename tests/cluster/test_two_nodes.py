@@ -668,7 +668,7 @@ def test_survivor_dies_just_after_food_starts_on_its_peer(
     outcomes = [alone, waits, f"writes wait: {survivor} is silent"] if taken_in else [waits]
     cluster.wait(lambda: any(one in cluster.states().get(returning, "") for one in outcomes), f"one of {outcomes}")
     state = cluster.states()[returning]
-    cluster.say(f"{returning} was {'' if taken_in else 'not '}taken in: {state}")
+    cluster.log(f"{returning} was {'' if taken_in else 'not '}taken in: {state}")
     if alone in state:
         wait_served(cluster, load)  # the load's verdict tells whether it has every write
     else:
@@ -728,7 +728,7 @@ def test_a_member_is_removed_while_it_is_cut_off(loaded: tuple[Cluster, Load]) -
     assert backup == dc.get("name")
     cluster.lab.cut(primary, links="food")
     text = remove(cluster, primary, backup)
-    cluster.say(text)
+    cluster.log(text)
     # On a slow machine, the primary notices the silent peer before the command arrives, and refuses it.
     texts = "still may, or never will; run the same command again", f"{backup} is silent, not known to be down"
     assert any(one in text for one in texts), text

@@ -33,14 +33,15 @@ class Failure(NamedTuple):
 class Operator:
     """Runs an operator's commands against one clone, and reports its state.
 
-    `tell` prints the commands and their results. `resource` and `client_port` select the clone if there are several.
+    `print_progress` prints the commands and their results. `resource` and `client_port` select the clone if there are
+    several.
     `hosts` are the nodes that run an instance.
     """
 
     def __init__(
         self,
         lab: Lab,
-        tell: Callable[[str], object] = print,
+        print_progress: Callable[[str], object] = print,
         *,
         resource: str = RESOURCE,
         client_port: int = CLIENT_PORT,
@@ -50,16 +51,16 @@ class Operator:
         self.resource = resource
         self.client_port = client_port
         self.hosts = list(hosts or lab.nodes)
-        self._tell = tell
+        self._print_progress = print_progress
         self._began = time.monotonic()
 
-    def say(self, text: str) -> None:
-        self._tell(f"{time.monotonic() - self._began:6.1f} s  {text}")
+    def log(self, text: str) -> None:
+        self._print_progress(f"{time.monotonic() - self._began:6.1f} s  {text}")
 
     def operator(self, *argv: str, node: str | None = None) -> str:
         """Print a command as an operator would type it, run it on a node, and return its output."""
         node = node or self.on()[0]
-        self._tell(f"          {node}# {' '.join(argv)}")
+        self._print_progress(f"          {node}# {' '.join(argv)}")
         return self.lab.run(node, argv, timeout_s=COMMAND_S).stdout
 
     def on(self) -> list[str]:
@@ -74,7 +75,7 @@ class Operator:
 
         The clone's options go in a second command, because pcs 0.11 and 0.12 expect them in different positions.
         """
-        self.say("creating the clone")
+        self.log("creating the clone")
         self.operator("pcs", "resource", "create", self.resource, "ocf:food:food", *parameters, "promotable")
         if options:
             self.operator("pcs", "resource", "meta", self.clone, *options)
@@ -150,7 +151,7 @@ class Operator:
         text = self.lab.run(self.on()[0], ["crm_mon", "-A1"]).stdout
         for line in text[text.find("Node List:") :].splitlines():
             if line.strip():
-                self._tell(f"          | {line}")
+                self._print_progress(f"          | {line}")
 
     def failures(self) -> list[Failure]:
         tree = self.lab.crm_mon()

@@ -21,7 +21,7 @@ from support.waiting import HANG_TIMEOUT_S, GaveUp, eventually
 
 from lab import initial_files, layers, layout, ownership, packages
 from lab.errors import LabError
-from lab.host_process import Inside, argv_inside
+from lab.host_process import HostProcess, argv_inside
 from lab.initial_files import FENCE_DEVICE
 from lab.layout import Settings
 
@@ -33,7 +33,7 @@ DOWN_TIMEOUT_S = 30.0
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
 
 
-def _tell(text: str) -> None:
+def _print_to_stderr(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
@@ -45,7 +45,8 @@ class Lab:
     The last `spare` nodes are off at first, and Corosync does not know them: see `list_nodes`.
     `disk_mib`: /var/lib/food is a separate tmpfs of this size, so that a test can fill it.
     `links`: the number of Corosync links between the nodes, 1 or 2.
-    `tell` takes progress lines. All methods raise LabError, with the remedy, for what the lab itself cannot do.
+    `print_progress` takes progress lines. All methods raise LabError, with the remedy, for what the lab itself cannot
+    do.
     """
 
     def __init__(
@@ -64,7 +65,7 @@ class Lab:
         spare: int = 0,
         disk_mib: int = 0,
         links: int = 1,
-        tell: Callable[[str], None] = _tell,
+        print_progress: Callable[[str], None] = _print_to_stderr,
     ) -> None:
         given = dict(properties or {})
         self.settings = Settings(
@@ -73,11 +74,11 @@ class Lab:
         self.directory = layout.BASES[0] / name
         self._background = background
         self._wait = wait
-        self._tell = tell
+        self._print_progress = print_progress
         self._supervisor: subprocess.Popen[str] | None = None
 
     @classmethod
-    def attach(cls, name: str = "food", tell: Callable[[str], None] = _tell) -> Lab:
+    def attach(cls, name: str = "food", print_progress: Callable[[str], None] = _print_to_stderr) -> Lab:
         """Connect to a running lab that another process started.
 
         The lab stops when its owner exits or `down` is called.
@@ -85,7 +86,7 @@ class Lab:
         directory = layout.find(name)
         if directory is None or not ownership.is_live(directory):
             raise LabError(f"no lab {name} is up; start one with: deploy/lab --name {name} up")
-        lab = cls(name, tell=tell)
+        lab = cls(name, print_progress=print_progress)
         lab.directory = directory
         lab.settings = Settings.from_json((directory / "lab.json").read_text())
         return lab
@@ -131,10 +132,12 @@ class Lab:
         started = time.monotonic()
         try:
             self._start_supervisor()
-            self._tell(f"lab {self.settings.name}: {len(self.nodes)} nodes boot ({time.monotonic() - started:.1f} s)")
+            self._print_progress(
+                f"lab {self.settings.name}: {len(self.nodes)} nodes boot ({time.monotonic() - started:.1f} s)"
+            )
             if self._wait:
                 self.wait_online()
-                self._tell(f"lab {self.settings.name}: online ({time.monotonic() - started:.1f} s)")
+                self._print_progress(f"lab {self.settings.name}: online ({time.monotonic() - started:.1f} s)")
             if self._background:
                 self._detach()
         except BaseException:
@@ -192,15 +195,17 @@ class Lab:
             raise LabError(f"{node}: {' '.join(argv)}: exit code {process.returncode}: {(err + out).strip()}")
         return subprocess.CompletedProcess(list(argv), process.returncode, out, err)
 
-    def popen(self, node: str, argv: Sequence[str], *, env: Mapping[str, str] | None = None, **keywords: Any) -> Inside:
+    def popen(
+        self, node: str, argv: Sequence[str], *, env: Mapping[str, str] | None = None, **keywords: Any
+    ) -> HostProcess:
         """Start a command inside a node; `keywords` are Popen's. Signals sent to the result reach the program."""
-        return Inside(self.argv(node, argv), env={**ENVIRONMENT, **(env or {})}, **keywords)
+        return HostProcess(self.argv(node, argv), env={**ENVIRONMENT, **(env or {})}, **keywords)
 
     def run_client(self, argv: Sequence[str], **keywords: Any) -> subprocess.CompletedProcess[str]:
         """Run a command in the client host, which reaches all nodes and is never partitioned."""
         return self.run(layout.CLIENT, argv, **keywords)
 
-    def popen_client(self, argv: Sequence[str], **keywords: Any) -> Inside:
+    def popen_client(self, argv: Sequence[str], **keywords: Any) -> HostProcess:
         """Start a command in the client host."""
         return self.popen(layout.CLIENT, argv, **keywords)
 
@@ -318,7 +323,7 @@ class Lab:
                 return True
             if began - told >= PROGRESS_EVERY_S:
                 told = began
-                self._tell(f"lab {self.settings.name}: waiting for {what} ({began - started:.0f} s)")
+                self._print_progress(f"lab {self.settings.name}: waiting for {what} ({began - started:.0f} s)")
             time.sleep(min(REST * (time.monotonic() - began), REST_S_MAX))
             return False
 
@@ -413,7 +418,7 @@ class Lab:
                 break
             said.append(line.strip())
             if not line.startswith("error "):
-                self._tell(f"lab {self.settings.name}: {line.strip()}")
+                self._print_progress(f"lab {self.settings.name}: {line.strip()}")
         else:
             last = said[-1].removeprefix("error ") if said else "no reason given"
             raise LabError(f"lab {self.settings.name} did not start: {last}")

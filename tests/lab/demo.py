@@ -132,7 +132,7 @@ class Demo(Operator):
         """Inject one event into a healthy cluster, observe the outcome, and wait until it is healthy again."""
         self.settle()
         old = self.primary()
-        self.say(f"{name}: {old} is primary")
+        self.log(f"{name}: {old} is primary")
         time.sleep(1.5)
         heal = getattr(self, f"_{name}")(old)
         event = self.events[-1]
@@ -145,7 +145,7 @@ class Demo(Operator):
         self.settle()
         seconds = time.monotonic() - watched
         event.to_node = self.primary()
-        self.say(f"{name}: {event.to_node} is primary, all in sync ({seconds:.0f} s after the watch)")
+        self.log(f"{name}: {event.to_node} is primary, all in sync ({seconds:.0f} s after the watch)")
         if event.name not in ("move", "all_off"):
             self.show()
             event.notes += self._failures()
@@ -196,13 +196,13 @@ class Demo(Operator):
         self._begin("links_cut", node)
         event = self.events[-1]
         self.lab.cut(node, links="food")
-        self.say(f"food's links of {node} are cut, Corosync's are not")
+        self.log(f"food's links of {node} are cut, Corosync's are not")
 
         def heal() -> None:
             self.lab.heal(node)
             same = self.daemon(node) == pid
             event.notes.append("the role moved without a restart" if same else "the daemon was restarted")
-            self.say(f"healed; the daemon on {node} is {'the same as before' if same else 'another one'}")
+            self.log(f"healed; the daemon on {node} is {'the same as before' if same else 'another one'}")
 
         return heal
 
@@ -212,7 +212,7 @@ class Demo(Operator):
     def _power_off(self, node: str, event: str = "power_off") -> Callable[[], None]:
         self._begin(event, node)
         self.lab.kill(node)
-        self.say(f"{node} has lost its power")
+        self.log(f"{node} has lost its power")
         return lambda: self._switch_on(node)
 
     def _switch_on(self, node: str) -> None:
@@ -221,7 +221,7 @@ class Demo(Operator):
         self.lab.wait(lambda: baselines.promoted_node(self.lab, RESOURCE), SETTLE_S, "a primary")
         primary, pid = self.primary(), self.daemon(self.primary())
         self.lab.start(node)
-        self.say(f"{node} is switched on again")
+        self.log(f"{node} is switched on again")
         self.lab.wait_online()
         self.settle()
         disturbed = (self.primary(), self.daemon(self.primary())) != (primary, pid)
@@ -254,10 +254,10 @@ class Demo(Operator):
         self.settle()
         self._begin("fence_race", node)
         self.lab.cut(node)
-        self.say(f"all links of {node} are cut")
+        self.log(f"all links of {node} are cut")
         self.lab.wait(lambda: len(self.on()) < len(self.lab.nodes), SETTLE_S, "the fencing")
         fenced = next(one for one in self.lab.nodes if not self.lab.on(one))
-        self.say(f"{fenced} was fenced")
+        self.log(f"{fenced} was fenced")
 
         def heal() -> None:
             self.lab.heal(node)
@@ -268,9 +268,9 @@ class Demo(Operator):
     def _all_off(self, node: str) -> None:
         self._begin("all_off", node)
         self.lab.kill(*self.lab.nodes)
-        self.say("every node has lost its power")
+        self.log("every node has lost its power")
         self.lab.start(*self.lab.nodes)
-        self.say("every node is switched on again")
+        self.log("every node is switched on again")
         self.lab.wait_online()
 
     # --- The verdict ---
@@ -366,15 +366,17 @@ def table(report: dict[str, Any]) -> str:
 def measure_floors(demo: Demo, events: Sequence[str], rounds: int) -> dict[str, int]:
     """Measure how long Pacemaker alone needs for the same events, using an agent that does nothing."""
     lab, names = demo.lab, {FLOOR_OF[event] for event in events if event in FLOOR_OF}
-    demo.say("measuring Pacemaker's own share with ocf:pacemaker:Stateful")
+    demo.log("measuring Pacemaker's own share with ocf:pacemaker:Stateful")
     measured = baselines.measure_all(lab, rounds=rounds, names=names)
     for line in baselines.table(measured).splitlines():
-        demo.say(line)
+        demo.log(line)
     lab.run(lab.nodes[0], ["pcs", "resource", "delete", "floor"], timeout_s=90)
-    return {name: statistics.median_high(own_share(name, one) for one in found) for name, found in measured.items()}
+    return {
+        name: statistics.median_high(pacemaker_share_ms(name, one) for one in found) for name, found in measured.items()
+    }
 
 
-def own_share(name: str, floor: baselines.Baseline) -> int:
+def pacemaker_share_ms(name: str, floor: baselines.Baseline) -> int:
     """Return Pacemaker's share of a failover, in milliseconds.
 
     For a move, it counts from the first action, to exclude the startup time of pcs.
@@ -410,7 +412,7 @@ def run(
         with demo.load():
             for event in events:
                 demo.run(event)
-            demo.say("stopping the load, reading everything back")
+            demo.log("stopping the load, reading everything back")
         report = demo.verdict(measured)
         print(table(report), flush=True)
         if picture:

@@ -28,7 +28,7 @@ def child_of(pid: int) -> int | None:
     return int(children[0]) if children else None
 
 
-class Inside(subprocess.Popen[Any]):
+class HostProcess(subprocess.Popen[Any]):
     """Popen of a program inside a host. `pid` is nsenter's; send_signal, terminate and kill reach the program.
 
     If nsenter itself were killed, only the machine's first process could reap the program, and the node could not end

@@ -35,14 +35,14 @@ def script(lab: Path, installer: Path) -> str:
     return "\n".join(lines)
 
 
-def run(lab: Path, tell: Callable[[str], object]) -> None:
+def run(lab: Path, print_progress: Callable[[str], object]) -> None:
     """Run the installer into the lab's `install/` directory; raise LabError with its output if it fails."""
     installer = layout.REPOSITORY / "deploy" / "install"
     if not installer.is_file():
         raise LabError(f"{installer} is missing: use Lab(install=False) for a cluster without food")
     for name in ("usr", "etc", "work-usr", "work-etc", "food", "log"):
         (lab / "install" / name).mkdir(parents=True)
-    tell("running deploy/install in a scratch namespace")
+    print_progress("running deploy/install in a scratch namespace")
     done = subprocess.run(
         [*SPAWN, "sh", "-c", script(lab, installer)],
         stdin=subprocess.DEVNULL,

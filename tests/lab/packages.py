@@ -111,7 +111,7 @@ def missing(packages: Sequence[str]) -> list[str]:
     return absent
 
 
-def ensure(packages: Sequence[str] = (*LAB, *FOOD), tell: Callable[[str], object] = print) -> list[str]:
+def ensure(packages: Sequence[str] = (*LAB, *FOOD), print_progress: Callable[[str], object] = print) -> list[str]:
     """Install the missing packages without starting their services, and return their names.
 
     Raises LabError if not run as root, if this is not Debian, or if apt-get fails.
@@ -120,7 +120,7 @@ def ensure(packages: Sequence[str] = (*LAB, *FOOD), tell: Callable[[str], object
     if not absent:
         return []
     require_root()
-    tell(f"installing Debian packages (services are not started): {' '.join(absent)}")
+    print_progress(f"installing Debian packages (services are not started): {' '.join(absent)}")
     with _no_services():
         _apt_get("update")  # a fresh machine has no package lists, or old ones
         _apt_get("install", "--yes", "--no-install-recommends", *absent)

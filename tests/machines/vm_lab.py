@@ -30,7 +30,7 @@ class VmLab(Lab):
     """
 
     def __init__(self, directory: Path, nodes: int, commit: str = "", absent: Sequence[str] = ()) -> None:
-        super().__init__("machines", nodes, reboot=True, tell=lambda _: None)
+        super().__init__("machines", nodes, reboot=True, print_progress=lambda _: None)
         self.directory, self._commit = directory, commit
         self._present = [node for node in self.nodes if node not in absent]
         self.lines: list[Line] = []

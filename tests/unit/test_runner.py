@@ -22,7 +22,7 @@ def test_bad_at_its_end(torn): pass
 
 
 def test_stage_stops_at_first_failing_command_and_lane_continues(tmp_path, monkeypatch):
-    monkeypatch.setattr(stages, "LOOK_S", 0.01)
+    monkeypatch.setattr(stages, "POLL_S", 0.01)
     lane = [stages.Stage("bad", commands=("this", "no_such_module", "this")), stages.Stage("good", commands=("this",))]
     ended = stages.run([lane], "plain", tmp_path)
     assert [(stage.name, stage.status, stage.done.exists()) for stage in ended] == [

@@ -82,13 +82,13 @@ class Diagnosis(NamedTuple):
         check = machines.lab.run(node, [*FOODCTL, *JSON, "check"], check=False)
         checked = json.loads(check.stdout)
         causes = status.causes | {*checked.get("causes", ())}
-        machines.timeline.say(f"{node}: check names {sorted(causes)}: {checked['text']}")
+        machines.timeline.log(f"{node}: check names {sorted(causes)}: {checked['text']}")
         if not causes or not causes <= truth:
             return None
         shown = machines.lab.run(node, [*FOODCTL, "status"], check=False)
         safe, findings = read_findings(machines, node)
         found = cls(status, causes, check.returncode, checked["text"], shown.stdout + shown.stderr, safe, findings)
-        machines.timeline.say("\n    ".join(["status and doctor:", *found.messages[1:]]))
+        machines.timeline.log("\n    ".join(["status and doctor:", *found.messages[1:]]))
         # The commands ran one after the other. They count only if they all saw the same outage.
         return found if read_status(machines, node) == status and true_causes(machines) == truth else None
 

@@ -50,7 +50,7 @@ class Machines:
         return next(node for node, known in self.names.items() if known == name)
 
     def halt(self, nodes: Collection[str], *, orderly: bool) -> None:
-        self.timeline.say(f"FAULT: {'shutdown' if orderly else 'power loss'} of {', '.join(nodes)}")
+        self.timeline.log(f"FAULT: {'shutdown' if orderly else 'power loss'} of {', '.join(nodes)}")
         self.off |= {*nodes}
         if orderly:
             for node in nodes:
@@ -61,7 +61,7 @@ class Machines:
     def boot(self, nodes: Collection[str]) -> None:
         """Boot nodes, once a partition with quorum has finished fencing them."""
         self.lab.wait(lambda: not self._awaits_fencing(nodes), what=f"the fencing of {', '.join(nodes)}")
-        self.timeline.say(f"boot {', '.join(nodes)}")
+        self.timeline.log(f"boot {', '.join(nodes)}")
         self.lab.start(*nodes)
         self.off -= {*nodes}
         self._joining.update(nodes)
@@ -84,7 +84,7 @@ class Machines:
             if not self.lab.on(node):
                 if not 0 < self._joining[node] < BOOTS_MAX:
                     raise Violated("fenced", node)
-                self.timeline.say(f"{node} was fenced while it booted")
+                self.timeline.log(f"{node} was fenced while it booted")
                 self.off.add(node)
                 self.boot([node])
 
@@ -96,7 +96,7 @@ class Machines:
         return ["Quorate:", "Yes"] in map(str.split, shown.splitlines())
 
     def replace_disk(self, node: str, *, reinstall: bool) -> None:
-        self.timeline.say(f"FAULT: {node} {'is reinstalled' if reinstall else 'gets an empty disk'}")
+        self.timeline.log(f"FAULT: {node} {'is reinstalled' if reinstall else 'gets an empty disk'}")
         old = self.lab.path(node, OLD_DATA_DIR)
         shutil.rmtree(old, ignore_errors=True)  # from an earlier round
         self.lab.path(node, DATA_DIR).rename(old)
@@ -109,7 +109,7 @@ class Machines:
         nodes = sorted(self.replaced)
         self.halt([node for node in nodes if node not in self.off], orderly=True)
         for node in nodes:
-            self.timeline.say(f"{node} gets its old disk back")
+            self.timeline.log(f"{node} gets its old disk back")
             shutil.rmtree(self.lab.path(node, DATA_DIR), ignore_errors=True)
             self.lab.path(node, OLD_DATA_DIR).rename(self.lab.path(node, DATA_DIR))
         self.replaced.clear()
@@ -118,5 +118,5 @@ class Machines:
     def rename(self, nodes: Collection[str]) -> None:
         """Give these nodes their new names, and all others their original ones. Every node must be off."""
         self.names = {node: new_name(node) if node in nodes else node for node in self.lab.nodes}
-        self.timeline.say(f"the nodes are now called {', '.join(self.names.values())}")
+        self.timeline.log(f"the nodes are now called {', '.join(self.names.values())}")
         self.lab.rename(self.names)

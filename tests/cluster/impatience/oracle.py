@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from cluster.impatience.plan import HARD, Round
 from cluster.impatience.timeline import Timeline
-from cluster.operations import RESOURCE, WAIT_S, Cluster, Load, judge
+from cluster.operations import RESOURCE, WAIT_S, Cluster, Load, check_loads
 from lab import LabError
 
 from food.core.replica_state import LOST_REVISIONS
@@ -64,7 +64,7 @@ class Oracle:
             if self.load is None or self.load.acknowledged(since):
                 return True
             done = self.lab.run(self.cluster.on()[0], ["foodctl", "check"], check=False)
-            self.timeline.say(f"foodctl check -> {done.returncode} {done.stdout.strip()}")
+            self.timeline.log(f"foodctl check -> {done.returncode} {done.stdout.strip()}")
             return done.returncode == CRITICAL and not NO_CAUSE.search(done.stdout.partition(" | ")[0].strip())
 
         self.wait("silent", "a write, or CRITICAL with a cause", told, TOLD_WITHIN_S)
@@ -137,7 +137,7 @@ class Oracle:
 
 def nothing_is_lost(load: Load, survivals: int) -> int:
     """Return how many writes were acknowledged. `survivals` counts the confirmed `foodctl member survive` commands."""
-    verdict = judge(load, skipped_revisions=survivals * LOST_REVISIONS)
+    verdict = check_loads(load, skipped_revisions=survivals * LOST_REVISIONS)
     if verdict.lost or verdict.duplicated or verdict.stale or verdict.problems:
         raise Violated("lost", f"{verdict}: {verdict.problems}")
     return verdict.acknowledged

@@ -181,7 +181,7 @@ class OutageRound:
             for _, text in status.conditions:
                 named = [one for one in advice.remedies(text) if one.action in (Action.RUN, Action.MOVE_ROLE)]
                 if not {*named} <= followed:
-                    self.timeline.say(f"advice: {text}")
+                    self.timeline.log(f"advice: {text}")
                     steps.extend(named)
                     return True
             return status.healthy
@@ -200,10 +200,10 @@ class OutageRound:
     def _run(self, command: str, name: str = "", exit_codes: tuple[int, ...] = (0,)) -> str:
         """Run a command on the node with this name, or on the console. Return its output."""
         node = self.machines.node_called(name) if name else self.console
-        self.timeline.say(f"{node}# {command}")
+        self.timeline.log(f"{node}# {command}")
         done = self.lab.run(node, ["sh", "-c", command], check=False, timeout_s=WAIT_S)
         output = re.sub(r"\s+", " ", done.stdout + done.stderr).strip()
-        self.timeline.say(f"-> {done.returncode} {output[:500]}")
+        self.timeline.log(f"-> {done.returncode} {output[:500]}")
         if done.returncode not in exit_codes:
             raise Violated("command", f"{command} exits with {done.returncode}: {output}")
         return output

@@ -45,18 +45,18 @@ class Outcome(NamedTuple):
 
 @contextlib.contextmanager
 def operator(
-    name: str, nodes: int, directory: Path, *, stateful: bool = False, tell: Callable[[str], object] = print
+    name: str, nodes: int, directory: Path, *, stateful: bool = False, print_progress: Callable[[str], object] = print
 ) -> Iterator[ImpatientOperator]:
     """Start a cluster, and yield an operator for it. Histories and timelines go to `directory`."""
-    with Lab(name, nodes, token_ms=TOKEN_MS, install=not stateful, tell=lambda _: None) as lab:
-        cluster = Cluster(lab, tell=lambda _: None)
+    with Lab(name, nodes, token_ms=TOKEN_MS, install=not stateful, print_progress=lambda _: None) as lab:
+        cluster = Cluster(lab, print_progress=lambda _: None)
         cluster.directory = directory
-        yield ImpatientOperator(cluster, stateful, tell)
+        yield ImpatientOperator(cluster, stateful, print_progress)
 
 
 class ImpatientOperator:
-    def __init__(self, cluster: Cluster, stateful: bool, tell: Callable[[str], object]) -> None:
-        self.cluster, self.lab, self.stateful, self.tell = cluster, cluster.lab, stateful, tell
+    def __init__(self, cluster: Cluster, stateful: bool, print_progress: Callable[[str], object]) -> None:
+        self.cluster, self.lab, self.stateful, self.print_progress = cluster, cluster.lab, stateful, print_progress
         self._survivals = 0
         exists = f"pcs resource config {RESOURCE} >/dev/null 2>&1"  # Ctrl-C may have come before the deletion
         create = f"pcs resource create {RESOURCE} {STATEFUL if stateful else FOOD} promotable"
@@ -74,11 +74,11 @@ class ImpatientOperator:
             for number in numbers:
                 outcomes.append(outcome := self._round(seed, number, load))
                 if outcome.violated and outcome.kind != COMMANDS:
-                    self.tell("the run ends here: a failed outage may leave disks and names in any state")
+                    self.print_progress("the run ends here: a failed outage may leave disks and names in any state")
                     raise outcome.violated
                 self._recover()
         if load:
-            self.tell(f"none of {nothing_is_lost(load, self._survivals)} acknowledged writes is lost")
+            self.print_progress(f"none of {nothing_is_lost(load, self._survivals)} acknowledged writes is lost")
         return outcomes
 
     def _round(self, seed: int, number: int, load: Load | None) -> Outcome:
@@ -86,7 +86,7 @@ class ImpatientOperator:
         played = (
             plan_outage(seed, number, len(self.lab.nodes)) if load and is_outage(number) else plan.plan(seed, number)
         )
-        self.tell(f"round {number}: {played}")
+        self.print_progress(f"round {number}: {played}")
         oracle = Oracle(self.cluster, load, Timeline(self.lab))
         try:
             try:
@@ -100,12 +100,12 @@ class ImpatientOperator:
                 raise Violated("lab", str(error)) from None
         except Violated as error:
             violated = error
-            oracle.timeline.say(f"VIOLATED {error}")
+            oracle.timeline.log(f"VIOLATED {error}")
         finally:
             (self.cluster.directory / f"{seed}-{number}.log").write_text(f"{played}\n{oracle.timeline}")
         own = bool(violated) and oracle.controller_crashed()
         verdict = f"VIOLATED {violated}" + " (Pacemaker's controller crashed)" * own if violated else "holds"
-        self.tell(f"    {verdict} ({time.monotonic() - began:.0f} s) {followed}".rstrip())
+        self.print_progress(f"    {verdict} ({time.monotonic() - began:.0f} s) {followed}".rstrip())
         return Outcome(number, played.kind if isinstance(played, Outage) else COMMANDS, violated, own)
 
     def _play_outage(self, outage: Outage, oracle: Oracle) -> str:
@@ -149,7 +149,7 @@ class ImpatientOperator:
             oracle.pacemaker_rests()
             oracle.writes_go_on_or_check_says_why()
         elif step.command.startswith(plan.SHUT_DOWN):
-            oracle.timeline.say(step.command)
+            oracle.timeline.log(step.command)
             oracle.off.add(node)
             self.lab.shut_down(node)
         elif step.command.startswith(plan.BOOT):
@@ -169,27 +169,27 @@ class ImpatientOperator:
             command = command.replace(plan.SOFT, "notify_delay")
         if step.interrupt_s:
             command = f"env --default-signal=INT timeout --signal=INT {step.interrupt_s} sh -c {shlex.quote(command)}"
-        timeline.say(f"{node}# {command}")
+        timeline.log(f"{node}# {command}")
         done = self.lab.run(node, ["sh", "-c", command], check=False, timeout_s=COMMAND_S)
         text = " | ".join((done.stdout + done.stderr).splitlines())[:300]
-        timeline.say(f"-> {done.returncode} {text}")
+        timeline.log(f"-> {done.returncode} {text}")
         if done.returncode and "--wait" in command and not step.interrupt_s and TIMED_OUT.search(text):
             raise Violated("wait", f"{command}: {text}")
 
     def _kill(self, node: str, part: str, timeline: Timeline) -> None:
-        timeline.say(f"FAULT: the {part} on {node} is killed, if it runs")
+        timeline.log(f"FAULT: the {part} on {node} is killed, if it runs")
         script = KILL_STATEFUL if self.stateful else KILL.format(f"/run/food/{RESOURCE}/{part}.lock")
         with contextlib.suppress(LabError):  # the node may be off
             self.lab.run(node, ["sh", "-c", script])
 
     def _boot(self, node: str, oracle: Oracle) -> None:
-        oracle.timeline.say(f"{plan.BOOT} {node}")
+        oracle.timeline.log(f"{plan.BOOT} {node}")
         self.lab.start(node)
         oracle.off.discard(node)
         oracle.wait("unsettled", f"Pacemaker on {node}", lambda: self.lab.crm_mon(node) is not None)
 
     def _lose(self, node: str, oracle: Oracle) -> None:
-        oracle.timeline.say(f"FAULT: {node} loses power, after Failover: ready")
+        oracle.timeline.log(f"FAULT: {node} loses power, after Failover: ready")
         oracle.off.add(node)
         self.lab.kill(node)
         oracle.writes_go_on()

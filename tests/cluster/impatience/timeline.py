@@ -28,7 +28,7 @@ class Timeline:
         paths = (lab.path(node, name) for node in lab.nodes for name in (PACEMAKER_LOG, FOOD_LOG))
         self._offsets = {path: path.stat().st_size for path in paths if path.exists()}
 
-    def say(self, text: str) -> None:
+    def log(self, text: str) -> None:
         self._said.append((time.time(), "", text))
 
     def lines(self, node: str, log: str = PACEMAKER_LOG) -> list[str]:

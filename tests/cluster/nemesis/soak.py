@@ -19,7 +19,7 @@ from pathlib import Path
 
 from cluster.nemesis import applications, plan
 from cluster.nemesis.faults import CLEANED_UP, OFF_AND_ON, Fault, Faults
-from cluster.operations import FOOD_LOG, PACEMAKER_LOG, Cluster, Load, Verdict, judge
+from cluster.operations import FOOD_LOG, PACEMAKER_LOG, Cluster, Load, Verdict, check_loads
 from lab import LabError, layout, packages, plot
 from support import linearizability as linear
 from support import load
@@ -143,9 +143,11 @@ class Report:
 
 
 class Soak:
-    """One run on a healthy cluster. `tell` prints progress."""
+    """One run on a healthy cluster. `print_progress` prints progress."""
 
-    def __init__(self, cluster: Cluster, seed: int, kinds: Sequence[str] = (), tell: Callable[[str], object] = print):
+    def __init__(
+        self, cluster: Cluster, seed: int, kinds: Sequence[str] = (), print_progress: Callable[[str], object] = print
+    ):
         self.cluster = cluster
         self.faults = Faults(cluster)
         small_disk, nodes = cluster.lab.settings.disk_mib, len(cluster.lab.nodes)
@@ -153,7 +155,7 @@ class Soak:
         self.report = Report(seed, len(cluster.lab.nodes), time.monotonic())
         self.history: Path | None = None
         self.stop = False  # if set, the present round is the last
-        self._tell = tell
+        self._print_progress = print_progress
         self._logs = [Tail(cluster.lab.path(node, FOOD_LOG), end=True) for node in cluster.hosts]
 
     def run(self, failovers: int = 0, first: int = 0, rounds: int = 0) -> Report:
@@ -179,7 +181,7 @@ class Soak:
                 self._round(plan.plan(self.report.seed, number, self.kinds), gaps)
                 number += 1
             self._from_disk(number, gaps)
-            self.say("the load ends, and everything is read back")
+            self.log("the load ends, and everything is read back")
         self.judge(running, told)
         self.report.took_s = time.monotonic() - self.report.began
         return self.report
@@ -217,8 +219,8 @@ class Soak:
             text = path.with_suffix(".log").read_text()[-500:]
             raise LabError(f"the applications ended with {process.returncode}: {text}")
 
-    def say(self, text: str) -> None:
-        self._tell(f"{time.monotonic() - self.report.began:7.1f} s  {text}")
+    def log(self, text: str) -> None:
+        self._print_progress(f"{time.monotonic() - self.report.began:7.1f} s  {text}")
 
     # --- Rounds ---
 
@@ -234,7 +236,7 @@ class Soak:
         done.gap = gaps.end(time.monotonic())
         done.failovers = self._promotions()
         self.report.rounds.append(done)
-        self.say(
+        self.log(
             f"round {wanted.number}: {'; '.join(done.notes)}. {count(done.failovers, 'failover')} "
             f"({self.report.failovers} so far), write gap {done.gap_s:.1f} s, "
             f"{'serves' if wanted.hasty else 'healthy'} after {done.took_s:.1f} s"
@@ -281,7 +283,7 @@ class Soak:
 
     def judge(self, running: Load, told: Path) -> None:
         report = self.report
-        report.verdict = judge(running)
+        report.verdict = check_loads(running)
         found = load.read_history(running.path)[0]
         report.told = applications.judge(map(json.loads, told.read_text().splitlines()), changed(found))
         touches = found.touches
