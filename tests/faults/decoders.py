@@ -185,9 +185,9 @@ def recorded() -> list[bytes]:
     sent: Counter[type] = Counter()
     frames: list[bytes] = []
     for seed in range(OLD_LOGS, OLD_LOGS + WORLDS_MAX):
-        world = Recording(seed, sent)
-        world.run()
-        frames += world.frames
+        sim = Recording(seed, sent)
+        sim.run()
+        frames += sim.frames
         if len(sent) == len(Message.__args__):
             return frames
     raise AssertionError(f"only {', '.join(kind.__name__ for kind in sent)} were sent in {WORLDS_MAX} worlds")

@@ -74,15 +74,15 @@ def _ignore(level: str, text: str) -> None:
 class Instance:
     """One node's guardian and its daemon. They call each other instead of using a pipe."""
 
-    def __init__(self, world: World, name: str):
-        self.world, self.name = world, name
-        self.guardian = Deciding(name, world.stage.names, world.now_s)
+    def __init__(self, model: PacemakerModel, name: str):
+        self.model, self.name = model, name
+        self.guardian = Deciding(name, model.sim.names, model.now_s)
         self.reconciler = self.guardian.reconciler
         self._orders = 0
         self._open: set[int] = set()
-        replica = world.stage.node(name).running
+        replica = model.sim.node(name).running
         pipe = cast(Any, self)
-        self.orders = GuardianClient(replica, pipe, RESOURCE, _ignore, world.stage.now, external=False)
+        self.orders = GuardianClient(replica, pipe, RESOURCE, _ignore, model.sim.now, external=False)
         self.agent_requests = AgentRequests(replica, pipe, self.orders, _ignore)
 
     # The GuardianPipe interface that AgentRequests uses
@@ -90,12 +90,12 @@ class Instance:
     def request(self, **fields: Any) -> int:
         self._orders += 1
         self._open.add(self._orders)
-        self.guardian.link.handle_request({"order": self._orders, **fields}, self.world.now_s)
+        self.guardian.link.handle_request({"order": self._orders, **fields}, self.model.now_s)
         return self._orders
 
     def send(self, **fields: Any) -> None:
         if "role" in fields:
-            self.reconciler.role_changed(fields["role"], self.world.now_s)
+            self.reconciler.role_changed(fields["role"], self.model.now_s)
 
     def is_pending(self, order: int) -> bool:
         return order in self._open
@@ -103,49 +103,49 @@ class Instance:
     # What the guardian does
 
     def jobs(self) -> None:
-        reconciler, now = self.reconciler, self.world.now_s
+        reconciler, now = self.reconciler, self.model.now_s
         while (job := reconciler.next_job(now)) is not None:
             if job.kind == "list_nodes" or job.kind.endswith("attribute"):
                 if job.kind == "set_attribute":
-                    self.world.attributes[self.name, job.name] = str(job.value)
+                    self.model.attributes[self.name, job.name] = str(job.value)
                 reconciler.on_job_done(job, 0, str(job.value), "", now)  # read from Corosync, or informational
                 continue
             if job.kind in ("get_membership", "get_crm_mon", "get_other_ban"):  # food can do without these
                 reconciler.on_job_done(job, 1, "", "not simulated", now)
                 continue
             if job.kind in ("get_fencing", "get_node_state"):
-                shown = self.world.fencing_history() if job.kind == "get_fencing" else self.world.node_state(job.name)
+                shown = self.model.fencing_history() if job.kind == "get_fencing" else self.model.node_state(job.name)
                 reconciler.on_job_done(job, 0, shown, "", now)
                 continue
-            status, output = self.world.scheduler.run(reconciler.command(job))
+            status, output = self.model.scheduler.run(reconciler.command(job))
             reconciler.on_job_done(job, status, output, "", now)
         for order, _ in reconciler.outbox.replies:
             self._open.discard(order)
         for look in reconciler.outbox.peer_checks:
-            self.orders.on_peer_check(look, self.world.stage.now)
+            self.orders.on_peer_check(look, self.model.sim.now)
         reconciler.outbox.clear()
 
 
-class World:
+class PacemakerModel:
     def __init__(self, size: int, scratch: Path):
         """Create a stable cluster with n1 promoted."""
-        self.stage = Links(size)
-        self.stage.cluster.answers = False  # the guardians' peer checks read the saved CIB
+        self.sim = Links(size)
+        self.sim.cluster.runs_peer_checks = False  # the guardians' peer checks read the saved CIB
         self.scheduler = Scheduler(size, scratch)
-        assert self.scheduler.nodes == self.stage.names
+        assert self.scheduler.nodes == self.sim.names
         self.held = {"n1"}  # the nodes that Pacemaker considers promoted
         self.attributes: dict[tuple[str, str], str] = {}  # by node and name: those that no score depends on
         self.fencings: list[tuple[str, int]] = []  # which node, and when
-        self.instances = {name: Instance(self, name) for name in self.stage.names}
+        self.instances = {name: Instance(self, name) for name in self.sim.names}
         self.transitions: list[str] = []
         self.run(1_000)
-        self.stage.node("n1").running.promote(self.stage.now, self.stage.now + ACTION_MS)
+        self.sim.node("n1").running.promote(self.sim.now, self.sim.now + ACTION_MS)
         self.run(3_000)
-        assert self.stage.role("n1") == "primary"
+        assert self.sim.role("n1") == "primary"
 
     @property
     def now_s(self) -> float:
-        return self.stage.now / 1000
+        return self.sim.now / 1000
 
     def score(self, node: str) -> int | None:
         return self.scheduler.score(node)
@@ -168,43 +168,43 @@ class World:
 
     def run(self, ms: int) -> None:
         """Advance time for daemons and guardians, while Pacemaker does nothing."""
-        stage = self.stage
+        sim = self.sim
         for _ in range(0, ms, TURN_MS):
-            stage.tick(ms=TURN_MS)
-            stage.flow()
+            sim.tick(ms=TURN_MS)
+            sim.flow()
             for instance in self.instances.values():
                 self._look_at(instance)
 
     def _look_at(self, instance: Instance) -> None:
-        node, reconciler = self.stage.node(instance.name), instance.reconciler
+        node, reconciler = self.sim.node(instance.name), instance.reconciler
         if reconciler.daemon_alive and node.up and instance.agent_requests.replica is not node.running:
             node.crash()  # the simulated member restarted at once with an empty store; a real daemon exits
             reconciler.daemon_died("this store must not be used any more", self.now_s)
         elif reconciler.daemon_alive and node.up:
             reconciler.watchdog.on_heartbeat(self.now_s)
-            instance.orders.send_changes(self.stage.now, acting=instance.agent_requests.busy)
-            instance.agent_requests.reply_to_finished(self.stage.now)
+            instance.orders.send_changes(self.sim.now, acting=instance.agent_requests.busy)
+            instance.agent_requests.reply_to_finished(self.sim.now)
         instance.jobs()
 
     # --- Events ---
 
     def cut(self, *nodes: str) -> None:
         """Cut food's links to these nodes. Pacemaker can still reach them."""
-        self.stage.cut = frozenset(nodes)
+        self.sim.cut = frozenset(nodes)
 
     def lag(self, *nodes: str) -> None:
         """Stop log entries from reaching these nodes, then write a key."""
-        self.stage.lagging = frozenset(nodes)
+        self.sim.lagging = frozenset(nodes)
         self.write()
 
     def write(self) -> None:
-        primary = next(name for name in self.stage.names if self.stage.role(name) == "primary")
-        self.stage.propose(primary, b"value")
+        primary = next(name for name in self.sim.names if self.sim.role(name) == "primary")
+        self.sim.propose(primary, b"value")
         self.run(2_000)
 
     def kill(self, node: str) -> None:
         """Kill the daemon, and notify its guardian."""
-        self.stage.node(node).crash()
+        self.sim.node(node).crash()
         self.instances[node].reconciler.daemon_died("killed by signal 9 (SIGKILL)", self.now_s)
         self.instances[node].jobs()
 
@@ -221,7 +221,7 @@ class World:
 
     def _gone(self, node: str) -> None:
         self.attributes = {key: value for key, value in self.attributes.items() if key[0] != node}
-        self.stage.node(node).crash()
+        self.sim.node(node).crash()
         self.instances.pop(node, None)
 
     # --- What Pacemaker does ---
@@ -262,16 +262,16 @@ class World:
 
     def _code(self, instance: Instance) -> int:
         """Return the monitor's exit status. It stays "promoted" while Pacemaker moves a dead primary's role."""
-        if not self.stage.node(instance.name).up:
+        if not self.sim.node(instance.name).up:
             return OCF_RUNNING_PROMOTED if instance.reconciler.awaits_role_move() else NOT_RUNNING
-        return instance.agent_requests.monitor(self.stage.now)[0]
+        return instance.agent_requests.monitor(self.sim.now)[0]
 
     def _carry_out(self, action: str, node: str) -> None:
         if action == "fence":
             self._gone(node)
-            self.fencings.append((node, self.stage.now))
+            self.fencings.append((node, self.sim.now))
         elif action == "start":
-            self.stage.start(node)
+            self.sim.start(node)
             self.instances[node] = Instance(self, node)
             self.run(1_000)
         elif action == "stop":
@@ -282,7 +282,7 @@ class World:
     def _stop(self, node: str) -> None:
         if node in self.instances:  # else it was fenced
             self.instances[node].reconciler.stop(self.now_s)
-            self.stage.node(node).crash()
+            self.sim.node(node).crash()
             self.instances[node].reconciler.daemon_died("", self.now_s)
             self.run(TURN_MS)
             self._gone(node)
@@ -293,7 +293,7 @@ class World:
         if instance is None:
             return  # stopped; Pacemaker believes that it runs
         (self.held.add if action == "promote" else self.held.discard)(node)
-        if not self.stage.node(node).up:
+        if not self.sim.node(node).up:
             if action == "promote":
                 self.scheduler.result(node, "promote", 0, NOT_RUNNING)
             else:
@@ -301,7 +301,7 @@ class World:
             return
         answers: list[bytes] = []
         instance.agent_requests.handle(
-            pack({"v": 1, "action": action, "timeout_ms": ACTION_MS}), answers.append, self.stage.now
+            pack({"v": 1, "action": action, "timeout_ms": ACTION_MS}), answers.append, self.sim.now
         )
         for _ in range(0, ACTION_MS, TURN_MS):
             if answers:

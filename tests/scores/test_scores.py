@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 import pytest
-from scores.pacemaker_model import World
+from scores.pacemaker_model import PacemakerModel
 from support.marks import only_long
 
 from food.core import promotion_score, quorum, replica
@@ -26,7 +26,7 @@ from food.guardian.controllers.default_score import DefaultScoreController
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 
-Event = Callable[[World], Any]
+Event = Callable[[PacemakerModel], Any]
 NOTHING: tuple[str, ...] = ()
 
 
@@ -40,51 +40,51 @@ class Scene(NamedTuple):
 
 
 def kill(*nodes: str) -> Event:
-    def event(world: World) -> None:
+    def event(model: PacemakerModel) -> None:
         for node in nodes:
-            world.kill(node)
+            model.kill(node)
 
     return event
 
 
 def cut(*nodes: str) -> Event:
-    return lambda world: world.cut(*nodes)
+    return lambda model: model.cut(*nodes)
 
 
 def lag(*nodes: str) -> Event:
-    return lambda world: world.lag(*nodes)
+    return lambda model: model.lag(*nodes)
 
 
 def power_off(node: str) -> Event:
-    return lambda world: world.power_off(node)
+    return lambda model: model.power_off(node)
 
 
 def power_on(node: str) -> Event:
-    return lambda world: world.power_on(node)
+    return lambda model: model.power_on(node)
 
 
 def standby(node: str, on: bool = True) -> Event:
-    return lambda world: world.scheduler.standby(node, on)
+    return lambda model: model.scheduler.standby(node, on)
 
 
 def prefer(node: str, score: int | str, others: bool = False) -> Event:
-    return lambda world: world.scheduler.prefer(node, score, others=others)
+    return lambda model: model.scheduler.prefer(node, score, others=others)
 
 
 def monitored(node: str, interval_ms: int, code: int) -> Event:
-    return lambda world: world.scheduler.result(node, "monitor", interval_ms, code)
+    return lambda model: model.scheduler.result(node, "monitor", interval_ms, code)
 
 
 def score_is(node: str, score: int | None) -> Event:
-    return lambda world: world.scheduler.set_score(node, score)
+    return lambda model: model.scheduler.set_score(node, score)
 
 
 def new_disk(node: str) -> Event:
     """Return an event that kills the daemon and empties its data directory."""
 
-    def event(world: World) -> None:
-        world.kill(node)
-        world.stage.node(node).wipe()
+    def event(model: PacemakerModel) -> None:
+        model.kill(node)
+        model.sim.node(node).wipe()
 
     return event
 
@@ -92,70 +92,70 @@ def new_disk(node: str) -> Event:
 def flip(node: str) -> Event:
     """Return an event that makes this node's state diverge from the others."""
 
-    def event(world: World) -> None:
-        world.write()
-        world.stage.flip(node)
+    def event(model: PacemakerModel) -> None:
+        model.write()
+        model.sim.flip(node)
 
     return event
 
 
-def superseded(world: World) -> None:
+def superseded(model: PacemakerModel) -> None:
     """Make another member primary in a newer epoch without Pacemaker's knowledge, and demote it again."""
-    world.stage.node("n3").running.promote(world.stage.now, world.stage.now + 5_000)
-    world.run(200)
-    world.stage.node("n3").running.demote(world.stage.now, 0)
+    model.sim.node("n3").running.promote(model.sim.now, model.sim.now + 5_000)
+    model.run(200)
+    model.sim.node("n3").running.demote(model.sim.now, 0)
 
 
-def cut_as_it_is_promoted(world: World) -> None:
+def cut_as_it_is_promoted(model: PacemakerModel) -> None:
     """Kill the primary, and at the same moment isolate the node that Pacemaker will choose."""
-    world.kill("n1")
-    world.cut("n3")
+    model.kill("n1")
+    model.cut("n3")
 
 
-def dies_before_the_log_comes(world: World) -> None:
+def dies_before_the_log_comes(model: PacemakerModel) -> None:
     """Kill the primary while n3 still has the score of a lagging backup."""
-    world.stage.lagging = frozenset()
-    world.kill("n1")
+    model.sim.lagging = frozenset()
+    model.kill("n1")
 
 
-def degraded(world: World) -> None:
-    for instance in world.instances.values():
+def degraded(model: PacemakerModel) -> None:
+    for instance in model.instances.values():
         instance.agent_requests.degraded = True
-    world.cut("n2")
+    model.cut("n2")
 
 
-def no_space(world: World) -> None:
-    world.stage.node("n1").change_environment(no_space="no space")
+def no_space(model: PacemakerModel) -> None:
+    model.sim.node("n1").change_environment(no_space="no space")
 
 
-def dies_as_its_node_goes_on_standby(world: World) -> None:
-    world.kill("n1")
-    world.scheduler.standby("n1")
+def dies_as_its_node_goes_on_standby(model: PacemakerModel) -> None:
+    model.kill("n1")
+    model.scheduler.standby("n1")
 
 
-def all_scores_lost(world: World) -> None:
-    for node in world.stage.names:
-        world.scheduler.set_score(node, None)
+def all_scores_lost(model: PacemakerModel) -> None:
+    for node in model.sim.names:
+        model.scheduler.set_score(node, None)
 
 
-def forget_preferences(world: World) -> None:
-    world.scheduler.forget_preferences()
+def forget_preferences(model: PacemakerModel) -> None:
+    model.scheduler.forget_preferences()
 
 
-def forget_floors(world: World) -> None:
-    world.scheduler.forget_floors()
+def forget_floors(model: PacemakerModel) -> None:
+    model.scheduler.forget_floors()
 
 
-def a_minute_passes(world: World) -> None:
-    world.run(60_000)
+def a_minute_passes(model: PacemakerModel) -> None:
+    model.run(60_000)
 
 
 def maintenance(on: bool) -> Event:
-    return lambda world: world.scheduler.property("maintenance-mode", "true" if on else "false")
+    return lambda model: model.scheduler.property("maintenance-mode", "true" if on else "false")
 
 
 def disable(on: bool) -> Event:
-    return lambda world: world.scheduler.disable(on)
+    return lambda model: model.scheduler.disable(on)
 
 
 # --- Scenes ---
@@ -341,15 +341,15 @@ SCENES: dict[str, Scene] = {
 
 
 def play(scene: Scene, scratch: Path) -> None:
-    world = World(scene.size, scratch)
-    assert world.settle() == [], "the saved cluster is at rest"
+    model = PacemakerModel(scene.size, scratch)
+    assert model.settle() == [], "the saved cluster is at rest"
     for number, (event, expected) in enumerate(scene.events, 1):
-        event(world)
-        assert world.settle() == list(expected), f"event {number}"
-    shown = {node: world.score(node) for node in world.stage.names}
+        event(model)
+        assert model.settle() == list(expected), f"event {number}"
+    shown = {node: model.score(node) for node in model.sim.names}
     assert ", ".join(f"{node} {'-' if score is None else score}" for node, score in shown.items()) == scene.scores
-    held = [node for node in world.stage.names if world.stage.node(node).up and world.stage.role(node) == "primary"]
-    assert world.held == set(held), "Pacemaker holds promoted who is primary, and nobody else"
+    held = [node for node in model.sim.names if model.sim.node(node).up and model.sim.role(node) == "primary"]
+    assert model.held == set(held), "Pacemaker holds promoted who is primary, and nobody else"
 
 
 # The plain test run plays one scene of each kind, and all scenes that a defect below needs.
@@ -383,23 +383,23 @@ def test_scene_causes_the_expected_transitions(name: str, tmp_path: Path) -> Non
 @patch.object(DefaultScoreController, "jobs", lambda self, now: ())
 def test_role_flaps_if_preferred_node_has_no_score_and_no_default_score(tmp_path: Path) -> None:
     """A positive location preference ranks a node without any score above the healthy primary."""
-    world = World(3, tmp_path)
-    new_disk("n3")(world)
-    assert world.settle() == ["stop n3, start n3"]
-    world.scheduler.prefer("n3", 5)
-    assert world.settle() == [], "a small one does no harm while there is a primary"
-    world.scheduler.prefer("n3", 5_000)
+    model = PacemakerModel(3, tmp_path)
+    new_disk("n3")(model)
+    assert model.settle() == ["stop n3, start n3"]
+    model.scheduler.prefer("n3", 5)
+    assert model.settle() == [], "a small one does no harm while there is a primary"
+    model.scheduler.prefer("n3", 5_000)
     with pytest.raises(AssertionError, match="does not come to rest"):
-        world.settle()
-    assert world.transitions[1:3] == ["demote n1, promote n3", "demote n3, stop n3, start n3, promote n1"]
+        model.settle()
+    assert model.transitions[1:3] == ["demote n1, promote n3", "demote n3, stop n3, start n3, promote n1"]
 
 
 def test_stall_mark_in_the_score_moves_no_role(tmp_path: Path) -> None:
-    world = World(3, tmp_path)
+    model = PacemakerModel(3, tmp_path)
     for scores in ((999, 100, 100), (999, 99, 99), (1000, 9, 99)):
-        for node, score in zip(world.stage.names, scores, strict=True):
-            world.scheduler.set_score(node, score)
-        assert world.scheduler.plan() == ((), ("n1",))
+        for node, score in zip(model.sim.names, scores, strict=True):
+            model.scheduler.set_score(node, score)
+        assert model.scheduler.plan() == ((), ("n1",))
 
 
 # --- Defects: each patches the product's code, and the scene listed with it must fail ---
@@ -531,16 +531,19 @@ def a_primary_of_two_gives_its_role_to_who_is_gone() -> Iterator[None]:
 @contextmanager
 def a_dead_primary_says_so_before_its_role_has_moved() -> Iterator[None]:
     """Make the monitor return 7 immediately, which has the same effect as reporting the failure first."""
-    with patch.object(Reconciler, "awaits_role_move", lambda self: False), patch.object(World, "settle", _impatient):
+    with (
+        patch.object(Reconciler, "awaits_role_move", lambda self: False),
+        patch.object(PacemakerModel, "settle", _impatient),
+    ):
         yield
 
 
-def _impatient(self: World) -> list[str]:
+def _impatient(self: PacemakerModel) -> list[str]:
     self.monitor(self.instances)
     return _settle(self)
 
 
-_settle = World.settle
+_settle = PacemakerModel.settle
 
 DEFECTS: tuple[tuple[Defect, str], ...] = (
     (score_0_instead_of_deleted, "a learner is not chosen"),

@@ -1,5 +1,5 @@
 """A deterministic simulator around the real core: network, disks, clients, and a hostile cluster manager.
 
-One seed defines one simulation run (`world` in the code). All randomness derives from the seed, so a run replays
-exactly. Start with simulation.py for random runs, and with scripted.py for scripted ones (`stage` in the code).
+One seed defines one simulation run. All randomness derives from the seed, so a run replays
+exactly. Start with simulation.py for random runs, and with scripted.py for scripted ones.
 """

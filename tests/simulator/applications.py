@@ -46,26 +46,26 @@ class Asked:
 
 
 class Asker:
-    def __init__(self, world: Simulation, number: int) -> None:
-        self.world, self.number = world, number
-        self.rng = world.applications.rng
+    def __init__(self, sim: Simulation, number: int) -> None:
+        self.sim, self.number = sim, number
+        self.rng = sim.applications.rng
         self.waits_for: Asked | None = None
         self.asked_ms = 0
         self.user: str | None = None
-        self.target = self.rng.choice(world.names)
+        self.target = self.rng.choice(sim.names)
 
     def ask(self, kind: str, args: list[Any]) -> None:
-        self.waits_for, self.asked_ms = Asked(self, kind, args), self.world.now
-        node = self.world.node(self.target)
-        for delay in self.world.network.delays("client", self.target):
-            self.world.after(delay, node.take, Frame(self.waits_for, None, None, kind="application"))
+        self.waits_for, self.asked_ms = Asked(self, kind, args), self.sim.now
+        node = self.sim.node(self.target)
+        for delay in self.sim.network.delays("client", self.target):
+            self.sim.after(delay, node.take, Frame(self.waits_for, None, None, kind="application"))
 
     def step(self) -> None:
-        if self.waits_for and self.world.now - self.asked_ms > TIMEOUT_MS:
-            self.waits_for, self.target = None, self.rng.choice(self.world.names)
+        if self.waits_for and self.sim.now - self.asked_ms > TIMEOUT_MS:
+            self.waits_for, self.target = None, self.rng.choice(self.sim.names)
         if self.waits_for is None:
             self.go_on()
-        self.world.after(STEP_MS, self.step)
+        self.sim.after(STEP_MS, self.step)
 
     def go_on(self) -> None:
         raise NotImplementedError
@@ -74,7 +74,7 @@ class Asker:
         if asked is self.waits_for:
             self.waits_for = None
             if result.status in ("not_primary", "no_quorum", "busy"):
-                self.target = self.rng.choice(self.world.names)
+                self.target = self.rng.choice(self.sim.names)
             else:
                 self.learn(asked, result)
 
@@ -85,15 +85,15 @@ class Asker:
 class Watcher(Asker):
     """A watcher that resumes at any node after the last revision it received. `Invariants` checks each reply."""
 
-    def __init__(self, world: Simulation, number: int) -> None:
-        super().__init__(world, number)
+    def __init__(self, sim: Simulation, number: int) -> None:
+        super().__init__(sim, number)
         self.keys = self.rng.choice(WATCHED)
         self.resume: tuple[str, int] | None = None
         self.told = 0  # the latest revision that a watch reply advanced to, with or without events
 
     def go_on(self) -> None:
         if self.rng.random() < 0.1:
-            self.target = self.rng.choice(self.world.names)
+            self.target = self.rng.choice(self.sim.names)
         if self.resume is None:
             self.ask("begin", self.keys)
         elif self.rng.random() < 0.2:
@@ -111,21 +111,21 @@ class Watcher(Asker):
 class Holder(Asker):
     """A client that renews a lease with a key for a while, lets it expire, and takes a new one."""
 
-    def __init__(self, world: Simulation, number: int) -> None:
-        super().__init__(world, number)
+    def __init__(self, sim: Simulation, number: int) -> None:
+        super().__init__(sim, number)
         self.lease = 0
 
     def go_on(self) -> None:
-        primaries = [n.name for n in self.world.nodes if n.replica and n.replica.primary]
+        primaries = [n.name for n in self.sim.nodes if n.replica and n.replica.primary]
         if primaries and self.rng.random() < 0.5:
             self.target = self.rng.choice(primaries)
-        if self.world.watch.model.log_version < 2:
+        if self.sim.invariants.model.log_version < 2:
             return
         if not self.lease:
-            self.lease = self.world.applications.new_lease()
+            self.lease = self.sim.applications.new_lease()
             self.ask("write", ["grant", self.lease, TTL_MS])
         elif self.rng.random() < 0.1:
-            self.ask("write", ["txn", [], [["put", b"l%d" % self.lease, b"%d" % self.world.now, self.lease]], []])
+            self.ask("write", ["txn", [], [["put", b"l%d" % self.lease, b"%d" % self.sim.now, self.lease]], []])
         elif self.rng.random() < 0.05:
             self.lease = 0
         else:
@@ -139,15 +139,15 @@ class Holder(Asker):
 class Administrator(Asker):
     """A client that enables authentication, then grants and revokes permissions until the faults stop."""
 
-    def __init__(self, world: Simulation, number: int) -> None:
-        super().__init__(world, number)
+    def __init__(self, sim: Simulation, number: int) -> None:
+        super().__init__(sim, number)
         self.left = [*FIRST_USERS]
 
     def go_on(self) -> None:
-        if primaries := [n.name for n in self.world.nodes if n.replica and n.replica.primary]:
+        if primaries := [n.name for n in self.sim.nodes if n.replica and n.replica.primary]:
             self.target = self.rng.choice(primaries)
-        if not self.world.chaos:
-            if self.world.watch.model.users.enabled:
+        if not self.sim.chaos:
+            if self.sim.invariants.model.users.enabled:
                 self.ask("write", ["auth", "disable", []])
         elif self.left:
             self.ask("write", ["auth", *self.left[0]])
@@ -161,24 +161,24 @@ class Administrator(Asker):
         if is_done and self.left and asked.args[1:] == self.left[0]:
             del self.left[0]
             if not self.left:
-                self.world.count("users turned on")
+                self.sim.count("users turned on")
 
 
 class Applications:
-    def __init__(self, world: Simulation, seed: int) -> None:
-        self.world = world
+    def __init__(self, sim: Simulation, seed: int) -> None:
+        self.sim = sim
         self.rng = Random(seed)  # a separate generator, so that runs without applications are unaffected
         self._leases = 0
         self._has_users = has_users(seed)
         self.all: list[Asker] = []
 
     def begin(self) -> None:
-        self.all = [Watcher(self.world, 1), Watcher(self.world, 2), Holder(self.world, 3)]
+        self.all = [Watcher(self.sim, 1), Watcher(self.sim, 2), Holder(self.sim, 3)]
         if self._has_users:
             self.all[1].user = self.all[2].user = "app"
-            self.all.append(Administrator(self.world, 4))
+            self.all.append(Administrator(self.sim, 4))
         for asker in self.all:
-            self.world.after(self.rng.randrange(STEP_MS), asker.step)
+            self.sim.after(self.rng.randrange(STEP_MS), asker.step)
 
     def new_lease(self) -> int:
         self._leases += 1
@@ -186,7 +186,7 @@ class Applications:
 
     def command(self) -> list[Any] | None:
         """Occasionally return a transaction, compaction or revoke for a client to send, from log version 2 on."""
-        watch, rng = self.world.watch, self.rng
+        watch, rng = self.sim.invariants, self.rng
         if not self.all or watch.model.log_version < 2 or rng.random() < 0.7:
             return None
         if rng.random() < 0.05:
@@ -194,7 +194,7 @@ class Applications:
         if rng.random() < 0.05 and watch.model.leases:
             return ["revoke", rng.choice(sorted(watch.model.leases))]
         one, other = rng.sample(KEYS, 2)
-        value = b"%d" % self.world.now
+        value = b"%d" % self.sim.now
         compares = [["version", "=", rng.randrange(3), one]] if rng.random() < 0.5 else []
         then = [["put", key, value, 0] for key in (one, other, *rng.sample(READ, 2))] + [["get", one]]
         return ["txn", compares, then, [["del", b"t", b"u"], ["get", other]]]
@@ -202,7 +202,7 @@ class Applications:
     def take(self, node: Node, asked: Asked, now_ms: int) -> None:
         """Pass an application's request to the node's replica."""
         replica = node.running
-        asked.since_ms, asked.clock_ms = self.world.now, now_ms
+        asked.since_ms, asked.clock_ms = self.sim.now, now_ms
         asked.index = replica.local.commit
         caller = Caller.of(NODE, asked.who.user) if asked.who.user else ROOT
         if asked.kind in ("begin", "watch"):
@@ -216,17 +216,17 @@ class Applications:
 
     def answered(self, node: Node, asked: Asked, result: Result) -> None:
         """Check a reply from `node`, then send it over the network, which may lose it."""
-        watch = self.world.watch
+        watch = self.sim.invariants
         if result.status == "denied":
-            self.world.count("denied")
+            self.sim.count("denied")
         if asked.kind == "watch":
             watch.on_events_answer(node, asked, result)
         elif asked.kind == "rows":
             watch.on_rows_answer(node, asked, result)
         elif asked.kind == "renew":
             watch.on_renewal_answer(node, asked, result)
-        for delay in self.world.network.delays(node.name, "client"):
-            self.world.after(delay, asked.who.answered, asked, result)
+        for delay in self.sim.network.delays(node.name, "client"):
+            self.sim.after(delay, asked.who.answered, asked, result)
 
     def told(self, revision: int) -> bool:
         """Return whether every watcher has received all changes up to `revision`."""
@@ -234,34 +234,36 @@ class Applications:
 
     def left_leases(self) -> set[int]:
         """Return the leases that no holder renews any more."""
-        return self.world.watch.model.leases.keys() - {asker.lease for asker in self.all if isinstance(asker, Holder)}
+        return self.sim.invariants.model.leases.keys() - {
+            asker.lease for asker in self.all if isinstance(asker, Holder)
+        }
 
 
 class Versions:
     """A rolling upgrade: nodes may start with an older release, and are upgraded one at a time."""
 
-    def __init__(self, world: Simulation, seed: int) -> None:
-        self.world = world
+    def __init__(self, sim: Simulation, seed: int) -> None:
+        self.sim = sim
         self.rng = Random(seed + 1)
         older = self.rng.random() < 0.5
-        for node in world.nodes:
-            node.log_version = 1 + seed % 2 if older else self.world.newest_log
+        for node in sim.nodes:
+            node.log_version = 1 + seed % 2 if older else self.sim.newest_log
 
     def begin(self) -> None:
         late_ms = 0
-        for node in self.rng.sample(self.world.nodes, len(self.world.nodes)):
+        for node in self.rng.sample(self.sim.nodes, len(self.sim.nodes)):
             late_ms += self.rng.randrange(2_000)
-            if node.log_version < self.world.newest_log:
-                self.world.after(late_ms, self.update, node)
+            if node.log_version < self.sim.newest_log:
+                self.sim.after(late_ms, self.update, node)
 
     def update(self, node: Node) -> None:
-        if node.log_version < self.world.newest_log:
-            node.log_version = self.world.newest_log
-            self.world.count("updated")
+        if node.log_version < self.sim.newest_log:
+            node.log_version = self.sim.newest_log
+            self.sim.count("updated")
             node.stop()
-            self.world.after(self.rng.randrange(4 * TICK_MS), node.start)
+            self.sim.after(self.rng.randrange(4 * TICK_MS), node.start)
 
     def finish(self) -> None:
         """Upgrade the remaining nodes when the faults stop."""
-        for node in self.world.nodes:
+        for node in self.sim.nodes:
             self.update(node)

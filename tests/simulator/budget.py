@@ -37,9 +37,9 @@ MISSED_MS = int(RESPONSIVE_MS / min(SPEEDS)) + TICK_MS
 
 
 class Budget:
-    def __init__(self, world: Simulation) -> None:
-        self._world = world
-        self._gone = world.watch.gone
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
+        self._gone = sim.invariants.gone
 
     # --- Disks ---
 
@@ -48,44 +48,44 @@ class Budget:
 
     def _returns(self, node: Node) -> bool:
         """Return whether the node is away but responsive, so it could rejoin before anybody notices a lost disk."""
-        members = self._world.watch.members
-        answers = node.up or self._world.now - node.stopped_ms <= MISSED_MS
+        members = self._sim.invariants.members
+        answers = node.up or self._sim.now - node.stopped_ms <= MISSED_MS
         return members is not None and node.name in members.away and answers
 
     def may_roll_back(self, node: Node) -> bool:
         """Return whether the disk may be rolled back to its image. All other nodes must know a later start."""
         store, starts, image = node.disk.member.store, node.disk.starts, node.image
-        others = [other.disk.known_starts.get(store, (0, ""))[0] for other in self._world.nodes if other is not node]
+        others = [other.disk.known_starts.get(store, (0, ""))[0] for other in self._sim.nodes if other is not node]
         if image is None or image.starts >= starts or not others or min(others) < starts:
             return False
         # A sole member leads once the other nodes are down, and then nobody could tell it that it is stale.
         alone = image.members is not None and len(image.members.members) == 1
-        return self._world.watch.members is not None and not alone and self.may_lose(node)
+        return self._sim.invariants.members is not None and not alone and self.may_lose(node)
 
     def data_left(self, without: Node) -> bool:
-        here = [node for node in self._world.nodes if node.name in self._world.corosync and node is not without]
+        here = [node for node in self._sim.nodes if node.name in self._sim.corosync and node is not without]
         return any(node.disk.last.index and node.disk.member.store not in self._gone for node in here)
 
     # --- Members ---
 
     def may_change_members(self) -> bool:
         """Return whether all nodes with lost disks count as unresponsive, and no node is chosen to stay broken."""
-        world = self._world
-        if world.away:
+        sim = self._sim
+        if sim.away:
             return False
-        lately = any(world.now - node.wiped_ms <= MISSED_MS for node in world.nodes)
-        return not lately and not any(node.disk.member.store in self._gone for node in world.nodes)
+        lately = any(sim.now - node.wiped_ms <= MISSED_MS for node in sim.nodes)
+        return not lately and not any(node.disk.member.store in self._gone for node in sim.nodes)
 
     # --- When the faults stop ---
 
     def stay_broken(self) -> list[Node]:
         """Choose the nodes, possibly none, that may stay unavailable after the other faults stop."""
-        world = self._world
-        if world.watch.members is None:
+        sim = self._sim
+        if sim.invariants.members is None:
             return []
         away: list[Node] = []
-        most = len(world.nodes) - majority(world.names)
-        for node in world.rng.sample(world.nodes, len(world.nodes)):
+        most = len(sim.nodes) - majority(sim.names)
+        for node in sim.rng.sample(sim.nodes, len(sim.nodes)):
             if len(away) < most and self._affords(node.disk.member.store, *(other.disk.member.store for other in away)):
                 away.append(node)
         return away
@@ -99,13 +99,13 @@ class Budget:
 
     def _known_to_its_stores(self) -> bool:
         """Return whether the newest membership's stores have all saved its commit, as they need after a restart."""
-        watch = self._world.watch
+        watch = self._sim.invariants
         assert watch.members is not None
-        disks = [node.disk for node in self._world.nodes if node.disk.member in watch.members.members]
+        disks = [node.disk for node in self._sim.nodes if node.disk.member in watch.members.members]
         return all(disk.commit >= watch.members_index for disk in disks)
 
     def _may_rule(self) -> list[MemberList]:
-        watch = self._world.watch
+        watch = self._sim.invariants
         newest = watch.members.number if watch.members else 0
         if newest and not self._known_to_its_stores():
             newest -= 1

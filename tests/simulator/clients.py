@@ -54,13 +54,13 @@ Seen = tuple[int, str, bytes | None, Any, Any, int, int | None]
 class History:
     """The clients' operations in order of invocation. A retried operation appears once."""
 
-    def __init__(self, world: Simulation) -> None:
-        self._world = world
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
         self._moment = 0
         self._seen: list[list[Any]] = []
 
     def _now(self) -> int:
-        self._moment = max(self._moment + 1, self._world.now * 1000)
+        self._moment = max(self._moment + 1, self._sim.now * 1000)
         return self._moment
 
     def invoked(self, client: int, op: str, key: bytes | None, argument: Any) -> int:
@@ -108,14 +108,14 @@ class Write:
 class Client:
     def __init__(self, clients: Clients, number: int, habits: Habits) -> None:
         self.clients = clients
-        self.world = clients.world
+        self.sim = clients.sim
         self.number = number
         self.habits = habits
         self.session = 0
         self.seq = 0
         self.waiting: dict[int, Write] = {}  # by seq
         self.revisions: dict[bytes, int] = {}
-        self.target = self.world.names[0]
+        self.target = self.sim.names[0]
         self.done = self.has_read = 0
         self._former: set[int] = set()  # former sessions
         self._opened_ms = -RETRY_MS
@@ -124,10 +124,10 @@ class Client:
         self._awaits_read = False
 
     def step(self) -> None:
-        rng, habits = self.world.rng, self.habits
+        rng, habits = self.sim.rng, self.habits
         if rng.random() < 0.3:
             self._find()
-        if self.session and self.world.chaos and rng.random() < habits.leaves:
+        if self.session and self.sim.chaos and rng.random() < habits.leaves:
             if rng.random() < 0.5:
                 self._send(Operation(self.number, 0, 0, 0, b""), [0, 0, 0, "close", self.session])
             self._leave()
@@ -137,20 +137,20 @@ class Client:
             self._write_on()
         if rng.random() < 0.4:
             self._read(rng.choice(KEYS))
-        elif self._awaits_read and not self.world.chaos:
+        elif self._awaits_read and not self.sim.chaos:
             self._find()  # otherwise a slow client would rarely try another node
             self._read(rng.choice(KEYS))
-        self.world.after(habits.step_ms, self.step)
+        self.sim.after(habits.step_ms, self.step)
 
     def _open(self) -> None:
-        if self.world.now - self._opened_ms >= RETRY_MS:
-            if not self.world.chaos:
+        if self.sim.now - self._opened_ms >= RETRY_MS:
+            if not self.sim.chaos:
                 self._find()
-            self._opened_ms = self.world.now
+            self._opened_ms = self.sim.now
             self._send(Operation(self.number, 0, 0, 0, b""), [0, 0, 0, "open"])
 
     def _write_on(self) -> None:
-        rng, now, habits = self.world.rng, self.world.now, self.habits
+        rng, now, habits = self.sim.rng, self.sim.now, self.habits
         while len(self.waiting) < habits.pipeline and rng.random() < 0.5:
             self.seq += 1
             op = self._new()
@@ -163,7 +163,7 @@ class Client:
                 number = self.clients.history.invoked(self.number, op[0], op[1], argument)
             self.waiting[self.seq] = Write(op, number, now - habits.retry_ms)
         late = [seq for seq, write in self.waiting.items() if now - write.sent_ms >= habits.retry_ms]
-        if late and not self.world.chaos:
+        if late and not self.sim.chaos:
             self._find()  # another node, as this one may stay down; during the faults a client may stay with it
         for seq in late:
             self._write(seq, self.waiting[seq])
@@ -174,9 +174,9 @@ class Client:
         self.session, self.seq, self.waiting = 0, 0, {}
 
     def _new(self) -> list[Any]:
-        if command := self.world.applications.command():
+        if command := self.sim.applications.command():
             return command
-        rng = self.world.rng
+        rng = self.sim.rng
         key = rng.choice(KEYS)
         self._written += 1
         value = b"%d-%d" % (self.number, self._written)
@@ -188,14 +188,14 @@ class Client:
         return ["cas", key, self.revisions.get(key, 0), value]
 
     def _write(self, seq: int, write: Write) -> None:
-        write.sent_ms = self.world.now
+        write.sent_ms = self.sim.now
         done = min(self.waiting) - 1
         self._send(Operation(self.number, self.session, seq, 0, b""), [self.session, seq, done, *write.op])
 
     def _read(self, key: bytes) -> None:
         self._reads += 1
         self._awaits_read = True
-        chance = self.world.rng.random()
+        chance = self.sim.rng.random()
         if chance < 0.8:
             number = self.clients.history.invoked(self.number, "get", key, None)
             self._send(Operation(self.number, 0, 0, self._reads, key, None, number), None)
@@ -204,13 +204,13 @@ class Client:
             self._send(Operation(self.number, 0, 0, self._reads, key[:1], kind=kind), None)
 
     def _send(self, request: Operation, command: list[Any] | None) -> None:
-        target = self.world.node(self.target)
+        target = self.sim.node(self.target)
         packed = None if command is None else msgpack.packb(command)
-        for delay in self.world.network.delays("client", self.target):
-            self.world.after(delay, self._arrive, target, request, packed)
+        for delay in self.sim.network.delays("client", self.target):
+            self.sim.after(delay, self._arrive, target, request, packed)
 
     def _arrive(self, target: Node, request: Operation, packed: bytes | None) -> None:
-        watch = self.world.watch
+        watch = self.sim.invariants
         if request.read:
             # The read has begun by now, so it must see everything that is committed.
             floor = watch.floor(request.key) if request.kind == "get" else None
@@ -222,10 +222,10 @@ class Client:
 
         After the faults stop, a client avoids a dead node, as a real one does when its connection is refused.
         """
-        world, rng = self.world, self.world.rng
-        primaries = [n.name for n in world.nodes if n.replica and n.replica.primary]
-        self.target = rng.choice(primaries) if primaries and rng.random() < 0.8 else rng.choice(world.names)
-        if primaries and not world.chaos and not world.node(self.target).up:
+        sim, rng = self.sim, self.sim.rng
+        primaries = [n.name for n in sim.nodes if n.replica and n.replica.primary]
+        self.target = rng.choice(primaries) if primaries and rng.random() < 0.8 else rng.choice(sim.names)
+        if primaries and not sim.chaos and not sim.node(self.target).up:
             self.target = primaries[0]
 
     def answered(self, request: Operation, result: Result) -> None:
@@ -258,14 +258,14 @@ class Client:
                     self.clients.history.returned(write.number, _learned(result, write.op[0]))
                 self.done += 1
             case "not_primary" | "busy" | "order" | "no_space":
-                write.sent_ms = min(write.sent_ms, self.world.now - self.habits.retry_ms + 30)
+                write.sent_ms = min(write.sent_ms, self.sim.now - self.habits.retry_ms + 30)
             case "session":  # it was evicted or closed
-                self.world.count("session lost")
+                self.sim.count("session lost")
                 self._leave()
             case "unknown":  # a retry with the same sequence number gets the result, if it is still kept
                 write.unknown += 1
                 if write.unknown == UNKNOWN_MAX:
-                    self.world.count("result lost")
+                    self.sim.count("result lost")
                     self._leave()
             case "refused" if write.op[0] in MIN_LOG_VERSION:
                 pass  # from a former primary that missed the raise of the log version: retry as usual
@@ -274,29 +274,29 @@ class Client:
 
 
 class Clients:
-    def __init__(self, world: Simulation, count: int) -> None:
-        self.world = world
+    def __init__(self, sim: Simulation, count: int) -> None:
+        self.sim = sim
         self.reads = 0
-        self.history = History(world)
-        self._quiet = world.profile.quiet > 0 and world.rng.random() < world.profile.quiet
+        self.history = History(sim)
+        self._quiet = sim.profile.quiet > 0 and sim.rng.random() < sim.profile.quiet
         self.all = [self._new(number) for number in range(count)]
         for client in self.all:
-            world.after(world.rng.randrange(client.habits.step_ms), client.step)
+            sim.after(sim.rng.randrange(client.habits.step_ms), client.step)
 
     def _new(self, number: int) -> Client:
-        habits = self.world.rng.choice(HABITS)
+        habits = self.sim.rng.choice(HABITS)
         return Client(self, number, habits._replace(step_ms=QUIET_STEP_MS) if self._quiet else habits)
 
     def answered(self, node: Node, request: object, result: Result) -> None:
         """Check a reply from `node`, then send it over the network, which may lose it."""
         if isinstance(request, OperatorRequest):
-            self.world.operators.answered(node, request, result)
+            self.sim.operators.answered(node, request, result)
             return
         if isinstance(request, Asked):
-            self.world.applications.answered(node, request, result)
+            self.sim.applications.answered(node, request, result)
             return
         assert isinstance(request, Operation)
-        watch = self.world.watch
+        watch = self.sim.invariants
         if request.seq:
             watch.on_write_answer(node, request.session, request.seq, result)
         elif request.read and result.status == 0:
@@ -308,5 +308,5 @@ class Clients:
                 assert request.floor is not None
                 watch.on_read_answer(node, request.key, request.floor, result.value)
         client = self.all[request.client]
-        for delay in self.world.network.delays(node.name, "client"):
-            self.world.after(delay, client.answered, request, result)
+        for delay in self.sim.network.delays(node.name, "client"):
+            self.sim.after(delay, client.answered, request, result)

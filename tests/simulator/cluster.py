@@ -73,11 +73,11 @@ class Picture:
 
 
 class Cluster:
-    def __init__(self, world: Simulation, seed: int) -> None:
-        self._world = world
+    def __init__(self, sim: Simulation, seed: int) -> None:
+        self._sim = sim
         self._rng = Random(seed)  # a separate generator, so that the rest of the run is unaffected
         self._pictures: dict[tuple[str, str], Picture] = {}  # by observer and node
-        self.answers = True  # False if the caller provides the results of peer checks itself
+        self.runs_peer_checks = True  # False if the caller provides the results of peer checks itself
         self._fencings = 0
         self._looking: dict[
             str, Callable[[PeerCheck | None], None]
@@ -93,16 +93,16 @@ class Cluster:
         return self._pictures.setdefault((observer, name), Picture())
 
     def _others(self, name: str) -> list[Picture]:
-        return [self._picture(other, name) for other in self._world.names if other != name]
+        return [self._picture(other, name) for other in self._sim.names if other != name]
 
     def _tell(self, name: str, what: str, process: ProcessId | None = None) -> None:
-        now_ms = self._world.now
+        now_ms = self._sim.now
         self._calls[name] = self._calls.get(name, 0) + 1
         for picture in self._others(name):
             picture.add(now_ms + self._delay_ms(), what, process, (now_ms, self._calls[name]))
 
     def _delay_ms(self) -> int:
-        late = self._world.chaos and self._rng.random() < 0.1
+        late = self._sim.chaos and self._rng.random() < 0.1
         return self._rng.randrange(VERY_LATE_MS if late else LATE_MS)
 
     # --- Events ---
@@ -113,10 +113,10 @@ class Cluster:
         self._looking.pop(node.name, None)
         process = ProcessId(node.disk.member.store, node.disk.starts)
         self._running[node.name] = process
-        self._world.after(self._delay_ms(), self._name, node.name, process)
-        for other in self._world.names:  # its fencing history starts empty, and relearns the old events
+        self._sim.after(self._delay_ms(), self._name, node.name, process)
+        for other in self._sim.names:  # its fencing history starts empty, and relearns the old events
             picture = self._picture(node.name, other)
-            picture.fencings = [(self._world.now + self._delay_ms(), which) for _, which in picture.fencings]
+            picture.fencings = [(self._sim.now + self._delay_ms(), which) for _, which in picture.fencings]
             picture.pushed = 0, Status()
 
     def lose(self, name: str) -> None:
@@ -137,37 +137,37 @@ class Cluster:
 
     def _name(self, name: str, process: ProcessId) -> None:
         """Publish the process ID in a node attribute, as the guardian does."""
-        if self._running.get(name) != process or not self._world.node(name).up or self._world.node(name).frozen:
+        if self._running.get(name) != process or not self._sim.node(name).up or self._sim.node(name).frozen:
             return
-        what = "started by hand" if self._world.chaos and self._rng.random() < 0.05 else "runs"
+        what = "started by hand" if self._sim.chaos and self._rng.random() < 0.05 else "runs"
         self.join(name)
         self._tell(name, what, process)
-        if self._world.chaos and self._rng.random() < 0.1:
-            self._world.after(self._rng.randrange(2_000), self._maintain, name, process)
+        if self._sim.chaos and self._rng.random() < 0.1:
+            self._sim.after(self._rng.randrange(2_000), self._maintain, name, process)
 
     def stop_pacemaker(self, name: str) -> None:
         self._maintain(name, self._running[name])
 
     def _maintain(self, name: str, process: ProcessId) -> None:
         """Stop Pacemaker on a node for a while, in maintenance mode."""
-        if self._running.get(name) != process or self._world.node(name).frozen or not self._world.chaos:
+        if self._running.get(name) != process or self._sim.node(name).frozen or not self._sim.chaos:
             return
-        self._world.count("Pacemaker stopped in maintenance")
+        self._sim.count("Pacemaker stopped in maintenance")
         self._tell(name, "left")
         if self._rng.random() < 0.5:
             self.lose(name)
-        self._world.after(self._rng.randrange(1_500), self._name, name, process)
+        self._sim.after(self._rng.randrange(1_500), self._name, name, process)
 
     def on_crash(self, name: str) -> None:
         """Schedule Pacemaker's report that the node's process has exited."""
         if name in self._running:
-            self._world.after(self._delay_ms(), self._end, name, self._running[name])
+            self._sim.after(self._delay_ms(), self._end, name, self._running[name])
 
     def _end(self, name: str, process: ProcessId) -> None:
         if self._running.get(name) == process:
             if self._rng.random() < 0.3:
                 self._tell(name, "ended", process if process.start % 2 else None)  # only a backup's proof stays
-                self._world.after(self._delay_ms(), self._confirm, name, process)
+                self._sim.after(self._delay_ms(), self._confirm, name, process)
             else:
                 self._confirm(name, process)
 
@@ -184,7 +184,7 @@ class Cluster:
         self.lose(name)
         self._calls[name] = 0
         if self._rng.random() < 0.3:
-            self._world.count("in Corosync before its fencing is reported")
+            self._sim.count("in Corosync before its fencing is reported")
             self.join(name)
         self._report_fencing(name)
 
@@ -192,7 +192,7 @@ class Cluster:
         self._fencings += 1
         self._tell(name, "fenced")
         for picture in self._others(name):
-            picture.fencings.append((self._world.now + self._delay_ms(), self._fencings))
+            picture.fencings.append((self._sim.now + self._delay_ms(), self._fencings))
         return self._fencings
 
     def lie(self, node: Node) -> FalseFencing:
@@ -202,7 +202,7 @@ class Cluster:
 
     def push_old_status(self, name: str, for_ms: int) -> None:
         """Show an old status for `for_ms`, as if an operator had pushed a saved CIB and Pacemaker then repaired it."""
-        now_ms = self._world.now
+        now_ms = self._sim.now
         for picture in self._others(name):
             # Exclude what no rule can handle: an old fencing that looks new, its old status, and a node that left
             # Corosync.
@@ -226,23 +226,23 @@ class Cluster:
     # --- Peer checks ---
 
     def peer_check_if_due(self, observer: Node) -> None:
-        name = self.answers and observer.running.pair.node_to_check(observer.now)
+        name = self.runs_peer_checks and observer.running.pair.node_to_check(observer.now)
         if name and observer.name not in self._looking:
             self.peer_check(observer, name)
 
     def peer_check(self, observer: Node, name: str) -> None:
         """Start a peer check: read the fencing history now and the node state later, then deliver the result."""
-        picture, incarnation, now_ms = self._picture(observer.name, name), observer.incarnation, self._world.now
+        picture, incarnation, now_ms = self._picture(observer.name, name), observer.incarnation, self._sim.now
         began = observer.running.pair.moment(observer.now)
 
         def read_state(fenced: tuple[int, ...]) -> None:
-            status, lost = picture.status(self._world.now), name in self._lost
+            status, lost = picture.status(self._sim.now), name in self._lost
             absent = status.process is None and (status.stopped or status.off)
             found = PeerCheck(name, status.process, status.ended, status.stopped, status.off, absent, fenced)
             found = found._replace(operation=status.operation, left=status.left, former=status.former, began=began)
             found = found._replace(lost=lost, joins=self._joins.get(name, 0))
-            fails = self._world.chaos and self._rng.random() < 0.1
-            self._world.after(self._tool_ms(), answer, None if fails else found)
+            fails = self._sim.chaos and self._rng.random() < 0.1
+            self._sim.after(self._tool_ms(), answer, None if fails else found)
 
         def answer(found: PeerCheck | None) -> None:
             if self._looking.get(observer.name) is answer and observer.incarnation == incarnation:
@@ -254,10 +254,10 @@ class Cluster:
                 observer.poke()
 
         self._looking[observer.name] = answer
-        self._world.after(self._tool_ms(), read_state, picture.fenced(now_ms))
+        self._sim.after(self._tool_ms(), read_state, picture.fenced(now_ms))
 
     def _tool_ms(self) -> int:
-        if self._world.chaos and self._rng.random() < self._world.profile.slow_tools:
-            self._world.count("slow tool")
+        if self._sim.chaos and self._rng.random() < self._sim.profile.slow_tools:
+            self._sim.count("slow tool")
             return int(SLOW_TOOL_MS * self._rng.random() ** 3)
         return TOOL_MS

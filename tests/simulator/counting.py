@@ -38,8 +38,8 @@ class Incrementer(Client):
         self._read_ms = 0
 
     def step(self) -> None:
-        now = self.world.now
-        if self.world.rng.random() < 0.2:
+        now = self.sim.now
+        if self.sim.rng.random() < 0.2:
             self._find()
         if not self.session:
             self._open()
@@ -50,12 +50,12 @@ class Incrementer(Client):
             for seq, write in self.waiting.items():
                 if now - write.sent_ms >= HABITS.retry_ms:
                     self._write(seq, write)
-        self.world.after(HABITS.step_ms, self.step)
+        self.sim.after(HABITS.step_ms, self.step)
 
     def _look(self) -> None:
         if not self.counters.enough:
             self._reads += 1
-            self._read_ms = self.world.now
+            self._read_ms = self.sim.now
             self._send(Operation(self.number, 0, 0, self._reads, self.key), None)
 
     def _has_read(self, request: Operation, result: Result) -> None:
@@ -87,10 +87,10 @@ class Incrementer(Client):
 class Work(Clients):
     """The workload of a long run. It continues until `enough` is set."""
 
-    def __init__(self, world: Simulation, count: int) -> None:
+    def __init__(self, sim: Simulation, count: int) -> None:
         self.counted = 0
         self.enough = False
-        super().__init__(world, count)
+        super().__init__(sim, count)
 
     def settled(self) -> bool:
         return not any(client.waiting for client in self.all)
@@ -109,9 +109,9 @@ class Work(Clients):
 
 
 class Counters(Work):
-    def __init__(self, world: Simulation) -> None:
+    def __init__(self, sim: Simulation) -> None:
         self.incrementers: list[Incrementer] = []
-        super().__init__(world, CLIENTS)
+        super().__init__(sim, CLIENTS)
 
     def _new(self, number: int) -> Client:
         self.incrementers.append(Incrementer(self, number))
@@ -122,7 +122,7 @@ class Counters(Work):
         believed: Counter[bytes] = Counter()
         for client in self.incrementers:
             believed[client.key] += client.counted
-        for node in self.world.nodes:
+        for node in self.sim.nodes:
             there = {key: int(row.value) for key, row in node.running.local.state.rows.items()}
             if there != +believed:
                 wrong = sorted(key for key in {*there, *believed} if there.get(key, 0) != believed[key])
@@ -152,7 +152,7 @@ class Long(Simulation):
 
     def _run(self) -> None:
         self._begin()
-        work, watch, silent = self.work, self.watch, 0
+        work, watch, silent = self.work, self.invariants, 0
 
         def enough() -> bool:
             return work.counted >= self._target and watch.promotions >= self._promotions
@@ -174,7 +174,7 @@ class Long(Simulation):
         work.compare()
 
     def _all_level(self) -> bool:
-        return self._level() and all(node.running.local.commit == len(self.watch.ledger) for node in self.nodes)
+        return self._level() and all(node.running.local.commit == len(self.invariants.ledger) for node in self.nodes)
 
 
 class Counting(Long):

@@ -22,52 +22,52 @@ POWER_OFF_MS_MAX = 4_000
 
 
 class Faults:
-    def __init__(self, world: Simulation) -> None:
-        self.world = world
-        rng = world.rng
-        self.max_ms = rng.choice(world.profile.faults_ms)
-        self.weather = rng.choice(world.profile.weathers)
-        for node in world.nodes:
+    def __init__(self, sim: Simulation) -> None:
+        self.sim = sim
+        rng = sim.rng
+        self.max_ms = rng.choice(sim.profile.faults_ms)
+        self.weather = rng.choice(sim.profile.weathers)
+        for node in sim.nodes:
             node.clock.change(0, speed=rng.choice(SPEEDS), leap_ms=rng.randrange(1_000_000))
-        world.after(rng.choice((0, 700)), self.step)
-        if world.profile.sequences and rng.random() < world.profile.sequences:
+        sim.after(rng.choice((0, 700)), self.step)
+        if sim.profile.sequences and rng.random() < sim.profile.sequences:
             self.max_ms *= 4  # otherwise few sequences would complete
-            Sequences(world).begin()
+            Sequences(sim).begin()
 
     def step(self) -> None:
-        if not self.world.chaos:
+        if not self.sim.chaos:
             return
-        rng, profile = self.world.rng, self.world.profile
+        rng, profile = self.sim.rng, self.sim.profile
         if rng.random() < profile.lists:
-            self.change_nodes() if rng.random() < 0.1 else self.world.operators.change()
+            self.change_nodes() if rng.random() < 0.1 else self.sim.operators.change()
         elif profile.power and rng.random() < profile.power:
             self._switch_off(self._victim())
         elif rng.random() < profile.wipes:
             self._lose_disk()
         else:
             self.harm(self._victim())
-        self.world.after(rng.randrange(self.max_ms), self.step)
+        self.sim.after(rng.randrange(self.max_ms), self.step)
 
     def _victim(self) -> Node:
-        rng, nodes = self.world.rng, self.world.nodes
+        rng, nodes = self.sim.rng, self.sim.nodes
         leaders = [node for node in nodes if node.replica and (node.replica.primary or node.replica.candidate)]
-        if leaders and rng.random() < self.world.profile.strike:
+        if leaders and rng.random() < self.sim.profile.strike:
             return rng.choice(leaders)
         return rng.choice(nodes)
 
     def harm(self, node: Node) -> None:
-        world, rng = self.world, self.world.rng
+        sim, rng = self.sim, self.sim.rng
         chance = rng.random()
         if chance < 0.3:
             node.armed = rng.choice(CRASH_POINTS)  # it is counted when the process dies there
         elif chance < 0.4:
             if node.up:
-                world.count("crash")
+                sim.count("crash")
                 node.crash()
-                world.after(world.mostly_short(2_000), node.start)
+                sim.after(sim.mostly_short(2_000), node.start)
         elif chance < 0.5:
-            world.count("pause")
-            node.paused_until_ms = world.now + world.mostly_short(2_500)
+            sim.count("pause")
+            node.paused_until_ms = sim.now + sim.mostly_short(2_500)
         elif chance < 0.7:
             self._cut(node)
         elif chance < 0.8:
@@ -75,40 +75,40 @@ class Faults:
         elif chance < 0.88:
             self._harm_disk(node)
         elif chance < 0.93:
-            world.count("clock")
-            node.clock.change(world.now, speed=rng.choice(SPEEDS), leap_ms=rng.choice((0, rng.randrange(LEAP_MS_MAX))))
+            sim.count("clock")
+            node.clock.change(sim.now, speed=rng.choice(SPEEDS), leap_ms=rng.choice((0, rng.randrange(LEAP_MS_MAX))))
         else:
-            world.count("weather")
-            world.network.weather = rng.choice((FAIR, self.weather, self.weather))
+            sim.count("weather")
+            sim.network.weather = rng.choice((FAIR, self.weather, self.weather))
 
     def _switch_off(self, node: Node) -> None:
-        if not all(other.up for other in self.world.nodes) and self.world.rng.random() < 0.7:
+        if not all(other.up for other in self.sim.nodes) and self.sim.rng.random() < 0.7:
             return  # usually one at a time: if both are down, neither continues alone
-        self.world.count("power off")
+        self.sim.count("power off")
         node.crash()
-        self.world.after(self.world.rng.randrange(POWER_OFF_MS_MAX), node.start)
+        self.sim.after(self.sim.rng.randrange(POWER_OFF_MS_MAX), node.start)
 
     # --- Links ---
 
     def _cut(self, node: Node) -> None:
-        world = self.world
-        kind = world.rng.choice(("in", "out", "both", "both"))
-        world.count(f"cut {kind}")
-        world.network.isolate(node.name, world.names, kind != "out", kind != "in")
-        world.after(world.mostly_short(2_500), self.heal, node.name)
+        sim = self.sim
+        kind = sim.rng.choice(("in", "out", "both", "both"))
+        sim.count(f"cut {kind}")
+        sim.network.isolate(node.name, sim.names, kind != "out", kind != "in")
+        sim.after(sim.mostly_short(2_500), self.heal, node.name)
 
     def heal(self, name: str) -> None:
-        network = self.world.network
+        network = self.sim.network
         network.cuts = {cut: None for cut in network.cuts if name not in cut}
 
     def _fill_queues(self, node: Node) -> None:
         """Simulate that one subscriber of the node, or all of them, cannot keep up."""
-        world, rng = self.world, self.world.rng
-        world.count("PUB at its high-water mark")
-        others = [name for name in world.names if name != node.name]
-        until_ms = world.now + world.mostly_short(1_500)
+        sim, rng = self.sim, self.sim.rng
+        sim.count("PUB at its high-water mark")
+        others = [name for name in sim.names if name != node.name]
+        until_ms = sim.now + sim.mostly_short(1_500)
         for name in others if rng.random() < 0.5 else others[:1]:
-            world.network.fill(node.name, name, rng.choice(PUB_ROOM), until_ms)
+            sim.network.fill(node.name, name, rng.choice(PUB_ROOM), until_ms)
 
     # --- Disks ---
 
@@ -117,52 +117,52 @@ class Faults:
 
         A failed save terminates the process, and may or may not have taken effect.
         """
-        world, rng = self.world, self.world.rng
+        sim, rng = self.sim, self.sim.rng
         chance = rng.random()
         if chance < 0.5:
-            world.count("disk nearly full")
-            node.short_until_ms = world.now + world.mostly_short(3_000)
+            sim.count("disk nearly full")
+            node.short_until_ms = sim.now + sim.mostly_short(3_000)
         else:
-            world.count("disk error")
+            sim.count("disk error")
             node.armed = rng.choice(("save", "saved"))
-            node.unreadable_until_ms = world.now + world.mostly_short(2_000)
+            node.unreadable_until_ms = sim.now + sim.mostly_short(2_000)
 
     def _lose_disk(self) -> None:
-        world = self.world
-        node, chance = world.rng.choice(world.nodes), world.rng.random()
+        sim = self.sim
+        node, chance = sim.rng.choice(sim.nodes), sim.rng.random()
         if chance < 0.4:
-            able = [node for node in world.nodes if world.budget.may_roll_back(node)]
+            able = [node for node in sim.nodes if sim.budget.may_roll_back(node)]
             if able:
-                self._lose(world.rng.choice(able), "disk rolled back", Node.roll_back)
-            if world.watch.members is not None:
-                for node in world.nodes:
+                self._lose(sim.rng.choice(able), "disk rolled back", Node.roll_back)
+            if sim.invariants.members is not None:
+                for node in sim.nodes:
                     node.image = node.image or node.disk.copy()
-        elif world.budget.may_lose(node):
+        elif sim.budget.may_lose(node):
             if chance < 0.6:
                 self._lose(node, "disk damaged", Node.damage)
             else:
                 self._lose(node, "disk lost", Node.wipe)
 
     def _lose(self, node: Node, what: str, way: Callable[[Node], None]) -> None:
-        self.world.count(what)
+        self.sim.count(what)
         way(node)
-        for other in self.world.nodes:
+        for other in self.sim.nodes:
             other.forget_changes()  # a paused node may still hold a change that was requested before this disk was lost
-        self.world.after(self.world.mostly_short(2_000), node.start)
+        self.sim.after(self.sim.mostly_short(2_000), node.start)
 
     # --- Corosync ---
 
     def change_nodes(self) -> None:
         """Remove a node from Corosync's node list, or add it back. The other nodes learn of it a little later."""
-        world, rng = self.world, self.world.rng
-        name = rng.choice(world.names)
-        if name in world.corosync and not world.budget.data_left(world.node(name)):
+        sim, rng = self.sim, self.sim.rng
+        name = rng.choice(sim.names)
+        if name in sim.corosync and not sim.budget.data_left(sim.node(name)):
             return
-        world.count("Corosync's nodes changed")
-        if name in world.corosync:
-            world.node(name).crash()
-        world.corosync = sorted({*world.corosync} ^ {name})
-        for node in world.nodes:
-            world.after(rng.randrange(300), node.hear_of_nodes)
-        if name in world.corosync:
-            world.node(name).start()
+        sim.count("Corosync's nodes changed")
+        if name in sim.corosync:
+            sim.node(name).crash()
+        sim.corosync = sorted({*sim.corosync} ^ {name})
+        for node in sim.nodes:
+            sim.after(rng.randrange(300), node.hear_of_nodes)
+        if name in sim.corosync:
+            sim.node(name).start()

@@ -22,8 +22,8 @@ SMALL: Limits = {(replica_state, "HISTORY_SAVE_BYTES"): 1_000, (recent_changes, 
 
 
 class Histories:
-    def __init__(self, world: Simulation, seed: int, small: bool) -> None:
-        self.world = world
+    def __init__(self, sim: Simulation, seed: int, small: bool) -> None:
+        self.sim = sim
         self.rng = Random(seed + 2)  # a separate generator, so that other runs are unaffected
         self.small = small
         self.bytes_max = SMALL_BYTES if small else LARGE.history
@@ -39,7 +39,7 @@ class Histories:
     def outgrown(self) -> int:
         """Return the revision up to which changes may have been evicted from a small history."""
         changes = 0
-        for events in reversed(self.world.watch.model.changes) if self.small else ():
+        for events in reversed(self.sim.invariants.model.changes) if self.small else ():
             changes += len(events)
             if changes > SURE_CHANGES:
                 return events[0][2]  # its revision

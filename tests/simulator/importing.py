@@ -51,23 +51,23 @@ class Importer:
             ["import_end", self.name],
         ]
 
-    def go_on(self, stage: ScriptedSimulation, node: str) -> None:
-        result = stage.result(self.waits)
+    def go_on(self, sim: ScriptedSimulation, node: str) -> None:
+        result = sim.result(self.waits)
         if self.left and result is None and self.rng.random() < 0.8:
             return
         if not (self.left and result and result.status == 0):
             self.left = self.steps()
-        self.waits = stage.send(node, *self.left.pop(0))
+        self.waits = sim.send(node, *self.left.pop(0))
 
 
 class World:
     def __init__(self, seed: int) -> None:
         self.rng = rng = Random(seed)
-        self.stage = bootstrapped(rng.choice([1, 3, 3, 5]), LOG_VERSION)
-        self.model: Model = self.stage.watch.model
+        self.sim = bootstrapped(rng.choice([1, 3, 3, 5]), LOG_VERSION)
+        self.model: Model = self.sim.invariants.model
         self.model.keeps_served = True
-        self.stage.send("n1", "open")
-        self.stage.run(100)
+        self.sim.send("n1", "open")
+        self.sim.run(100)
         [self.session] = self.model.sessions
         self.importers = [Importer(name, rng) for name in "ab"]
         self.importer = self.importers[0]
@@ -77,70 +77,77 @@ class World:
         self.seen: Counter[str] = Counter()
 
     def run(self) -> Counter[str]:
-        acts = {self.import_on: 30, self.time_passes: 12, self.read: 10, self.watch: 6, self.write: 2, self.empty: 2}
+        acts = {
+            self.import_on: 30,
+            self.time_passes: 12,
+            self.read: 10,
+            self.start_watch: 6,
+            self.write: 2,
+            self.empty: 2,
+        }
         acts |= {self.give_up: 0.5, self.other_importer: 0.5, self.restart: 1.5, self.cut: 1.5, self.fail_over: 1.5}
         for act in self.rng.choices([*acts], [*acts.values()], k=STEPS):
             act()
             self.carry()
             self.judge()
         self.finish()
-        self.seen["snapshots"] = self.stage.watch.snapshots
+        self.seen["snapshots"] = self.sim.invariants.snapshots
         return self.seen
 
     def primary(self) -> str:
-        names = [name for name in self.stage.names if self.stage.role(name) == "primary"]
-        return self.rng.choice(names or self.stage.names)
+        names = [name for name in self.sim.names if self.sim.role(name) == "primary"]
+        return self.rng.choice(names or self.sim.names)
 
     def reachable(self) -> list[str]:
-        return [name for name in self.stage.names if name not in self.cut_off]
+        return [name for name in self.sim.names if name not in self.cut_off]
 
     def carry(self) -> None:
         """Deliver some messages out of order, drop a few, and leave the rest in flight."""
-        stage = self.stage
+        sim = self.sim
         for _ in range(self.rng.choice([0, 3, 40, 40])):
-            if stage.wire:
-                wired = self.rng.choice(stage.wire[:3])
-                if self.rng.random() < 0.02 or {wired.source, wired.target} & {*self.cut_off}:
-                    stage.wire.remove(wired)
+            if sim.wire:
+                in_flight = self.rng.choice(sim.wire[:3])
+                if self.rng.random() < 0.02 or {in_flight.source, in_flight.target} & {*self.cut_off}:
+                    sim.wire.remove(in_flight)
                 else:
-                    stage.deliver(wired)
+                    sim.deliver(in_flight)
 
     # --- Clients ---
 
     def import_on(self) -> None:
-        self.importer.go_on(self.stage, self.primary())
+        self.importer.go_on(self.sim, self.primary())
 
     def other_importer(self) -> None:
         self.importer = self.rng.choice(self.importers)
 
     def give_up(self) -> None:
-        self.stage.send(self.primary(), "import_give_up")
+        self.sim.send(self.primary(), "import_give_up")
 
     def write(self) -> None:
-        self.stage.send(self.primary(), "put", b"k%d" % self.rng.randrange(30), b"own")
+        self.sim.send(self.primary(), "put", b"k%d" % self.rng.randrange(30), b"own")
 
     def empty(self) -> None:
-        node, seq = self.stage.node(self.primary()), self.model.sessions[self.session].seq
-        self.stage.send(node.name, "txn", [], [["del", *ALL]], [])
+        node, seq = self.sim.node(self.primary()), self.model.sessions[self.session].seq
+        self.sim.send(node.name, "txn", [], [["del", *ALL]], [])
         for at, number in enumerate([*self.model.leases], seq + 1):  # without a session, only a primary revokes leases
             node.take(Frame("revoke", msgpack.packb([self.session, at, at - 1, "revoke", number]), None))
             node.run_iteration()
 
     def read(self) -> None:
-        node, query = self.stage.node(self.rng.choice(self.stage.names)), [["rows", *ALL, 99, False, 0], ["leases"]]
+        node, query = self.sim.node(self.rng.choice(self.sim.names)), [["rows", *ALL, 99, False, 0], ["leases"]]
         node.running.read_stale("read", "together", query)
         node.run_iteration()
 
-    def watch(self) -> None:
-        node = self.stage.node(self.rng.choice(self.stage.names))
+    def start_watch(self) -> None:
+        node = self.sim.node(self.rng.choice(self.sim.names))
         if self.view and not self.watching:
             self.watching = object()
             node.running.watch(self.watching, [self.model.cluster, *ALL, self.view[0]], node.now)
             node.run_iteration()
 
     def judge(self) -> None:
-        answers = self.stage.answers
-        self.stage.answers = [one for one in answers if one[0] == self.importer.waits]
+        answers = self.sim.replies
+        self.sim.replies = [one for one in answers if one[0] == self.importer.waits]
         for request, (status, value) in answers:
             asked = "read" if request == "read" else "watch" if request and request is self.watching else "other"
             self.seen[f"{asked} {status}"] += 1
@@ -166,44 +173,44 @@ class World:
     # --- Faults ---
 
     def time_passes(self) -> None:
-        self.stage.tick(ms=self.rng.choice([50, 50, 300]))
-        if not any(self.stage.role(name) == "primary" for name in self.reachable()):
+        self.sim.tick(ms=self.rng.choice([50, 50, 300]))
+        if not any(self.sim.role(name) == "primary" for name in self.reachable()):
             self.fail_over()
 
     def restart(self) -> None:
         self.seen["restarts in an import"] += self.model.importing is not None
-        self.stage.restart(self.rng.choice(self.stage.names))
+        self.sim.restart(self.rng.choice(self.sim.names))
         self.watching = None
 
     def cut(self) -> None:
-        self.cut_off = self.rng.sample(self.stage.names, self.rng.randrange(len(self.stage.names) // 2 + 1))
+        self.cut_off = self.rng.sample(self.sim.names, self.rng.randrange(len(self.sim.names) // 2 + 1))
 
     def fail_over(self) -> None:
         self.seen["failovers in an import"] += self.model.importing is not None
-        self.stage.promote(self.rng.choice(self.reachable()), *self.reachable())
+        self.sim.promote(self.rng.choice(self.reachable()), *self.reachable())
 
     def finish(self) -> None:
         """Check that an import succeeds once the faults have stopped, whatever happened before."""
-        stage, self.cut_off = self.stage, []
-        stage.run(6_000)
-        for name in stage.names:
-            if not any(stage.role(one) == "primary" for one in stage.names):
-                stage.promote(name)
-                stage.run(6_000)
+        sim, self.cut_off = self.sim, []
+        sim.run(6_000)
+        for name in sim.names:
+            if not any(sim.role(one) == "primary" for one in sim.names):
+                sim.promote(name)
+                sim.run(6_000)
         last = Importer("last", self.rng)
         for act in (self.give_up, self.empty):
             act()
-            stage.run(200)
+            sim.run(200)
         steps = last.steps()
-        stage.send(self.primary(), *steps[0])  # it may only raise the log's version
-        stage.run(200)
+        sim.send(self.primary(), *steps[0])  # it may only raise the log's version
+        sim.run(200)
         for step in steps:
-            asked = stage.send(self.primary(), *step)
-            stage.run(200)
-            result = stage.result(asked)
+            asked = sim.send(self.primary(), *step)
+            sim.run(200)
+            result = sim.result(asked)
             must(result is not None and result.status == 0, ENDS_WHOLE)
-        stage.run(3_000)
-        for node in stage.nodes:
+        sim.run(3_000)
+        for node in sim.nodes:
             must(
                 [row.to_wire(key) for key, row in sorted(node.running.local.state.rows.items())] == sorted(last.rows),
                 ENDS_WHOLE,

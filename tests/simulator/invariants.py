@@ -108,12 +108,12 @@ class Led(NamedTuple):
 
 
 class Invariants:
-    def __init__(self, world: Simulation) -> None:
-        self._world = world
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
         self.ledger: list[Entry] = []  # every committed entry, by index - 1
         self._committed_in: list[Epoch] = []  # for each of them, the epoch whose primary committed it
         self._known_counted: set[Position] = set()  # entries whose commit quorum was checked
-        self.model = Model(*world.sessions)
+        self.model = Model(*sim.sessions)
         self.members: MemberList | None = None  # the newest committed list
         self.members_index = 0  # the index of its entry
         self.lists: dict[int, list[MemberList]] = {}  # every list ever appended, by number
@@ -149,7 +149,7 @@ class Invariants:
         said = self._sealed_by.get(local.store)
         must(said is None or local.promise >= said or local.store in self.gone, rules.PROMISE_KEPT)
         self._checked[node.name] = 0
-        self._known_from[node.name] = self._world.histories.known_from(node)
+        self._known_from[node.name] = self._sim.histories.known_from(node)
         self._progress(node)
         self._promise[node.name] = local.promise
 
@@ -262,7 +262,7 @@ class Invariants:
             if entry.kind == Kind.VERSION:
                 members, version = self._ruling(before)[1], int(entry.data)
                 assert members is not None
-                all_know = all(self._world.node(member.node).log_version >= version for member in members.members)
+                all_know = all(self._sim.node(member.node).log_version >= version for member in members.members)
                 must(all_know, rules.VERSION_KNOWN, entry.index)
             if entry.kind == Kind.MEMBERS:
                 self._new_list(node, before, entry)
@@ -277,8 +277,8 @@ class Invariants:
         at, old = self._ruling(before)
         if old is None:
             must(new.number == 1, rules.FOUNDING_IS_ONE)
-            if len(new.members) < len(self._world.corosync):
-                self._world.count("founded with fewer")
+            if len(new.members) < len(self._sim.corosync):
+                self._sim.count("founded with fewer")
             return
         same_cluster = new.cluster == old.cluster or old.cluster in new.replaces
         must(new.number == old.number + 1 and same_cluster, rules.LIST_NUMBER, entry.index)
@@ -287,7 +287,7 @@ class Invariants:
         self._former[new] = old
         a, b = set(old.stores), set(new.stores)
         if a == b and {*new.away} < {*old.away}:
-            self._world.count("removed while away")
+            self._sim.count("removed while away")
             return
         must(len(a ^ b) == 1, rules.ONE_STORE, entry.index)
         (member,) = set(old.members) ^ set(new.members)
@@ -297,10 +297,10 @@ class Invariants:
         barrier = self._leaders[entry.epoch].barrier
         must(node.running.local.commit >= max(at, barrier), rules.LIST_ALONE, entry.index)
         returns = member in new.members and member.node in old.away
-        for lie in self._world.cluster.lies:  # a restarted member knows of no false report, and readmits the victim
+        for lie in self._sim.cluster.lies:  # a restarted member knows of no false report, and readmits the victim
             lie.acted_on &= lie.victim.disk.member not in new.members
         if returns:
-            self._world.count("returned" if self._world.chaos else "returned, tested")
+            self._sim.count("returned" if self._sim.chaos else "returned, tested")
         if self.asked is not None and not returns:
             asked = (old.number, "add" if member in new.members else "remove", member)
             must(asked in self.asked, rules.AS_ASKED, entry.index)
@@ -310,24 +310,24 @@ class Invariants:
         """Check that one of two members drops its peer only if it has terminated, or its rejoin is uncommitted."""
         must(len(old.members) == 2, rules.ALONE_AFTER_THE_END, index)
         if at > len(self.ledger):
-            self._world.count("taken back")
+            self._sim.count("taken back")
             must(self._former[old].stores == (node.disk.member.store,), rules.TAKEN_BACK, index)
             return
-        self._world.count("went alone" if self._world.chaos else "went alone, tested")
+        self._sim.count("went alone" if self._sim.chaos else "went alone, tested")
         paired = node.running.pair.paired_peer()
         must(paired is not None and paired.member == left, rules.ALONE_AFTER_THE_END, index)
         assert paired is not None
-        other = self._world.node(left.node)
+        other = self._sim.node(left.node)
         lives = other.up and other.disk.member == left and other.disk.starts == paired.reply.starts
         self._goes_on_without(node, other, lives or self._may_be_paired(left, node, old), index)
 
     def _goes_on_without(self, node: Node, other: Node, lives: bool, index: int) -> None:
         """Check that a node drops a running peer only because of a false report that nothing has refuted."""
-        cluster = self._world.cluster
+        cluster = self._sim.cluster
         self._end_if_left_behind(node, index)
         if lives:
             must(cluster.misleads(node, other), rules.ALONE_AFTER_THE_END, index)
-            self._world.count("went on without a living process")
+            self._sim.count("went on without a living process")
             for lie in cluster.lies:
                 lie.acted_on |= lie.is_about(other)
 
@@ -336,7 +336,7 @@ class Invariants:
 
         This is a violation if the node could have known, and BeyondAnyRule otherwise.
         """
-        if lies := [lie for lie in self._world.cluster.lies if lie.is_about(node) and lie.acted_on]:
+        if lies := [lie for lie in self._sim.cluster.lies if lie.is_about(node) and lie.acted_on]:
             must(all(lie.victim_cannot_know for lie in lies), rules.LEFT_BEHIND, index)
             raise BeyondAnyRule
 
@@ -345,7 +345,7 @@ class Invariants:
 
         This does not depend on what `node` remembers.
         """
-        other = self._world.node(member.node)
+        other = self._sim.node(member.node)
         if not other.up or other.disk.member != member:
             return False
         return (node.disk.member.store, members.number, other.running.local.incarnation) in self._answered
@@ -446,7 +446,7 @@ class Invariants:
         epoch = primary.epoch if primary else node.running.local.promise
         if primary:
             self._counted(node, primary, entry)
-        for other in self._world.nodes:
+        for other in self._sim.nodes:
             if other.replica and other.replica.primary and other.replica.primary.epoch > epoch:
                 log = other.replica.local.log
                 must(
@@ -458,7 +458,7 @@ class Invariants:
         self.ledger.append(entry)
         self._committed_in.append(epoch)
         if primary:
-            self._served_from.setdefault(epoch, (self._world.now, node.now))
+            self._served_from.setdefault(epoch, (self._sim.now, node.now))
         if entry.kind == Kind.COMMAND:
             self.model.apply(entry.data)
             for number in self.model.leases.keys() - self._kept_until.keys():
@@ -499,7 +499,7 @@ class Invariants:
         must(local.log.position(local.commit_target).epoch == primary.epoch, rules.OWN_EPOCH_COUNTED, entry.index)
         held = {
             other.disk.member.store
-            for other in self._world.nodes
+            for other in self._sim.nodes
             if other.disk.position(entry.index) == position or other.disk.base.index > entry.index
         }
         # This iteration may have appended a membership after it counted the entry, so accept the previous one too.
@@ -521,7 +521,7 @@ class Invariants:
         if old is None or len(old.members) != 2 or {*new.away} - {*old.away}:
             return
         for member in old.members:
-            other = self._world.node(member.node)
+            other = self._sim.node(member.node)
             ended = not other.up or other.disk.member != member or member.store in self.gone
             excused = node.running.local.quorum_exemption == (old.number, member.store)
             rightly_excused = excused and not self._may_be_paired(member, node, old)
@@ -648,7 +648,7 @@ class Invariants:
 
     def _forgotten(self, node: Node) -> int:
         """Return the revision up to which changes may be missing from the node's history."""
-        return max(self._known_from[node.name], self.model.compacted, self._world.histories.outgrown())
+        return max(self._known_from[node.name], self.model.compacted, self._sim.histories.outgrown())
 
     def on_list_answer(self, node: Node, change: MembershipChange, answered: MemberList) -> None:
         """Check that a membership change which is confirmed to an operator is committed."""

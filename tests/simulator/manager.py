@@ -21,8 +21,8 @@ NONE = DesiredScore(None, Code.STARTING())
 
 
 class Manager:
-    def __init__(self, world: Simulation) -> None:
-        self.world = world
+    def __init__(self, sim: Simulation) -> None:
+        self.sim = sim
         self._seen: dict[str, DesiredScore] = {}  # by node: the newest score it has seen
 
     # --- Actions ---
@@ -30,13 +30,13 @@ class Manager:
     def promote(self, node: Node, budget_ms: int) -> None:
         if node.replica and not node.frozen:
             node.promoted = True
-            self.world.note(node.name, "order promote")
+            self.sim.note(node.name, "order promote")
             node.replica.promote(node.now, node.now + budget_ms)
             node.poke()
 
     def demote(self, node: Node) -> None:
         if node.replica and not node.frozen:
-            self.world.note(node.name, "order demote")
+            self.sim.note(node.name, "order demote")
             node.replica.demote(node.now, DRAIN_MS)
             node.poke()
         node.promoted = False
@@ -44,15 +44,15 @@ class Manager:
     # --- Steps ---
 
     def step(self) -> None:
-        rng = self.world.rng
-        if rng.random() < self.world.profile.hostile:
+        rng = self.sim.rng
+        if rng.random() < self.sim.profile.hostile:
             self._mischief()
         else:
             self.sane(budget_ms=2_000)
 
     def sane(self, budget_ms: int) -> None:
         """Promote the node with the best score, after demoting nodes that failed or lost their score."""
-        up = [node for node in self.world.nodes if node.replica and not node.frozen]
+        up = [node for node in self.sim.nodes if node.replica and not node.frozen]
         seen = {node.name: self._score_of(node) for node in up}
         scored = [node for node in up if seen[node.name].score is not None]
         for node in up:
@@ -74,44 +74,44 @@ class Manager:
 
     def _score_of(self, node: Node) -> DesiredScore:
         """Return the score that the cluster manager sees. It is sometimes stale, even from before a restart."""
-        if self.world.chaos and self.world.rng.random() < self.world.profile.stale:
-            self.world.count("stale score")
+        if self.sim.chaos and self.sim.rng.random() < self.sim.profile.stale:
+            self.sim.count("stale score")
             return self._seen.get(node.name, NONE)
         self._seen[node.name] = node.running.desired_score
         return node.running.desired_score
 
     def _mischief(self) -> None:
-        world, rng = self.world, self.world.rng
-        up = [node for node in world.nodes if node.replica]
+        sim, rng = self.sim, self.sim.rng
+        up = [node for node in sim.nodes if node.replica]
         if not up:
             return
         node, chance = rng.choice(up), rng.random()
         if chance < 0.3:
-            world.count("promoted anybody")
+            sim.count("promoted anybody")
             self.promote(node, rng.randrange(100, 2_500))
         elif chance < 0.42:
-            world.count("promoted two at once")
+            sim.count("promoted two at once")
             for other in rng.sample(up, min(2, len(up))):
                 self.promote(other, rng.randrange(300, 2_500))
         elif chance < 0.5:
-            world.count("promoted twice")
+            sim.count("promoted twice")
             self.promote(node, rng.randrange(100, 2_000))
             self.promote(node, rng.randrange(100, 2_000))
         elif chance < 0.6:
-            world.count("demoted anybody")
+            sim.count("demoted anybody")
             self.demote(node)
         elif chance < 0.68:
-            world.count("demote lost")
+            sim.count("demote lost")
             node.promoted = False
         elif chance < 0.74:
             late = rng.choice((self.demote, self._promote_late))
-            world.count("demote late" if late == self.demote else "promote late")
+            sim.count("demote late" if late == self.demote else "promote late")
             node.promoted = False
-            world.after(rng.randrange(LATE_MS), late, node)
+            sim.after(rng.randrange(LATE_MS), late, node)
         elif chance < 0.86:
             self._give_up_midway(node)
         else:
-            world.count("moved")
+            sim.count("moved")
             for other in up:
                 if other.promoted:
                     self.demote(other)
@@ -122,16 +122,16 @@ class Manager:
 
     def _give_up_midway(self, node: Node) -> None:
         """Simulate an agent action that times out and is killed, followed by a demote or stop."""
-        world, rng = self.world, self.world.rng
+        sim, rng = self.sim, self.sim.rng
         if node.promoted:
-            world.count("demote timed out")
+            sim.count("demote timed out")
             self.demote(node)
         else:
-            world.count("promote timed out")
+            sim.count("promote timed out")
             self.promote(node, 2_000)
         follows = self._stop if node.promoted is False or rng.random() < 0.5 else self.demote
-        world.after(rng.randrange(DRAIN_MS), follows, node)
+        sim.after(rng.randrange(DRAIN_MS), follows, node)
 
     def _stop(self, node: Node) -> None:
         node.stop()
-        self.world.after(self.world.mostly_short(1_000), node.start)
+        self.sim.after(self.sim.mostly_short(1_000), node.start)

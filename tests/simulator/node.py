@@ -53,8 +53,8 @@ def _propose(node: Node, request: object, command: bytes, *caller: bytes) -> Non
 class Node:
     """A simulated node, which also serves as the Shell of its Replica."""
 
-    def __init__(self, world: Simulation, name: str) -> None:
-        self.world = world
+    def __init__(self, sim: Simulation, name: str) -> None:
+        self.sim = sim
         self.name = name
         self.disks = 1
         self.disk = Disk(Member(name, f"{name}.1"))
@@ -89,30 +89,30 @@ class Node:
     @property
     def now(self) -> int:
         """The time by this node's own clock."""
-        return self.clock.read(self.world.now)
+        return self.clock.read(self.sim.now)
 
     # --- Process and disk ---
 
     def start(self) -> None:
-        if self.replica or not self.world.may_start(self):
+        if self.replica or not self.sim.may_start(self):
             return
-        if self.world.now < self.unreadable_until_ms:
-            self.world.count("start: read error")
-            self.world.after(self.unreadable_until_ms - self.world.now, self.start)
+        if self.sim.now < self.unreadable_until_ms:
+            self.sim.count("start: read error")
+            self.sim.after(self.unreadable_until_ms - self.sim.now, self.start)
             return
         if self.disk.damaged:
-            self.world.count("start: damage found")
+            self.sim.count("start: damage found")
             self.wipe()  # the daemon quarantines such a store, and starts as an empty learner
         self.incarnation += 1
-        self.world.histories.before_start(self)
-        budget = self.budget._replace(history=self.world.histories.bytes_max)
+        self.sim.histories.before_start(self)
+        budget = self.budget._replace(history=self.sim.histories.bytes_max)
         recovered = self.disk.recover(budget.history)
-        environment = Environment(tuple(self.world.corosync), ISOLATION_MS, log_version=self.log_version)
+        environment = Environment(tuple(self.sim.corosync), ISOLATION_MS, log_version=self.log_version)
         local = ReplicaState(recovered, f"{self.name}/{self.incarnation}{LENIENT}", environment, budget)
         self.replica = Replica(local, self.now)
-        self.world.watch.on_start(self)
-        self.world.cluster.on_start(self)
-        self._tick_due_ms = self.world.now
+        self.sim.invariants.on_start(self)
+        self.sim.cluster.on_start(self)
+        self._tick_due_ms = self.sim.now
         self._due, self.promoted = False, False
         self._tick(self.incarnation)
 
@@ -120,14 +120,14 @@ class Node:
         """Stop the process cleanly, sending its goodbye messages."""
         if self.replica and not self.frozen:
             for name in self.replica.pair.goodbye_recipients():
-                self.world.carry(self, name, Goodbye(self.replica.local.incarnation))
+                self.sim.carry(self, name, Goodbye(self.replica.local.incarnation))
         self.crash()
 
     def crash(self) -> None:
         if self.replica:
-            self.world.note(self.name, "crash")
-            self.world.cluster.on_crash(self.name)
-            self.replica, self.inbox, self.armed, self.stopped_ms = None, [], None, self.world.now
+            self.sim.note(self.name, "crash")
+            self.sim.cluster.on_crash(self.name)
+            self.replica, self.inbox, self.armed, self.stopped_ms = None, [], None, self.sim.now
             self.incarnation += 1
             self.paused_until_ms, self.frozen, self.unaware = 0, False, False
 
@@ -137,15 +137,15 @@ class Node:
             self.frozen, self.unaware, self._due = False, bool(paused_s), False
             self._wake()
             if paused_s:
-                for lie in self.world.cluster.lies:
+                for lie in self.sim.cluster.lies:
                     if lie.is_about(self):
                         lie.warned_from = NEVER
-                self.world.after(self.world.rng.randrange(2 * TICK_MS), self.hear_of_pause, self.incarnation, paused_s)
+                self.sim.after(self.sim.rng.randrange(2 * TICK_MS), self.hear_of_pause, self.incarnation, paused_s)
 
     def hear_of_pause(self, incarnation: int, paused_s: float) -> None:
         if incarnation == self.incarnation:
             self.unaware = False
-            for lie in self.world.cluster.lies:
+            for lie in self.sim.cluster.lies:
                 if lie.is_about(self):
                     lie.warned_from = self.running.peers.round
             self.running.pair.on_pause(paused_s)
@@ -157,8 +157,8 @@ class Node:
     def wipe(self) -> None:
         """Crash the process and replace the disk with an empty one, which is a different member."""
         self.crash()
-        self.world.watch.on_gone(self)
-        self.wiped_ms = self.world.now
+        self.sim.invariants.on_gone(self)
+        self.wiped_ms = self.sim.now
         self.disks += 1
         self.disk = Disk(Member(self.name, f"{self.name}.{self.disks}"))
         self.image = None
@@ -166,21 +166,21 @@ class Node:
     def damage(self) -> None:
         """Crash the process and corrupt the disk, which the next start detects."""
         self.crash()
-        self.world.watch.on_gone(self)
-        self.wiped_ms = self.world.now
+        self.sim.invariants.on_gone(self)
+        self.wiped_ms = self.sim.now
         self.disk.damaged = True
 
     def roll_back(self) -> None:
         """Crash the process and restore the disk from its image."""
         assert self.image
         self.crash()
-        self.world.watch.on_gone(self)
+        self.sim.invariants.on_gone(self)
         self.disk, self.image = self.image, None
 
     def hear_of_nodes(self) -> None:
         """Pass Corosync's current node list to the replica."""
         if self.replica:
-            self.change_environment(nodes=tuple(self.world.corosync))
+            self.change_environment(nodes=tuple(self.sim.corosync))
 
     def change_environment(self, **changes: Any) -> None:
         replica = self.running
@@ -189,7 +189,7 @@ class Node:
     def _tick(self, incarnation: int) -> None:
         if incarnation == self.incarnation:
             self._wake()
-            self.world.after(TICK_MS, self._tick, incarnation)
+            self.sim.after(TICK_MS, self._tick, incarnation)
 
     def take(self, item: tuple[Member, Message] | Frame) -> None:
         if self.replica:
@@ -203,17 +203,17 @@ class Node:
     def _wake(self) -> None:
         if not self._due and self.replica:
             self._due = True
-            delay = self.world.rng.randrange(3)
-            if self.paused_until_ms > self.world.now:
-                delay += self.paused_until_ms - self.world.now
-            self.world.after(delay, self._turn, self.incarnation)
+            delay = self.sim.rng.randrange(3)
+            if self.paused_until_ms > self.sim.now:
+                delay += self.paused_until_ms - self.sim.now
+            self.sim.after(delay, self._turn, self.incarnation)
 
     def _turn(self, incarnation: int) -> None:
         if incarnation != self.incarnation or self.frozen:
             return
-        now = self.world.now
+        now = self.sim.now
         if self.paused_until_ms > now:
-            self.world.after(self.paused_until_ms - now, self._turn, incarnation)
+            self.sim.after(self.paused_until_ms - now, self._turn, incarnation)
             return
         self._due = False
         self.run_iteration()
@@ -222,50 +222,50 @@ class Node:
         """Handle everything in the inbox, tick if due, and finish the loop iteration."""
         replica, now, inbox = self.running, self.now, self.inbox
         self.inbox = []
-        self.world.watch.at = self.name
+        self.sim.invariants.at = self.name
         try:
             for item in inbox:
                 if isinstance(item, Frame):
                     self._request(replica, item, now)
                     continue
-                if self.world.cluster.lies and isinstance(item[1], PollReply):
-                    for lie in self.world.cluster.lies:
+                if self.sim.cluster.lies and isinstance(item[1], PollReply):
+                    for lie in self.sim.cluster.lies:
                         lie.on_poll_reply(self, item[0], item[1])
                 replica.step(item[0], item[1], now)
-            if self.world.now >= self._tick_due_ms:
-                self._tick_due_ms = self.world.now + TICK_MS
-                self.change_environment(no_space=NO_SPACE if self.world.now < self.short_until_ms else "")
+            if self.sim.now >= self._tick_due_ms:
+                self._tick_due_ms = self.sim.now + TICK_MS
+                self.change_environment(no_space=NO_SPACE if self.sim.now < self.short_until_ms else "")
                 replica.tick(now)
-                self.world.cluster.peer_check_if_due(self)
-            self.world.watch.on_stepped(self)
+                self.sim.cluster.peer_check_if_due(self)
+            self.sim.invariants.on_stepped(self)
             finish_iteration(replica, self, now)
         except StoreUnusable as error:
-            self.world.watch.on_unusable(self, str(error))
-            self.world.count("rollback recognised")
+            self.sim.invariants.on_unusable(self, str(error))
+            self.sim.count("rollback recognised")
             self.wipe()
             self.start()
             return
         except DeclaredDead:
-            self.world.count("told that it was left behind")
+            self.sim.count("told that it was left behind")
             self.crash()
-            self.world.after(self.world.mostly_short(1_000), self.start)
+            self.sim.after(self.sim.mostly_short(1_000), self.start)
             return
         except LogTooNew:  # its release is too old for the log: upgrade it, and keep its store
-            self.world.count("log too new")
+            self.sim.count("log too new")
             self.crash()
-            self.log_version = self.world.newest_log
+            self.log_version = self.sim.newest_log
             self.start()
             return
         except Crash:
-            self.world.count("crash " + str(self.armed))
+            self.sim.count("crash " + str(self.armed))
             self.crash()
-            self.world.after(self.world.mostly_short(2_000), self.start)
+            self.sim.after(self.sim.mostly_short(2_000), self.start)
             return
-        self.world.watch.on_iteration_end(self)
+        self.sim.invariants.on_iteration_end(self)
 
     def _request(self, replica: Replica, request: Frame, now: int) -> None:
         if request.kind == "application":
-            self.world.applications.take(self, request.request, now)
+            self.sim.applications.take(self, request.request, now)
         elif request.change is not None:
             replica.change_members(request.request, request.change, now)
         elif request.names:
@@ -288,14 +288,14 @@ class Node:
     def publish(self, message: Message) -> None:
         if self.armed:
             self._point("publish")
-        self.world.watch.on_publish(self, message)
-        for name in self.world.names:
+        self.sim.invariants.on_publish(self, message)
+        for name in self.sim.names:
             if name != self.name:
-                self.world.carry(self, name, message, published=True)
+                self.sim.carry(self, name, message, published=True)
 
     def save(self, save: Save) -> None:
-        self.world.watch.on_save(self, save)
-        if self.armed == "save" and save.history and self.world.histories.rng.random() < 0.5:
+        self.sim.invariants.on_save(self, save)
+        if self.armed == "save" and save.history and self.sim.histories.rng.random() < 0.5:
             self.disk.save_history(save.history)
         if self.armed:
             self._point("save")
@@ -309,16 +309,16 @@ class Node:
         return self.disk.state()
 
     def send(self, node: str, message: Message) -> None:
-        if self.armed == "send" and self.world.rng.random() < 0.5:
+        if self.armed == "send" and self.sim.rng.random() < 0.5:
             raise Crash
-        self.world.watch.on_send(self, message)
-        self.world.carry(self, node, message)
+        self.sim.invariants.on_send(self, message)
+        self.sim.carry(self, node, message)
 
     def reply(self, request: object, result: Result) -> None:
         if self.armed:
             self._point("answer")
-        self.world.clients.answered(self, request, result)
+        self.sim.clients.answered(self, request, result)
 
     def log_line(self, severity: str, text: str) -> None:
         if severity != "debug":
-            self.world.note(self.name, text)
+            self.sim.note(self.name, text)

@@ -31,26 +31,26 @@ class OperatorRequest(NamedTuple):
 
 
 class Operators:
-    def __init__(self, world: Simulation) -> None:
-        self.world = world
-        self.asked = world.watch.asked = set()
-        rng, names = world.rng, world.names
+    def __init__(self, sim: Simulation) -> None:
+        self.sim = sim
+        self.asked = sim.invariants.asked = set()
+        rng, names = sim.rng, sim.names
         self.founders: tuple[str, ...] = ()
-        if len(names) > 1 and rng.random() < world.profile.fewer:
+        if len(names) > 1 and rng.random() < sim.profile.fewer:
             self.founders = tuple(sorted(rng.sample(names, rng.randrange(1, len(names)))))
-            world.after(rng.randrange(TELL_MS), self._tell)
+            sim.after(rng.randrange(TELL_MS), self._tell)
 
     # --- Membership changes ---
 
     def change(self) -> None:
         """Add or remove a random member, or remove a node that is away, based on a random node's membership."""
-        world, rng = self.world, self.world.rng
-        views = [node.running.local.log.members for node in world.nodes if node.replica]
+        sim, rng = self.sim, self.sim.rng
+        views = [node.running.local.log.members for node in sim.nodes if node.replica]
         lists = [members for members in views if members]
         if not lists:
             return
         current = rng.choice(lists)
-        here = [node.disk.member for node in world.nodes]
+        here = [node.disk.member for node in sim.nodes]
         if rng.random() < 0.5:
             change = MembershipChange(current.number, "add", rng.choice(here), rng.random() < 0.2)
         else:
@@ -64,47 +64,47 @@ class Operators:
 
     def send(self, change: MembershipChange, delay_ms: int) -> None:
         self.asked.add((change.number, change.op, change.member))
-        world = self.world
-        leaders = [node for node in world.nodes if node.replica and node.replica.primary]
-        target = world.rng.choice(leaders if leaders and world.rng.random() < 0.8 else world.nodes)
-        world.after(delay_ms, self._arrive, target, change)
+        sim = self.sim
+        leaders = [node for node in sim.nodes if node.replica and node.replica.primary]
+        target = sim.rng.choice(leaders if leaders and sim.rng.random() < 0.8 else sim.nodes)
+        sim.after(delay_ms, self._arrive, target, change)
 
     def _arrive(self, target: Node, change: MembershipChange) -> None:
-        if self.world.budget.may_change_members():
-            self.world.count("member command")
+        if self.sim.budget.may_change_members():
+            self.sim.count("member command")
             target.take(Frame(OperatorRequest(change), None, None, change=change))
 
     def answered(self, node: Node, order: OperatorRequest, result: Result) -> None:
         if result.status not in KNOWN:
             raise Violation(f"an operator is answered {result}")
         if result.status == 0 and order.change:
-            self.world.count("member command done")
-            self.world.watch.on_list_answer(node, order.change, result.value)
+            self.sim.count("member command done")
+            self.sim.invariants.on_list_answer(node, order.change, result.value)
 
     # --- Bootstrap with a subset of the nodes ---
 
     def _tell(self) -> None:
         """Send the list of bootstrap nodes to one of them. Repeat, because a node forgets it on restart."""
-        world, rng = self.world, self.world.rng
-        others = [node for node in world.nodes if node.name not in self.founders]
-        if world.watch.lists or any(node.disk.starts for node in others):
+        sim, rng = self.sim, self.sim.rng
+        others = [node for node in sim.nodes if node.name not in self.founders]
+        if sim.invariants.lists or any(node.disk.starts for node in others):
             return
-        node = world.node(rng.choice(self.founders))
+        node = sim.node(rng.choice(self.founders))
         node.take(Frame(OperatorRequest(None, self.founders), None, None, names=self.founders))
-        world.after(rng.randrange(TELL_MS), self._tell)
+        sim.after(rng.randrange(TELL_MS), self._tell)
 
     def may_start(self, node: Node) -> bool:
         """Return whether the node may run. A node that is excluded from the bootstrap starts late."""
-        if not self.founders or node.name in self.founders or self.world.watch.lists:
+        if not self.founders or node.name in self.founders or self.sim.invariants.lists:
             return True
-        return self.world.now > self.world.late_ms
+        return self.sim.now > self.sim.late_ms
 
     # --- After the faults: every node becomes a member again ---
 
     def repair(self) -> bool:
         """Do one step of `foodctl member replace` or `add`. Return True once every node's store is a voter."""
-        world = self.world
-        primaries = [node for node in world.nodes if node.up and node.running.role == "primary"]
+        sim = self.sim
+        primaries = [node for node in sim.nodes if node.up and node.running.role == "primary"]
         if not primaries:
             return False
         current = primaries[0].running.local.log.members
@@ -112,16 +112,16 @@ class Operators:
         change = self._mending(current)
         if change:
             self.send(change, 0)
-        return change is None and world.watch.members == current
+        return change is None and sim.invariants.members == current
 
     def bootstrap_all(self) -> None:
         """Tell all nodes to bootstrap the cluster together."""
-        names = tuple(self.world.names)
-        for node in self.world.nodes:
+        names = tuple(self.sim.names)
+        for node in self.sim.nodes:
             node.take(Frame(OperatorRequest(None, names), None, None, names=names))
 
     def _mending(self, current: MemberList) -> MembershipChange | None:
-        here = [node.disk.member for node in self.world.nodes]
+        here = [node.disk.member for node in self.sim.nodes]
         gone: list[Member] = [member for member in current.members if member not in here]
         new = [member for member in here if member not in current.members]
         if gone:

@@ -37,15 +37,15 @@ def size_of(state: State) -> int:
 
 
 class Quotas:
-    def __init__(self, world: Simulation, seed: int) -> None:
-        self._world, self._rng = world, Random(f"quota {seed}")
+    def __init__(self, sim: Simulation, seed: int) -> None:
+        self._sim, self._rng = sim, Random(f"quota {seed}")
         self._highest: dict[Epoch, int] = {}  # the quota of that epoch's primary at its last write
 
     def begin(self) -> None:
-        for node in self._world.nodes:
+        for node in self._sim.nodes:
             node.propose = self._propose
             self._give(node, self._rng.randrange(700, 2_000))
-        self._world.after(RAISE_MS, self._raise)
+        self._sim.after(RAISE_MS, self._raise)
 
     def _give(self, node: Node, quota: int, set_quota: int | None = None) -> None:
         node.budget = node.budget._replace(default_quota=quota, configured_quota=set_quota)
@@ -54,10 +54,10 @@ class Quotas:
             local.budget = node.budget._replace(history=local.budget.history)
 
     def _raise(self) -> None:
-        if self._world.chaos:
-            for node in self._world.nodes:
+        if self._sim.chaos:
+            for node in self._sim.nodes:
                 self._give(node, node.budget.quota + self._rng.randrange(RAISE_BYTES))
-            self._world.after(RAISE_MS, self._raise)
+            self._sim.after(RAISE_MS, self._raise)
 
     def _propose(self, node: Node, request: object, command: bytes, *caller: bytes) -> None:
         replica, local = node.running, node.running.local
@@ -68,7 +68,7 @@ class Quotas:
         if [result.status for _, result in local.outbox.ready.replies[answered:]] != ["no_space"]:
             return
         if not local.environment.no_space:
-            self._world.count("store full")
+            self._sim.count("store full")
         session, seq, _, *write = msgpack.unpackb(command)
         waiting = local.log.between(local.commit, last.index)
         sent = [msgpack.unpackb(unwrapped(entry.data)[1]) for entry in waiting if entry.kind == Kind.COMMAND]
@@ -79,7 +79,7 @@ class Quotas:
     def finish(self) -> None:
         """Check the committed log against the quotas, then set a large quota so that every client can be served."""
         state, epoch, began_at = State(), None, 0
-        for entry in self._world.watch.ledger:
+        for entry in self._sim.invariants.ledger:
             if entry.epoch != epoch:
                 epoch, began_at = entry.epoch, size_of(state)
             if entry.kind == Kind.COMMAND:
@@ -90,5 +90,5 @@ class Quotas:
                 state.raise_log_version(entry.index, int(entry.data))
             elif entry.kind == Kind.MEMBERS:
                 state.set_session_base(msgpack.unpackb(entry.data)[1])
-        for node in self._world.nodes:
+        for node in self._sim.nodes:
             self._give(node, LARGE.quota, LARGE.quota)

@@ -51,16 +51,16 @@ class ScriptedSimulation:
         self.rng: Any = FixedRandom()
         self.sessions = Sessions(10_000, 256)
         self.chaos = False
-        world: Any = self  # provides everything that these four classes use of a Simulation
-        self.cluster = Cluster(world, 0)
-        self.histories = Histories(world, 0, small=False)
-        self.watch = Invariants(world)
+        sim: Any = self  # provides everything that these four classes use of a Simulation
+        self.cluster = Cluster(sim, 0)
+        self.histories = Histories(sim, 0, small=False)
+        self.invariants = Invariants(sim)
         self.clients = self
         self.wire: list[InFlight] = []
         self.fencings = 0
-        self.answers: list[tuple[Any, Result]] = []
+        self.replies: list[tuple[Any, Result]] = []
         self.log: list[str] = []
-        self.nodes = [Node(world, name) for name in self.names]
+        self.nodes = [Node(sim, name) for name in self.names]
         self._reads = self._commands = 0
         for node in self.nodes:
             node.log_version = log_version
@@ -92,10 +92,10 @@ class ScriptedSimulation:
     def answered(self, node: Node, request: Any, result: Result) -> None:
         if isinstance(request, Operation) and request.read and result.status == 0:
             assert request.floor is not None
-            self.watch.on_read_answer(node, request.key, request.floor, result.value)
+            self.invariants.on_read_answer(node, request.key, request.floor, result.value)
         elif isinstance(request, Operation) and request.seq:
-            self.watch.on_write_answer(node, request.session, request.seq, result)
-        self.answers.append((request, result))
+            self.invariants.on_write_answer(node, request.session, request.seq, result)
+        self.replies.append((request, result))
 
     # --- Interface for scripts ---
 
@@ -109,18 +109,18 @@ class ScriptedSimulation:
         self.now += ms
         self.run_iteration(*names)
 
-    def deliver(self, wired: InFlight) -> None:
-        self.wire.remove(wired)
-        node = self.node(wired.target)
+    def deliver(self, in_flight: InFlight) -> None:
+        self.wire.remove(in_flight)
+        node = self.node(in_flight.target)
         if node.up:
-            node.take((wired.sender, wired.message))
+            node.take((in_flight.sender, in_flight.message))
             node.run_iteration()
 
     def deliver_next(self, source: str, target: str, kind: type[Any]) -> Any:
         """Deliver and return the oldest matching message, which must exist."""
-        wired = next(w for w in self.wire if (w.source, w.target) == (source, target) and type(w.message) is kind)
-        self.deliver(wired)
-        return wired.message
+        in_flight = next(w for w in self.wire if (w.source, w.target) == (source, target) and type(w.message) is kind)
+        self.deliver(in_flight)
+        return in_flight.message
 
     def is_in_flight(self, source: str, target: str, kind: type[Any]) -> bool:
         """Return whether a matching message is in flight."""
@@ -128,13 +128,13 @@ class ScriptedSimulation:
 
     def intercept(self, source: str, target: str, kind: type[Any]) -> InFlight:
         """Remove and return the oldest matching message, for `deliver_late`."""
-        wired = next(w for w in self.wire if (w.source, w.target) == (source, target) and type(w.message) is kind)
-        self.wire.remove(wired)
-        return wired
+        in_flight = next(w for w in self.wire if (w.source, w.target) == (source, target) and type(w.message) is kind)
+        self.wire.remove(in_flight)
+        return in_flight
 
-    def deliver_late(self, wired: InFlight) -> None:
-        self.wire.append(wired)
-        self.deliver(wired)
+    def deliver_late(self, in_flight: InFlight) -> None:
+        self.wire.append(in_flight)
+        self.deliver(in_flight)
 
     def drop(self, source: str = "", target: str = "", kind: type[Any] | None = None) -> None:
         """Drop all messages that match the source, target and kind. Without arguments, drop everything."""
@@ -150,10 +150,10 @@ class ScriptedSimulation:
         """Deliver messages among the named nodes (default: all) until none is left, and drop all others."""
         among = names or tuple(self.names)
         for _ in range(most):
-            wired = next((w for w in self.wire if w.source in among and w.target in among), None)
-            if wired is None:
+            in_flight = next((w for w in self.wire if w.source in among and w.target in among), None)
+            if in_flight is None:
                 break
-            self.deliver(wired)
+            self.deliver(in_flight)
         else:
             raise AssertionError("the wire does not come to rest")
         self.wire = []
@@ -162,14 +162,14 @@ class ScriptedSimulation:
         """Deliver messages among the named nodes (default: all) until a matching one is in flight, and leave it."""
         among = names or tuple(self.names)
         while not any((w.source, w.target) == (source, target) and isinstance(w.message, kind) for w in self.wire):
-            wired = next((w for w in self.wire if w.source in among and w.target in among), None)
-            assert wired is not None, f"{source} sends {target} no {kind.__name__}"
-            self.deliver(wired)
+            in_flight = next((w for w in self.wire if w.source in among and w.target in among), None)
+            assert in_flight is not None, f"{source} sends {target} no {kind.__name__}"
+            self.deliver(in_flight)
 
     def flow_only_polls(self) -> None:
         """Deliver only messages that promise nothing: polls, poll replies and digests."""
-        while wired := next((w for w in self.wire if isinstance(w.message, Poll | PollReply | Digest)), None):
-            self.deliver(wired)
+        while in_flight := next((w for w in self.wire if isinstance(w.message, Poll | PollReply | Digest)), None):
+            self.deliver(in_flight)
 
     def run(self, ms: int, *names: str) -> None:
         """Advance time in ticks, and deliver messages among the named nodes (default: all)."""
@@ -209,7 +209,7 @@ class ScriptedSimulation:
         self.node(name).run_iteration()
         return request
 
-    def update(self, name: str, log_version: int) -> None:
+    def upgrade(self, name: str, log_version: int) -> None:
         """Restart a node with a release that supports `log_version`."""
         self.node(name).crash()
         self.node(name).log_version = log_version
@@ -218,17 +218,17 @@ class ScriptedSimulation:
     def read_key(self, name: str, key: bytes = b"k") -> int:
         """Send a linearizable read of one key, and return its number for `read_result`."""
         self._reads += 1
-        request = Operation(0, 0, 0, self._reads, key, self.watch.floor(key))
+        request = Operation(0, 0, 0, self._reads, key, self.invariants.floor(key))
         self.node(name).take(Frame(request, None, key))
         self.node(name).run_iteration()
         return self._reads
 
     def write_status(self, value: bytes) -> Any:
         """Return the status of the reply to the write of `value`, or None if there is no reply yet."""
-        return next((result.status for request, result in self.answers if request == value), None)
+        return next((result.status for request, result in self.replies if request == value), None)
 
     def read_result(self, number: int) -> Result | None:
-        return next((r for w, r in self.answers if isinstance(w, Operation) and w.read == number), None)
+        return next((r for w, r in self.replies if isinstance(w, Operation) and w.read == number), None)
 
     def change(self, name: str, *stores: str) -> str | None:
         """Make a primary append a membership of these stores, bypassing the checks of an operator's command."""
@@ -264,7 +264,7 @@ class ScriptedSimulation:
         """Corrupt a key's value in a node's memory, and update the hashes to match."""
         node = self.node(name)
         state = node.running.local.state
-        self.watch.flipped.add(node.disk.member.store)
+        self.invariants.flipped.add(node.disk.member.store)
         old = state.rows[key]
         state.rows[key] = new = Row.of(key, value, old.revision)
         state.hash ^= old.hash ^ new.hash
@@ -273,14 +273,14 @@ class ScriptedSimulation:
         """Corrupt a key's value on a node's disk, update the hashes to match, and restart the node."""
         node, disk = self.node(name), self.node(name).disk
         node.crash()
-        self.watch.flipped.add(disk.member.store)
+        self.invariants.flipped.add(disk.member.store)
         old = disk.rows[key]
         disk.rows[key] = new = Row.of(key, value, old.revision)
         disk.numbers = disk.numbers._replace(hash=disk.numbers.hash ^ old.hash ^ new.hash)
         self.start(name)
 
     def result(self, asked: str) -> Result | None:
-        return next((result for request, result in self.answers if request == asked), None)
+        return next((result for request, result in self.replies if request == asked), None)
 
     def start(self, name: str) -> None:
         """Start a node, and deliver only polls, poll replies and digests."""
@@ -292,7 +292,7 @@ class ScriptedSimulation:
         self.node(name).crash()
         self.start(name)
 
-    def show(self, observer: str, name: str) -> None:
+    def show_running(self, observer: str, name: str) -> None:
         """Give the observer a peer check that shows the process running on node `name`."""
         node, seen = self.node(observer), self.node(name)
         process = ProcessId(seen.disk.member.store, seen.disk.starts)
@@ -319,8 +319,8 @@ class ScriptedSimulation:
 
     def power_on(self, name: str, observer: str) -> None:
         self.start(name)
-        self.show(observer, name)
-        self.show(name, observer)
+        self.show_running(observer, name)
+        self.show_running(name, observer)
         self.run(1_000)
 
     def role(self, name: str) -> str:
@@ -342,22 +342,22 @@ class ScriptedSimulation:
 
 def bootstrapped(size: int, log_version: int = 1) -> ScriptedSimulation:
     """Return a cluster in which n1 is primary in epoch 1 and all logs are equal."""
-    stage = ScriptedSimulation(size, log_version)
-    stage.run(1_000)
-    stage.promote("n1")
-    stage.run(500)
-    assert stage.role("n1") == "primary"
-    assert all(node.running.local.commit == min(2, log_version) for node in stage.nodes)
-    return stage
+    sim = ScriptedSimulation(size, log_version)
+    sim.run(1_000)
+    sim.promote("n1")
+    sim.run(500)
+    assert sim.role("n1") == "primary"
+    assert all(node.running.local.commit == min(2, log_version) for node in sim.nodes)
+    return sim
 
 
 def paired() -> ScriptedSimulation:
     """Return a paired two-member cluster in which n1 is primary and n2 is its backup."""
-    stage = bootstrapped(2)
-    stage.run(500)
-    stage.show("n1", "n2")
-    stage.show("n2", "n1")
-    stage.propose("n1", b"old")
-    stage.run(200)
-    assert stage.write_status(b"old") == 0
-    return stage
+    sim = bootstrapped(2)
+    sim.run(500)
+    sim.show_running("n1", "n2")
+    sim.show_running("n2", "n1")
+    sim.propose("n1", b"old")
+    sim.run(200)
+    assert sim.write_status(b"old") == 0
+    return sim

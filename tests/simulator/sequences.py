@@ -23,18 +23,18 @@ OFF_MS = 3_000  # long enough for the peer to continue alone
 
 
 class Sequences:
-    def __init__(self, world: Simulation) -> None:
-        self._world, self._rng = world, world.rng
+    def __init__(self, sim: Simulation) -> None:
+        self._sim, self._rng = sim, sim.rng
 
     def begin(self) -> None:
         self._go_on(self._one_after_another())
 
     def _go_on(self, steps: Steps) -> None:
-        if self._world.chaos:
-            self._world.after(next(steps), self._go_on, steps)
+        if self._sim.chaos:
+            self._sim.after(next(steps), self._go_on, steps)
 
     def _one_after_another(self) -> Steps:
-        world, rng = self._world, self._rng
+        sim, rng = self._sim, self._rng
         sequences = (
             self._command_beside_a_cut_link,
             self._restart_that_is_half_heard,
@@ -48,17 +48,17 @@ class Sequences:
         )
         while True:
             yield rng.randrange(50, 300)
-            members = world.watch.members
+            members = sim.invariants.members
             if members is None:
                 continue
             if len(members.members) > 2:  # the node that is removed stays, as a learner
-                world.operators.send(MembershipChange(members.number, "remove", rng.choice(members.members), False), 0)
+                sim.operators.send(MembershipChange(members.number, "remove", rng.choice(members.members), False), 0)
             elif two := self._paired(members):
                 yield from rng.choice(sequences)(*two)
 
     def _paired(self, members: MemberList) -> tuple[Node, Node] | None:
         """Return the primary and its backup if each could continue without the other, else None."""
-        nodes = [self._world.node(member.node) for member in members.members]
+        nodes = [self._sim.node(member.node) for member in members.members]
         if len(nodes) != 2 or not all(node.up and node.running.pair.can_take_over() for node in nodes):
             return None
         backup, primary = sorted(nodes, key=lambda node: node.running.role == "primary")
@@ -68,54 +68,54 @@ class Sequences:
 
     def _command_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
         """Remove the backup or add a learner while the backup is isolated, then power off one of the pair."""
-        world, rng = self._world, self._rng
+        sim, rng = self._sim, self._rng
         members = primary.running.local.log.members
         assert members is not None
         changes = [MembershipChange(members.number, "remove", backup.disk.member, False)]
         changes += [
             MembershipChange(members.number, "add", n.disk.member, False)
-            for n in world.nodes
+            for n in sim.nodes
             if n not in (primary, backup)
         ]
-        world.network.isolate(backup.name, world.names, True, rng.random() < 0.7)
-        world.operators.send(rng.choice(changes), rng.randrange(300))
+        sim.network.isolate(backup.name, sim.names, True, rng.random() < 0.7)
+        sim.operators.send(rng.choice(changes), rng.randrange(300))
         yield rng.randrange(1_000)
-        world.count("death after a command beside a cut link")
+        sim.count("death after a command beside a cut link")
         self._switch_off(rng.choice((primary, primary, backup)), rng.randrange(OFF_MS))
         yield rng.randrange(OFF_MS)
-        world.faults.heal(backup.name)
+        sim.faults.heal(backup.name)
 
     def _restart_that_is_half_heard(self, primary: Node, backup: Node) -> Steps:
         """Restart a node so that its new polls arrive, its replies do not, and its former polls arrive late."""
-        network, rng = self._world.network, self._rng
+        network, rng = self._sim.network, self._rng
         node = rng.choice((primary, backup))
         network.hold(node.name, Poll)
         yield rng.randrange(500)
         late = network.release(node.name, Poll)
         network.hold(node.name, PollReply)
-        self._world.count("restart half heard")
+        self._sim.count("restart half heard")
         rng.choice((node.stop, node.crash))()
-        self._world.after(rng.randrange(300), node.start)
+        self._sim.after(rng.randrange(300), node.start)
         for held in late:
-            self._world.after(rng.randrange(1_500), self._world.node(held.target).take, held.item)
+            self._sim.after(rng.randrange(1_500), self._sim.node(held.target).take, held.item)
         yield rng.randrange(OFF_MS)
         network.release(node.name, PollReply)
 
     def _pacemaker_stops_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
         """Stop Pacemaker on a node and isolate it, so that it seems dead although food is running."""
-        world, rng = self._world, self._rng
+        sim, rng = self._sim, self._rng
         node = rng.choice((primary, backup))
-        world.cluster.stop_pacemaker(node.name)
-        world.network.isolate(node.name, world.names, True, True)
+        sim.cluster.stop_pacemaker(node.name)
+        sim.network.isolate(node.name, sim.names, True, True)
         yield rng.randrange(500, 2_000)
-        world.faults.heal(node.name)
+        sim.faults.heal(node.name)
 
     def _survivor_dies_at_the_return(self, primary: Node, backup: Node) -> Steps:
         """Power off the survivor when its peer returns without the entries that were written alone.
 
         The returning node may receive nothing but replies addressed to its former process.
         """
-        world, network, rng = self._world, self._world.network, self._rng
+        sim, network, rng = self._sim, self._sim.network, self._rng
         away, survivor = rng.sample((primary, backup), 2)
         network.hold(survivor.name, PollReply)
         yield rng.randrange(400)
@@ -124,21 +124,21 @@ class Sequences:
             return
         hears = rng.choice(("everything", "answers", "old answers"))
         if hears == "answers":  # what the survivor publishes is dropped
-            network.fill(survivor.name, away.name, 0, world.now + OFF_MS)
+            network.fill(survivor.name, away.name, 0, sim.now + OFF_MS)
         elif hears == "old answers":
-            network.isolate(away.name, world.names, True, True)
+            network.isolate(away.name, sim.names, True, True)
         away.start()
         for held in late:
-            world.after(rng.randrange(200), world.node(held.target).take, held.item)
+            sim.after(rng.randrange(200), sim.node(held.target).take, held.item)
         yield rng.randrange(1_000)
-        world.count("death at the return")
+        sim.count("death at the return")
         self._switch_off(survivor, OFF_MS)
-        world.faults.heal(away.name)
+        sim.faults.heal(away.name)
         yield OFF_MS
 
     def _returned_node_is_not_heard(self, primary: Node, backup: Node) -> Steps:
         """Let the survivor readmit its peer, revert that for lack of an acknowledgement, and then die."""
-        world, network, rng = self._world, self._world.network, self._rng
+        sim, network, rng = self._sim, self._sim.network, self._rng
         away, survivor = rng.sample((primary, backup), 2)
         if not (yield from self._outlive(survivor, away)):
             return
@@ -148,32 +148,32 @@ class Sequences:
         yield rng.choice((0, 0, 100))  # after 100 ms the membership is committed, and must not be reverted
         network.hold(away.name, Ack)
         yield rng.randrange(700)
-        network.isolate(away.name, world.names, True, True)
+        network.isolate(away.name, sim.names, True, True)
         network.release(away.name, Ack)
         if (yield from self._until(lambda: _voters(survivor) == 1)):
             yield rng.randrange(200)
-            world.count("death after taking back")
+            sim.count("death after taking back")
             self._switch_off(survivor, OFF_MS)
-        world.faults.heal(away.name)
+        sim.faults.heal(away.name)
         yield OFF_MS
 
     def _frozen_and_reported_as_fenced(self, primary: Node, backup: Node) -> Steps:
         """Suspend a machine, report it as fenced, and resume it. Its peer may have exited by then."""
-        world, rng = self._world, self._rng
+        sim, rng = self._sim, self._rng
         victim, survivor = rng.sample((primary, backup), 2)
-        world.count("frozen and reported as fenced")
-        victim.frozen, began_ms = True, world.now
-        world.cluster.lose(victim.name)
+        sim.count("frozen and reported as fenced")
+        victim.frozen, began_ms = True, sim.now
+        sim.cluster.lose(victim.name)
         if rng.random() < 0.7:  # otherwise its sockets buffer incoming messages
-            world.network.isolate(victim.name, world.names, True, True)
+            sim.network.isolate(victim.name, sim.names, True, True)
         yield rng.randrange(700)
         if not victim.frozen:
             return
-        world.cluster.lie(victim)
+        sim.cluster.lie(victim)
         if rng.random() < 0.7:
             yield from self._until(lambda: _voters(survivor) == 1)
         yield rng.randrange(500)
-        world.faults.heal(victim.name)
+        sim.faults.heal(victim.name)
         fate = rng.choice(("lives", "lives", "dies", "is stopped", "dies soon"))
         if fate == "is stopped":
             survivor.stop()
@@ -181,55 +181,55 @@ class Sequences:
             self._switch_off(survivor, OFF_MS)
             yield rng.randrange(300)
         if fate == "dies soon":  # the victim gets the survivor's poll replies, but none of its writes
-            world.network.fill(survivor.name, victim.name, 0, world.now + 1_000)
-        victim.thaw((world.now - began_ms) / 1000 if rng.random() < 0.7 else 0)
-        world.cluster.join(victim.name)
+            sim.network.fill(survivor.name, victim.name, 0, sim.now + 1_000)
+        victim.thaw((sim.now - began_ms) / 1000 if rng.random() < 0.7 else 0)
+        sim.cluster.join(victim.name)
         if fate == "dies soon":
             yield rng.randrange(600)
             self._switch_off(survivor, OFF_MS)
         elif fate == "lives":
             yield from self._partition_later(victim)
         yield rng.randrange(OFF_MS)
-        world.cluster.start_pacemaker(victim.name)
+        sim.cluster.start_pacemaker(victim.name)
 
     def _old_status_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
         """Isolate a node, and while writes wait, push a saved configuration along with its old status section."""
-        world, rng = self._world, self._rng
+        sim, rng = self._sim, self._rng
         node = rng.choice((primary, backup))
-        world.network.isolate(node.name, world.names, True, True)
+        sim.network.isolate(node.name, sim.names, True, True)
         for _ in range(4):
             yield rng.randrange(200, 600)
-            world.count("old status pushed")
-            world.cluster.push_old_status(node.name, rng.randrange(300))
-        world.faults.heal(node.name)
+            sim.count("old status pushed")
+            sim.cluster.push_old_status(node.name, rng.randrange(300))
+        sim.faults.heal(node.name)
 
     def _fence_agent_lies(self, primary: Node, backup: Node) -> Steps:
         """Report a node as fenced while Corosync and food keep running.
 
         This happens if its Pacemaker is killed and the fence agent reports success without acting.
         """
-        world, rng = self._world, self._rng
+        sim, rng = self._sim, self._rng
         victim = rng.choice((primary, backup))
-        world.count("reported as fenced while in Corosync")
-        world.cluster.lie(victim)
-        world.network.isolate(victim.name, world.names, True, True)
+        sim.count("reported as fenced while in Corosync")
+        sim.cluster.lie(victim)
+        sim.network.isolate(victim.name, sim.names, True, True)
         yield rng.randrange(700, 1_500)
-        world.faults.heal(victim.name)
+        sim.faults.heal(victim.name)
         yield from self._partition_later(victim)
-        world.cluster.start_pacemaker(victim.name)
+        sim.cluster.start_pacemaker(victim.name)
 
     # --- Building blocks ---
 
     def _partition_later(self, node: Node) -> Steps:
         """Isolate a node after it has had time to reply again. Nobody fences it, because Pacemaker considers it off."""
-        world = self._world
+        sim = self._sim
         yield self._rng.randrange(1_500)
-        world.count("partition after a false report")
-        world.cluster.lose(node.name)
-        world.network.isolate(node.name, world.names, True, True)
+        sim.count("partition after a false report")
+        sim.cluster.lose(node.name)
+        sim.network.isolate(node.name, sim.names, True, True)
         yield self._rng.randrange(700, 1_500)
-        world.faults.heal(node.name)
-        world.cluster.join(node.name)
+        sim.faults.heal(node.name)
+        sim.cluster.join(node.name)
 
     def _outlive(self, survivor: Node, away: Node) -> Generator[int, None, bool]:
         """Power off a node, wait for its peer to continue alone and write, and return whether it did continue."""
@@ -240,7 +240,7 @@ class Sequences:
 
     def _switch_off(self, node: Node, off_ms: int) -> None:
         node.crash()
-        self._world.after(off_ms, node.start)
+        self._sim.after(off_ms, node.start)
 
     def _until(self, reached: Callable[[], bool], poll_ms: int = POLL_MS) -> Generator[int, None, bool]:
         for _ in range(TIMEOUT_MS // poll_ms):

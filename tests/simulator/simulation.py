@@ -91,7 +91,7 @@ class Simulation:
         if self.histories.small:
             self._limits = self._limits | histories.SMALL
         self.sessions = sessions(self._limits)
-        self.watch = Invariants(self)
+        self.invariants = Invariants(self)
         self.cluster = Cluster(self, seed)
         self.nodes = [Node(self, name) for name in self.names]
         self._by_name = {node.name: node for node in self.nodes}
@@ -170,7 +170,7 @@ class Simulation:
                 broken = f"{type(error).__name__}: {error}"
                 index = error.index if isinstance(error, Violation) else None
                 expected = isinstance(error, Violation)
-                self.note(self.watch.at, broken if expected else "".join(traceback.format_exception(error)))
+                self.note(self.invariants.at, broken if expected else "".join(traceback.format_exception(error)))
         history = self.clients.history.rows()
         if broken is None and (why := linear.check(history, whole=self.versions is None)):
             broken = f"Violation: what clients saw is not linearizable: {why}"
@@ -186,19 +186,19 @@ class Simulation:
         )
         return Outcome(
             self.seed,
-            len(self.watch.ledger),
-            self.watch.acknowledged,
+            len(self.invariants.ledger),
+            self.invariants.acknowledged,
             self.clients.reads,
-            self.watch.promotions,
-            self.watch.events,
-            self.watch.renewals,
-            self.watch.ended,
+            self.invariants.promotions,
+            self.invariants.events,
+            self.invariants.renewals,
+            self.invariants.ended,
             dict(self.counts + messages),
             self.served_ticks,
             broken,
             self.now,
             self._trace.whole() if self._trace else [],
-            self._trace.useful(self.watch.at, index) if self._trace else [],
+            self._trace.useful(self.invariants.at, index) if self._trace else [],
             history,
         )
 
@@ -225,9 +225,9 @@ class Simulation:
         if self.versions:
             left = self.applications.left_leases()
             self._must_within(
-                LEASES_END_WITHIN_TICKS, lambda: not left & self.watch.model.leases.keys(), "a lease stays"
+                LEASES_END_WITHIN_TICKS, lambda: not left & self.invariants.model.leases.keys(), "a lease stays"
             )
-            revision = self.watch.model.revision
+            revision = self.invariants.model.revision
             told = self.applications.told
             self._must_within(TOLD_WITHIN_TICKS, lambda: told(revision), "a watch does not tell what has changed")
         if len(self.nodes) == 2:
@@ -353,7 +353,7 @@ class Simulation:
             node.hear_of_nodes()
         for node in away:
             kind = self.rng.choice(("down", "down", "in", "out", "both"))
-            if self.watch.members and len(self.watch.members.members) <= 2:
+            if self.invariants.members and len(self.invariants.members.members) <= 2:
                 kind = "down"  # a node that may have continued alone must be known to be down
             self.count(f"stays {'down' if kind == 'down' else 'cut off: ' + kind}")
             if kind == "down":
@@ -376,7 +376,7 @@ class Simulation:
 
     def _level(self) -> bool:
         """Return whether there is a primary and every node has nearly caught up with the committed log."""
-        behind = len(self.watch.ledger) - 20
+        behind = len(self.invariants.ledger) - 20
         return all(node.up and node.running.local.commit >= behind for node in self.nodes) and any(
             node.up and node.running.role == "primary" for node in self.nodes
         )

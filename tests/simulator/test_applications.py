@@ -17,19 +17,19 @@ from simulator.scripted import ScriptedSimulation, bootstrapped
 TTL_MS = 1_000
 
 
-def status(stage: ScriptedSimulation, request: str) -> Any:
-    result = stage.result(request)
+def status(sim: ScriptedSimulation, request: str) -> Any:
+    result = sim.result(request)
     return result and result.status
 
 
-def events(stage: ScriptedSimulation, name: str, after: int, first: bytes = b"", end: bytes | None = None) -> Any:
+def events(sim: ScriptedSimulation, name: str, after: int, first: bytes = b"", end: bytes | None = None) -> Any:
     """Start a watch and return the immediate result: None if it waits, an error status, or (revision, events)."""
-    replica, request = stage.node(name).running, f"watch {len(stage.log)} {len(stage.answers)}"
+    replica, request = sim.node(name).running, f"watch {len(sim.log)} {len(sim.replies)}"
     members = replica.local.log.members
     assert members
-    replica.watch(request, [members.cluster, first, end, after], stage.node(name).now)
-    stage.run_iteration(name)
-    result = stage.result(request)
+    replica.watch(request, [members.cluster, first, end, after], sim.node(name).now)
+    sim.run_iteration(name)
+    result = sim.result(request)
     return result and (result.status or (result.value[1], [event[:3] for event in result.value[2]]))
 
 
@@ -38,79 +38,79 @@ def events(stage: ScriptedSimulation, name: str, after: int, first: bytes = b"",
 
 def lease_ends_everywhere() -> None:
     """K1: when a lease expires, a log entry deletes its keys on every node."""
-    stage = bootstrapped(3, log_version=2)
-    stage.send("n1", "grant", 7, TTL_MS)
-    stage.send("n1", "txn", [], [["put", b"lock", b"me", 7]], [])
-    stage.run(TTL_MS - 100)
-    assert stage.node("n3").running.local.state.rows
-    stage.run(400)
-    assert not any(node.running.local.state.rows for node in stage.nodes)
-    assert events(stage, "n2", 2) == (3, [[b"lock", None, 3]])
+    sim = bootstrapped(3, log_version=2)
+    sim.send("n1", "grant", 7, TTL_MS)
+    sim.send("n1", "txn", [], [["put", b"lock", b"me", 7]], [])
+    sim.run(TTL_MS - 100)
+    assert sim.node("n3").running.local.state.rows
+    sim.run(400)
+    assert not any(node.running.local.state.rows for node in sim.nodes)
+    assert events(sim, "n2", 2) == (3, [[b"lock", None, 3]])
 
 
 def lease_is_kept() -> None:
     """K2: each renewal restores the full TTL."""
-    stage = bootstrapped(3, log_version=2)
-    stage.send("n1", "grant", 7, TTL_MS)
+    sim = bootstrapped(3, log_version=2)
+    sim.send("n1", "grant", 7, TTL_MS)
     for _ in range(3):
-        stage.run(800)
-        renewed, described = stage.read("n1", "renew", 7), stage.read("n1", "lease", 7)
-        stage.flow()
-        assert stage.result(renewed) == (0, TTL_MS) and stage.result(described) == (0, (TTL_MS, TTL_MS, []))
+        sim.run(800)
+        renewed, described = sim.read("n1", "renew", 7), sim.read("n1", "lease", 7)
+        sim.flow()
+        assert sim.result(renewed) == (0, TTL_MS) and sim.result(described) == (0, (TTL_MS, TTL_MS, []))
 
 
 def new_primary_gives_full_time() -> None:
     """K2: a new primary grants the full TTL, because it does not know which renewals the former one confirmed."""
-    stage = bootstrapped(3, log_version=2)
-    stage.send("n1", "grant", 7, 2 * TTL_MS)
-    stage.run(1_500)
-    stage.demote("n1")
-    stage.promote("n2")
-    stage.run(1_700)
-    assert 7 in stage.node("n2").running.local.state.leases
-    stage.run(500)
-    assert not stage.node("n3").running.local.state.leases
+    sim = bootstrapped(3, log_version=2)
+    sim.send("n1", "grant", 7, 2 * TTL_MS)
+    sim.run(1_500)
+    sim.demote("n1")
+    sim.promote("n2")
+    sim.run(1_700)
+    assert 7 in sim.node("n2").running.local.state.leases
+    sim.run(500)
+    assert not sim.node("n3").running.local.state.leases
 
 
 def replaced_primary_renews_nothing() -> None:
     """K3: a replaced primary confirms no renewal, although it does not know that another node now times the lease."""
-    stage = bootstrapped(3, log_version=2)
-    stage.send("n1", "grant", 7, TTL_MS)
-    stage.run(200)
-    stage.promote("n2", "n2", "n3")
-    late = stage.read("n1", "renew", 7)
-    assert status(stage, late) is None
-    stage.run(2_500)
-    assert status(stage, late) in ("not_primary", "no_quorum")
+    sim = bootstrapped(3, log_version=2)
+    sim.send("n1", "grant", 7, TTL_MS)
+    sim.run(200)
+    sim.promote("n2", "n2", "n3")
+    late = sim.read("n1", "renew", 7)
+    assert status(sim, late) is None
+    sim.run(2_500)
+    assert status(sim, late) in ("not_primary", "no_quorum")
 
 
 def ended_lease_takes_no_renewal() -> None:
     """K4: a renewal fails if the revoke is already in the log, even if the renewal's round is confirmed first."""
-    stage = bootstrapped(3, log_version=2)
-    stage.send("n1", "grant", 7, TTL_MS)
-    stage.run(200)
+    sim = bootstrapped(3, log_version=2)
+    sim.send("n1", "grant", 7, TTL_MS)
+    sim.run(200)
     for _ in range(TTL_MS // 50):
-        stage.tick("n1")
-        stage.drop()
-    late = stage.read("n1", "renew", 7)
-    stage.deliver_next("n1", "n2", Heartbeat)
-    stage.deliver_next("n2", "n1", Ack)
-    assert 7 in stage.node("n1").running.local.state.leases and stage.result(late) == (0, 0)
+        sim.tick("n1")
+        sim.drop()
+    late = sim.read("n1", "renew", 7)
+    sim.deliver_next("n1", "n2", Heartbeat)
+    sim.deliver_next("n2", "n1", Ack)
+    assert 7 in sim.node("n1").running.local.state.leases and sim.result(late) == (0, 0)
 
 
 def snapshot_carries_leases() -> None:
     """S2: a node that catches up from a snapshot gets the leases and their keys."""
     with limited(small=True):
-        stage = bootstrapped(3, log_version=2)
-        stage.node("n3").crash()
-        stage.send("n1", "grant", 7, 60 * TTL_MS)
-        stage.send("n1", "txn", [], [["put", b"lock", b"me", 7]], [])
+        sim = bootstrapped(3, log_version=2)
+        sim.node("n3").crash()
+        sim.send("n1", "grant", 7, 60 * TTL_MS)
+        sim.send("n1", "txn", [], [["put", b"lock", b"me", 7]], [])
         for number in range(30):
-            stage.propose("n1", b"%d" % number)
-            stage.run(50, "n1", "n2")
-        stage.start("n3")
-        stage.run(2_000)
-    leases = stage.node("n3").running.local.state.leases
+            sim.propose("n1", b"%d" % number)
+            sim.run(50, "n1", "n2")
+        sim.start("n3")
+        sim.run(2_000)
+    leases = sim.node("n3").running.local.state.leases
     assert {number: lease.keys for number, lease in leases.items()} == {7: {b"lock"}}
 
 
@@ -119,13 +119,13 @@ def snapshot_carries_leases() -> None:
 
 def written() -> ScriptedSimulation:
     """Return a cluster with revisions 2 to 5: put b, put a and c together, delete b, put a."""
-    stage = bootstrapped(3, log_version=2)
-    stage.send("n1", "put", b"b", b"1")
-    stage.send("n1", "txn", [], [["put", b"c", b"2", 0], ["put", b"a", b"2", 0]], [])
-    stage.send("n1", "del", b"b")
-    stage.send("n1", "put", b"a", b"4")
-    stage.run(200)
-    return stage
+    sim = bootstrapped(3, log_version=2)
+    sim.send("n1", "put", b"b", b"1")
+    sim.send("n1", "txn", [], [["put", b"c", b"2", 0], ["put", b"a", b"2", 0]], [])
+    sim.send("n1", "del", b"b")
+    sim.send("n1", "put", b"a", b"4")
+    sim.run(200)
+    return sim
 
 
 SECOND: list[list[Any]] = [[b"c", b"2", 3], [b"a", b"2", 3]]
@@ -134,118 +134,118 @@ ALL = [[b"b", b"1", 2], *SECOND, [b"b", None, 4], [b"a", b"4", 5]]
 
 def watch_resumes_at_another_node() -> None:
     """W1: any node delivers everything after the client's revision, once and in order, also after a failover."""
-    stage = written()
-    assert [events(stage, name, 1) for name in ("n1", "n2", "n3")] == [(5, ALL)] * 3
-    stage.node("n1").crash()
-    stage.promote("n2", "n2", "n3")
-    assert events(stage, "n3", 2) == (5, ALL[1:])
-    assert events(stage, "n2", 2, b"a", b"b") == (5, [ALL[2], ALL[4]])
+    sim = written()
+    assert [events(sim, name, 1) for name in ("n1", "n2", "n3")] == [(5, ALL)] * 3
+    sim.node("n1").crash()
+    sim.promote("n2", "n2", "n3")
+    assert events(sim, "n3", 2) == (5, ALL[1:])
+    assert events(sim, "n2", 2, b"a", b"b") == (5, [ALL[2], ALL[4]])
 
 
 def waiting_watch_gets_its_event_once() -> None:
     """W1: a watch that waited while other keys changed gets its own event exactly once."""
-    stage = written()
-    replica = stage.node("n3").running
+    sim = written()
+    replica = sim.node("n3").running
     members = replica.local.log.members
     assert members
-    replica.watch("waits", [members.cluster, b"a", b"d", 5], stage.now)
-    stage.propose("n1", b"x", key=b"other")
-    stage.run(200)
-    assert stage.result("waits") is None
-    stage.propose("n1", b"x", key=b"c")
-    stage.run(200)
-    result = stage.result("waits")
+    replica.watch("waits", [members.cluster, b"a", b"d", 5], sim.now)
+    sim.propose("n1", b"x", key=b"other")
+    sim.run(200)
+    assert sim.result("waits") is None
+    sim.propose("n1", b"x", key=b"c")
+    sim.run(200)
+    result = sim.result("waits")
     assert result and result.value[1:] == [7, [[b"c", b"x", 7, 3, 2, 0]]]
 
 
 def large_answer_ends_with_a_revision() -> None:
     """W1: a large reply is cut between revisions, so a transaction is never seen in part."""
-    stage = written()
+    sim = written()
     before, watches.EVENTS_BYTES_MAX = watches.EVENTS_BYTES_MAX, 60
     try:
-        assert events(stage, "n2", 1) == (3, ALL[:3])
+        assert events(sim, "n2", 1) == (3, ALL[:3])
     finally:
         watches.EVENTS_BYTES_MAX = before
 
 
 def node_behind_its_client() -> None:
     """W1: a node that is behind its client neither repeats events nor moves the client back to an older revision."""
-    stage = written()
-    replica = stage.node("n3").running
+    sim = written()
+    replica = sim.node("n3").running
     members = replica.local.log.members
     assert members
-    replica.watch("ahead", [members.cluster, b"", None, 7], stage.now)
-    replica.watch("far ahead", [members.cluster, b"", None, 9], stage.now)
+    replica.watch("ahead", [members.cluster, b"", None, 7], sim.now)
+    replica.watch("far ahead", [members.cluster, b"", None, 9], sim.now)
     for value in (b"6", b"7", b"8"):
-        assert stage.result("ahead") is None
-        stage.propose("n1", value)
-        stage.run(150)
-    result = stage.result("ahead")
+        assert sim.result("ahead") is None
+        sim.propose("n1", value)
+        sim.run(150)
+    result = sim.result("ahead")
     assert result and result.value[1:] == [8, [[b"k", b"8", 8, 6, 3, 0]]]
-    stage.run(1_200)
-    assert status(stage, "far ahead") == "no_quorum"
+    sim.run(1_200)
+    assert status(sim, "far ahead") == "no_quorum"
 
 
 def history_outlives_a_restart() -> None:
     """W2: the history survives a restart, including changes that were already in the state tables."""
-    stage = written()
-    stage.run(1_500)
-    stage.restart("n3")
-    stage.run(500)
-    assert events(stage, "n3", 1) == (5, ALL)
+    sim = written()
+    sim.run(1_500)
+    sim.restart("n3")
+    sim.run(500)
+    assert events(sim, "n3", 1) == (5, ALL)
 
 
 def full_history_says_what_it_lacks() -> None:
     """W2: a full history evicts its oldest changes, and reports them as compacted."""
-    stage = bootstrapped(3, log_version=2)
-    local = stage.node("n3").running.local
+    sim = bootstrapped(3, log_version=2)
+    local = sim.node("n3").running.local
     local.budget = local.budget._replace(history=600)
-    stage.run(100)
+    sim.run(100)
     for key in (b"a", b"b", b"c"):
-        stage.send("n1", "put", key, b"1")
-    stage.run(200)
-    assert (events(stage, "n3", 1), events(stage, "n3", 3)) == ("compacted", (4, [[b"c", b"1", 4]]))
+        sim.send("n1", "put", key, b"1")
+    sim.run(200)
+    assert (events(sim, "n3", 1), events(sim, "n3", 3)) == ("compacted", (4, [[b"c", b"1", 4]]))
 
 
 def restarted_node_says_what_it_lacks() -> None:
     """W2: a node that lost its history files reports the changes already in its state tables as compacted."""
-    stage = written()
-    stage.run(1_500)
-    disk = stage.node("n3").disk
+    sim = written()
+    sim.run(1_500)
+    disk = sim.node("n3").disk
     disk.lose_history(len(disk.history))
-    stage.restart("n3")
-    stage.run(500)
-    assert events(stage, "n3", 1) == "compacted"
-    assert events(stage, "n2", 1) == (5, ALL)
+    sim.restart("n3")
+    sim.run(500)
+    assert events(sim, "n3", 1) == "compacted"
+    assert events(sim, "n2", 1) == (5, ALL)
 
 
 def compaction_keeps_the_revision_named() -> None:
     """W2: a compaction keeps the named revision and all later ones."""
-    stage = written()
-    stage.send("n1", "compact", 3)
-    stage.run(200)
-    assert (events(stage, "n2", 1), events(stage, "n2", 2)) == ("compacted", (5, ALL[1:]))
+    sim = written()
+    sim.send("n1", "compact", 3)
+    sim.run(200)
+    assert (events(sim, "n2", 1), events(sim, "n2", 2)) == ("compacted", (5, ALL[1:]))
 
 
 def pages_show_one_revision() -> None:
     """W3: a client can read a later page at the revision of its first page."""
-    stage = written()
-    page = stage.read("n1", "rows", b"", None, 9, False, 3)
-    stage.flow()
-    result = stage.result(page)
+    sim = written()
+    page = sim.read("n1", "rows", b"", None, 9, False, 3)
+    sim.flow()
+    result = sim.result(page)
     assert result and [row[:3] for row in result.value[0]] == [SECOND[1], ALL[0], SECOND[0]]
 
 
 def cut_off_node_ends_its_watches() -> None:
     """W4: an isolated or diverged node ends its watches, so that their clients move to another node."""
-    stage = written()
-    stage.run(800, "n1", "n2")
-    assert events(stage, "n3", 5) is None, "it waits"
-    stage.tick("n3", ms=300)
-    assert stage.answers[-1][1].status == "no_quorum"
-    assert events(stage, "n3", 5) == "no_quorum"
-    stage.node("n2").running.divergence.reason = Code.UNSPECIFIED(detail="it diverged")
-    assert events(stage, "n2", 5) == "no_quorum"
+    sim = written()
+    sim.run(800, "n1", "n2")
+    assert events(sim, "n3", 5) is None, "it waits"
+    sim.tick("n3", ms=300)
+    assert sim.replies[-1][1].status == "no_quorum"
+    assert events(sim, "n3", 5) == "no_quorum"
+    sim.node("n2").running.divergence.reason = Code.UNSPECIFIED(detail="it diverged")
+    assert events(sim, "n2", 5) == "no_quorum"
 
 
 # --- The log's version ---
@@ -253,38 +253,38 @@ def cut_off_node_ends_its_watches() -> None:
 
 def version_waits_for_the_last_member() -> None:
     """V1: the log version rises only when all members support it, including any that may return with an old release."""
-    stage = bootstrapped(3)
-    stage.update("n2", 2)
-    stage.update("n1", 2)
-    stage.promote("n1")
-    stage.run(500)
-    assert stage.node("n1").running.local.state.log_version == 1
-    stage.update("n3", 2)
-    stage.run(500)
-    assert {node.running.local.state.log_version for node in stage.nodes} == {2}
+    sim = bootstrapped(3)
+    sim.upgrade("n2", 2)
+    sim.upgrade("n1", 2)
+    sim.promote("n1")
+    sim.run(500)
+    assert sim.node("n1").running.local.state.log_version == 1
+    sim.upgrade("n3", 2)
+    sim.run(500)
+    assert {node.running.local.state.log_version for node in sim.nodes} == {2}
 
 
 def rows_stay_as_they_were_written() -> None:
     """V2: an upgrade does not convert old rows, so a restarted node has the same hash as the others."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"old")
-    stage.run(1_500)
+    sim = bootstrapped(3)
+    sim.propose("n1", b"old")
+    sim.run(1_500)
     for name in ("n3", "n2", "n1"):
-        stage.update(name, 2)
-    stage.promote("n1")
-    stage.run(1_500)
-    stage.restart("n3")
-    stage.run(1_500)
-    assert len({node.running.local.state.hash for node in stage.nodes}) == 1
+        sim.upgrade(name, 2)
+    sim.promote("n1")
+    sim.run(1_500)
+    sim.restart("n3")
+    sim.run(1_500)
+    assert len({node.running.local.state.hash for node in sim.nodes}) == 1
 
 
 def first_write_follows_the_empty_stores_revision() -> None:
     """V2: a client that reads an empty store and then watches it misses nothing."""
-    stage = bootstrapped(3, log_version=2)
-    assert stage.node("n2").running.local.state.revision == 1
-    stage.propose("n1", b"first")
-    stage.run(200)
-    assert events(stage, "n2", 1) == (2, [[b"k", b"first", 2]])
+    sim = bootstrapped(3, log_version=2)
+    assert sim.node("n2").running.local.state.revision == 1
+    sim.propose("n1", b"first")
+    sim.run(200)
+    assert events(sim, "n2", 1) == (2, [[b"k", b"first", 2]])
 
 
 RULES: tuple[tuple[Callable[[], None], str], ...] = (

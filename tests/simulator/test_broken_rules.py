@@ -34,673 +34,673 @@ pytestmark = pytest.mark.core  # they reach branches that no test of a single mo
 
 def heartbeat_over_an_old_tail() -> None:
     """L2: a new epoch resets `matched`, so an old tail of the same length as the new log is not acknowledged."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"never committed")
-    stage.drop()
-    stage.node("n1").crash()
-    stage.promote("n2", "n2", "n3")
-    assert stage.role("n2") == "primary"
-    stage.start("n1")
-    stage.drop()
-    stage.tick("n2", ms=200)
-    stage.deliver_next("n2", "n1", Heartbeat)
-    assert stage.deliver_next("n1", "n2", Ack).matched == 1
-    stage.run(500)
-    assert stage.values("n1") == ["list", "barrier"]
+    sim = bootstrapped(3)
+    sim.propose("n1", b"never committed")
+    sim.drop()
+    sim.node("n1").crash()
+    sim.promote("n2", "n2", "n3")
+    assert sim.role("n2") == "primary"
+    sim.start("n1")
+    sim.drop()
+    sim.tick("n2", ms=200)
+    sim.deliver_next("n2", "n1", Heartbeat)
+    assert sim.deliver_next("n1", "n2", Ack).matched == 1
+    sim.run(500)
+    assert sim.values("n1") == ["list", "barrier"]
 
 
 def commit_over_an_old_tail() -> None:
     """L2: a backup commits only matched entries, not everything in its log."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"a")
-    stage.deliver_next("n1", "n2", Append)
-    stage.drop()
+    sim = bootstrapped(3)
+    sim.propose("n1", b"a")
+    sim.deliver_next("n1", "n2", Append)
+    sim.drop()
     for value in (b"old 3", b"old 4"):
-        stage.propose("n1", value)
-    stage.drop()
-    stage.node("n1").crash()
-    stage.promote("n2", "n2", "n3")
-    stage.propose("n2", b"new 4")
-    stage.flow("n2", "n3")
-    assert stage.write_status(b"new 4") == 0
-    stage.start("n1")
-    stage.drop()
+        sim.propose("n1", value)
+    sim.drop()
+    sim.node("n1").crash()
+    sim.promote("n2", "n2", "n3")
+    sim.propose("n2", b"new 4")
+    sim.flow("n2", "n3")
+    assert sim.write_status(b"new 4") == 0
+    sim.start("n1")
+    sim.drop()
     with limited(small=True):  # one entry per FetchReply
-        stage.tick("n2", ms=200)
-        stage.deliver_next("n2", "n1", Heartbeat)
-        stage.deliver_next("n1", "n2", Fetch)
-        stage.deliver_next("n2", "n1", FetchReply)
-        assert stage.node("n1").running.local.commit == 2
-        stage.run(500)
-    assert stage.values("n1") == ["list", b"a", "barrier", b"new 4"]
+        sim.tick("n2", ms=200)
+        sim.deliver_next("n2", "n1", Heartbeat)
+        sim.deliver_next("n1", "n2", Fetch)
+        sim.deliver_next("n2", "n1", FetchReply)
+        assert sim.node("n1").running.local.commit == 2
+        sim.run(500)
+    assert sim.values("n1") == ["list", b"a", "barrier", b"new 4"]
 
 
 def restart_in_the_own_epoch() -> None:
     """E4: a primary that restarts is a backup, because it may have published what it never saved."""
-    stage = bootstrapped(3)
-    stage.node("n1").armed = "save"
-    stage.propose("n1", b"published, never saved")
-    assert not stage.node("n1").up
-    stage.deliver_next("n1", "n2", Append)
-    stage.drop()
-    stage.start("n1")
-    assert stage.role("n1") == "backup"
-    assert stage.values("n1") == ["list"]
+    sim = bootstrapped(3)
+    sim.node("n1").armed = "save"
+    sim.propose("n1", b"published, never saved")
+    assert not sim.node("n1").up
+    sim.deliver_next("n1", "n2", Append)
+    sim.drop()
+    sim.start("n1")
+    assert sim.role("n1") == "backup"
+    assert sim.values("n1") == ["list"]
     # A backup that still follows it gets no entries, because its shorter log would truncate matched entries.
-    backup = stage.node("n2").running.backup
+    backup = sim.node("n2").running.backup
     assert backup
     assert backup.matched == 2
-    backup._fetcher.request(1, stage.now)
-    stage.run_iteration("n2")
-    stage.deliver_next("n2", "n1", Fetch)
-    assert not [wired for wired in stage.wire if isinstance(wired.message, FetchReply)]
+    backup._fetcher.request(1, sim.now)
+    sim.run_iteration("n2")
+    sim.deliver_next("n2", "n1", Fetch)
+    assert not [in_flight for in_flight in sim.wire if isinstance(in_flight.message, FetchReply)]
 
 
 def one_number_two_candidates() -> None:
     """E2: a number is promised once. The other candidate is refused, and retries with a higher one."""
-    stage = bootstrapped(3)
-    stage.demote("n1")
-    stage.drop()
+    sim = bootstrapped(3)
+    sim.demote("n1")
+    sim.drop()
     for name in ("n1", "n2"):
-        stage.node(name).running.promote(stage.now, stage.now + 5_000)
-        stage.run_iteration(name)
-    stage.flow_only_polls()
-    assert stage.deliver_next("n1", "n3", Seal).epoch.number == 2
-    assert stage.deliver_next("n2", "n3", Seal).epoch.number == 2
-    assert stage.deliver_next("n3", "n1", Sealed).epoch.candidate == "n1.1"
-    assert stage.deliver_next("n3", "n2", Refused).promise.candidate == "n1.1"
-    stage.run(500)
-    assert sorted(stage.role(name) for name in stage.names) == ["backup", "backup", "primary"]
+        sim.node(name).running.promote(sim.now, sim.now + 5_000)
+        sim.run_iteration(name)
+    sim.flow_only_polls()
+    assert sim.deliver_next("n1", "n3", Seal).epoch.number == 2
+    assert sim.deliver_next("n2", "n3", Seal).epoch.number == 2
+    assert sim.deliver_next("n3", "n1", Sealed).epoch.candidate == "n1.1"
+    assert sim.deliver_next("n3", "n2", Refused).promise.candidate == "n1.1"
+    sim.run(500)
+    assert sorted(sim.role(name) for name in sim.names) == ["backup", "backup", "primary"]
 
 
 def two_halves_of_four() -> None:
     """E3: two of four are no majority, neither for sealing nor for committing."""
-    stage = bootstrapped(4)
-    stage.propose("n1", b"a")
-    stage.flow()
-    stage.propose("n1", b"b")
-    stage.flow("n1", "n2")
-    stage.promote("n3", "n3", "n4")
-    stage.run(500, "n3", "n4")
-    assert stage.write_status(b"a") == 0
-    assert stage.write_status(b"b") is None
-    assert stage.role("n3") == "candidate"
+    sim = bootstrapped(4)
+    sim.propose("n1", b"a")
+    sim.flow()
+    sim.propose("n1", b"b")
+    sim.flow("n1", "n2")
+    sim.promote("n3", "n3", "n4")
+    sim.run(500, "n3", "n4")
+    assert sim.write_status(b"a") == 0
+    assert sim.write_status(b"b") is None
+    assert sim.role("n3") == "candidate"
 
 
 def donor_dies() -> None:
     """P3: a donor's seal counts only after the candidate has fetched its log."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"a")
-    stage.flow("n1", "n2")
-    assert stage.write_status(b"a") == 0
-    stage.node("n1").crash()
-    stage.drop()
-    stage.node("n3").running.promote(stage.now, stage.now + 10_000)
-    stage.run_iteration("n3")
-    stage.flow_until("n3", "n2", Fetch)
-    stage.node("n2").crash()
-    stage.drop()
-    stage.run(1_000, "n3")
-    assert stage.role("n3") == "candidate"
-    stage.start("n1")
-    stage.run(2_000, "n1", "n3")
-    assert stage.role("n3") == "primary"
-    assert stage.values("n3")[1] == b"a"
+    sim = bootstrapped(3)
+    sim.propose("n1", b"a")
+    sim.flow("n1", "n2")
+    assert sim.write_status(b"a") == 0
+    sim.node("n1").crash()
+    sim.drop()
+    sim.node("n3").running.promote(sim.now, sim.now + 10_000)
+    sim.run_iteration("n3")
+    sim.flow_until("n3", "n2", Fetch)
+    sim.node("n2").crash()
+    sim.drop()
+    sim.run(1_000, "n3")
+    assert sim.role("n3") == "candidate"
+    sim.start("n1")
+    sim.run(2_000, "n1", "n3")
+    assert sim.role("n3") == "primary"
+    assert sim.values("n3")[1] == b"a"
 
 
 def majority_of_a_list_that_is_gone() -> None:
     """P4: the seals are counted again in the adopted log's member list."""
-    stage = bootstrapped(5)
-    assert stage.change("n1", "n1.1", "n2.1", "n3.1", "n4.1") is None
-    stage.flow("n1", "n2", "n3")
-    assert stage.change("n1", "n1.1", "n2.1", "n3.1") is None
-    stage.flow("n1", "n2")
-    stage.propose("n1", b"a")
-    stage.flow("n1", "n2")
-    assert stage.write_status(b"a") == 0
+    sim = bootstrapped(5)
+    assert sim.change("n1", "n1.1", "n2.1", "n3.1", "n4.1") is None
+    sim.flow("n1", "n2", "n3")
+    assert sim.change("n1", "n1.1", "n2.1", "n3.1") is None
+    sim.flow("n1", "n2")
+    sim.propose("n1", b"a")
+    sim.flow("n1", "n2")
+    assert sim.write_status(b"a") == 0
     # n3, n4 and n5 are a majority of the list that n4 knows, but not of the one that it adopts from n3.
-    stage.promote("n4", "n3", "n4", "n5")
-    stage.run(500, "n3", "n4", "n5")
-    members = stage.node("n4").running.local.log.members
+    sim.promote("n4", "n3", "n4", "n5")
+    sim.run(500, "n3", "n4", "n5")
+    members = sim.node("n4").running.local.log.members
     assert members and members.number == 2
-    assert stage.role("n4") == "candidate"
+    assert sim.role("n4") == "candidate"
 
 
 def two_lists_at_once() -> None:
     """M4: a membership is appended only after the previous one is committed."""
-    stage = bootstrapped(3)
-    assert stage.change("n1", "n1.1", "n2.1") is None
-    refused = stage.change("n1", "n1.1")
-    stage.propose("n1", b"a")
-    stage.drop()
-    stage.promote("n2", "n2", "n3")
+    sim = bootstrapped(3)
+    assert sim.change("n1", "n1.1", "n2.1") is None
+    refused = sim.change("n1", "n1.1")
+    sim.propose("n1", b"a")
+    sim.drop()
+    sim.promote("n2", "n2", "n3")
     assert refused
-    assert stage.write_status(b"a") is None
-    assert stage.role("n2") == "primary"
+    assert sim.write_status(b"a") is None
+    assert sim.role("n2") == "primary"
 
 
 def list_before_the_barrier() -> None:
     """M4: a list is appended only when this epoch's barrier is committed (the erratum of Raft's dissertation)."""
-    stage = bootstrapped(5)
-    assert stage.change("n1", "n1.1", "n2.1", "n3.1", "n4.1") is None
-    stage.run(300)
-    assert stage.change("n1", "n1.1", "n2.1", "n3.1", "n4.1", "n5.1") is None
-    stage.flow("n1", "n5")
-    stage.node("n2").running.promote(stage.now, stage.now + 9_000)
-    stage.run_iteration("n2")
-    stage.flow_until("n2", "n4", Append, "n2", "n3", "n4")
-    stage.drop()
-    refused = stage.change("n2", "n2.1", "n3.1", "n4.1")
-    stage.tick("n2", ms=200)
-    stage.flow("n2", "n3")
-    stage.propose("n2", b"a")
-    stage.flow("n2", "n3")
-    stage.node("n2").crash()
-    stage.node("n1").crash()
-    stage.start("n1")
-    stage.drop()
-    stage.promote("n1", "n1", "n4", "n5")
-    stage.run(300, "n1", "n4", "n5")
+    sim = bootstrapped(5)
+    assert sim.change("n1", "n1.1", "n2.1", "n3.1", "n4.1") is None
+    sim.run(300)
+    assert sim.change("n1", "n1.1", "n2.1", "n3.1", "n4.1", "n5.1") is None
+    sim.flow("n1", "n5")
+    sim.node("n2").running.promote(sim.now, sim.now + 9_000)
+    sim.run_iteration("n2")
+    sim.flow_until("n2", "n4", Append, "n2", "n3", "n4")
+    sim.drop()
+    refused = sim.change("n2", "n2.1", "n3.1", "n4.1")
+    sim.tick("n2", ms=200)
+    sim.flow("n2", "n3")
+    sim.propose("n2", b"a")
+    sim.flow("n2", "n3")
+    sim.node("n2").crash()
+    sim.node("n1").crash()
+    sim.start("n1")
+    sim.drop()
+    sim.promote("n1", "n1", "n4", "n5")
+    sim.run(300, "n1", "n4", "n5")
     assert refused
-    assert stage.write_status(b"a") is None or stage.write_status(b"a") != 0
-    assert stage.role("n1") == "primary"
+    assert sim.write_status(b"a") is None or sim.write_status(b"a") != 0
+    assert sim.role("n1") == "primary"
 
 
 def figure_8() -> None:
     """L4: only entries of the own epoch are counted (Raft, figure 8)."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"x")
-    stage.node("n1").crash()
-    stage.drop()
-    stage.node("n3").running.promote(stage.now, stage.now + 5_000)
-    stage.run_iteration("n3")
-    stage.flow_until("n3", "n2", Append, "n2", "n3")
-    stage.node("n3").crash()
-    stage.drop()
-    stage.start("n1")
-    stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-    stage.run_iteration("n1")
+    sim = bootstrapped(3)
+    sim.propose("n1", b"x")
+    sim.node("n1").crash()
+    sim.drop()
+    sim.node("n3").running.promote(sim.now, sim.now + 5_000)
+    sim.run_iteration("n3")
+    sim.flow_until("n3", "n2", Append, "n2", "n3")
+    sim.node("n3").crash()
+    sim.drop()
+    sim.start("n1")
+    sim.node("n1").running.promote(sim.now, sim.now + 5_000)
+    sim.run_iteration("n1")
     with limited(small=True):  # one entry per FetchReply
-        stage.flow_until("n1", "n2", Append, "n1", "n2")
-        stage.deliver_next("n1", "n2", Append)
-        stage.deliver_next("n2", "n1", Fetch)
-        stage.deliver_next("n1", "n2", FetchReply)
-        assert stage.values("n2") == ["list", b"x"]
-        assert stage.deliver_next("n2", "n1", Ack).matched == 2
-    counted = stage.node("n1").running.local.commit
-    stage.node("n1").crash()
-    stage.drop()
-    stage.start("n3")
-    stage.promote("n3", "n2", "n3")
+        sim.flow_until("n1", "n2", Append, "n1", "n2")
+        sim.deliver_next("n1", "n2", Append)
+        sim.deliver_next("n2", "n1", Fetch)
+        sim.deliver_next("n1", "n2", FetchReply)
+        assert sim.values("n2") == ["list", b"x"]
+        assert sim.deliver_next("n2", "n1", Ack).matched == 2
+    counted = sim.node("n1").running.local.commit
+    sim.node("n1").crash()
+    sim.drop()
+    sim.start("n3")
+    sim.promote("n3", "n2", "n3")
     assert counted == 1
-    assert stage.role("n3") == "primary"
-    assert stage.values("n2") == ["list", "barrier", "barrier"]
+    assert sim.role("n3") == "primary"
+    assert sim.values("n2") == ["list", "barrier", "barrier"]
 
 
 def read_joins_only_a_round_not_yet_sent() -> None:
     """C3: a heartbeat reply that was sent before a read arrived does not prove who is primary now."""
-    stage = bootstrapped(3)
-    first = stage.read_key("n1")
-    stage.deliver_next("n1", "n2", Heartbeat)
-    echo = stage.intercept("n2", "n1", Ack)
-    stage.drop()
-    stage.promote("n3", "n2", "n3")
-    stage.propose("n3", b"newer")
-    stage.flow("n2", "n3")
-    assert stage.write_status(b"newer") == 0
-    second = stage.read_key("n1")
-    stage.deliver_late(echo)
-    assert stage.read_result(first) is not None  # it began before the newer write, so either may come first
-    assert stage.read_result(second) is None
+    sim = bootstrapped(3)
+    first = sim.read_key("n1")
+    sim.deliver_next("n1", "n2", Heartbeat)
+    echo = sim.intercept("n2", "n1", Ack)
+    sim.drop()
+    sim.promote("n3", "n2", "n3")
+    sim.propose("n3", b"newer")
+    sim.flow("n2", "n3")
+    assert sim.write_status(b"newer") == 0
+    second = sim.read_key("n1")
+    sim.deliver_late(echo)
+    assert sim.read_result(first) is not None  # it began before the newer write, so either may come first
+    assert sim.read_result(second) is None
 
 
 def replay_ends_at_the_saved_commit() -> None:
     """L6: after a restart the state is replayed up to the saved commit index, never past it."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"a")
-    stage.flow("n1", "n2")
-    stage.propose("n1", b"b")
-    stage.drop()
-    saved = stage.node("n1").disk.commit
-    stage.restart("n1")
-    local = stage.node("n1").running.local
+    sim = bootstrapped(3)
+    sim.propose("n1", b"a")
+    sim.flow("n1", "n2")
+    sim.propose("n1", b"b")
+    sim.drop()
+    saved = sim.node("n1").disk.commit
+    sim.restart("n1")
+    local = sim.node("n1").running.local
     assert local.log.last.index == 3
     assert local.commit == local.state.applied == saved <= 2
 
 
 def acknowledged_only_when_saved() -> None:
     """L5: nothing but a primary's own entries leaves a node before its save."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"a")
-    stage.node("n2").armed = "saved"
-    stage.deliver_next("n1", "n2", Append)
-    assert not stage.node("n2").up
-    assert stage.node("n2").disk.last.index == 2
-    assert not [wired for wired in stage.wire if isinstance(wired.message, Ack)]
-    stage.node("n3").armed = "save"
-    stage.deliver_next("n1", "n3", Append)
-    assert stage.node("n3").disk.last.index == 1
-    assert not [wired for wired in stage.wire if isinstance(wired.message, Ack)]
+    sim = bootstrapped(3)
+    sim.propose("n1", b"a")
+    sim.node("n2").armed = "saved"
+    sim.deliver_next("n1", "n2", Append)
+    assert not sim.node("n2").up
+    assert sim.node("n2").disk.last.index == 2
+    assert not [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Ack)]
+    sim.node("n3").armed = "save"
+    sim.deliver_next("n1", "n3", Append)
+    assert sim.node("n3").disk.last.index == 1
+    assert not [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Ack)]
 
 
 def rolled_back_store() -> None:
     """M8: a store does not vote if a peer remembers a start that it does not know."""
-    stage = bootstrapped(3)
-    stage.node("n2").image = stage.node("n2").disk.copy()
-    stage.restart("n2")
-    stage.run(1_000)
-    stage.propose("n1", b"a")
-    stage.flow("n1", "n2")
-    assert stage.write_status(b"a") == 0
-    stage.node("n1").crash()
-    stage.node("n2").roll_back()
-    stage.start("n2")
-    stage.promote("n3", "n2", "n3")
-    stage.run(800, "n2", "n3")
-    assert stage.role("n3") == "candidate"
-    assert stage.node("n2").disk.member.store == "n2.2"
+    sim = bootstrapped(3)
+    sim.node("n2").image = sim.node("n2").disk.copy()
+    sim.restart("n2")
+    sim.run(1_000)
+    sim.propose("n1", b"a")
+    sim.flow("n1", "n2")
+    assert sim.write_status(b"a") == 0
+    sim.node("n1").crash()
+    sim.node("n2").roll_back()
+    sim.start("n2")
+    sim.promote("n3", "n2", "n3")
+    sim.run(800, "n2", "n3")
+    assert sim.role("n3") == "candidate"
+    assert sim.node("n2").disk.member.store == "n2.2"
 
 
 def copy_that_was_started_more_often() -> None:
     """M8: a store first learns what a peer has recorded about it, or it would overwrite the real store's record."""
-    stage = bootstrapped(3)
-    stage.node("n2").image = stage.node("n2").disk.copy()
-    stage.restart("n2")
-    stage.run(1_000)
-    stage.propose("n1", b"a")
-    stage.flow("n1", "n2")
-    assert stage.write_status(b"a") == 0
-    stage.node("n1").crash()
-    stage.node("n2").roll_back()
-    stage.node("n2").start()
-    stage.node("n2").crash()
-    stage.node("n2").start()
-    stage.drop()
-    stage.tick("n3", ms=300)
-    stage.deliver_next("n3", "n2", Poll)
-    stage.deliver_next("n2", "n3", PollReply)
-    stage.run(500, "n2", "n3")
-    stage.promote("n3", "n2", "n3")
-    stage.run(800, "n2", "n3")
-    assert stage.role("n3") == "candidate"
-    assert stage.node("n2").disk.member.store == "n2.2"
+    sim = bootstrapped(3)
+    sim.node("n2").image = sim.node("n2").disk.copy()
+    sim.restart("n2")
+    sim.run(1_000)
+    sim.propose("n1", b"a")
+    sim.flow("n1", "n2")
+    assert sim.write_status(b"a") == 0
+    sim.node("n1").crash()
+    sim.node("n2").roll_back()
+    sim.node("n2").start()
+    sim.node("n2").crash()
+    sim.node("n2").start()
+    sim.drop()
+    sim.tick("n3", ms=300)
+    sim.deliver_next("n3", "n2", Poll)
+    sim.deliver_next("n2", "n3", PollReply)
+    sim.run(500, "n2", "n3")
+    sim.promote("n3", "n2", "n3")
+    sim.run(800, "n2", "n3")
+    assert sim.role("n3") == "candidate"
+    assert sim.node("n2").disk.member.store == "n2.2"
 
 
 def rolled_back_to_before_it_was_a_member() -> None:
     """M8: a store that is missing from its own member list may be in a newer one, so it also polls before it votes."""
-    stage = bootstrapped(3)
-    assert stage.change("n1", "n1.1", "n2.1") is None
-    stage.run(500)
-    stage.node("n3").image = stage.node("n3").disk.copy()
-    stage.restart("n3")
-    stage.run(1_000)
-    assert stage.change("n1", "n1.1", "n2.1", "n3.1") is None
-    stage.run(500)
-    stage.propose("n1", b"a")
-    stage.flow("n1", "n3")
-    assert stage.write_status(b"a") == 0
-    stage.node("n1").crash()
-    stage.node("n3").roll_back()
-    stage.node("n3").start()
-    stage.drop()
-    stage.promote("n2", "n2", "n3")
-    stage.run(1_000, "n2", "n3")
-    assert stage.role("n2") == "backup"
-    assert stage.node("n2").running.failure == "isolated: no answer from n1 (sealing)"
-    assert stage.node("n3").disk.member.store == "n3.2"
+    sim = bootstrapped(3)
+    assert sim.change("n1", "n1.1", "n2.1") is None
+    sim.run(500)
+    sim.node("n3").image = sim.node("n3").disk.copy()
+    sim.restart("n3")
+    sim.run(1_000)
+    assert sim.change("n1", "n1.1", "n2.1", "n3.1") is None
+    sim.run(500)
+    sim.propose("n1", b"a")
+    sim.flow("n1", "n3")
+    assert sim.write_status(b"a") == 0
+    sim.node("n1").crash()
+    sim.node("n3").roll_back()
+    sim.node("n3").start()
+    sim.drop()
+    sim.promote("n2", "n2", "n3")
+    sim.run(1_000, "n2", "n3")
+    assert sim.role("n2") == "backup"
+    assert sim.node("n2").running.failure == "isolated: no answer from n1 (sealing)"
+    assert sim.node("n3").disk.member.store == "n3.2"
 
 
 def two_bootstraps() -> None:
     """M7: all bootstrap nodes must have the same list of bootstrap nodes."""
-    stage = ScriptedSimulation(5)
+    sim = ScriptedSimulation(5)
     for name in ("n1", "n2"):
-        stage.set_bootstrap_nodes(name, "n1", "n2", "n3")
+        sim.set_bootstrap_nodes(name, "n1", "n2", "n3")
     for name in ("n3", "n4", "n5"):
-        stage.set_bootstrap_nodes(name, "n3", "n4", "n5")
-    stage.run(500, "n1", "n2", "n3")
-    stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-    stage.run_iteration("n1")
-    while wired := next(
-        (w for w in stage.wire if w.target == "n2" or isinstance(w.message, Poll | PollReply | Seal)), None
+        sim.set_bootstrap_nodes(name, "n3", "n4", "n5")
+    sim.run(500, "n1", "n2", "n3")
+    sim.node("n1").running.promote(sim.now, sim.now + 5_000)
+    sim.run_iteration("n1")
+    while in_flight := next(
+        (w for w in sim.wire if w.target == "n2" or isinstance(w.message, Poll | PollReply | Seal)), None
     ):
-        stage.deliver(wired)
-        while to_n1 := next((w for w in stage.wire if w.target == "n1"), None):
-            stage.deliver(to_n1)
-    stage.propose("n1", b"a")
-    stage.flow("n1", "n2")
+        sim.deliver(in_flight)
+        while to_n1 := next((w for w in sim.wire if w.target == "n1"), None):
+            sim.deliver(to_n1)
+    sim.propose("n1", b"a")
+    sim.flow("n1", "n2")
     for name in ("n1", "n2"):
-        stage.node(name).crash()
-    stage.restart("n3")
-    stage.set_bootstrap_nodes("n3", "n3", "n4", "n5")
-    stage.run(1_000, "n3", "n4", "n5")
-    stage.promote("n4", "n3", "n4", "n5")
-    assert stage.role("n4") == "primary"
-    assert stage.write_status(b"a") != 0
+        sim.node(name).crash()
+    sim.restart("n3")
+    sim.set_bootstrap_nodes("n3", "n3", "n4", "n5")
+    sim.run(1_000, "n3", "n4", "n5")
+    sim.promote("n4", "n3", "n4", "n5")
+    assert sim.role("n4") == "primary"
+    assert sim.write_status(b"a") != 0
 
 
 def log_of_a_newer_epoch_is_better() -> None:
     """P2: the best log has the greatest last epoch, even if another log is longer."""
-    stage = bootstrapped(3)
+    sim = bootstrapped(3)
     for value in (b"old 2", b"old 3", b"old 4"):
-        stage.propose("n1", value)
-    stage.drop()
-    stage.node("n1").crash()
-    stage.promote("n2", "n2", "n3")
-    stage.propose("n2", b"new 3")
-    stage.flow("n2", "n3")
-    assert stage.write_status(b"new 3") == 0
-    stage.node("n2").crash()
-    stage.start("n1")
-    stage.promote("n1", "n1", "n3")
-    assert stage.role("n1") == "primary"
-    assert stage.values("n1") == ["list", "barrier", b"new 3", "barrier"]
+        sim.propose("n1", value)
+    sim.drop()
+    sim.node("n1").crash()
+    sim.promote("n2", "n2", "n3")
+    sim.propose("n2", b"new 3")
+    sim.flow("n2", "n3")
+    assert sim.write_status(b"new 3") == 0
+    sim.node("n2").crash()
+    sim.start("n1")
+    sim.promote("n1", "n1", "n3")
+    assert sim.role("n1") == "primary"
+    assert sim.values("n1") == ["list", "barrier", b"new 3", "barrier"]
 
 
 def ack_of_a_former_epoch() -> None:
     """E7: an Ack belongs to one epoch. The same primary may have another log by now."""
-    stage = bootstrapped(3)
-    stage.node("n1").armed = "save"
+    sim = bootstrapped(3)
+    sim.node("n1").armed = "save"
     for value in (b"old 2", b"old 3"):
-        stage.node("n1").take(Frame(value, msgpack.packb([0, 0, 0, "put", b"k", value]), None))
-    stage.node("n1").run_iteration()
-    while stage.is_in_flight("n1", "n2", Append):
-        stage.deliver_next("n1", "n2", Append)
+        sim.node("n1").take(Frame(value, msgpack.packb([0, 0, 0, "put", b"k", value]), None))
+    sim.node("n1").run_iteration()
+    while sim.is_in_flight("n1", "n2", Append):
+        sim.deliver_next("n1", "n2", Append)
     acks = []
-    while stage.is_in_flight("n2", "n1", Ack):
-        acks.append(stage.intercept("n2", "n1", Ack))
-    assert Ack(Epoch(1, "n1.1"), 3, 0) in [wired.message for wired in acks]
-    stage.drop()
-    stage.start("n1")
-    stage.promote("n3", "n1", "n3")
-    stage.demote("n3")
-    stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-    stage.run_iteration("n1")
-    stage.flow_until("n1", "n3", Append, "n1", "n3")
-    assert stage.values("n1") == ["list", "barrier", "barrier"]
-    for wired in acks:
-        stage.deliver_late(wired)
-    assert stage.role("n1") == "candidate"
+    while sim.is_in_flight("n2", "n1", Ack):
+        acks.append(sim.intercept("n2", "n1", Ack))
+    assert Ack(Epoch(1, "n1.1"), 3, 0) in [in_flight.message for in_flight in acks]
+    sim.drop()
+    sim.start("n1")
+    sim.promote("n3", "n1", "n3")
+    sim.demote("n3")
+    sim.node("n1").running.promote(sim.now, sim.now + 5_000)
+    sim.run_iteration("n1")
+    sim.flow_until("n1", "n3", Append, "n1", "n3")
+    assert sim.values("n1") == ["list", "barrier", "barrier"]
+    for in_flight in acks:
+        sim.deliver_late(in_flight)
+    assert sim.role("n1") == "candidate"
 
 
 def answer_of_a_former_epoch() -> None:
     """E7: a FetchReply belongs to one epoch. Its entries may have been replaced since."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"old 2")
-    stage.drop()
-    stage.tick("n1", ms=200)
-    stage.deliver_next("n1", "n2", Heartbeat)
-    stage.deliver_next("n2", "n1", Fetch)
-    late = stage.intercept("n1", "n2", FetchReply)
-    stage.drop()
-    stage.node("n1").crash()
-    stage.promote("n2", "n2", "n3")
-    stage.start("n1")
-    stage.run(300)
-    stage.node("n2").crash()
-    stage.start("n2")
-    stage.promote("n1", "n1", "n3")
-    stage.tick("n1", ms=200)
-    stage.deliver_next("n1", "n2", Heartbeat)
-    stage.deliver_late(late)
-    stage.run(500)
-    assert stage.values("n2") == ["list", "barrier", "barrier"]
+    sim = bootstrapped(3)
+    sim.propose("n1", b"old 2")
+    sim.drop()
+    sim.tick("n1", ms=200)
+    sim.deliver_next("n1", "n2", Heartbeat)
+    sim.deliver_next("n2", "n1", Fetch)
+    late = sim.intercept("n1", "n2", FetchReply)
+    sim.drop()
+    sim.node("n1").crash()
+    sim.promote("n2", "n2", "n3")
+    sim.start("n1")
+    sim.run(300)
+    sim.node("n2").crash()
+    sim.start("n2")
+    sim.promote("n1", "n1", "n3")
+    sim.tick("n1", ms=200)
+    sim.deliver_next("n1", "n2", Heartbeat)
+    sim.deliver_late(late)
+    sim.run(500)
+    assert sim.values("n2") == ["list", "barrier", "barrier"]
 
 
 def own_promise_first() -> None:
     """E1: a candidate counts its own seal only once it is durable, or it could reuse the epoch after a restart."""
-    stage = ScriptedSimulation(1)
-    stage.run(500)
-    stage.node("n1").armed = "save"
-    stage.promote("n1")
-    assert not stage.node("n1").up
-    stage.restart("n1")
-    stage.promote("n1")
-    assert stage.role("n1") == "primary"
+    sim = ScriptedSimulation(1)
+    sim.run(500)
+    sim.node("n1").armed = "save"
+    sim.promote("n1")
+    assert not sim.node("n1").up
+    sim.restart("n1")
+    sim.promote("n1")
+    assert sim.role("n1") == "primary"
 
 
 def late_answer_of_a_primary_that_restarted() -> None:
     """L3, E4: a late FetchReply cannot truncate matched entries, and a restarted primary sends no entries."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"old 2")
-    stage.drop()
-    stage.node("n1").crash()
-    stage.promote("n2", "n2", "n3")
-    assert stage.values("n3") == ["list", "barrier"]
-    stage.start("n1")
-    stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-    stage.run_iteration("n1")
-    stage.flow_until("n2", "n1", FetchReply, "n1", "n2")
-    stage.node("n1").armed = "save"  # n1 publishes its barrier before it has saved the adopted log
-    stage.deliver_next("n2", "n1", FetchReply)
-    stage.deliver_next("n1", "n3", Append)
-    stage.drop()
-    stage.start("n1")
-    backup = stage.node("n3").running.backup
+    sim = bootstrapped(3)
+    sim.propose("n1", b"old 2")
+    sim.drop()
+    sim.node("n1").crash()
+    sim.promote("n2", "n2", "n3")
+    assert sim.values("n3") == ["list", "barrier"]
+    sim.start("n1")
+    sim.node("n1").running.promote(sim.now, sim.now + 5_000)
+    sim.run_iteration("n1")
+    sim.flow_until("n2", "n1", FetchReply, "n1", "n2")
+    sim.node("n1").armed = "save"  # n1 publishes its barrier before it has saved the adopted log
+    sim.deliver_next("n2", "n1", FetchReply)
+    sim.deliver_next("n1", "n3", Append)
+    sim.drop()
+    sim.start("n1")
+    backup = sim.node("n3").running.backup
     assert backup and backup.matched == 3
-    backup._fetcher.request(1, stage.now)
-    stage.run_iteration("n3")
-    stage.deliver_next("n3", "n1", Fetch)
-    if given := stage.is_in_flight("n1", "n3", FetchReply):
-        stage.deliver_next("n1", "n3", FetchReply)
+    backup._fetcher.request(1, sim.now)
+    sim.run_iteration("n3")
+    sim.deliver_next("n3", "n1", Fetch)
+    if given := sim.is_in_flight("n1", "n3", FetchReply):
+        sim.deliver_next("n1", "n3", FetchReply)
     assert not given
-    assert stage.values("n3") == ["list", "barrier", "barrier"]
+    assert sim.values("n3") == ["list", "barrier", "barrier"]
 
 
 def entries_after_a_snapshot() -> None:
     """S1: the entries that continue a snapshot are kept, because they were acknowledged."""
     with limited(small=True):
-        stage = bootstrapped(3)
+        sim = bootstrapped(3)
         for number in range(25):
-            stage.propose("n1", b"%d" % number)
+            sim.propose("n1", b"%d" % number)
         for _ in range(20):  # they were published before any of them was committed
-            stage.deliver_next("n1", "n3", Append)
-        while stage.is_in_flight("n3", "n1", Ack):
-            stage.deliver_next("n3", "n1", Ack)
-        stage.tick("n1", ms=300)
-        stage.tick("n1", ms=300)
+            sim.deliver_next("n1", "n3", Append)
+        while sim.is_in_flight("n3", "n1", Ack):
+            sim.deliver_next("n3", "n1", Ack)
+        sim.tick("n1", ms=300)
+        sim.tick("n1", ms=300)
         for _ in range(5):
-            stage.deliver_next("n1", "n3", Append)
-        while stage.is_in_flight("n3", "n1", Ack):
-            stage.deliver_next("n3", "n1", Ack)
-        assert stage.write_status(b"24") == 0
-        stage.drop()
-        assert stage.node("n3").running.local.commit == 1
-        stage.node("n1").crash()
-        stage.start("n1")
-        local = stage.node("n1").running.local
+            sim.deliver_next("n1", "n3", Append)
+        while sim.is_in_flight("n3", "n1", Ack):
+            sim.deliver_next("n3", "n1", Ack)
+        assert sim.write_status(b"24") == 0
+        sim.drop()
+        assert sim.node("n3").running.local.commit == 1
+        sim.node("n1").crash()
+        sim.start("n1")
+        local = sim.node("n1").running.local
         assert local.log.base.index > 1 and local.commit < local.log.last.index == 26
-        stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-        stage.run_iteration("n1")
-        stage.flow_until("n1", "n2", Append, "n1", "n2")
-        stage.drop()
-        stage.tick("n1", ms=200)
-        stage.deliver_next("n1", "n3", Heartbeat)
-        stage.drop(kind=Append)
-        stage.flow_until("n1", "n3", Chunk, "n1", "n3")
-        stage.run(1_000, "n1", "n3")
-    assert stage.node("n3").running.local.log.base.index > 1
-    assert stage.node("n3").running.local.log.last.index >= 27
+        sim.node("n1").running.promote(sim.now, sim.now + 5_000)
+        sim.run_iteration("n1")
+        sim.flow_until("n1", "n2", Append, "n1", "n2")
+        sim.drop()
+        sim.tick("n1", ms=200)
+        sim.deliver_next("n1", "n3", Heartbeat)
+        sim.drop(kind=Append)
+        sim.flow_until("n1", "n3", Chunk, "n1", "n3")
+        sim.run(1_000, "n1", "n3")
+    assert sim.node("n3").running.local.log.base.index > 1
+    assert sim.node("n3").running.local.log.last.index >= 27
 
 
 def candidate_that_was_removed() -> None:
     """P4: a candidate that is not in the adopted log's member list fails."""
-    stage = bootstrapped(3)
-    assert stage.change("n1", "n1.1", "n2.1") is None
-    stage.flow("n1", "n2")
-    stage.restart("n1")
-    stage.promote("n3")
-    stage.run(500)
-    assert stage.role("n3") == "backup"
-    assert stage.node("n3").running.failure
+    sim = bootstrapped(3)
+    assert sim.change("n1", "n1.1", "n2.1") is None
+    sim.flow("n1", "n2")
+    sim.restart("n1")
+    sim.promote("n3")
+    sim.run(500)
+    assert sim.role("n3") == "backup"
+    assert sim.node("n3").running.failure
 
 
 def list_that_was_cut() -> None:
     """M2: a membership change is undone if its entry is truncated."""
-    stage = bootstrapped(3)
-    assert stage.change("n1", "n1.1", "n2.1") is None
-    stage.node("n1").crash()
-    stage.drop()
-    stage.promote("n2", "n2", "n3")
-    stage.start("n1")
-    stage.run(500)
-    stage.demote("n2")
-    stage.promote("n1")
-    assert stage.change("n1", "n1.1", "n3.1") is None
-    stage.run(500)
-    members = stage.node("n3").running.local.log.members
+    sim = bootstrapped(3)
+    assert sim.change("n1", "n1.1", "n2.1") is None
+    sim.node("n1").crash()
+    sim.drop()
+    sim.promote("n2", "n2", "n3")
+    sim.start("n1")
+    sim.run(500)
+    sim.demote("n2")
+    sim.promote("n1")
+    assert sim.change("n1", "n1.1", "n3.1") is None
+    sim.run(500)
+    members = sim.node("n3").running.local.log.members
     assert members and (members.number, members.stores) == (2, ("n1.1", "n3.1"))
 
 
 def new_disk_of_a_member() -> None:
     """M3: memberships differ by one store, so a new disk is added only after the old one was removed."""
-    stage = bootstrapped(3)
-    stage.node("n3").wipe()
-    stage.node("n3").start()
-    stage.run(2_000)
-    asked = stage.command("n1", "add", "n3.2")
-    stage.run(300)
-    answer = stage.result(asked)
+    sim = bootstrapped(3)
+    sim.node("n3").wipe()
+    sim.node("n3").start()
+    sim.run(2_000)
+    asked = sim.command("n1", "add", "n3.2")
+    sim.run(300)
+    answer = sim.result(asked)
     assert answer and answer.status == "refused"
 
 
 def written_by_a_newer_primary() -> ScriptedSimulation:
     """Return a cluster in which n2 leads and has acknowledged a write, while n1 still considers itself primary."""
-    stage = bootstrapped(3)
-    stage.promote("n2", "n2", "n3")
-    stage.propose("n2", b"newer")
-    stage.flow("n2", "n3")
-    assert stage.write_status(b"newer") == 0
-    assert stage.role("n1") == "primary"
-    return stage
+    sim = bootstrapped(3)
+    sim.promote("n2", "n2", "n3")
+    sim.propose("n2", b"newer")
+    sim.flow("n2", "n3")
+    assert sim.write_status(b"newer") == 0
+    assert sim.role("n1") == "primary"
+    return sim
 
 
 def read_at_a_deposed_primary() -> None:
     """C3: a read waits until a majority that is still promised to this epoch confirms a heartbeat round."""
-    stage = written_by_a_newer_primary()
-    asked = stage.read_key("n1")
-    assert stage.read_result(asked) is None
+    sim = written_by_a_newer_primary()
+    asked = sim.read_key("n1")
+    assert sim.read_result(asked) is None
 
 
 def read_when_a_leadership_ends() -> None:
     """C3: reads that still wait for their round are not answered from the state."""
-    stage = written_by_a_newer_primary()
-    asked = stage.read_key("n1")
-    stage.drop()
-    stage.tick("n2", ms=200)
-    stage.deliver_next("n2", "n1", Heartbeat)
-    answer = stage.read_result(asked)
-    assert stage.role("n1") == "backup"
+    sim = written_by_a_newer_primary()
+    asked = sim.read_key("n1")
+    sim.drop()
+    sim.tick("n2", ms=200)
+    sim.deliver_next("n2", "n1", Heartbeat)
+    answer = sim.read_result(asked)
+    assert sim.role("n1") == "backup"
     assert answer and answer.status == "not_primary"
 
 
 def list_that_nobody_could_commit() -> None:
     """M9: a membership is appended only if a majority of it is responsive, because it takes effect immediately."""
-    stage = bootstrapped(3)
-    stage.node("n3").crash()
-    stage.run(2_000, "n1", "n2")
-    answer = stage.result(stage.command("n1", "remove", "n2.1"))
+    sim = bootstrapped(3)
+    sim.node("n3").crash()
+    sim.run(2_000, "n1", "n2")
+    answer = sim.result(sim.command("n1", "remove", "n2.1"))
     assert answer and answer.status == "refused"
 
 
 def change_based_on_a_stale_membership() -> None:
     """M9: a change applies only to the membership that the operator saw."""
-    stage = bootstrapped(4)
-    stage.run(500)
-    assert stage.result(stage.command("n1", "remove", "n4.1")) is None
-    stage.run(500)
-    answer = stage.result(stage.command("n1", "remove", "n3.1", number=1))
+    sim = bootstrapped(4)
+    sim.run(500)
+    assert sim.result(sim.command("n1", "remove", "n4.1")) is None
+    sim.run(500)
+    answer = sim.result(sim.command("n1", "remove", "n3.1", number=1))
     assert answer and answer.status == "list_changed"
 
 
 def refusal_is_an_answer() -> None:
     """E6: a message of an older epoch is refused, so a primary that was cut off learns that it was replaced."""
-    stage = written_by_a_newer_primary()
-    stage.drop()
-    stage.run(300, "n1", "n3")
-    assert stage.role("n1") == "backup"
+    sim = written_by_a_newer_primary()
+    sim.drop()
+    sim.run(300, "n1", "n3")
+    assert sim.role("n1") == "backup"
 
 
 def deposed_primary_says_so() -> None:
     """A deposed primary clears its score and gives the reason, before the cluster manager demotes it."""
-    stage = written_by_a_newer_primary()
-    stage.run(300)
-    running = stage.node("n1").running
+    sim = written_by_a_newer_primary()
+    sim.run(300)
+    running = sim.node("n1").running
     assert running.deposed and running.desired_score.score is None and "superseded" in running.desired_score.why
 
 
 def promotion_that_gets_nowhere() -> None:
     """P6: every wait is bounded, and a failed promote names the members that did not reply."""
-    stage = bootstrapped(3)
-    stage.node("n1").crash()
-    stage.node("n2").crash()
-    stage.node("n3").running.promote(stage.now, stage.now + 1_000)
-    stage.run(1_200, "n3")
-    assert stage.role("n3") == "backup"
-    assert "no answer from n1, n2" in str(stage.node("n3").running.failure)
+    sim = bootstrapped(3)
+    sim.node("n1").crash()
+    sim.node("n2").crash()
+    sim.node("n3").running.promote(sim.now, sim.now + 1_000)
+    sim.run(1_200, "n3")
+    assert sim.role("n3") == "backup"
+    assert "no answer from n1, n2" in str(sim.node("n3").running.failure)
 
 
 def learner_is_no_candidate() -> None:
     """M6: a learner has no score."""
-    stage = bootstrapped(3)
-    stage.node("n3").wipe()
-    stage.node("n3").start()
-    stage.run(3_000)
-    assert stage.node("n3").running.local.log.last.index == 1
-    assert stage.node("n3").running.desired_score.score is None
+    sim = bootstrapped(3)
+    sim.node("n3").wipe()
+    sim.node("n3").start()
+    sim.run(3_000)
+    assert sim.node("n3").running.local.log.last.index == 1
+    assert sim.node("n3").running.desired_score.score is None
 
 
 def demoted_primary_takes_no_more() -> None:
     """A demote stops new writes, and waits for those in flight."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"in flight")
-    stage.node("n1").running.demote(stage.now, 500)
-    stage.propose("n1", b"late")
-    stage.run(1_000)
-    assert stage.write_status(b"in flight") == 0
-    assert stage.write_status(b"late") == "not_primary"
+    sim = bootstrapped(3)
+    sim.propose("n1", b"in flight")
+    sim.node("n1").running.demote(sim.now, 500)
+    sim.propose("n1", b"late")
+    sim.run(1_000)
+    assert sim.write_status(b"in flight") == 0
+    assert sim.write_status(b"late") == "not_primary"
 
 
 def isolated_candidate_outbids_nobody() -> None:
     """P1: a candidate polls before it seals, so an isolated one promises nothing."""
-    stage = bootstrapped(3)
-    stage.node("n3").running.promote(stage.now, stage.now + 5_000)
-    stage.run(500, "n3")
-    stage.demote("n3")
-    stage.run(1_000)
-    assert stage.role("n1") == "primary"
-    assert [stage.node(name).disk.promise.number for name in stage.names] == [1, 1, 1]
+    sim = bootstrapped(3)
+    sim.node("n3").running.promote(sim.now, sim.now + 5_000)
+    sim.run(500, "n3")
+    sim.demote("n3")
+    sim.run(1_000)
+    assert sim.role("n1") == "primary"
+    assert [sim.node(name).disk.promise.number for name in sim.names] == [1, 1, 1]
 
 
 def gap_at_the_tail() -> None:
     """L7: published entries may be lost. Heartbeats show it, and the backups fetch them."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"a")
-    stage.drop(kind=Append)
-    stage.run(500)
-    assert stage.write_status(b"a") == 0
-    assert stage.values("n2") == stage.values("n3") == ["list", b"a"]
+    sim = bootstrapped(3)
+    sim.propose("n1", b"a")
+    sim.drop(kind=Append)
+    sim.run(500)
+    assert sim.write_status(b"a") == 0
+    assert sim.values("n2") == sim.values("n3") == ["list", b"a"]
 
 
 def session_that_nobody_opened() -> None:
     """C2: a command of an unknown session is refused and not executed."""
-    stage = bootstrapped(3)
-    stage.node("n1").take(Frame("request", msgpack.packb([99, 1, 0, "put", b"k", b"v"]), None))
-    stage.run(500)
-    answer = stage.result("request")
+    sim = bootstrapped(3)
+    sim.node("n1").take(Frame("request", msgpack.packb([99, 1, 0, "put", b"k", b"v"]), None))
+    sim.run(500)
+    answer = sim.result("request")
     assert answer and answer.status == "session"
-    assert not stage.node("n1").running.local.state.rows
+    assert not sim.node("n1").running.local.state.rows
 
 
 def write_in_flight_when_a_leadership_ends() -> None:
     """C4: when a leadership ends, the outcome of a write in flight is unknown."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"a")
-    stage.deliver_next("n1", "n2", Append)
-    stage.drop()
-    stage.promote("n2", "n2", "n3")
-    stage.run(500)
-    assert stage.values("n1") == ["list", b"a", "barrier"]
-    assert stage.write_status(b"a") == "unknown"
+    sim = bootstrapped(3)
+    sim.propose("n1", b"a")
+    sim.deliver_next("n1", "n2", Append)
+    sim.drop()
+    sim.promote("n2", "n2", "n3")
+    sim.run(500)
+    assert sim.values("n1") == ["list", b"a", "barrier"]
+    assert sim.write_status(b"a") == "unknown"
 
 
 RULES: tuple[tuple[Callable[[], None], str], ...] = (
@@ -770,39 +770,39 @@ def test_missing_rule_breaks_a_guarantee(script: Callable[[], None], defect: str
 
 def test_corosync_does_not_change_who_votes() -> None:
     """M1: a node that was removed from Corosync counts until an entry says otherwise."""
-    stage = bootstrapped(5)
-    stage.propose("n1", b"a")
-    stage.flow("n1", "n2", "n3")
-    assert stage.write_status(b"a") == 0
+    sim = bootstrapped(5)
+    sim.propose("n1", b"a")
+    sim.flow("n1", "n2", "n3")
+    assert sim.write_status(b"a") == 0
     for name in ("n3", "n4", "n5"):
-        stage.node(name).change_environment(nodes=("n3", "n4", "n5"))
-    stage.promote("n4", "n4", "n5")
-    stage.run(500, "n4", "n5")
-    assert stage.role("n4") == "candidate"
-    stage.run(2_000, "n3", "n4", "n5")
-    assert stage.role("n4") == "primary"
-    assert stage.values("n4")[1] == b"a"
+        sim.node(name).change_environment(nodes=("n3", "n4", "n5"))
+    sim.promote("n4", "n4", "n5")
+    sim.run(500, "n4", "n5")
+    assert sim.role("n4") == "candidate"
+    sim.run(2_000, "n3", "n4", "n5")
+    assert sim.role("n4") == "primary"
+    assert sim.values("n4")[1] == b"a"
 
 
 def test_chunks_of_two_snapshots_never_mix() -> None:
     with limited(small=True):
-        stage = ScriptedSimulation(3)
-        stage.run(1_000)
-        stage.promote("n1", "n1", "n2", "n3")
+        sim = ScriptedSimulation(3)
+        sim.run(1_000)
+        sim.promote("n1", "n1", "n2", "n3")
         for number in range(40):
-            stage.propose("n1", b"%d" % number, key=b"key %d" % (number % 20))
-            stage.run(50, "n1", "n2")
-        assert stage.node("n1").running.local.log.base.index > 1
-        stage.drop()
-        stage.tick("n1", ms=200)
-        stage.deliver_next("n1", "n3", Heartbeat)
-        stage.flow_until("n3", "n1", FetchChunk, "n1", "n3")
-        stage.drop()
+            sim.propose("n1", b"%d" % number, key=b"key %d" % (number % 20))
+            sim.run(50, "n1", "n2")
+        assert sim.node("n1").running.local.log.base.index > 1
+        sim.drop()
+        sim.tick("n1", ms=200)
+        sim.deliver_next("n1", "n3", Heartbeat)
+        sim.flow_until("n3", "n1", FetchChunk, "n1", "n3")
+        sim.drop()
         # While the first snapshot is in flight, another write commits and the primary restarts.
-        stage.propose("n1", b"later", key=b"key 3")
-        stage.flow("n1", "n2")
-        stage.restart("n1")
-        stage.promote("n2", "n1", "n2")
-        stage.run(2_000)
-    assert stage.node("n3").running.local.state.rows == stage.node("n2").running.local.state.rows
-    assert stage.node("n3").running.local.state.rows[b"key 3"].value == b"later"
+        sim.propose("n1", b"later", key=b"key 3")
+        sim.flow("n1", "n2")
+        sim.restart("n1")
+        sim.promote("n2", "n1", "n2")
+        sim.run(2_000)
+    assert sim.node("n3").running.local.state.rows == sim.node("n2").running.local.state.rows
+    assert sim.node("n3").running.local.state.rows[b"key 3"].value == b"later"

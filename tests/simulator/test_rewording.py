@@ -42,7 +42,7 @@ class RecordedWorld(ShellSimulation):
     def check_food_states(self):
         status = self._status()
         health = evaluate_status(status)
-        scores = {node.name: node.running.desired_score.score for node in self.stage.nodes if node.up}
+        scores = {node.name: node.running.desired_score.score for node in self.scripted.nodes if node.up}
         roles = {name: state.role for name, state in self.cib.items()}
         nodes = [metric_values(parse(answer)) for answer in status.answers.values()]
         self.observations.append((health.level, health.perfdata, without_texts(summary(status)), scores, roles, nodes))

@@ -23,15 +23,15 @@ def test_random_runs_violate_no_rule(first):
 
 
 def test_a_monitor_finds_a_dead_primary_whose_tools_fail():
-    world = ShellSimulation(0)
-    world.tell(world.dead_primary_without_tools())
-    assert any(failure.startswith("monitor") for failure in world.pacemaker.failures)
+    sim = ShellSimulation(0)
+    sim.tell(sim.dead_primary_without_tools())
+    assert any(failure.startswith("monitor") for failure in sim.pacemaker.failures)
 
 
 def test_a_primary_whose_large_packets_are_lost_is_not_promoted_again():
-    world = next(world for world in map(ShellSimulation, range(WORLDS_MAX)) if len(world.names) == 3)
-    world.tell(world.wrong_mtu())
-    first, second = (line.split()[1] for line in world.lines if line.endswith("PROMOTE"))
+    sim = next(sim for sim in map(ShellSimulation, range(WORLDS_MAX)) if len(sim.names) == 3)
+    sim.tell(sim.wrong_mtu())
+    first, second = (line.split()[1] for line in sim.lines if line.endswith("PROMOTE"))
     assert first != second
 
 

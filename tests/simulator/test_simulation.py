@@ -150,13 +150,13 @@ COUNT_TO, PROMOTIONS_MIN = size((1_000, 3), (5_000, 12), (5_000, 12))  # simulat
 
 
 def test_counters_are_exact() -> None:
-    world = Counting(1, COUNT_TO, PROMOTIONS_MIN)
-    outcome = world.run()
+    sim = Counting(1, COUNT_TO, PROMOTIONS_MIN)
+    outcome = sim.run()
     assert outcome.broken is None
-    assert world.counters.counted >= COUNT_TO and outcome.promotions >= PROMOTIONS_MIN
-    world.counters.incrementers[0].counted += 1
+    assert sim.counters.counted >= COUNT_TO and outcome.promotions >= PROMOTIONS_MIN
+    sim.counters.incrementers[0].counted += 1
     with pytest.raises(Violation, match="1 counters on n1 are not exact"):
-        world.counters.compare()
+        sim.counters.compare()
 
 
 def test_counting_clients_notice_a_retry_that_is_executed_again() -> None:
@@ -166,13 +166,13 @@ def test_counting_clients_notice_a_retry_that_is_executed_again() -> None:
 
 def test_watchers_receive_each_event_once() -> None:
     """The run includes promotions, snapshots and compactions. `simulate --events 10000000` runs a longer one."""
-    world = Watching(1, 100_000, 3)
-    outcome = world.run()
+    sim = Watching(1, 100_000, 3)
+    outcome = sim.run()
     assert outcome.broken is None
-    assert world.work.counted >= 100_000 and outcome.promotions >= 3
-    world.followers.followers[7].events -= 1
+    assert sim.work.counted >= 100_000 and outcome.promotions >= 3
+    sim.followers.followers[7].events -= 1
     with pytest.raises(Violation, match="watcher 7 was told"):
-        world.work.compare()
+        sim.work.compare()
 
 
 REPLAY = """

@@ -16,7 +16,7 @@ from food.core.messages import Ack, Member, Poll, PollReply
 from food.core.proof import PeerCheck, ProcessId
 from simulator.defects import DEFECTS
 from simulator.false_fencing import BeyondAnyRule
-from simulator.false_reports import both_have_written_alone, left_behind, reported
+from simulator.false_reports import both_have_written_alone, pair_with_evicted_peer, report_fenced
 from simulator.profiles import PAIR, SLOW
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from simulator.seed_runs import holding, never_met
@@ -56,393 +56,391 @@ def stopped(node: str, operation: tuple[int, int] = (2, 1)) -> PeerCheck:
 
 def a_former_answer_of_a_process_that_restarted() -> None:
     """T3: n2 has a reply only from n1's former process, which is proven dead. The new process has polled and leads."""
-    stage = paired()
-    stage.node("n1").crash()
-    stage.node("n1").start()
-    stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-    stage.show("n1", "n2")
-    stage.show_terminated("n2", "n1", "stopped")
+    sim = paired()
+    sim.node("n1").crash()
+    sim.node("n1").start()
+    sim.node("n1").running.promote(sim.now, sim.now + 5_000)
+    sim.show_running("n1", "n2")
+    sim.show_terminated("n2", "n1", "stopped")
     for _ in range(30):
-        stage.tick()
-        while stage.wire:
-            stage.drop("n1", "n2", PollReply)
-            for wired in stage.wire[:1]:
-                stage.deliver(wired)
-    assert stage.role("n1") == "primary"
-    stage.promote("n2", "n2")
-    stage.run(500, "n2")
-    stage.propose("n2", b"alone")
-    stage.run(500, "n2")
-    stage.power_off("n2", "n1")
+        sim.tick()
+        while sim.wire:
+            sim.drop("n1", "n2", PollReply)
+            for in_flight in sim.wire[:1]:
+                sim.deliver(in_flight)
+    assert sim.role("n1") == "primary"
+    sim.promote("n2", "n2")
+    sim.run(500, "n2")
+    sim.propose("n2", b"alone")
+    sim.run(500, "n2")
+    sim.power_off("n2", "n1")
 
 
 def late_poll_from_a_former_process() -> None:
     """T3: n2 has a reply only from n1's former process. The new process polls, and then an old poll arrives."""
-    stage = paired()
-    while not stage.is_in_flight("n1", "n2", Poll):
-        stage.drop()
-        stage.tick("n1")
-    late = stage.intercept("n1", "n2", Poll)
-    stage.drop()
-    stage.node("n1").crash()
-    stage.node("n1").start()
-    stage.tick("n1")
-    stage.deliver_next("n1", "n2", Poll)
-    stage.deliver_late(late)
-    stage.drop()
-    stage.show_terminated("n2", "n1", "stopped")  # the former process
-    stage.run(1_000, "n2")
-    stage.promote("n2", "n2")
-    stage.run(500, "n2")
-    assert stage.role("n2") != "primary", "n1 runs"
+    sim = paired()
+    while not sim.is_in_flight("n1", "n2", Poll):
+        sim.drop()
+        sim.tick("n1")
+    late = sim.intercept("n1", "n2", Poll)
+    sim.drop()
+    sim.node("n1").crash()
+    sim.node("n1").start()
+    sim.tick("n1")
+    sim.deliver_next("n1", "n2", Poll)
+    sim.deliver_late(late)
+    sim.drop()
+    sim.show_terminated("n2", "n1", "stopped")  # the former process
+    sim.run(1_000, "n2")
+    sim.promote("n2", "n2")
+    sim.run(500, "n2")
+    assert sim.role("n2") != "primary", "n1 runs"
 
 
 def a_late_answer_to_a_former_process() -> None:
     """T1: n2 receives n1's reply to its former process, although n1 has written alone since. Then n1 dies."""
-    stage = paired()
-    while not stage.is_in_flight("n2", "n1", Poll):
-        stage.tick("n2")
-    stage.deliver_next("n2", "n1", Poll)
-    late = stage.intercept("n1", "n2", PollReply)
-    stage.drop()
-    stage.power_off("n2", "n1")
-    stage.propose("n1", b"alone")
-    stage.run(100, "n1")
-    assert stage.write_status(b"alone") == 0
-    stage.node("n2").start()
-    stage.tick("n2")
-    stage.drop()
-    stage.deliver_late(late)
-    stage.show("n2", "n1")
-    stage.tick("n2")
-    stage.drop()
-    stage.power_off("n1", "n2")
-    stage.promote("n2", "n2")
-    stage.run(500, "n2")
+    sim = paired()
+    while not sim.is_in_flight("n2", "n1", Poll):
+        sim.tick("n2")
+    sim.deliver_next("n2", "n1", Poll)
+    late = sim.intercept("n1", "n2", PollReply)
+    sim.drop()
+    sim.power_off("n2", "n1")
+    sim.propose("n1", b"alone")
+    sim.run(100, "n1")
+    assert sim.write_status(b"alone") == 0
+    sim.node("n2").start()
+    sim.tick("n2")
+    sim.drop()
+    sim.deliver_late(late)
+    sim.show_running("n2", "n1")
+    sim.tick("n2")
+    sim.drop()
+    sim.power_off("n1", "n2")
+    sim.promote("n2", "n2")
+    sim.run(500, "n2")
 
 
 def node_that_returns_lacks_what_was_written() -> None:
     """T1: n1 replies to the returning n2, but with a newer membership. Then n1 dies."""
-    stage = paired()
-    stage.power_off("n2", "n1")
-    stage.propose("n1", b"alone")
-    stage.run(100, "n1")
-    assert stage.write_status(b"alone") == 0
-    stage.start("n2")
-    stage.drop()
-    stage.show("n2", "n1")
-    stage.power_off("n1", "n2")
-    stage.promote("n2", "n2")
-    stage.run(500, "n2")
+    sim = paired()
+    sim.power_off("n2", "n1")
+    sim.propose("n1", b"alone")
+    sim.run(100, "n1")
+    assert sim.write_status(b"alone") == 0
+    sim.start("n2")
+    sim.drop()
+    sim.show_running("n2", "n1")
+    sim.power_off("n1", "n2")
+    sim.promote("n2", "n2")
+    sim.run(500, "n2")
 
 
 def pacemaker_stopped_in_maintenance_mode() -> None:
     """T2: n1 has left Pacemaker's cluster, but food keeps running there."""
-    stage = paired()
+    sim = paired()
     for _ in range(20):
-        stage.node("n2").running.pair.on_peer_check(
-            PeerCheck("n1", None, False, False, False, False), stage.node("n2").now
-        )
-        stage.run(50, "n2")
-    stage.promote("n2", "n2")
-    stage.run(500, "n2")
+        sim.node("n2").running.pair.on_peer_check(PeerCheck("n1", None, False, False, False, False), sim.node("n2").now)
+        sim.run(50, "n2")
+    sim.promote("n2", "n2")
+    sim.run(500, "n2")
 
 
 def another_node_was_stopped() -> None:
     """T2: Corosync has a third node that is not a member. A peer check of that node proves nothing about n2."""
-    stage = paired()
-    stage.node("n1").running.pair.on_peer_check(stopped("n3"), stage.now)
-    stage.run(3_000, "n1")
+    sim = paired()
+    sim.node("n1").running.pair.on_peer_check(stopped("n3"), sim.now)
+    sim.run(3_000, "n1")
 
 
 def disk_restored_from_the_time_alone() -> None:
     """T5: n1's restored disk lists it as the sole member, but n2 has continued alone since."""
-    stage = paired()
-    stage.power_off("n2", "n1")
-    image = stage.node("n1").disk.copy()
-    stage.power_on("n2", "n1")
-    stage.power_off("n1", "n2")
-    stage.promote("n2", "n2")
-    stage.propose("n2", b"later")
-    stage.run(100, "n2")
-    assert stage.write_status(b"later") == 0
-    stage.node("n1").disk = image
-    stage.watch.gone["n1.1"] = None
-    stage.node("n1").start()
-    stage.promote("n1", "n1")
-    stage.run(500, "n1")
+    sim = paired()
+    sim.power_off("n2", "n1")
+    image = sim.node("n1").disk.copy()
+    sim.power_on("n2", "n1")
+    sim.power_off("n1", "n2")
+    sim.promote("n2", "n2")
+    sim.propose("n2", b"later")
+    sim.run(100, "n2")
+    assert sim.write_status(b"later") == 0
+    sim.node("n1").disk = image
+    sim.invariants.gone["n1.1"] = None
+    sim.node("n1").start()
+    sim.promote("n1", "n1")
+    sim.run(500, "n1")
 
 
 def links_cut_after_a_return() -> None:
     """T7: n2 has rejoined, and that membership is committed. From then on its termination must be proven again."""
-    stage = paired()
-    stage.power_off("n2", "n1")
-    stage.power_on("n2", "n1")
-    stage.run(3_000, "n1")
+    sim = paired()
+    sim.power_off("n2", "n1")
+    sim.power_on("n2", "n1")
+    sim.run(3_000, "n1")
 
 
 def rejoin_is_reverted() -> None:
     """T1: n2 has the membership with which it rejoins, but its Ack is lost. n1 continues alone again, and dies."""
-    stage = paired()
-    stage.power_off("n2", "n1")
-    stage.start("n2")
-    stage.show("n1", "n2")
-    stage.show("n2", "n1")
+    sim = paired()
+    sim.power_off("n2", "n1")
+    sim.start("n2")
+    sim.show_running("n1", "n2")
+    sim.show_running("n2", "n1")
     for _ in range(14):
-        stage.tick()
-        while stage.wire:
-            if len(stage.node("n1").running.local.voters) == 2:
-                stage.drop("n2", "n1", Ack)
-            for wired in stage.wire[:1]:
-                stage.deliver(wired)
-    assert stage.node("n2").running.local.voters == ("n1.1", "n2.1")
-    stage.propose("n1", b"alone")
-    stage.run(1_500, "n1")
-    assert stage.write_status(b"alone") == 0
-    stage.power_off("n1", "n2")
-    stage.promote("n2", "n2")
-    stage.run(500, "n2")
+        sim.tick()
+        while sim.wire:
+            if len(sim.node("n1").running.local.voters) == 2:
+                sim.drop("n2", "n1", Ack)
+            for in_flight in sim.wire[:1]:
+                sim.deliver(in_flight)
+    assert sim.node("n2").running.local.voters == ("n1.1", "n2.1")
+    sim.propose("n1", b"alone")
+    sim.run(1_500, "n1")
+    assert sim.write_status(b"alone") == 0
+    sim.power_off("n1", "n2")
+    sim.promote("n2", "n2")
+    sim.run(500, "n2")
 
 
 def an_older_stop_is_shown_late() -> None:
     """T2: food was stopped on n1, and n2 hears from the new process before it sees that stop in Pacemaker."""
-    stage = bootstrapped(2)
-    stage.restart("n1")
-    stage.promote("n1")
-    stage.run(1_000)
+    sim = bootstrapped(2)
+    sim.restart("n1")
+    sim.promote("n1")
+    sim.run(1_000)
     for _ in range(20):
-        stage.node("n2").running.pair.on_peer_check(stopped("n1"), stage.node("n2").now)
-        stage.run(50, "n2")
-    stage.promote("n2", "n2")
-    stage.run(500, "n2")
+        sim.node("n2").running.pair.on_peer_check(stopped("n1"), sim.node("n2").now)
+        sim.run(50, "n2")
+    sim.promote("n2", "n2")
+    sim.run(500, "n2")
 
 
 def one_of_two_is_removed_while_it_is_cut_off() -> None:
     """T6: n1 alone is a majority of the new membership, but must not commit: n2 may continue alone if n1 dies."""
-    stage = paired()
-    assert stage.change("n1", "n1.1") is None
-    stage.drop()
-    stage.propose("n1", b"new")
-    stage.run(500, "n1")
-    assert stage.write_status(b"new") is None
+    sim = paired()
+    assert sim.change("n1", "n1.1") is None
+    sim.drop()
+    sim.propose("n1", b"new")
+    sim.run(500, "n1")
+    assert sim.write_status(b"new") is None
 
 
 # --- False reports. No FalseFencing excuses their consequences here ---
 
 
-def assert_n2_waits(stage: ScriptedSimulation) -> None:
-    stage.drop()
-    stage.run(1_000, "n2")
-    if stage.node("n2").up:
-        stage.show_terminated("n2", "n1")
-        stage.promote("n2", "n2")
-        stage.run(500, "n2")
-    assert ("n2.1",) not in [members.stores for members in stage.watch.lists[2]]
+def assert_n2_waits(sim: ScriptedSimulation) -> None:
+    sim.drop()
+    sim.run(1_000, "n2")
+    if sim.node("n2").up:
+        sim.show_terminated("n2", "n1")
+        sim.promote("n2", "n2")
+        sim.run(500, "n2")
+    assert ("n2.1",) not in [members.stores for members in sim.invariants.lists[2]]
 
 
 def a_cut_after_a_refuted_report() -> None:
     """T8: n2 replies after it was reported as fenced. Later its links are cut while that report is still shown."""
-    stage = paired()
-    reported(stage, "n1", "n2", 7)
-    stage.run(500)
-    stage.run(1_000, "n1")
-    reported(stage, "n1", "n2", 7)
-    stage.run(500, "n1")
+    sim = paired()
+    report_fenced(sim, "n1", "n2", 7)
+    sim.run(500)
+    sim.run(1_000, "n1")
+    report_fenced(sim, "n1", "n2", 7)
+    sim.run(500, "n1")
 
 
 def a_refuted_report_returns_into_a_cleaned_history() -> None:
     """T8: the fencer was restarted, and learns the old event from another node."""
-    stage = paired()
+    sim = paired()
     for fenced in ((7,), ()):
-        reported(stage, "n1", "n2", *fenced)
-        stage.run(500)
-    reported(stage, "n1", "n2", 7)
-    stage.run(1_500, "n1")
+        report_fenced(sim, "n1", "n2", *fenced)
+        sim.run(500)
+    report_fenced(sim, "n1", "n2", 7)
+    sim.run(1_500, "n1")
 
 
 def another_store_answers_once_from_that_node() -> None:
     """T8: n1 gets one reply from another store on a clone of n2's machine. The real n2 replies afterwards."""
-    stage = paired()
-    n1 = stage.node("n1")
-    answer = n1.running.peers.known["n2.1"].reply._replace(round=n1.running.peers.poll(stage.now + 1))
-    n1.running.step(Member("n2", "other"), answer._replace(known_start=None), stage.now)
-    stage.run(500)
-    stage.run(1_500, "n1")
+    sim = paired()
+    n1 = sim.node("n1")
+    answer = n1.running.peers.known["n2.1"].reply._replace(round=n1.running.peers.poll(sim.now + 1))
+    n1.running.step(Member("n2", "other"), answer._replace(known_start=None), sim.now)
+    sim.run(500)
+    sim.run(1_500, "n1")
 
 
 def resumed_and_answered_before_the_peer_dies() -> None:
     """T10: n2's clocks were frozen with it. It gets one poll reply from n1, but none of n1's writes."""
-    stage = left_behind()
-    stage.tick("n2", ms=300)
-    stage.deliver_next("n2", "n1", Poll)
-    stage.deliver_next("n1", "n2", PollReply)
-    stage.node("n1").crash()
-    assert_n2_waits(stage)
+    sim = pair_with_evicted_peer()
+    sim.tick("n2", ms=300)
+    sim.deliver_next("n2", "n1", Poll)
+    sim.deliver_next("n1", "n2", PollReply)
+    sim.node("n1").crash()
+    assert_n2_waits(sim)
 
 
 def answered_before_the_peer_acts_on_its_proof() -> None:
     """T10: n1 holds a false proof when it replies to n2. It could then continue alone and die, so n2 must unpair."""
-    stage = paired()
-    stage.run(1_000, "n1")
-    stage.demote("n1")
-    reported(stage, "n1", "n2", 7)
-    stage.drop()
-    stage.tick("n2", ms=300)
-    stage.deliver_next("n2", "n1", Poll)
-    stage.deliver_next("n1", "n2", PollReply)
-    stage.tick("n2")
-    assert stage.node("n2").running.pair.paired_peer() is None
+    sim = paired()
+    sim.run(1_000, "n1")
+    sim.demote("n1")
+    report_fenced(sim, "n1", "n2", 7)
+    sim.drop()
+    sim.tick("n2", ms=300)
+    sim.deliver_next("n2", "n1", Poll)
+    sim.deliver_next("n1", "n2", PollReply)
+    sim.tick("n2")
+    assert sim.node("n2").running.pair.paired_peer() is None
 
 
 def resumed_after_the_peer_has_died() -> None:
     """T9: n2 resumes after n1 has died. Its clocks kept running, so it learns of the pause."""
-    stage = left_behind()
-    stage.node("n1").crash()
-    stage.node("n2").hear_of_pause(stage.node("n2").incarnation, 5.0)
-    assert_n2_waits(stage)
+    sim = pair_with_evicted_peer()
+    sim.node("n1").crash()
+    sim.node("n2").hear_of_pause(sim.node("n2").incarnation, 5.0)
+    assert_n2_waits(sim)
 
 
 def resumed_after_the_peer_was_stopped() -> None:
     """T9: n1 was stopped. n2 reads its socket before the guardian reports the pause, so n1 must send no goodbye."""
-    stage = left_behind()
-    stage.drop()
-    stage.node("n1").stop()
-    stage.node("n2").frozen = True
-    stage.node("n2").thaw(5.0)
-    stage.flow()
-    stage.run(1_000, "n2")
-    assert ("n2.1",) not in [members.stores for members in stage.watch.lists[2]]
+    sim = pair_with_evicted_peer()
+    sim.drop()
+    sim.node("n1").stop()
+    sim.node("n2").frozen = True
+    sim.node("n2").thaw(5.0)
+    sim.flow()
+    sim.run(1_000, "n2")
+    assert ("n2.1",) not in [members.stores for members in sim.invariants.lists[2]]
 
 
 def an_old_stop_is_pushed() -> None:
     """T2: an old stop is pushed. Its call ID is higher, because call IDs were reset when n2 rebooted."""
-    stage = paired()
-    stage.run(1_000, "n1")
-    stage.node("n1").running.pair.on_peer_check(stopped("n2", (0, 99)), stage.now)
-    stage.run(500, "n1")
+    sim = paired()
+    sim.run(1_000, "n1")
+    sim.node("n1").running.pair.on_peer_check(stopped("n2", (0, 99)), sim.now)
+    sim.run(500, "n1")
 
 
 def an_old_fencing_is_pushed() -> None:
     """T2: the status section dates from when n2 was fenced, and Corosync has just lost n2."""
-    stage = paired()
-    stage.power_off("n2", "n1")
-    stage.power_on("n2", "n1")
-    reported(stage, "n1", "n2", *range(stage.fencings))
-    stage.run(1_500, "n1")
+    sim = paired()
+    sim.power_off("n2", "n1")
+    sim.power_on("n2", "n1")
+    report_fenced(sim, "n1", "n2", *range(sim.fencings))
+    sim.run(1_500, "n1")
 
 
 def test_node_frozen_with_its_clocks_cannot_detect_its_eviction() -> None:
     """For n2 this is indistinguishable from n1 having just died. The handbook documents this limitation."""
-    stage = left_behind()
-    stage.node("n1").crash()
+    sim = pair_with_evicted_peer()
+    sim.node("n1").crash()
     with pytest.raises(BeyondAnyRule):
-        assert_n2_waits(stage)
+        assert_n2_waits(sim)
 
 
 # --- Slow peer checks, and proofs that need no silence period ---
 
 
-def fenced(stage: ScriptedSimulation, name: str) -> PeerCheck:
-    return stage.peer_check(name)._replace(off=True, absent=True, lost=True, fenced=(7,))
+def fenced(sim: ScriptedSimulation, name: str) -> PeerCheck:
+    return sim.peer_check(name)._replace(off=True, absent=True, lost=True, fenced=(7,))
 
 
 def an_answer_while_a_false_report_is_on_its_way() -> None:
     """T12: a peer check has seen a false report. Before its result arrives, n2 replies, and then its links are cut."""
-    stage = paired()
-    pair = stage.node("n1").running.pair
-    look = fenced(stage, "n2")._replace(began=pair.moment(stage.now))
-    stage.run(500)
-    stage.run(1_000, "n1")
-    pair.on_peer_check(look, stage.now)
-    stage.run(500, "n1")
+    sim = paired()
+    pair = sim.node("n1").running.pair
+    look = fenced(sim, "n2")._replace(began=pair.moment(sim.now))
+    sim.run(500)
+    sim.run(1_000, "n1")
+    pair.on_peer_check(look, sim.now)
+    sim.run(500, "n1")
 
 
 def fencing_during_a_peer_check() -> None:
     """T12: n2 replies after a peer check has begun, and is then fenced. That reply is delayed too."""
-    stage = paired()
-    pair = stage.node("n1").running.pair
-    began = pair.moment(stage.now)
-    while not stage.is_in_flight("n1", "n2", Poll):
-        stage.tick("n1")
-    stage.deliver_next("n1", "n2", Poll)
-    late = stage.intercept("n2", "n1", PollReply)
-    stage.node("n2").crash()
-    stage.run(1_000, "n1")
-    pair.on_peer_check(fenced(stage, "n2")._replace(began=began), stage.now)
-    stage.deliver_late(late)
-    pair.on_peer_check(fenced(stage, "n2"), stage.now)
-    stage.run(500, "n1")
-    assert stage.node("n1").running.local.voters == ("n1.1",)
+    sim = paired()
+    pair = sim.node("n1").running.pair
+    began = pair.moment(sim.now)
+    while not sim.is_in_flight("n1", "n2", Poll):
+        sim.tick("n1")
+    sim.deliver_next("n1", "n2", Poll)
+    late = sim.intercept("n2", "n1", PollReply)
+    sim.node("n2").crash()
+    sim.run(1_000, "n1")
+    pair.on_peer_check(fenced(sim, "n2")._replace(began=began), sim.now)
+    sim.deliver_late(late)
+    pair.on_peer_check(fenced(sim, "n2"), sim.now)
+    sim.run(500, "n1")
+    assert sim.node("n1").running.local.voters == ("n1.1",)
 
 
 def restarted_alone() -> ScriptedSimulation:
-    stage = paired()
-    stage.power_off("n2", "n1")
-    stage.restart("n1")
-    return stage
+    sim = paired()
+    sim.power_off("n2", "n1")
+    sim.restart("n1")
+    return sim
 
 
 def promote_during_a_peer_check() -> None:
     """T5: a peer check found food absent on n2, but it began before the promote."""
-    stage = restarted_alone()
-    pair = stage.node("n1").running.pair
-    look = fenced(stage, "n2")._replace(began=pair.moment(stage.now))
-    stage.run(500, "n1")
-    stage.promote("n1", "n1")
-    pair.on_peer_check(look, stage.now)
-    stage.run(2_000, "n1")
-    assert stage.role("n1") == "candidate"
+    sim = restarted_alone()
+    pair = sim.node("n1").running.pair
+    look = fenced(sim, "n2")._replace(began=pair.moment(sim.now))
+    sim.run(500, "n1")
+    sim.promote("n1", "n1")
+    pair.on_peer_check(look, sim.now)
+    sim.run(2_000, "n1")
+    assert sim.role("n1") == "candidate"
 
 
 def a_survivor_restarts_beside_slow_tools() -> None:
     """T5: each peer check takes 24 s. The survivor keeps its score, and its promote waits for the next check."""
-    stage = restarted_alone()
-    replica, scores = stage.node("n1").running, set()
+    sim = restarted_alone()
+    replica, scores = sim.node("n1").running, set()
     for looks in range(3):
         if looks == 2:
-            stage.promote("n1", "n1", ms=60_000)
-        look = fenced(stage, "n2")._replace(began=replica.pair.moment(stage.now))
+            sim.promote("n1", "n1", ms=60_000)
+        look = fenced(sim, "n2")._replace(began=replica.pair.moment(sim.now))
         for _ in range(24):
-            stage.run(1_000, "n1")
+            sim.run(1_000, "n1")
             scores |= {replica.desired_score.score} if looks else set()
-        replica.pair.on_peer_check(look, stage.now)
-    stage.run(200, "n1")
-    assert None not in scores and stage.role("n1") == "primary"
+        replica.pair.on_peer_check(look, sim.now)
+    sim.run(200, "n1")
+    assert None not in scores and sim.role("n1") == "primary"
 
 
 def a_false_report_while_foods_link_is_up() -> None:
     """T13: only Corosync is cut, and the fencing report is false. The peer check arrives between two polls."""
-    stage = paired()
-    reported(stage, "n1", "n2", 7)
-    stage.tick("n1")
-    stage.run(1_000)
+    sim = paired()
+    report_fenced(sim, "n1", "n2", 7)
+    sim.tick("n1")
+    sim.run(1_000)
 
 
 def a_death_that_is_shown_beside_the_next_process() -> None:
     """T2: n2's guardian has recorded a death, and the next daemon has not cleared it yet. Then the links are cut."""
-    stage = paired()
-    former = ProcessId("n2.1", stage.node("n2").disk.starts)
-    stage.restart("n2")
-    stage.run(1_000)
-    look = stage.peer_check("n2")._replace(process=former._replace(start=former.start + 1), former=former)
-    stage.run(1_000, "n1")
-    stage.node("n1").running.pair.on_peer_check(look, stage.now)
-    stage.run(500, "n1")
+    sim = paired()
+    former = ProcessId("n2.1", sim.node("n2").disk.starts)
+    sim.restart("n2")
+    sim.run(1_000)
+    look = sim.peer_check("n2")._replace(process=former._replace(start=former.start + 1), former=former)
+    sim.run(1_000, "n1")
+    sim.node("n1").running.pair.on_peer_check(look, sim.now)
+    sim.run(500, "n1")
 
 
 @pytest.mark.parametrize("word", ["last message", "ended", "former"])
 def test_survivor_continues_at_once_if_peer_reports_its_own_exit(word: str) -> None:
-    stage = paired()
-    process = ProcessId("n2.1", stage.node("n2").disk.starts)
+    sim = paired()
+    process = ProcessId("n2.1", sim.node("n2").disk.starts)
     if word == "last message":
-        stage.node("n2").stop()
-        stage.flow()
+        sim.node("n2").stop()
+        sim.flow()
     else:
-        stage.node("n2").crash()
+        sim.node("n2").crash()
         told = {"former": process} if word == "former" else {"process": process, "ended": True}
-        stage.node("n1").running.pair.on_peer_check(stage.peer_check("n2")._replace(**told), stage.now)
-    stage.tick("n1")
-    assert stage.node("n1").running.local.voters == ("n1.1",)
+        sim.node("n1").running.pair.on_peer_check(sim.peer_check("n2")._replace(**told), sim.now)
+    sim.tick("n1")
+    assert sim.node("n1").running.local.voters == ("n1.1",)
 
 
 SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (

@@ -47,7 +47,7 @@ class Writer(Client):
         self.writers = clients
 
     def step(self) -> None:
-        if self.world.rng.random() < 0.2:
+        if self.sim.rng.random() < 0.2:
             self._find()
         if not self.session:
             self._open()
@@ -55,10 +55,10 @@ class Writer(Client):
             if self.writers.enough:
                 self.habits = HABITS._replace(pipeline=0)  # it writes nothing new
             self._write_on()
-        self.world.after(HABITS.step_ms, self.step)
+        self.sim.after(HABITS.step_ms, self.step)
 
     def _new(self) -> list[Any]:
-        rng, model = self.world.rng, self.world.watch.model
+        rng, model = self.sim.rng, self.sim.invariants.model
         if model.log_version < 2:
             return ["put", rng.choice(KEYS), b"before the update"]
         if rng.random() < COMPACTS:
@@ -74,9 +74,9 @@ class Writer(Client):
 class Follower(Watcher):
     """A watcher that counts its events. If one node reports them as compacted, it tries another."""
 
-    def __init__(self, world: Watching, number: int) -> None:
-        super().__init__(world, number)
-        self.writers = world.writers
+    def __init__(self, sim: Watching, number: int) -> None:
+        super().__init__(sim, number)
+        self.writers = sim.writers
         self.keys = WATCHED[number % len(WATCHED)]
         self.events = self.refused = self.gaps = 0
         self._before = 0  # events that it should have received before it last started over
@@ -84,7 +84,7 @@ class Follower(Watcher):
 
     def go_on(self) -> None:
         if self.rng.random() < MOVES:
-            self.target = self.rng.choice(self.world.names)
+            self.target = self.rng.choice(self.sim.names)
         if self.resume is None:
             self.ask("begin", self.keys)
         else:
@@ -93,7 +93,7 @@ class Follower(Watcher):
     def learn(self, asked: Asked, result: Result) -> None:
         if result.status == "compacted" and self.refused < REFUSED_MAX:
             self.refused += 1
-            self.target = self.rng.choice(self.world.names)
+            self.target = self.rng.choice(self.sim.names)
             return
         if result.status != 0:
             self._before, self.gaps = self.due(), self.gaps + 1
@@ -111,33 +111,33 @@ class Follower(Watcher):
             return self._before
         first, end = self.keys
         assert first is not None
-        return self._before + len(self.world.watch.model.events(first, end, self._since, self.resume[1]))
+        return self._before + len(self.sim.invariants.model.events(first, end, self._since, self.resume[1]))
 
 
 class Followers(Applications):
-    def __init__(self, world: Watching) -> None:
-        super().__init__(world, world.seed)
-        self.watching = world
+    def __init__(self, sim: Watching) -> None:
+        super().__init__(sim, sim.seed)
+        self.watching = sim
         self.followers: list[Follower] = []
 
     def begin(self) -> None:
         self.followers = [Follower(self.watching, number) for number in range(WATCHERS)]
         self.all = [*self.followers]
         for asker in self.all:
-            self.world.after(self.rng.randrange(1_000), asker.step)
+            self.sim.after(self.rng.randrange(1_000), asker.step)
 
 
 class Writers(Work):
-    def __init__(self, world: Watching) -> None:
-        self.followers = world.followers
+    def __init__(self, sim: Watching) -> None:
+        self.followers = sim.followers
         self.compactions = 0
-        super().__init__(world, WRITERS)
+        super().__init__(sim, WRITERS)
 
     def _new(self, number: int) -> Client:
         return Writer(self, number)
 
     def complete(self) -> bool:
-        last = self.world.watch.model.revision
+        last = self.sim.invariants.model.revision
         return all(follower.resume and follower.resume[1] == last for follower in self.followers.followers)
 
     def compare(self) -> None:
@@ -149,7 +149,7 @@ class Writers(Work):
         gaps = sum(follower.gaps for follower in self.followers.followers)
         return (
             f"{self.counted} events to {WATCHERS} watchers, which began anew {gaps} times because changes were gone,"
-            f" with {self.compactions} compactions and {self.world.watch.snapshots} snapshots,"
+            f" with {self.compactions} compactions and {self.sim.invariants.snapshots} snapshots,"
         )
 
 

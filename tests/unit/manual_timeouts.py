@@ -17,7 +17,7 @@ from food.client.retry import Outcome, Requester
 
 
 @contextmanager
-def standing_in(nodes: int = 3, endpoints: Sequence[str] = ()) -> Iterator[FakeCluster]:
+def fake_cluster_with_long_timeouts(nodes: int = 3, endpoints: Sequence[str] = ()) -> Iterator[FakeCluster]:
     """Yield a FakeCluster, with client timeouts that do not depend on the machine's speed.
 
     Default timeouts are raised so that they only detect hangs, and a status query waits for every node that is not

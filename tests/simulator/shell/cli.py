@@ -92,13 +92,13 @@ def _node_state(cib, name):
 class VirtualCliProcess(CliProcess):
     """A fake subprocess that takes effect at a random moment while it runs, so its output may be stale."""
 
-    def __init__(self, world, node, argv, now, limit_s):
+    def __init__(self, sim, node, argv, now, limit_s):
         self.name, self.limit_s, self.deadline, self.status = argv[0], limit_s, now + limit_s, None
         self.pid, self.output, self.errors, self._chunks = id(self), -1, -1, ([], [b"no connection"])
-        self._world, self._node, self.argv = world, node, argv
-        fault = world.tool_faults.get((node, self.name))
-        took_s = inf if fault == "hangs" else world.tool_s(self.name)
-        self._acts_at, self._ends_at = now + took_s * world.dice.uniform(0.1, 1), now + took_s
+        self._sim, self._node, self.argv = sim, node, argv
+        fault = sim.tool_faults.get((node, self.name))
+        took_s = inf if fault == "hangs" else sim.tool_s(self.name)
+        self._acts_at, self._ends_at = now + took_s * sim.dice.uniform(0.1, 1), now + took_s
         self._result = (1, "") if fault == "fails" else None
         self._killed = False
 
@@ -107,7 +107,7 @@ class VirtualCliProcess(CliProcess):
         if self._killed:
             return signal.SIGKILL
         if self._result is None and now >= self._acts_at:
-            self._result = answer(self._world.cib, self._node, self.argv)
+            self._result = answer(self._sim.cib, self._node, self.argv)
         return self._result[0] << 8 if now >= self._ends_at else None
 
     def kill(self):

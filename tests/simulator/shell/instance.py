@@ -41,9 +41,9 @@ class Files(Nothing):
 
 
 class Runner(cli_runner.CliRunner):
-    def __init__(self, world, node, reconciler):
+    def __init__(self, sim, node, reconciler):
         super().__init__(reconciler, NOTHING)
-        self._make = lambda argv, now, limit_s, lock: VirtualCliProcess(world, node, argv, now, limit_s)
+        self._make = lambda argv, now, limit_s, lock: VirtualCliProcess(sim, node, argv, now, limit_s)
 
     def start(self, job, now):
         with patch.object(cli_runner, "CliProcess", self._make):
@@ -60,12 +60,12 @@ class Runner(cli_runner.CliRunner):
 
 
 class Instance(Guardian):
-    def __init__(self, world, name):
-        self.world, self.node = world, world.stage.node(name)
+    def __init__(self, sim, name):
+        self.sim, self.node = sim, sim.scripted.node(name)
         self.identity, self.instance, self.external, self.stop_requested = "food", Names("food", name), False, False
-        self.reconciler = Reconciler(world.now, 1_500, self.instance)
-        self.reconciler.watchdog.set_start_timeout(2 * world.timeout_s)
-        self.cli_runner = Runner(world, name, self.reconciler)
+        self.reconciler = Reconciler(sim.now, 1_500, self.instance)
+        self.reconciler.watchdog.set_start_timeout(2 * sim.timeout_s)
+        self.cli_runner = Runner(sim, name, self.reconciler)
         self.files = Files()
         self.gateway = self.had_store = self.last_good = self.start_check = self.pauses = NOTHING
         self.arguments = self.parameters = None
@@ -75,7 +75,7 @@ class Instance(Guardian):
         self.link = self.new_link()
 
     def log(self, level, text):
-        self.world.note(self.node.name, text)
+        self.sim.note(self.node.name, text)
 
     def send_hello(self):
         if self.reconciler.nodes.addresses and not self.link.addresses and self.reconciler.daemon_alive:
@@ -83,7 +83,7 @@ class Instance(Guardian):
             self.daemon.start()
 
     def run_iteration(self):
-        now = self.world.now
+        now = self.sim.now
         if self.node.up:
             self.daemon.run_iteration()
         self.cli_runner.reap(now)
@@ -92,12 +92,12 @@ class Instance(Guardian):
     def kill(self):
         self.node.crash()
         if self.reconciler.daemon_alive:
-            self.recover("killed", self.world.now)
+            self.recover("killed", self.sim.now)
 
     def ask(self, action):
         """Send an action as the agent does. Return a function that returns the exit status, or None until known."""
         replies = []
-        request = {"v": 1, "action": action, "timeout_ms": int(1000 * self.world.timeout_s)}
+        request = {"v": 1, "action": action, "timeout_ms": int(1000 * self.sim.timeout_s)}
         self.daemon.requests.handle(pack(request), replies.append, self.node.now)
         return lambda: unpack(replies[0], 1 << 16)["rc"] if replies else None
 
@@ -140,7 +140,7 @@ class Daemon:
             if "unreported" in packet:
                 unreported = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
                 replica.environment = replica.environment._replace(cib_update_error=unreported)
-        self._guardian.reconciler.watchdog.on_heartbeat(self._guardian.world.now)
+        self._guardian.reconciler.watchdog.on_heartbeat(self._guardian.sim.now)
         self._orders.send_changes(now_ms, acting=self.requests.busy)
         self.requests.reply_to_finished(now_ms)
 
@@ -156,7 +156,7 @@ class Pipe:
         return self._orders
 
     def send(self, **fields):
-        self._guardian.link.handle_packet(json.dumps(fields).encode(), self._guardian.world.now)
+        self._guardian.link.handle_packet(json.dumps(fields).encode(), self._guardian.sim.now)
 
     def is_pending(self, order):
         return order in self.pending

@@ -13,20 +13,20 @@ MONITOR_S = 10.0
 class Pacemaker:
     """A simulated Pacemaker whose actions are generators that yield while they wait."""
 
-    def __init__(self, world):
-        self._world, self._cib = world, world.cib
+    def __init__(self, sim):
+        self._sim, self._cib = sim, sim.cib
         self.standby = set()
         self.failures = []  # failed actions
         self.idle = self.busy_elsewhere = False
-        self._monitor_at = dict.fromkeys(world.cib, 0.0)
+        self._monitor_at = dict.fromkeys(sim.cib, 0.0)
         self._steps = self._run()
 
     def step(self):
         next(self._steps)
-        for name, instance in self._world.instances.items():
+        for name, instance in self._sim.instances.items():
             state = self._cib[name]
-            if self.idle and state.role != "stopped" and self._world.now >= self._monitor_at[name]:
-                self._monitor_at[name] = self._world.now + MONITOR_S
+            if self.idle and state.role != "stopped" and self._sim.now >= self._monitor_at[name]:
+                self._monitor_at[name] = self._sim.now + MONITOR_S
                 self._monitor(name, instance, state)
 
     def _monitor(self, name, instance, state):
@@ -41,7 +41,7 @@ class Pacemaker:
     def _fail(self, name, action):
         self._cib[name].failed += 1
         self.failures.append(f"{action} on {name}")
-        self._world.note(name, f"FAILED: {action}")
+        self._sim.note(name, f"FAILED: {action}")
 
     def _run(self):
         while True:
@@ -49,7 +49,7 @@ class Pacemaker:
             self.idle, self.busy_elsewhere = plan is None, plan is not None and plan[0] != self._promote
             if plan:
                 action, name = plan
-                self._world.note(name, action.__name__.strip("_").upper())
+                self._sim.note(name, action.__name__.strip("_").upper())
                 yield from action(name)
                 self._monitor_at[name] = 0.0
             yield
@@ -78,7 +78,7 @@ class Pacemaker:
         return not self._cib[name].lost
 
     def _fence(self, name):
-        yield from self._world.sleep(self._world.dice.uniform(1, 5))
+        yield from self._sim.sleep(self._sim.dice.uniform(1, 5))
         state = self._cib[name]
         self._cib[name] = NodeState(
             default_score=state.default_score, lost=True, fenced=True, fencings=state.fencings + 1, last=state.last
@@ -88,22 +88,22 @@ class Pacemaker:
         state = self._cib[name]
         state.role = "backup"
         state.record("start", 193)
-        yield from self._world.sleep(self._world.dice.uniform(0, 2))  # the store is read
+        yield from self._sim.sleep(self._sim.dice.uniform(0, 2))  # the store is read
         if state.lost:
             return
-        instance = self._world.instances[name] = Instance(self._world, name)
+        instance = self._sim.instances[name] = Instance(self._sim, name)
         if (yield from self._until(name, lambda: instance.reconciler.phase != "starting")):
             state.record("start", 0)
             if not instance.node.up:
                 self._fail(name, "start")
 
     def _stop(self, name):
-        world, state = self._world, self._cib[name]
-        instance, kill_at = world.instances[name], world.now + 0.6 * world.timeout_s
-        instance.stop(world.now)
-        if (yield from self._until(name, lambda: instance.reconciler.stopped(world.now) or world.now >= kill_at)):
-            del world.instances[name]
-            world.on_stopped(name)
+        sim, state = self._sim, self._cib[name]
+        instance, kill_at = sim.instances[name], sim.now + 0.6 * sim.timeout_s
+        instance.stop(sim.now)
+        if (yield from self._until(name, lambda: instance.reconciler.stopped(sim.now) or sim.now >= kill_at)):
+            del sim.instances[name]
+            sim.on_stopped(name)
             state.role, state.failed = "stopped", 0
             state.record("stop", 0)
 
@@ -116,12 +116,12 @@ class Pacemaker:
         self._cib[name].role = "backup"
 
     def _change_role(self, name, action):
-        instance = self._world.instances[name]
+        instance = self._sim.instances[name]
         status = instance.ask(action) if instance.node.up else lambda: None
         if not (yield from self._until(name, lambda: status() is not None or not instance.node.up)):
             return
         self._cib[name].record(action, 0)
         if action == "demote" and not instance.node.up:
-            instance.reconciler.role_moved(self._world.now)
+            instance.reconciler.role_moved(self._sim.now)
         elif status() != OCF_SUCCESS:
             self._fail(name, action)

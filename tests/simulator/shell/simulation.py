@@ -52,10 +52,10 @@ class Sockets:
 class ShellSimulation:
     def __init__(self, seed):
         self.dice = dice = Random(seed)
-        self.stage = Links(dice.choice((2, 2, 3)))
-        self.stage.cluster.answers = False
-        self.names = self.stage.names
-        for node in self.stage.nodes:
+        self.scripted = Links(dice.choice((2, 2, 3)))
+        self.scripted.cluster.runs_peer_checks = False
+        self.names = self.scripted.names
+        for node in self.scripted.nodes:
             node.crash()
         self.slower_s = dice.choice(SLOWER_S)
         self.slow = {name for name in cli.NAMES if dice.random() < 0.5} if dice.random() < 0.4 else {*cli.NAMES}
@@ -69,7 +69,7 @@ class ShellSimulation:
 
     @property
     def now(self):
-        return self.stage.now / 1000
+        return self.scripted.now / 1000
 
     def note(self, who, text):
         self.lines.append(f"{self.now:7.1f} {who} {text}")
@@ -87,12 +87,12 @@ class ShellSimulation:
 
     def tell(self, story):
         for _ in story:
-            self.stage.tick(ms=TURN_MS)
-            self.stage.flow()
+            self.scripted.tick(ms=TURN_MS)
+            self.scripted.flow()
             for instance in list(self.instances.values()):
                 instance.run_iteration()
             self.pacemaker.step()
-            if self.stage.now % 1_000 == 0:
+            if self.scripted.now % 1_000 == 0:
                 self._write()
         return self
 
@@ -122,7 +122,7 @@ class ShellSimulation:
     # --- Faults ---
 
     def _kill(self, name):
-        if name in self.instances and self.stage.node(name).up:
+        if name in self.instances and self.scripted.node(name).up:
             self.harmed, instance = True, self.instances[name]
             instance.kill()
             instance.act(self.now)
@@ -153,18 +153,18 @@ class ShellSimulation:
         """Drop the primary's large packets. With three nodes, the other two must continue without it."""
         yield from self._until("the faults before", self._is_whole)
         self.harmed, primary = True, self._primary()
-        self.stage.narrow = {primary}
-        self.stage.propose(primary, bytes(LARGE))
+        self.scripted.narrow = {primary}
+        self.scripted.propose(primary, bytes(LARGE))
         if len(self.names) == 3:
             yield from self._until("another primary", lambda: self._primary() not in (None, primary) and self._writes())
         else:
             yield from self.sleep(self.dice.choice((3, 35)))
-        self.stage.narrow = frozenset()
+        self.scripted.narrow = frozenset()
 
     def _lose(self, name):
         """Power off a node and require that writes resume, sometimes also after the survivor of two restarts."""
         self.note(name, "FAULT power loss")
-        self.stage.node(name).crash()
+        self.scripted.node(name).crash()
         del self.instances[name]
         self.cib[name].lost = True
         yield from self.sleep(2)
@@ -179,15 +179,15 @@ class ShellSimulation:
 
     def _until(self, what, reached):
         end = self.now + HEALS_WITHIN_S + HEALS_WITHIN_TOOLS * self.slower_s
-        while self.stage.now % 1_000 or not reached():
+        while self.scripted.now % 1_000 or not reached():
             assert self.now < end, f"not over after {what}: {self._check().text}"
             yield
 
     def _primary(self):
-        return next((node.name for node in self.stage.nodes if node.up and node.running.role == "primary"), None)
+        return next((node.name for node in self.scripted.nodes if node.up and node.running.role == "primary"), None)
 
     def _status(self):
-        found = {node.name: report(node.running, Sockets(), node.now) for node in self.stage.nodes if node.up}
+        found = {node.name: report(node.running, Sockets(), node.now) for node in self.scripted.nodes if node.up}
         return Status(self._primary(), {name: found.get(name) for name in self.names})
 
     def _check(self):
@@ -201,12 +201,12 @@ class ShellSimulation:
         return self._writes() and self.pacemaker.idle and self._check().level == OK
 
     def _write(self):
-        stage = self.stage
-        if any(result.status == 0 for _, result in stage.answers):
+        scripted = self.scripted
+        if any(result.status == 0 for _, result in scripted.replies):
             self._written_at = self._told_at = self.now
-        stage.answers.clear()
+        scripted.replies.clear()
         if primary := self._primary():
-            stage.propose(primary, b"small")
+            scripted.propose(primary, b"small")
         self.check_food_states()
         if self.now - self._told_at > TOLD_WITHIN_S / 2:
             health = self._check()
@@ -232,9 +232,9 @@ class ShellSimulation:
 
 def play(seed):
     """Run a seed and return the simulation. If it violates a rule, the error includes its log."""
-    world = ShellSimulation(seed)
+    sim = ShellSimulation(seed)
     try:
-        return world.run()
+        return sim.run()
     except AssertionError as error:
-        slow = f"{', '.join(sorted(world.slow))} take {world.slower_s} s more"
-        raise AssertionError("\n".join([f"seed {seed}, {slow}: {error}", *world.lines])) from error
+        slow = f"{', '.join(sorted(sim.slow))} take {sim.slower_s} s more"
+        raise AssertionError("\n".join([f"seed {seed}, {slow}: {error}", *sim.lines])) from error

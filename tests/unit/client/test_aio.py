@@ -12,7 +12,7 @@ import zmq
 from support.fake_cluster import FakeCluster
 from support.virtual_time import settled, until
 from support.waiting import HANG_TIMEOUT_S
-from unit.manual_timeouts import standing_in, timing_out
+from unit.manual_timeouts import fake_cluster_with_long_timeouts, timing_out
 
 from food import FoodError, Unavailable, aio
 from food.client import channels
@@ -23,7 +23,7 @@ from food.client.retry import Request, Requester
 
 @pytest.fixture
 def cluster() -> Iterator[FakeCluster]:
-    with standing_in() as cluster:
+    with fake_cluster_with_long_timeouts() as cluster:
         yield cluster
 
 

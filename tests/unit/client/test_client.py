@@ -16,7 +16,7 @@ import pytest
 from support.fake_cluster import FakeCluster
 from support.slow_link import SlowLink
 from support.waiting import HANG_TIMEOUT_S, eventually
-from unit.manual_timeouts import standing_in, timing_out
+from unit.manual_timeouts import fake_cluster_with_long_timeouts, timing_out
 
 from food.client.channels import Channel
 from food.client.client import Client
@@ -43,7 +43,7 @@ SLOW_S = 3.0
 
 @pytest.fixture
 def cluster() -> Iterator[FakeCluster]:
-    with standing_in() as cluster:
+    with fake_cluster_with_long_timeouts() as cluster:
         yield cluster
 
 
@@ -516,7 +516,7 @@ def test_a_host_without_an_address_is_named(kind: str) -> None:
 @pytest.mark.parametrize("kind", ["client", "pool"])
 def test_slow_handshake_is_not_restarted(kind: str) -> None:
     """After a failover all clients connect at once. If each timed out early and reconnected, none would succeed."""
-    with standing_in(1) as cluster:
+    with fake_cluster_with_long_timeouts(1) as cluster:
         cluster.hints = False
         host, port = cluster.endpoints[0].split(":")
         with SlowLink(host, int(port), SLOW_S) as link:
@@ -537,7 +537,7 @@ def test_slow_handshake_is_not_restarted(kind: str) -> None:
 
 def test_unix_sockets(tmp_path: Path) -> None:
     paths = [str(tmp_path / name) for name in ("a.sock", "b.sock")]
-    with standing_in(2, paths) as cluster, Client([f"ipc://{paths[1]}"]) as client:
+    with fake_cluster_with_long_timeouts(2, paths) as cluster, Client([f"ipc://{paths[1]}"]) as client:
         assert client.put(b"k", b"v") == 1
         assert cluster.requests[-1][0] == 0
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 import zmq
-from unit.manual_timeouts import standing_in
+from unit.manual_timeouts import fake_cluster_with_long_timeouts
 from zmq.utils import z85
 
 from food import Client
@@ -86,7 +86,10 @@ def test_a_client_reads_the_file_once_for_all_its_threads(tmp_path: Path) -> Non
     path = tmp_path / "key"
     path.write_text(format_key_file(client_keys(derive(SECRET, "food", "/a")), "of the test"))
     path.chmod(0o600)
-    with standing_in(1, [str(tmp_path / "a.sock")]) as cluster, Client(cluster.endpoints, key_file=str(path)) as client:
+    with (
+        fake_cluster_with_long_timeouts(1, [str(tmp_path / "a.sock")]) as cluster,
+        Client(cluster.endpoints, key_file=str(path)) as client,
+    ):
         path.unlink()
         busy = client._channels._acquire()  # simulate another thread's request in flight
         assert client.put("k", "v") == 1

@@ -14,7 +14,7 @@ import pytest
 from support.fake_cluster import FakeCluster
 from support.virtual_time import until
 from support.waiting import HANG_TIMEOUT_S, eventually
-from unit.manual_timeouts import standing_in, timing_out
+from unit.manual_timeouts import fake_cluster_with_long_timeouts, timing_out
 
 from food import Client, Compacted, LeaseLost, OutcomeUnknown, Unavailable, aio
 from food.client import leases
@@ -27,7 +27,7 @@ HOUR_S = 3600.0
 
 @pytest.fixture
 def cluster() -> Iterator[FakeCluster]:
-    with standing_in() as cluster:
+    with fake_cluster_with_long_timeouts() as cluster:
         cluster.state.log_version = 9  # every member knows leases and transactions
         yield cluster
 

@@ -9,14 +9,14 @@ import warnings
 import pytest
 from support.virtual_time import until
 from support.waiting import eventually
-from unit.manual_timeouts import standing_in
+from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food import aio
 
 
 @pytest.fixture
 def cluster():
-    with standing_in() as cluster:
+    with fake_cluster_with_long_timeouts() as cluster:
         yield cluster
 
 

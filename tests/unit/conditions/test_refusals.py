@@ -9,7 +9,7 @@ import pytest
 from support.paths import ROOT
 from support.users import ALICE, NOBODY, Guarded
 from support.waiting import HANG_TIMEOUT_S
-from unit.manual_timeouts import standing_in
+from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.client import Client
 from food.client.errors import FoodError, Refused, error_from_reply
@@ -97,7 +97,7 @@ def test_rewording_changes_no_exit_code_and_no_exception_of_a_call():
             found.append(raised.type)
         return found
 
-    with standing_in() as cluster, Client(cluster.endpoints, timeout_s=HANG_TIMEOUT_S) as client:
+    with fake_cluster_with_long_timeouts() as cluster, Client(cluster.endpoints, timeout_s=HANG_TIMEOUT_S) as client:
         options = "--endpoints", ",".join(cluster.endpoints), "--timeout", str(HANG_TIMEOUT_S)
         for name in REFUSALS:
             sent = reply(core_result(name))

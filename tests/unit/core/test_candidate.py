@@ -37,25 +37,25 @@ from food.core.peers import Peers
 from food.core.replica_state import ReplicaState
 
 
-def order(stage: ScriptedSimulation, name: str, ms: int = 5_000) -> None:
-    stage.node(name).running.promote(stage.now, stage.now + ms)
-    stage.run_iteration(name)
+def order(sim: ScriptedSimulation, name: str, ms: int = 5_000) -> None:
+    sim.node(name).running.promote(sim.now, sim.now + ms)
+    sim.run_iteration(name)
 
 
-def failure(stage: ScriptedSimulation, name: str) -> str:
-    return stage.node(name).running.failure or ""
+def failure(sim: ScriptedSimulation, name: str) -> str:
+    return sim.node(name).running.failure or ""
 
 
-def promise(stage: ScriptedSimulation, name: str) -> int:
-    return stage.node(name).running.local.promise.number
+def promise(sim: ScriptedSimulation, name: str) -> int:
+    return sim.node(name).running.local.promise.number
 
 
 def leaderless(size: int = 3) -> ScriptedSimulation:
     """Return a cluster whose primary n1 was demoted, with no message in flight."""
-    stage = bootstrapped(size)
-    stage.demote("n1")
-    stage.drop()
-    return stage
+    sim = bootstrapped(size)
+    sim.demote("n1")
+    sim.drop()
+    return sim
 
 
 # --- Bootstrap ---
@@ -63,94 +63,94 @@ def leaderless(size: int = 3) -> ScriptedSimulation:
 
 def founding(size: int) -> tuple[ScriptedSimulation, InFlight]:
     """Start a bootstrap on n1, which needs every node. Return the simulation and n2's undelivered Sealed message."""
-    stage = ScriptedSimulation(size)
-    stage.run(1_000)
-    order(stage, "n1", 1_000)
-    stage.flow_until("n1", "n2", Seal)
-    stage.deliver_next("n1", "n2", Seal)
-    return stage, stage.intercept("n2", "n1", Sealed)
+    sim = ScriptedSimulation(size)
+    sim.run(1_000)
+    order(sim, "n1", 1_000)
+    sim.flow_until("n1", "n2", Seal)
+    sim.deliver_next("n1", "n2", Seal)
+    return sim, sim.intercept("n2", "n1", Sealed)
 
 
 def test_bootstrap_needs_every_node_once() -> None:
-    stage = ScriptedSimulation(3)
-    stage.run(1_000, "n1", "n2")
-    assert "waiting for n3" in stage.node("n1").running.desired_score.why
-    order(stage, "n1", 1_000)
-    stage.run(1_500, "n1", "n2")
-    assert stage.role("n1") == "backup"
-    assert "no answer from n3 (asking)" in failure(stage, "n1")
-    assert promise(stage, "n1") == promise(stage, "n2") == 0
+    sim = ScriptedSimulation(3)
+    sim.run(1_000, "n1", "n2")
+    assert "waiting for n3" in sim.node("n1").running.desired_score.why
+    order(sim, "n1", 1_000)
+    sim.run(1_500, "n1", "n2")
+    assert sim.role("n1") == "backup"
+    assert "no answer from n3 (asking)" in failure(sim, "n1")
+    assert promise(sim, "n1") == promise(sim, "n2") == 0
 
 
 def test_bootstrap_creates_membership_1_from_the_nodes_that_replied() -> None:
-    stage = bootstrapped(3)
-    members = stage.node("n3").running.local.log.members
+    sim = bootstrapped(3)
+    members = sim.node("n3").running.local.log.members
     assert members
     assert members.number == 1
     assert members.stores == ("n1.1", "n2.1", "n3.1")
-    assert all(node.running.local.log.members == members for node in stage.nodes)
+    assert all(node.running.local.log.members == members for node in sim.nodes)
 
 
 def test_store_with_only_a_promise_can_still_bootstrap() -> None:
-    stage = ScriptedSimulation(2)
-    stage.run(1_000)
-    order(stage, "n1", 300)
-    stage.flow_until("n1", "n2", Seal)
-    stage.deliver_next("n1", "n2", Seal)
-    stage.drop()
-    stage.tick("n1", ms=400)
-    assert promise(stage, "n2") == 1
-    stage.promote("n2")
-    stage.run(200)
-    assert stage.role("n2") == "primary"
+    sim = ScriptedSimulation(2)
+    sim.run(1_000)
+    order(sim, "n1", 300)
+    sim.flow_until("n1", "n2", Seal)
+    sim.deliver_next("n1", "n2", Seal)
+    sim.drop()
+    sim.tick("n1", ms=400)
+    assert promise(sim, "n2") == 1
+    sim.promote("n2")
+    sim.run(200)
+    assert sim.role("n2") == "primary"
 
 
 def test_nodes_with_different_lists_do_not_bootstrap() -> None:
-    stage = ScriptedSimulation(2)
-    stage.node("n2").change_environment(nodes=("n1", "n2", "n3"))
-    order(stage, "n1")
-    stage.run(300)
-    assert "n2 has another node list" in failure(stage, "n1")
+    sim = ScriptedSimulation(2)
+    sim.node("n2").change_environment(nodes=("n1", "n2", "n3"))
+    order(sim, "n1")
+    sim.run(300)
+    assert "n2 has another node list" in failure(sim, "n1")
 
 
 def test_two_disks_of_one_node_do_not_bootstrap() -> None:
-    stage, sealed = founding(3)
-    stage.node("n1").take((sealed.sender._replace(store="n2.2"), sealed.message))
-    stage.deliver_late(sealed)
-    stage.run(1_500, "n1", "n3")
-    assert stage.node("n1").running.local.log.members is None
-    assert failure(stage, "n1") == "promotion timed out: waiting for a majority (sealing)"
+    sim, sealed = founding(3)
+    sim.node("n1").take((sealed.sender._replace(store="n2.2"), sealed.message))
+    sim.deliver_late(sealed)
+    sim.run(1_500, "n1", "n3")
+    assert sim.node("n1").running.local.log.members is None
+    assert failure(sim, "n1") == "promotion timed out: waiting for a majority (sealing)"
 
 
 def test_a_store_that_has_a_log_by_now_does_not_bootstrap() -> None:
-    stage, sealed = founding(2)
+    sim, sealed = founding(2)
     assert isinstance(sealed.message, Sealed)
     sealed.message = sealed.message._replace(last=Position(Epoch(1, "n2.1"), 3))
-    stage.deliver_late(sealed)
-    assert stage.node("n1").running.local.log.members is None
-    assert stage.deliver_next("n1", "n2", Fetch) == Fetch(Epoch(1, "n1.1"), 0)
-    stage.run(1_500, "n1")
-    assert failure(stage, "n1") == "promotion timed out: the newer log of n2 did not arrive"
+    sim.deliver_late(sealed)
+    assert sim.node("n1").running.local.log.members is None
+    assert sim.deliver_next("n1", "n2", Fetch) == Fetch(Epoch(1, "n1.1"), 0)
+    sim.run(1_500, "n1")
+    assert failure(sim, "n1") == "promotion timed out: the newer log of n2 did not arrive"
 
 
 def test_restarted_sole_member_waits_for_a_slow_peer_check() -> None:
-    stage = paired()
-    stage.power_off("n2", "n1")
-    stage.restart("n1")
-    stage.promote("n1", "n1", ms=DEADLINE_MS)
-    stage.run(3 * ISOLATION_MS, "n1")
-    assert (stage.role("n1"), failure(stage, "n1")) == ("candidate", "")
-    stage.show_terminated("n1", "n2")
-    stage.run(1_000, "n1")
-    assert stage.role("n1") == "primary"
+    sim = paired()
+    sim.power_off("n2", "n1")
+    sim.restart("n1")
+    sim.promote("n1", "n1", ms=DEADLINE_MS)
+    sim.run(3 * ISOLATION_MS, "n1")
+    assert (sim.role("n1"), failure(sim, "n1")) == ("candidate", "")
+    sim.show_terminated("n1", "n2")
+    sim.run(1_000, "n1")
+    assert sim.role("n1") == "primary"
 
 
 def test_a_cluster_of_one() -> None:
-    stage = bootstrapped(1)
-    stage.propose("n1", b"a")
-    assert stage.write_status(b"a") == 0
-    number = stage.read_key("n1")
-    answer = stage.read_result(number)
+    sim = bootstrapped(1)
+    sim.propose("n1", b"a")
+    assert sim.write_status(b"a") == 0
+    number = sim.read_key("n1")
+    answer = sim.read_result(number)
     assert answer
     assert answer.value == [b"a", 1]
 
@@ -159,55 +159,55 @@ def test_a_cluster_of_one() -> None:
 
 
 def test_polling_promises_nothing() -> None:
-    stage = bootstrapped(3)
-    order(stage, "n3")
-    asked = [wired for wired in stage.wire if isinstance(wired.message, Poll)]
+    sim = bootstrapped(3)
+    order(sim, "n3")
+    asked = [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Poll)]
     assert asked
-    stage.flow_only_polls()
-    assert promise(stage, "n2") == 1
+    sim.flow_only_polls()
+    assert promise(sim, "n2") == 1
 
 
 def test_an_isolated_candidate_does_not_outbid_a_healthy_primary() -> None:
-    stage = bootstrapped(3)
-    order(stage, "n3", 1_000)
-    stage.run(1_500, "n3")
-    assert stage.role("n3") == "backup"
-    assert failure(stage, "n3") == "promotion timed out: no answer from n1, n2 (asking)"
-    assert promise(stage, "n3") == 1
-    stage.run(500)
-    assert stage.role("n1") == "primary"
+    sim = bootstrapped(3)
+    order(sim, "n3", 1_000)
+    sim.run(1_500, "n3")
+    assert sim.role("n3") == "backup"
+    assert failure(sim, "n3") == "promotion timed out: no answer from n1, n2 (asking)"
+    assert promise(sim, "n3") == 1
+    sim.run(500)
+    assert sim.role("n1") == "primary"
 
 
 def test_answers_to_a_former_incarnation_do_not_count() -> None:
-    stage = leaderless()
-    order(stage, "n3")
-    stage.deliver_next("n3", "n1", Poll)
-    late = stage.intercept("n1", "n3", PollReply)
-    stage.restart("n3")
-    stage.drop()
-    order(stage, "n3")
-    stage.drop()
-    stage.deliver_late(late)
-    assert promise(stage, "n3") == 1
+    sim = leaderless()
+    order(sim, "n3")
+    sim.deliver_next("n3", "n1", Poll)
+    late = sim.intercept("n1", "n3", PollReply)
+    sim.restart("n3")
+    sim.drop()
+    order(sim, "n3")
+    sim.drop()
+    sim.deliver_late(late)
+    assert promise(sim, "n3") == 1
 
 
 def test_answers_of_an_earlier_round_do_not_count() -> None:
-    stage = bootstrapped(3)
-    stage.tick("n3", ms=300)
-    stage.deliver_next("n3", "n2", Poll)
-    late = stage.intercept("n2", "n3", PollReply)
-    order(stage, "n3")
-    stage.drop()
-    stage.deliver_late(late)
-    assert promise(stage, "n3") == 1
+    sim = bootstrapped(3)
+    sim.tick("n3", ms=300)
+    sim.deliver_next("n3", "n2", Poll)
+    late = sim.intercept("n2", "n3", PollReply)
+    order(sim, "n3")
+    sim.drop()
+    sim.deliver_late(late)
+    assert promise(sim, "n3") == 1
 
 
 def test_polls_are_repeated() -> None:
-    stage = bootstrapped(3)
-    order(stage, "n3")
-    stage.drop()
-    stage.tick("n3", ms=RESEND_MS)
-    assert [w.target for w in stage.wire if isinstance(w.message, Poll)][:2] == ["n1", "n2"]
+    sim = bootstrapped(3)
+    order(sim, "n3")
+    sim.drop()
+    sim.tick("n3", ms=RESEND_MS)
+    assert [w.target for w in sim.wire if isinstance(w.message, Poll)][:2] == ["n1", "n2"]
 
 
 # --- Sealing ---
@@ -215,74 +215,74 @@ def test_polls_are_repeated() -> None:
 
 def sealed_by_n1(size: int = 3, ms: int = 5_000) -> ScriptedSimulation:
     """Return a cluster in which n3 is a candidate and has n1's seal."""
-    stage = leaderless(size)
-    order(stage, "n3", ms)
-    stage.flow_until("n3", "n1", Seal)
-    stage.deliver_next("n3", "n1", Seal)
-    stage.deliver_next("n1", "n3", Sealed)
-    return stage
+    sim = leaderless(size)
+    order(sim, "n3", ms)
+    sim.flow_until("n3", "n1", Seal)
+    sim.deliver_next("n3", "n1", Seal)
+    sim.deliver_next("n1", "n3", Sealed)
+    return sim
 
 
 def test_the_own_promise_is_durable_before_a_seal_leaves() -> None:
-    stage = bootstrapped(3)
-    order(stage, "n3")
-    stage.flow_until("n3", "n1", Seal)
-    assert stage.node("n3").disk.promise == Epoch(2, "n3.1")
+    sim = bootstrapped(3)
+    order(sim, "n3")
+    sim.flow_until("n3", "n1", Seal)
+    assert sim.node("n3").disk.promise == Epoch(2, "n3.1")
 
 
 def test_new_epoch_exceeds_every_reported_promise() -> None:
-    stage = bootstrapped(3)
-    stage.promote("n2", "n1", "n2")
-    stage.run(300, "n1", "n2")
-    assert promise(stage, "n3") == 1
-    stage.promote("n3")
-    assert promise(stage, "n3") == 3
-    assert stage.role("n3") == "primary"
+    sim = bootstrapped(3)
+    sim.promote("n2", "n1", "n2")
+    sim.run(300, "n1", "n2")
+    assert promise(sim, "n3") == 1
+    sim.promote("n3")
+    assert promise(sim, "n3") == 3
+    assert sim.role("n3") == "primary"
 
 
 def test_seals_are_repeated_to_the_silent_only() -> None:
-    stage = sealed_by_n1(5)
-    stage.drop()
-    stage.tick("n3", ms=RESEND_MS)
-    assert {w.target for w in stage.wire if isinstance(w.message, Seal)} == {"n2", "n4", "n5"}
+    sim = sealed_by_n1(5)
+    sim.drop()
+    sim.tick("n3", ms=RESEND_MS)
+    assert {w.target for w in sim.wire if isinstance(w.message, Seal)} == {"n2", "n4", "n5"}
 
 
 def test_a_candidate_that_is_outbid_retries_higher() -> None:
-    stage = bootstrapped(3)
-    stage.node("n1").crash()
-    stage.drop()
-    order(stage, "n2")
-    order(stage, "n3")
-    stage.flow()
-    stage.run(500)
-    roles = sorted(stage.role(name) for name in ("n2", "n3"))
+    sim = bootstrapped(3)
+    sim.node("n1").crash()
+    sim.drop()
+    order(sim, "n2")
+    order(sim, "n3")
+    sim.flow()
+    sim.run(500)
+    roles = sorted(sim.role(name) for name in ("n2", "n3"))
     assert roles == ["backup", "primary"]
-    assert promise(stage, "n2") == promise(stage, "n3") == 3
+    assert promise(sim, "n2") == promise(sim, "n3") == 3
 
 
 def test_a_seal_of_an_older_epoch_does_not_count() -> None:
-    stage = leaderless()
-    order(stage, "n3", 200)
-    stage.flow_until("n3", "n1", Seal)
-    stage.deliver_next("n3", "n1", Seal)
-    late = stage.intercept("n1", "n3", Sealed)
-    stage.drop()
-    stage.run(300, "n3")
-    order(stage, "n3")
-    stage.flow_until("n3", "n1", Seal)
-    stage.drop()
-    stage.deliver_late(late)
-    assert stage.role("n3") == "candidate"
-    assert stage.node("n3").running.primary is None
+    sim = leaderless()
+    order(sim, "n3", 200)
+    sim.flow_until("n3", "n1", Seal)
+    sim.deliver_next("n3", "n1", Seal)
+    late = sim.intercept("n1", "n3", Sealed)
+    sim.drop()
+    sim.run(300, "n3")
+    order(sim, "n3")
+    sim.flow_until("n3", "n1", Seal)
+    sim.drop()
+    sim.deliver_late(late)
+    assert sim.role("n3") == "candidate"
+    assert sim.node("n3").running.primary is None
 
 
 def test_a_failed_promotion_names_the_members_that_did_not_seal() -> None:
-    stage = leaderless()
-    order(stage, "n3", 500)
-    stage.flow_until("n3", "n1", Seal)
-    stage.run(600, "n3")
-    assert failure(stage, "n3") == "promotion timed out: no answer from n1, n2 (sealing)"
-    assert stage.node("n3").running.desired_score.score is None
+    sim = leaderless()
+    order(sim, "n3", 500)
+    sim.flow_until("n3", "n1", Seal)
+    sim.run(600, "n3")
+    assert failure(sim, "n3") == "promotion timed out: no answer from n1, n2 (sealing)"
+    assert sim.node("n3").running.desired_score.score is None
 
 
 # --- Adopting ---
@@ -290,223 +290,223 @@ def test_a_failed_promotion_names_the_members_that_did_not_seal() -> None:
 
 def lagging_n3() -> ScriptedSimulation:
     """Return a cluster in which n1 has crashed, and n3 lacks entries that n1 and n2 committed."""
-    stage = bootstrapped(3)
+    sim = bootstrapped(3)
     for value in (b"a", b"b", b"c"):
-        stage.propose("n1", value)
-        stage.flow("n1", "n2")
-    stage.node("n1").crash()
-    stage.drop()
-    return stage
+        sim.propose("n1", value)
+        sim.flow("n1", "n2")
+    sim.node("n1").crash()
+    sim.drop()
+    return sim
 
 
 def test_the_best_log_is_adopted_and_all_of_it() -> None:
-    stage = lagging_n3()
-    stage.promote("n3", "n2", "n3")
-    assert stage.role("n3") == "primary"
-    assert stage.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
+    sim = lagging_n3()
+    sim.promote("n3", "n2", "n3")
+    assert sim.role("n3") == "primary"
+    assert sim.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
 
 
 def test_a_half_filled_log_is_saved_and_valid() -> None:
-    stage = lagging_n3()
+    sim = lagging_n3()
     with limited(small=True):
-        order(stage, "n3")
-        stage.flow_until("n3", "n2", Fetch, "n2", "n3")
-        stage.deliver_next("n3", "n2", Fetch)
-        stage.flow_until("n3", "n2", Fetch, "n2", "n3")
-    assert stage.role("n3") == "candidate"
-    assert stage.node("n3").disk.last.index == 2
-    stage.restart("n3")
-    stage.start("n1")
-    stage.promote("n3")
-    assert stage.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
+        order(sim, "n3")
+        sim.flow_until("n3", "n2", Fetch, "n2", "n3")
+        sim.deliver_next("n3", "n2", Fetch)
+        sim.flow_until("n3", "n2", Fetch, "n2", "n3")
+    assert sim.role("n3") == "candidate"
+    assert sim.node("n3").disk.last.index == 2
+    sim.restart("n3")
+    sim.start("n1")
+    sim.promote("n3")
+    assert sim.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
 
 
 def test_the_greatest_epoch_beats_the_longest_log() -> None:
-    stage = bootstrapped(3)
+    sim = bootstrapped(3)
     for value in (b"old", b"older", b"oldest"):
-        stage.propose("n1", value)
-    stage.node("n1").crash()
-    stage.drop()
-    stage.promote("n2", "n2", "n3")
-    assert stage.role("n2") == "primary"
-    stage.node("n3").crash()
-    stage.start("n1")
-    stage.demote("n2")
-    stage.drop()
-    stage.promote("n1", "n1", "n2")
-    assert stage.values("n1") == ["list", "barrier", "barrier"]
-    assert stage.epochs("n1") == [1, 2, 3]
+        sim.propose("n1", value)
+    sim.node("n1").crash()
+    sim.drop()
+    sim.promote("n2", "n2", "n3")
+    assert sim.role("n2") == "primary"
+    sim.node("n3").crash()
+    sim.start("n1")
+    sim.demote("n2")
+    sim.drop()
+    sim.promote("n1", "n1", "n2")
+    assert sim.values("n1") == ["list", "barrier", "barrier"]
+    assert sim.epochs("n1") == [1, 2, 3]
 
 
 def test_another_donor_is_asked_when_one_falls_silent() -> None:
-    stage = bootstrapped(5)
+    sim = bootstrapped(5)
     for value in (b"a", b"b"):
-        stage.propose("n1", value)
-        stage.flow("n1", "n2", "n4")
-    stage.node("n1").crash()
-    stage.drop()
-    order(stage, "n3", 10_000)
-    while not (asked := [wired for wired in stage.wire if isinstance(wired.message, Fetch)]):
-        stage.deliver(stage.wire[0])
-    stage.node(asked[0].target).crash()
-    stage.drop(target=asked[0].target)
-    stage.run(DONOR_TIMEOUT_MS + 500)
-    assert stage.role("n3") == "primary"
-    assert stage.values("n3")[:3] == ["list", b"a", b"b"]
+        sim.propose("n1", value)
+        sim.flow("n1", "n2", "n4")
+    sim.node("n1").crash()
+    sim.drop()
+    order(sim, "n3", 10_000)
+    while not (asked := [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Fetch)]):
+        sim.deliver(sim.wire[0])
+    sim.node(asked[0].target).crash()
+    sim.drop(target=asked[0].target)
+    sim.run(DONOR_TIMEOUT_MS + 500)
+    assert sim.role("n3") == "primary"
+    assert sim.values("n3")[:3] == ["list", b"a", b"b"]
 
 
 def fetching_n3() -> tuple[ScriptedSimulation, InFlight]:
     """Let n3 fetch n2's log. Return the simulation and the undelivered reply."""
-    stage = lagging_n3()
-    order(stage, "n3")
-    stage.flow_until("n3", "n2", Fetch, "n2", "n3")
-    stage.deliver_next("n3", "n2", Fetch)
-    return stage, stage.intercept("n2", "n3", FetchReply)
+    sim = lagging_n3()
+    order(sim, "n3")
+    sim.flow_until("n3", "n2", Fetch, "n2", "n3")
+    sim.deliver_next("n3", "n2", Fetch)
+    return sim, sim.intercept("n2", "n3", FetchReply)
 
 
 def test_a_donor_that_is_only_slow_gets_more_time() -> None:
     with limited(small=True):
-        stage, piece = fetching_n3()
+        sim, piece = fetching_n3()
         for _ in range(8):
-            stage.drop()
-            stage.run(DONOR_TIMEOUT_MS + 100, "n3")
-            stage.deliver_late(piece)
-            stage.tick("n3", ms=300)
-            if stage.role("n3") != "candidate" or not stage.is_in_flight("n3", "n2", Fetch):
+            sim.drop()
+            sim.run(DONOR_TIMEOUT_MS + 100, "n3")
+            sim.deliver_late(piece)
+            sim.tick("n3", ms=300)
+            if sim.role("n3") != "candidate" or not sim.is_in_flight("n3", "n2", Fetch):
                 break
-            stage.deliver_next("n3", "n2", Fetch)
-            piece = stage.intercept("n2", "n3", FetchReply)
-    assert stage.values("n3")[:4] == ["list", b"a", b"b", b"c"]
+            sim.deliver_next("n3", "n2", Fetch)
+            piece = sim.intercept("n2", "n3", FetchReply)
+    assert sim.values("n3")[:4] == ["list", b"a", b"b", b"c"]
 
 
 def test_chunk_that_conflicts_with_matched_entries_is_not_adopted() -> None:
     with limited(small=True):  # so that each chunk has one entry
-        stage, first = fetching_n3()
-        stage.deliver_late(first)
-        stage.deliver_next("n3", "n2", Fetch)
-        piece = stage.intercept("n2", "n3", FetchReply)
+        sim, first = fetching_n3()
+        sim.deliver_late(first)
+        sim.deliver_next("n3", "n2", Fetch)
+        piece = sim.intercept("n2", "n3", FetchReply)
         assert isinstance(piece.message, FetchReply)
-        stage.node("n3").take((piece.sender, piece.message._replace(prev=Position(Epoch(1, "n2.1"), 2))))
-        stage.run_iteration("n3")
-        assert stage.values("n3") == ["list", b"a"]
-        assert stage.role("n3") == "candidate"
-        stage.flow("n2", "n3")
-    assert stage.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
+        sim.node("n3").take((piece.sender, piece.message._replace(prev=Position(Epoch(1, "n2.1"), 2))))
+        sim.run_iteration("n3")
+        assert sim.values("n3") == ["list", b"a"]
+        assert sim.role("n3") == "candidate"
+        sim.flow("n2", "n3")
+    assert sim.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
 
 
 def test_chunks_count_from_the_donor_that_was_asked_only() -> None:
-    stage, piece = fetching_n3()
-    other = stage.node("n1").disk.member
+    sim, piece = fetching_n3()
+    other = sim.node("n1").disk.member
     assert isinstance(piece.message, FetchReply)
     epoch, at = piece.message.epoch, Position(Epoch(1, "n1.1"), 9)
     for forged in (piece.message, Chunk(epoch, at, 0, True, b"")):
-        stage.node("n3").take((other, forged))
-    stage.run_iteration("n3")
-    assert stage.values("n3") == ["list"]
-    assert not [line for line in stage.log if "snapshot" in line]
-    stage.deliver_late(piece)
-    assert stage.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
+        sim.node("n3").take((other, forged))
+    sim.run_iteration("n3")
+    assert sim.values("n3") == ["list"]
+    assert not [line for line in sim.log if "snapshot" in line]
+    sim.deliver_late(piece)
+    assert sim.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
 
 
 def test_a_donor_that_compacted_gives_a_snapshot() -> None:
     with limited(small=True):
-        stage = bootstrapped(3)
+        sim = bootstrapped(3)
         for number in range(30):
-            stage.propose("n1", b"%d" % number)
-            stage.run(50, "n1", "n2")
-        stage.node("n1").crash()
-        stage.drop()
-        assert stage.node("n2").running.local.log.base.index > 1
-        order(stage, "n3")
-        stage.flow_until("n3", "n2", FetchChunk, "n2", "n3")
-        stage.flow("n2", "n3")
-        assert stage.role("n3") == "primary"
-        assert stage.node("n3").running.local.state.rows[b"k"].value == b"29"
+            sim.propose("n1", b"%d" % number)
+            sim.run(50, "n1", "n2")
+        sim.node("n1").crash()
+        sim.drop()
+        assert sim.node("n2").running.local.log.base.index > 1
+        order(sim, "n3")
+        sim.flow_until("n3", "n2", FetchChunk, "n2", "n3")
+        sim.flow("n2", "n3")
+        assert sim.role("n3") == "primary"
+        assert sim.node("n3").running.local.state.rows[b"k"].value == b"29"
 
 
 def test_promoted_learner_fails_without_disturbing_the_primary() -> None:
-    stage = bootstrapped(3)
-    assert stage.change("n1", "n1.1", "n2.1") is None
-    stage.run(500)
-    order(stage, "n3")
-    stage.run(200)
-    assert "not in member list 2" in failure(stage, "n3")
-    assert stage.role("n1") == "primary"
-    assert promise(stage, "n1") == 1
+    sim = bootstrapped(3)
+    assert sim.change("n1", "n1.1", "n2.1") is None
+    sim.run(500)
+    order(sim, "n3")
+    sim.run(200)
+    assert "not in member list 2" in failure(sim, "n3")
+    assert sim.role("n1") == "primary"
+    assert promise(sim, "n1") == 1
 
 
 def test_a_candidate_that_finds_itself_removed_fails() -> None:
-    stage = bootstrapped(4)
-    assert stage.change("n1", "n1.1", "n2.1", "n3.1") is None
-    stage.flow("n1", "n2", "n3")
-    stage.demote("n1")
-    stage.drop()
-    stage.promote("n4")
-    stage.run(500)
-    assert "not in member list 2" in failure(stage, "n4")
+    sim = bootstrapped(4)
+    assert sim.change("n1", "n1.1", "n2.1", "n3.1") is None
+    sim.flow("n1", "n2", "n3")
+    sim.demote("n1")
+    sim.drop()
+    sim.promote("n4")
+    sim.run(500)
+    assert "not in member list 2" in failure(sim, "n4")
 
 
 def test_an_empty_store_beside_a_bootstrapped_cluster_does_not_disturb() -> None:
-    stage = bootstrapped(3)
-    stage.node("n3").wipe()
-    stage.start("n3")
-    stage.drop()
-    order(stage, "n3")
-    stage.flow_only_polls()
-    assert "must catch up first" in failure(stage, "n3")
-    assert promise(stage, "n1") == 1
+    sim = bootstrapped(3)
+    sim.node("n3").wipe()
+    sim.start("n3")
+    sim.drop()
+    order(sim, "n3")
+    sim.flow_only_polls()
+    assert "must catch up first" in failure(sim, "n3")
+    assert promise(sim, "n1") == 1
 
 
 def test_the_barrier_is_the_first_entry_and_nothing_is_served_before_it_commits() -> None:
-    stage = sealed_by_n1()
-    assert stage.values("n3")[-1] == "barrier"
-    assert stage.role("n3") == "candidate"
-    stage.propose("n3", b"too early")
-    assert stage.write_status(b"too early") == "not_primary"
-    read = stage.read_result(stage.read_key("n3"))
+    sim = sealed_by_n1()
+    assert sim.values("n3")[-1] == "barrier"
+    assert sim.role("n3") == "candidate"
+    sim.propose("n3", b"too early")
+    assert sim.write_status(b"too early") == "not_primary"
+    read = sim.read_result(sim.read_key("n3"))
     assert read
     assert read.status == "not_primary"
-    stage.flow()
-    assert stage.role("n3") == "primary"
+    sim.flow()
+    assert sim.role("n3") == "primary"
 
 
 def test_a_barrier_that_nobody_confirms_in_time_fails_the_promote() -> None:
-    stage = sealed_by_n1(ms=1_000)
-    stage.run(1_500, "n3")
-    assert failure(stage, "n3") == "promotion timed out: no majority acknowledged the epoch's first entry"
-    assert stage.node("n3").running.desired_score.score is None
+    sim = sealed_by_n1(ms=1_000)
+    sim.run(1_500, "n3")
+    assert failure(sim, "n3") == "promotion timed out: no majority acknowledged the epoch's first entry"
+    assert sim.node("n3").running.desired_score.score is None
 
 
 @pytest.mark.parametrize("size", range(1, 8))
 def test_every_size_elects_and_writes_and_elects_again(size: int) -> None:
-    stage = bootstrapped(size)
-    stage.propose("n1", b"a")
-    stage.run(300)
-    assert stage.write_status(b"a") == 0
-    stage.demote("n1")
-    stage.run(300)
-    last = stage.names[-1]
-    stage.promote(last)
-    stage.propose(last, b"b")
-    stage.run(300)
-    assert stage.write_status(b"b") == 0
-    assert len({node.running.local.state.hash for node in stage.nodes}) == 1
+    sim = bootstrapped(size)
+    sim.propose("n1", b"a")
+    sim.run(300)
+    assert sim.write_status(b"a") == 0
+    sim.demote("n1")
+    sim.run(300)
+    last = sim.names[-1]
+    sim.promote(last)
+    sim.propose(last, b"b")
+    sim.run(300)
+    assert sim.write_status(b"b") == 0
+    assert len({node.running.local.state.hash for node in sim.nodes}) == 1
 
 
 def test_membership_in_a_partly_adopted_log_decides_nothing() -> None:
     """The rest of the log may undo that membership change."""
     with limited(small=True):  # so that each chunk has one entry
-        stage = bootstrapped(4)
-        stage.node("n4").crash()
+        sim = bootstrapped(4)
+        sim.node("n4").crash()
         for stores in (("n1.1", "n2.1", "n3.1"), ("n1.1", "n2.1", "n3.1", "n4.1")):
-            assert stage.change("n1", *stores) is None
-            stage.run(200, "n1", "n2", "n3")
-        stage.node("n1").crash()
-        stage.drop()
-        stage.start("n4")
-        stage.promote("n4", "n2", "n3", "n4")
-        assert stage.role("n4") == "primary"
-        assert stage.values("n4") == ["list", "list", "list", "barrier"]
+            assert sim.change("n1", *stores) is None
+            sim.run(200, "n1", "n2", "n3")
+        sim.node("n1").crash()
+        sim.drop()
+        sim.start("n4")
+        sim.promote("n4", "n2", "n3", "n4")
+        assert sim.role("n4") == "primary"
+        assert sim.values("n4") == ["list", "list", "list", "barrier"]
 
 
 # --- One candidate, driven by hand ---

@@ -32,82 +32,82 @@ E1 = Epoch(1, "n1.1")
 HERE, THERE, ELSEWHERE = 1, 2, 3
 
 
-def replica(stage: ScriptedSimulation, name: str) -> Replica:
-    return stage.node(name).running
+def replica(sim: ScriptedSimulation, name: str) -> Replica:
+    return sim.node(name).running
 
 
-def store(stage: ScriptedSimulation, name: str) -> str:
-    return stage.node(name).disk.member.store
+def store(sim: ScriptedSimulation, name: str) -> str:
+    return sim.node(name).disk.member.store
 
 
 def written(size: int) -> ScriptedSimulation:
     """Return a cluster that has one key on every disk."""
-    stage = bootstrapped(size)
-    stage.propose("n1", b"a")
-    stage.run(2_000)
-    assert stage.write_status(b"a") == 0
-    return stage
+    sim = bootstrapped(size)
+    sim.propose("n1", b"a")
+    sim.run(2_000)
+    assert sim.write_status(b"a") == 0
+    return sim
 
 
-def log_of(stage: ScriptedSimulation) -> str:
-    return "\n".join(stage.log)
+def log_of(sim: ScriptedSimulation) -> str:
+    return "\n".join(sim.log)
 
 
 # --- Among three: a majority decides ---
 
 
 def test_equal_states_change_nothing() -> None:
-    stage = written(3)
-    for name in stage.names:
-        assert not replica(stage, name).divergence.differing
-        assert replica(stage, name).divergence.digest().votes
-    assert "differs" not in log_of(stage)
+    sim = written(3)
+    for name in sim.names:
+        assert not replica(sim, name).divergence.differing
+        assert replica(sim, name).divergence.digest().votes
+    assert "differs" not in log_of(sim)
 
 
 @pytest.mark.parametrize("name", ["n1", "n3"], ids=["the primary", "a backup"])
 def test_store_that_differs_from_the_majority_is_quarantined(name: str) -> None:
     """This applies to the primary too: the other members hold every acknowledged write."""
-    stage = written(3)
-    stage.flip(name)
-    stage.propose("n1", b"b", key=b"another")
-    stage.run(500)
-    assert store(stage, name) == f"{name}.2", "it came back with an empty store"
-    others = [other for other in stage.names if other != name]
-    assert [store(stage, other) for other in others] == [f"{other}.1" for other in others]
+    sim = written(3)
+    sim.flip(name)
+    sim.propose("n1", b"b", key=b"another")
+    sim.run(500)
+    assert store(sim, name) == f"{name}.2", "it came back with an empty store"
+    others = [other for other in sim.names if other != name]
+    assert [store(sim, other) for other in others] == [f"{other}.1" for other in others]
     if name == "n1":
-        stage.run(HOLD_MS)
-        stage.promote("n2")
-    stage.run(1_000)
+        sim.run(HOLD_MS)
+        sim.promote("n2")
+    sim.run(1_000)
     primary = "n2" if name == "n1" else "n1"
-    assert stage.role(primary) == "primary"
-    assert "learner" in replica(stage, name).desired_score.why
-    stage.propose(primary, b"c")
-    stage.run(500)
-    assert stage.write_status(b"c") == 0
-    assert stage.values(primary)[1:3] == [b"a", b"b"]
-    assert replica(stage, name).local.state.rows == replica(stage, primary).local.state.rows, "healed by the log"
+    assert sim.role(primary) == "primary"
+    assert "learner" in replica(sim, name).desired_score.why
+    sim.propose(primary, b"c")
+    sim.run(500)
+    assert sim.write_status(b"c") == 0
+    assert sim.values(primary)[1:3] == [b"a", b"b"]
+    assert replica(sim, name).local.state.rows == replica(sim, primary).local.state.rows, "healed by the log"
 
 
 def test_a_store_that_was_tampered_with_while_it_was_down() -> None:
-    stage = written(3)
-    stage.tamper("n2")
-    stage.run(START_MS - POLL_INTERVAL_MS)
-    assert store(stage, "n2") == "n2.1", "a start that fails would not be tried again"
-    stage.run(1_000)
-    assert store(stage, "n2") == "n2.2"
-    assert "learner" in replica(stage, "n2").desired_score.why
+    sim = written(3)
+    sim.tamper("n2")
+    sim.run(START_MS - POLL_INTERVAL_MS)
+    assert store(sim, "n2") == "n2.1", "a start that fails would not be tried again"
+    sim.run(1_000)
+    assert store(sim, "n2") == "n2.2"
+    assert "learner" in replica(sim, "n2").desired_score.why
 
 
 def test_the_others_report_which_node_differs() -> None:
-    stage = written(3)
-    stage.flip("n3")
-    here, there = (replica(stage, name).local.state.hash for name in ("n1", "n3"))
-    stage.tick(ms=POLL_INTERVAL_MS)
-    stage.flow("n1", "n3")
-    assert f"n1: the state of n3 differs at entry 2: here {here:016x}, there {there:016x}" in stage.log
-    assert replica(stage, "n1").divergence.differing["n3"] == (2, here, there)
-    stage.run(500)
-    assert not replica(stage, "n1").divergence.differing, "it has another store now, and that is in order"
+    sim = written(3)
+    sim.flip("n3")
+    here, there = (replica(sim, name).local.state.hash for name in ("n1", "n3"))
+    sim.tick(ms=POLL_INTERVAL_MS)
+    sim.flow("n1", "n3")
+    assert f"n1: the state of n3 differs at entry 2: here {here:016x}, there {there:016x}" in sim.log
+    assert replica(sim, "n1").divergence.differing["n3"] == (2, here, there)
+    sim.run(500)
+    assert not replica(sim, "n1").divergence.differing, "it has another store now, and that is in order"
 
 
 # --- Between two: the primary's state counts, and nobody's store is touched ---
@@ -116,151 +116,151 @@ def test_the_others_report_which_node_differs() -> None:
 @pytest.fixture
 def two() -> ScriptedSimulation:
     """Return a pair in which n1 is primary, and n2 knows that its own state differs."""
-    stage = written(2)
-    stage.flip("n2")
-    stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
-    return stage
+    sim = written(2)
+    sim.flip("n2")
+    sim.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
+    return sim
 
 
 def test_a_backup_that_differs_from_the_primary_stops_voting(two: ScriptedSimulation) -> None:
-    stage = two
-    assert replica(stage, "n2").divergence.reason.text.startswith("the state differs from n1's at entry 2: here ")
-    assert "not voting; move the data directory away, then foodctl member replace n2" in log_of(stage)
-    assert replica(stage, "n2").desired_score == (None, replica(stage, "n2").divergence.reason, False)
-    stage.propose("n1", b"b")
-    stage.run(3_000)
-    assert stage.write_status(b"b") is None, "no majority acknowledges it"
-    assert stage.role("n1") == "primary"
-    assert not [wired for wired in stage.wire if isinstance(wired.message, Ack)]
-    assert store(stage, "n2") == "n2.1", "without a majority no store is quarantined"
-    assert len(stage.values("n2")) == 3, "it still receives the log"
+    sim = two
+    assert replica(sim, "n2").divergence.reason.text.startswith("the state differs from n1's at entry 2: here ")
+    assert "not voting; move the data directory away, then foodctl member replace n2" in log_of(sim)
+    assert replica(sim, "n2").desired_score == (None, replica(sim, "n2").divergence.reason, False)
+    sim.propose("n1", b"b")
+    sim.run(3_000)
+    assert sim.write_status(b"b") is None, "no majority acknowledges it"
+    assert sim.role("n1") == "primary"
+    assert not [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Ack)]
+    assert store(sim, "n2") == "n2.1", "without a majority no store is quarantined"
+    assert len(sim.values("n2")) == 3, "it still receives the log"
 
 
 def test_diverged_member_refuses_seals_promotion_and_stale_reads(two: ScriptedSimulation) -> None:
-    stage = two
-    replica(stage, "n2").promote(stage.now, stage.now + 5_000)
-    assert replica(stage, "n2").failure == replica(stage, "n2").divergence.reason.text
-    stage.run_iteration("n2")
-    replica(stage, "n2").read_stale("stale", "get", [b"k"])
-    stage.run_iteration("n2")
-    (answered,) = (result for request, result in stage.answers if request == "stale")
+    sim = two
+    replica(sim, "n2").promote(sim.now, sim.now + 5_000)
+    assert replica(sim, "n2").failure == replica(sim, "n2").divergence.reason.text
+    sim.run_iteration("n2")
+    replica(sim, "n2").read_stale("stale", "get", [b"k"])
+    sim.run_iteration("n2")
+    (answered,) = (result for request, result in sim.replies if request == "stale")
     assert answered.status == "no_quorum"
-    stage.demote("n1")
-    stage.drop()
-    stage.promote("n1")
-    stage.run(500)
-    assert stage.role("n1") == "candidate", "it asks, and the answer of a diverged member does not count"
-    assert replica(stage, "n1").local.promise.number == 1
-    assert not [wired for wired in stage.wire if isinstance(wired.message, Sealed)]
+    sim.demote("n1")
+    sim.drop()
+    sim.promote("n1")
+    sim.run(500)
+    assert sim.role("n1") == "candidate", "it asks, and the answer of a diverged member does not count"
+    assert replica(sim, "n1").local.promise.number == 1
+    assert not [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Sealed)]
 
 
 def test_diverged_member_ignores_a_seal(two: ScriptedSimulation) -> None:
-    stage = two
-    replica(stage, "n1").peers.not_voting.clear()
-    stage.demote("n1")
-    stage.drop()
-    stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-    stage.run_iteration("n1")
-    replica(stage, "n1").peers.not_voting.clear()
-    stage.run(500)
-    assert replica(stage, "n2").local.promise.number == 1
-    assert stage.role("n1") == "candidate"
+    sim = two
+    replica(sim, "n1").peers.not_voting.clear()
+    sim.demote("n1")
+    sim.drop()
+    sim.node("n1").running.promote(sim.now, sim.now + 5_000)
+    sim.run_iteration("n1")
+    replica(sim, "n1").peers.not_voting.clear()
+    sim.run(500)
+    assert replica(sim, "n2").local.promise.number == 1
+    assert sim.role("n1") == "candidate"
 
 
 def test_a_candidate_whose_state_diverged_gives_up() -> None:
-    stage = written(2)
-    stage.flip("n2")
-    stage.run(TIEBREAK_TIMEOUT_MS - POLL_INTERVAL_MS)
-    replica(stage, "n2").promote(stage.now, stage.now + 5_000)
-    assert replica(stage, "n2").backup and replica(stage, "n2").candidate
-    own = replica(stage, "n1").divergence.digest()
-    replica(stage, "n2").step(N1, own, stage.now)
-    replica(stage, "n2").step(N1, own, stage.now + TIEBREAK_TIMEOUT_MS)
-    assert replica(stage, "n2").role == "backup"
-    assert replica(stage, "n2").failure == replica(stage, "n2").divergence.reason.text
+    sim = written(2)
+    sim.flip("n2")
+    sim.run(TIEBREAK_TIMEOUT_MS - POLL_INTERVAL_MS)
+    replica(sim, "n2").promote(sim.now, sim.now + 5_000)
+    assert replica(sim, "n2").backup and replica(sim, "n2").candidate
+    own = replica(sim, "n1").divergence.digest()
+    replica(sim, "n2").step(N1, own, sim.now)
+    replica(sim, "n2").step(N1, own, sim.now + TIEBREAK_TIMEOUT_MS)
+    assert replica(sim, "n2").role == "backup"
+    assert replica(sim, "n2").failure == replica(sim, "n2").divergence.reason.text
 
 
 def test_diverged_member_is_repaired_by_an_empty_store_and_member_replace(two: ScriptedSimulation) -> None:
-    stage = two
-    stage.propose("n1", b"b")
-    stage.run(500)
-    stage.node("n2").wipe()
-    stage.start("n2")
-    stage.run(1_000)
+    sim = two
+    sim.propose("n1", b"b")
+    sim.run(500)
+    sim.node("n2").wipe()
+    sim.start("n2")
+    sim.run(1_000)
     for op, wiped in (("remove", "n2.1"), ("add", "n2.2")):
-        command = stage.command("n1", op, wiped)
-        stage.run(1_000)
-        answered = stage.result(command)
+        command = sim.command("n1", op, wiped)
+        sim.run(1_000)
+        answered = sim.result(command)
         assert answered and answered.status == 0
-    stage.run(500)
-    assert stage.write_status(b"b") == 0
-    assert replica(stage, "n2").local.state.rows == replica(stage, "n1").local.state.rows
+    sim.run(500)
+    assert sim.write_status(b"b") == 0
+    assert replica(sim, "n2").local.state.rows == replica(sim, "n1").local.state.rows
 
 
 def test_diverged_member_does_not_count_for_a_new_membership(two: ScriptedSimulation) -> None:
-    stage = two
-    members = replica(stage, "n1").local.log.members
+    sim = two
+    members = replica(sim, "n1").local.log.members
     assert members
-    assert not replica(stage, "n1").peers.recent(stage.now, 1_500)
+    assert not replica(sim, "n1").peers.recent(sim.now, 1_500)
 
 
 def test_member_votes_again_once_states_match(two: ScriptedSimulation) -> None:
-    stage = two
-    stage.flip("n2", value=b"a")
-    stage.run(500 + HOLD_MS)
-    assert not replica(stage, "n2").divergence.reason
-    assert "n2: the state no longer differs: this member votes again" in stage.log
-    stage.propose("n1", b"b")
-    stage.run(500)
-    assert stage.write_status(b"b") == 0
+    sim = two
+    sim.flip("n2", value=b"a")
+    sim.run(500 + HOLD_MS)
+    assert not replica(sim, "n2").divergence.reason
+    assert "n2: the state no longer differs: this member votes again" in sim.log
+    sim.propose("n1", b"b")
+    sim.run(500)
+    assert sim.write_status(b"b") == 0
 
 
 def test_of_two_members_that_differ_the_primary_counts() -> None:
-    stage = written(2)
-    stage.flip("n1")
-    stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
-    assert stage.role("n1") == "primary"
-    assert replica(stage, "n2").divergence.reason
+    sim = written(2)
+    sim.flip("n1")
+    sim.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
+    assert sim.role("n1") == "primary"
+    assert replica(sim, "n2").divergence.reason
 
 
 def test_a_third_member_decides_between_the_two() -> None:
     """While the third was away, the other two could not tell which of them is wrong."""
     for flipped, right in (("n1", "n2"), ("n2", "n1")):
-        stage = written(3)
-        stage.node("n3").crash()
-        stage.run(RECENT_MS + POLL_INTERVAL_MS)
-        stage.flip(flipped)
-        stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
-        assert replica(stage, "n2").divergence.reason
-        assert [store(stage, name) for name in stage.names] == ["n1.1", "n2.1", "n3.1"]
-        stage.start("n3")
-        stage.run(1_000)
-        assert store(stage, flipped) == f"{flipped}.2"
-        assert store(stage, right) == f"{right}.1"
-        assert not replica(stage, right).divergence.reason
-        assert not replica(stage, "n3").divergence.reason
+        sim = written(3)
+        sim.node("n3").crash()
+        sim.run(RECENT_MS + POLL_INTERVAL_MS)
+        sim.flip(flipped)
+        sim.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
+        assert replica(sim, "n2").divergence.reason
+        assert [store(sim, name) for name in sim.names] == ["n1.1", "n2.1", "n3.1"]
+        sim.start("n3")
+        sim.run(1_000)
+        assert store(sim, flipped) == f"{flipped}.2"
+        assert store(sim, right) == f"{right}.1"
+        assert not replica(sim, right).divergence.reason
+        assert not replica(sim, "n3").divergence.reason
 
 
 def test_backups_stop_voting_and_no_store_is_quarantined_if_all_states_differ() -> None:
-    stage = written(3)
-    stage.now += 2 * RECENT_MS  # digests from before they differed are too old by now
-    stage.flip("n2", value=b"x")
-    stage.flip("n3", value=b"y")
-    stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
-    assert replica(stage, "n2").divergence.reason and replica(stage, "n3").divergence.reason
-    assert stage.role("n1") == "primary"
-    assert [store(stage, name) for name in stage.names] == ["n1.1", "n2.1", "n3.1"]
+    sim = written(3)
+    sim.now += 2 * RECENT_MS  # digests from before they differed are too old by now
+    sim.flip("n2", value=b"x")
+    sim.flip("n3", value=b"y")
+    sim.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
+    assert replica(sim, "n2").divergence.reason and replica(sim, "n3").divergence.reason
+    assert sim.role("n1") == "primary"
+    assert [store(sim, name) for name in sim.names] == ["n1.1", "n2.1", "n3.1"]
 
 
 def test_learner_that_differs_from_the_majority_is_quarantined() -> None:
-    stage = written(3)
-    stage.node("n3").wipe()
-    stage.start("n3")
-    stage.run(1_000)
-    assert store(stage, "n3") == "n3.2"
-    stage.flip("n3")
-    stage.run(START_MS)
-    assert store(stage, "n3") == "n3.3"
+    sim = written(3)
+    sim.node("n3").wipe()
+    sim.start("n3")
+    sim.run(1_000)
+    assert store(sim, "n3") == "n3.2"
+    sim.flip("n3")
+    sim.run(START_MS)
+    assert store(sim, "n3") == "n3.3"
 
 
 # --- Indexes ---
@@ -269,18 +269,18 @@ def test_learner_that_differs_from_the_majority_is_quarantined() -> None:
 def test_under_load_states_are_compared_at_common_indexes(monkeypatch: pytest.MonkeyPatch) -> None:
     """A backup that always trails the primary has passed the same indexes."""
     monkeypatch.setattr(replica_state, "HASH_EVERY_ENTRIES", 4)
-    stage = written(3)
-    stage.flip("n3", key=b"k")
+    sim = written(3)
+    sim.flip("n3", key=b"k")
     for number in range(12):
-        stage.propose("n1", b"%d" % number, key=b"%d" % number)
-    stage.flow("n1", "n2")
-    stage.flow_only_polls()
-    assert store(stage, "n3") == "n3.1"
+        sim.propose("n1", b"%d" % number, key=b"%d" % number)
+    sim.flow("n1", "n2")
+    sim.flow_only_polls()
+    assert store(sim, "n3") == "n3.1"
     for number in range(12, 24):
-        stage.propose("n1", b"%d" % number, key=b"%d" % number)
-        stage.tick(ms=60)
-        stage.flow()
-    assert store(stage, "n3") == "n3.2"
+        sim.propose("n1", b"%d" % number, key=b"%d" % number)
+        sim.tick(ms=60)
+        sim.flow()
+    assert store(sim, "n3") == "n3.2"
 
 
 def member(*hashes: tuple[int, int]) -> ReplicaState:
@@ -394,20 +394,20 @@ def test_the_newest_hashes_are_sent_and_a_bounded_number_kept(monkeypatch: pytes
 
 def test_a_snapshot_discards_the_former_states_hashes() -> None:
     with limited(small=True):
-        stage = ScriptedSimulation(3)
-        stage.run(1_000)
-        stage.promote("n1")
+        sim = ScriptedSimulation(3)
+        sim.run(1_000)
+        sim.promote("n1")
         for number in range(10):
-            stage.propose("n1", b"%d" % number)
-        stage.run(500)
-        stage.drop()
-        assert list(replica(stage, "n3").local.state_hashes) == [4, 8]
+            sim.propose("n1", b"%d" % number)
+        sim.run(500)
+        sim.drop()
+        assert list(replica(sim, "n3").local.state_hashes) == [4, 8]
         for number in range(60):
-            stage.propose("n1", b"%d" % number)
-            stage.run(50, "n1", "n2")
-        stage.run(2_000)
-        assert replica(stage, "n3").local.commit == replica(stage, "n1").local.commit
-        assert not {4, 8} & replica(stage, "n3").local.state_hashes.keys()
+            sim.propose("n1", b"%d" % number)
+            sim.run(50, "n1", "n2")
+        sim.run(2_000)
+        assert replica(sim, "n3").local.commit == replica(sim, "n1").local.commit
+        assert not {4, 8} & replica(sim, "n3").local.state_hashes.keys()
 
 
 # --- Any schedule ---
@@ -418,25 +418,25 @@ def test_only_corrupted_states_are_quarantined(seed: int) -> None:
     """A minority's states are corrupted at random during writes. The majority keeps serving, and the rest recover."""
     rng = Random(seed)
     with limited(small=rng.random() < 0.5):
-        stage = written(rng.choice((3, 3, 4, 5)))
-        size = len(stage.names)
-        wrong = rng.sample(stage.names, rng.randrange(1, (size - 1) // 2 + 1))
+        sim = written(rng.choice((3, 3, 4, 5)))
+        size = len(sim.names)
+        wrong = rng.sample(sim.names, rng.randrange(1, (size - 1) // 2 + 1))
         for step in range(12):
-            primary = next((name for name in stage.names if stage.role(name) == "primary"), None)
+            primary = next((name for name in sim.names if sim.role(name) == "primary"), None)
             if primary:
-                stage.propose(primary, b"%d" % step, key=b"%d" % step)
+                sim.propose(primary, b"%d" % step, key=b"%d" % step)
             if step == 4:
                 for name in wrong:
-                    stage.flip(name)
-            stage.run(50 * rng.randrange(1, 8), *rng.sample(stage.names, rng.randrange(size // 2 + 1, size + 1)))
-        stage.run(3_000)
-        if not any(stage.role(name) == "primary" for name in stage.names):
-            stage.promote(next(name for name in stage.names if replica(stage, name).desired_score.score is not None))
-        stage.run(2_000)
-    for name in stage.names:
-        assert (store(stage, name) == f"{name}.1") == (name not in wrong), name
-        assert replica(stage, name).local.state.rows[b"k"].value == b"a", "a wrong state spreads to nobody"
-    assert sum(stage.role(name) == "primary" for name in stage.names) == 1
+                    sim.flip(name)
+            sim.run(50 * rng.randrange(1, 8), *rng.sample(sim.names, rng.randrange(size // 2 + 1, size + 1)))
+        sim.run(3_000)
+        if not any(sim.role(name) == "primary" for name in sim.names):
+            sim.promote(next(name for name in sim.names if replica(sim, name).desired_score.score is not None))
+        sim.run(2_000)
+    for name in sim.names:
+        assert (store(sim, name) == f"{name}.1") == (name not in wrong), name
+        assert replica(sim, name).local.state.rows[b"k"].value == b"a", "a wrong state spreads to nobody"
+    assert sum(sim.role(name) == "primary" for name in sim.names) == 1
 
 
 # --- Seeded defects ---
@@ -447,17 +447,17 @@ def the_odd_backup_is_set_aside() -> None:
 
 
 def a_backup_of_two_stops_acknowledging() -> None:
-    stage = written(2)
-    stage.flip("n2")
-    stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
-    test_a_backup_that_differs_from_the_primary_stops_voting(stage)
+    sim = written(2)
+    sim.flip("n2")
+    sim.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
+    test_a_backup_that_differs_from_the_primary_stops_voting(sim)
 
 
 def a_backup_of_two_stops_sealing() -> None:
-    stage = written(2)
-    stage.flip("n2")
-    stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
-    test_diverged_member_ignores_a_seal(stage)
+    sim = written(2)
+    sim.flip("n2")
+    sim.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
+    test_diverged_member_ignores_a_seal(sim)
 
 
 LEFT_OUT: tuple[tuple[Callable[[], None], str], ...] = (
@@ -479,10 +479,10 @@ def test_seeded_defect_is_detected(script: Callable[[], None], defect: str) -> N
 def test_a_key_forgotten_while_it_is_applied_is_noticed_by_the_others() -> None:
     """The simulator's own checks are disabled for n1, so the members must detect the divergence themselves."""
     with DEFECTS["a_key_forgotten_on_one_node"]():
-        stage = written(3)
-        stage.watch.flipped.add("n1.1")
+        sim = written(3)
+        sim.invariants.flipped.add("n1.1")
         for number in range(20):
-            stage.propose("n1", b"%d" % number, key=b"%d" % number)
-        stage.run(500)
-        assert store(stage, "n1") == "n1.2"
-        assert [store(stage, name) for name in ("n2", "n3")] == ["n2.1", "n3.1"]
+            sim.propose("n1", b"%d" % number, key=b"%d" % number)
+        sim.run(500)
+        assert store(sim, "n1") == "n1.2"
+        assert [store(sim, name) for name in ("n2", "n3")] == ["n2.1", "n3.1"]

@@ -198,24 +198,24 @@ def test_iteration_with_too_many_saves_fails_an_assertion(monkeypatch: pytest.Mo
     [("publish", 1, 0), ("save", 1, 1), ("saved", 2, 1)],
 )
 def test_a_crash_inside_the_iteration_of_a_primary(point: str, durable: int, published: int) -> None:
-    stage = bootstrapped(3)
-    stage.node("n1").armed = point
-    stage.propose("n1", b"a")
-    assert not stage.node("n1").up
-    assert stage.node("n1").disk.last.index == durable
-    assert sum(isinstance(wired.message, Append) for wired in stage.wire) == 2 * published
-    assert stage.write_status(b"a") is None
+    sim = bootstrapped(3)
+    sim.node("n1").armed = point
+    sim.propose("n1", b"a")
+    assert not sim.node("n1").up
+    assert sim.node("n1").disk.last.index == durable
+    assert sum(isinstance(in_flight.message, Append) for in_flight in sim.wire) == 2 * published
+    assert sim.write_status(b"a") is None
 
 
 def test_the_disk_of_the_simulator_reads_back_what_was_saved() -> None:
-    stage = bootstrapped(3)
+    sim = bootstrapped(3)
     for number in range(5):
-        stage.propose("n1", b"%d" % number)
-        stage.run(100)
-    stage.run(2_000)
-    before: Any = stage.node("n2").running.local
-    stage.restart("n2")
-    after = stage.node("n2").running.local
+        sim.propose("n1", b"%d" % number)
+        sim.run(100)
+    sim.run(2_000)
+    before: Any = sim.node("n2").running.local
+    sim.restart("n2")
+    after = sim.node("n2").running.local
     assert after.state.rows == before.state.rows
     assert after.log.last == before.log.last
     assert after.promise == before.promise

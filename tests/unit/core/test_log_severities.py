@@ -1,7 +1,7 @@
 """The severity of the core's log lines: what `log_level=warning` must show, and what must log nothing."""
 
 import pytest
-from simulator.false_reports import reported
+from simulator.false_reports import report_fenced
 from simulator.node import Node
 from simulator.scripted import bootstrapped, paired
 
@@ -21,40 +21,40 @@ def severities(lines, phrase):
 
 
 def test_false_fencing_report_is_an_error(lines):
-    stage = paired()
-    reported(stage, "n2", "n1", 7)
-    stage.run(1_000)
+    sim = paired()
+    report_fenced(sim, "n2", "n1", 7)
+    sim.run(1_000)
     assert severities(lines, "FALSE PROOF") == {"error"}
 
 
 def test_diverged_state_is_an_error(lines):
-    stage = bootstrapped(3)
-    stage.propose("n1", b"a")
-    stage.run(2_000)
-    stage.flip("n3")
-    stage.run(500)
+    sim = bootstrapped(3)
+    sim.propose("n1", b"a")
+    sim.run(2_000)
+    sim.flip("n3")
+    sim.run(500)
     assert severities(lines, "the state of n3 differs") == {"error"}
 
 
 @pytest.mark.parametrize(("survivor", "lost"), [("n1", "n2"), ("n2", "n1")], ids=["primary", "backup"])
 def test_continuing_alone_is_a_warning(lines, survivor, lost):
-    stage = paired()
-    stage.node(lost).crash()
-    stage.run(1_000, survivor)
-    stage.promote(survivor, survivor, ms=10_000)
-    stage.show_terminated(survivor, lost)
-    stage.run(200, survivor)
-    assert stage.role(survivor) == "primary"
+    sim = paired()
+    sim.node(lost).crash()
+    sim.run(1_000, survivor)
+    sim.promote(survivor, survivor, ms=10_000)
+    sim.show_terminated(survivor, lost)
+    sim.run(200, survivor)
+    assert sim.role(survivor) == "primary"
     assert severities(lines, f"going on ALONE without {lost}") == {"warning"}
 
 
 def test_healthy_cluster_logs_no_warning_and_nothing_for_writes_or_reads(lines):
-    stage = bootstrapped(3)
-    stage.run(1_000)
+    sim = bootstrapped(3)
+    sim.run(1_000)
     assert severities(lines, "") == {"notice", "debug"}
     lines.clear()
-    stage.propose("n1", b"a")
-    read = stage.read_key("n1")
-    stage.run(1_000)
-    assert stage.write_status(b"a") == 0 and stage.read_result(read)
+    sim.propose("n1", b"a")
+    read = sim.read_key("n1")
+    sim.run(1_000)
+    assert sim.write_status(b"a") == 0 and sim.read_result(read)
     assert lines == []

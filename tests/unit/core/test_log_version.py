@@ -25,79 +25,79 @@ FOUNDING = Entry(1, FIRST_EPOCH, Kind.MEMBERS, pack_members(LIST))
 NEWER = Entry(2, FIRST_EPOCH, Kind.VERSION, pack_version(NEXT))
 
 
-def hashes(stage: ScriptedSimulation) -> set[tuple[int, int, int]]:
-    states = [node.running.local.state for node in stage.nodes]
+def hashes(sim: ScriptedSimulation) -> set[tuple[int, int, int]]:
+    states = [node.running.local.state for node in sim.nodes]
     return {(state.applied, state.log_version, state.hash) for state in states}
 
 
-def status(stage: ScriptedSimulation, request: str) -> Any:
-    result = stage.result(request)
+def status(sim: ScriptedSimulation, request: str) -> Any:
+    result = sim.result(request)
     return result and result.status
 
 
 def test_the_primary_raises_the_version_once_every_member_knows_it() -> None:
     """All states have the same hash before, at and after that entry, although older rows stay as they were."""
-    stage = bootstrapped(3)
-    stage.propose("n1", b"old", b"a")
-    stage.propose("n1", b"old", b"b")
-    stage.run(200)
+    sim = bootstrapped(3)
+    sim.propose("n1", b"old", b"a")
+    sim.propose("n1", b"old", b"b")
+    sim.run(200)
     for name in ("n2", "n3"):
-        stage.update(name, 2)
-        stage.run(500)
-        assert status(stage, stage.send("n1", "grant", 1, 5_000)) == "refused"
-        assert [version for _, version, _ in hashes(stage)] == [1]
-    stage.update("n1", 2)
-    stage.promote("n2")
-    stage.run(500)
-    assert [version for _, version, _ in hashes(stage)] == [2]
-    granted, new = stage.send("n2", "grant", 1, 5_000), stage.send("n2", "txn", [], [["put", b"a", b"new", 1]], [])
-    stage.run(200)
-    assert stage.result(granted) == (0, 5_000) and stage.result(new) == (0, [3, True, [3]])
-    assert len(hashes(stage)) == 1
-    rows = stage.node("n3").running.local.state.rows
+        sim.upgrade(name, 2)
+        sim.run(500)
+        assert status(sim, sim.send("n1", "grant", 1, 5_000)) == "refused"
+        assert [version for _, version, _ in hashes(sim)] == [1]
+    sim.upgrade("n1", 2)
+    sim.promote("n2")
+    sim.run(500)
+    assert [version for _, version, _ in hashes(sim)] == [2]
+    granted, new = sim.send("n2", "grant", 1, 5_000), sim.send("n2", "txn", [], [["put", b"a", b"new", 1]], [])
+    sim.run(200)
+    assert sim.result(granted) == (0, 5_000) and sim.result(new) == (0, [3, True, [3]])
+    assert len(hashes(sim)) == 1
+    rows = sim.node("n3").running.local.state.rows
     assert [rows[key].to_wire(key)[2:] for key in (b"a", b"b")] == [[3, 1, 2, 1], [2, 2, 1, 0]]
-    stage.restart("n3")
-    stage.run(500)
-    assert len(hashes(stage)) == 1
+    sim.restart("n3")
+    sim.run(500)
+    assert len(hashes(sim)) == 1
 
 
 def test_a_made_up_operation_is_refused_until_every_member_knows_it() -> None:
     with with_replace():
-        stage = bootstrapped(3, log_version=2)
-        stage.propose("n1", b"x", b"k")
+        sim = bootstrapped(3, log_version=2)
+        sim.propose("n1", b"x", b"k")
         for name in ("n3", "n2"):
-            stage.update(name, NEXT)
-            stage.run(500)
-            assert status(stage, stage.send("n1", "replace", b"k", b"new")) == "refused"
-        stage.update("n1", NEXT)
-        stage.promote("n1")
-        stage.run(500)
-        done = stage.send("n1", "replace", b"k", b"new")
-        stage.run(200)
-        assert stage.result(done) == (0, 3)
-        assert {node.running.local.state.rows[b"k"].value for node in stage.nodes} == {b"new"}
+            sim.upgrade(name, NEXT)
+            sim.run(500)
+            assert status(sim, sim.send("n1", "replace", b"k", b"new")) == "refused"
+        sim.upgrade("n1", NEXT)
+        sim.promote("n1")
+        sim.run(500)
+        done = sim.send("n1", "replace", b"k", b"new")
+        sim.run(200)
+        assert sim.result(done) == (0, 3)
+        assert {node.running.local.state.rows[b"k"].value for node in sim.nodes} == {b"new"}
 
 
 def test_while_a_member_is_away_the_version_stays() -> None:
     """The absent member may return with an older release."""
-    stage = bootstrapped(3)
-    stage.update("n3", 2)
-    stage.node("n2").crash()
-    stage.update("n1", 2)
-    stage.promote("n1", "n1", "n3")
-    stage.run(2_000, "n1", "n3")
-    assert stage.node("n1").running.local.state.log_version == 1
+    sim = bootstrapped(3)
+    sim.upgrade("n3", 2)
+    sim.node("n2").crash()
+    sim.upgrade("n1", 2)
+    sim.promote("n1", "n1", "n3")
+    sim.run(2_000, "n1", "n3")
+    assert sim.node("n1").running.local.state.log_version == 1
 
 
 def test_restarted_member_announces_its_supported_version_again() -> None:
-    stage = bootstrapped(3)
+    sim = bootstrapped(3)
     for name in ("n2", "n3"):
-        stage.update(name, 2)
-    stage.run(500)
-    peers = stage.node("n1").running.peers
+        sim.upgrade(name, 2)
+    sim.run(500)
+    peers = sim.node("n1").running.peers
     assert [*peers.log_versions.values()] == [2, 2]
-    stage.update("n2", 1)
-    stage.run(500)
+    sim.upgrade("n2", 1)
+    sim.run(500)
     assert [*peers.log_versions] == ["n3.1"]
 
 

@@ -16,34 +16,34 @@ STORES = ("n1.1", "n2.1", "n3.1")
 
 
 def settled(size: int = 3) -> ScriptedSimulation:
-    stage = bootstrapped(size)
-    stage.run(1_000)
-    return stage
+    sim = bootstrapped(size)
+    sim.run(1_000)
+    return sim
 
 
-def replica(stage: ScriptedSimulation, name: str) -> Replica:
-    return stage.node(name).running
+def replica(sim: ScriptedSimulation, name: str) -> Replica:
+    return sim.node(name).running
 
 
-def listed(stage: ScriptedSimulation, name: str = "n1") -> tuple[str, ...]:
-    ruling = replica(stage, name).local.log.members
+def listed(sim: ScriptedSimulation, name: str = "n1") -> tuple[str, ...]:
+    ruling = replica(sim, name).local.log.members
     assert ruling
     return ruling.stores
 
 
-def refusal(stage: ScriptedSimulation, asked: str) -> str:
-    result = stage.result(asked)
+def refusal(sim: ScriptedSimulation, asked: str) -> str:
+    result = sim.result(asked)
     assert result and result.status == "refused", result
     return str(result.value["text"])
 
 
 def with_new_disk(name: str = "n3") -> ScriptedSimulation:
     """Return a cluster in which `name` lost its disk, and has caught up as a learner on a new one."""
-    stage = settled()
-    stage.node(name).wipe()
-    stage.node(name).start()
-    stage.run(2_000)
-    return stage
+    sim = settled()
+    sim.node(name).wipe()
+    sim.node(name).start()
+    sim.run(2_000)
+    return sim
 
 
 # --- Requests ---
@@ -76,51 +76,51 @@ def test_invalid_request_is_parsed_as_none(body: list[Any]) -> None:
 
 
 def test_a_member_is_removed_and_answered_once_that_is_committed() -> None:
-    stage = settled()
-    asked = stage.command("n1", "remove", "n3.1")
-    assert listed(stage) == ("n1.1", "n2.1")  # the new membership applies once it is appended
-    assert stage.result(asked) is None
-    stage.flow("n1", "n2")
-    result = stage.result(asked)
+    sim = settled()
+    asked = sim.command("n1", "remove", "n3.1")
+    assert listed(sim) == ("n1.1", "n2.1")  # the new membership applies once it is appended
+    assert sim.result(asked) is None
+    sim.flow("n1", "n2")
+    result = sim.result(asked)
     assert result and result.status == 0
-    assert result.value == replica(stage, "n1").local.log.members
-    assert "n1: member list 2: n3 removed by command" in stage.log
-    stage.run(500)
-    assert replica(stage, "n3").desired_score.score is None
-    assert "foodctl member add n3" in replica(stage, "n3").desired_score.why
+    assert result.value == replica(sim, "n1").local.log.members
+    assert "n1: member list 2: n3 removed by command" in sim.log
+    sim.run(500)
+    assert replica(sim, "n3").desired_score.score is None
+    assert "foodctl member add n3" in replica(sim, "n3").desired_score.why
 
 
 def test_a_learner_is_added() -> None:
-    stage = settled()
-    stage.command("n1", "remove", "n3.1")
-    stage.run(500)
-    asked = stage.command("n1", "add", "n3.1")
-    stage.run(500)
-    result = stage.result(asked)
+    sim = settled()
+    sim.command("n1", "remove", "n3.1")
+    sim.run(500)
+    asked = sim.command("n1", "add", "n3.1")
+    sim.run(500)
+    result = sim.result(asked)
     assert result and result.status == 0
-    assert listed(stage, "n3") == STORES
-    stage.run(2_000)
-    assert replica(stage, "n3").desired_score.score == 100
-    assert "n1: member list 3: n3 added by command" in stage.log
+    assert listed(sim, "n3") == STORES
+    sim.run(2_000)
+    assert replica(sim, "n3").desired_score.score == 100
+    assert "n1: member list 3: n3 added by command" in sim.log
 
 
 def test_a_lost_disk_is_replaced_in_two_steps() -> None:
-    stage = with_new_disk()
-    assert "foodctl member replace n3" in replica(stage, "n3").desired_score.why
-    assert "the former store of n3 still counts" in refusal(stage, stage.command("n1", "add", "n3.2"))
-    stage.command("n1", "remove", "n3.1")
-    stage.run(500)
-    stage.command("n1", "add", "n3.2")
-    stage.run(500)
-    assert listed(stage) == ("n1.1", "n2.1", "n3.2")
+    sim = with_new_disk()
+    assert "foodctl member replace n3" in replica(sim, "n3").desired_score.why
+    assert "the former store of n3 still counts" in refusal(sim, sim.command("n1", "add", "n3.2"))
+    sim.command("n1", "remove", "n3.1")
+    sim.run(500)
+    sim.command("n1", "add", "n3.2")
+    sim.run(500)
+    assert listed(sim) == ("n1.1", "n2.1", "n3.2")
 
 
 def test_one_of_two_is_not_removed_while_it_may_be_alive() -> None:
     """n2 may legitimately continue alone after n1 terminates, and would lack the writes made without it."""
-    stage = settled(2)
-    stage.node("n2").crash()
-    stage.run(2_000)
-    refused = refusal(stage, stage.command("n1", "remove", "n2.1"))
+    sim = settled(2)
+    sim.node("n2").crash()
+    sim.run(2_000)
+    refused = refusal(sim, sim.command("n1", "remove", "n2.1"))
     assert "n2 is silent" in refused and "pcs stonith confirm n2" in refused and "member survive" in refused
 
 
@@ -128,55 +128,55 @@ def test_one_of_two_is_not_removed_while_it_may_be_alive() -> None:
 
 
 def test_a_change_that_is_made_already_is_answered_as_done() -> None:
-    stage = settled()
-    stage.command("n1", "remove", "n3.1")
-    stage.run(500)
-    again = stage.command("n1", "remove", "n3.1", number=1)
-    result = stage.result(again)
+    sim = settled()
+    sim.command("n1", "remove", "n3.1")
+    sim.run(500)
+    again = sim.command("n1", "remove", "n3.1", number=1)
+    result = sim.result(again)
     assert result and result.status == 0 and result.value.number == 2
-    assert len(stage.values("n1")) == 2  # one list from the bootstrap, one from the change
+    assert len(sim.values("n1")) == 2  # one list from the bootstrap, one from the change
 
 
 def test_a_late_repetition_does_not_undo_what_was_done_since() -> None:
-    stage = settled()
-    stage.command("n1", "remove", "n3.1", number=1)
-    stage.run(500)
-    stage.command("n1", "add", "n3.1")
-    stage.run(500)
-    late = stage.command("n1", "remove", "n3.1", number=1)
+    sim = settled()
+    sim.command("n1", "remove", "n3.1", number=1)
+    sim.run(500)
+    sim.command("n1", "add", "n3.1")
+    sim.run(500)
+    late = sim.command("n1", "remove", "n3.1", number=1)
     text = "the member list is now number 3, not 1: read it again"
-    assert stage.result(late) == ("list_changed", {"text": text})
-    assert listed(stage) == STORES
+    assert sim.result(late) == ("list_changed", {"text": text})
+    assert listed(sim) == STORES
 
 
 def test_one_change_at_a_time() -> None:
-    stage = settled()
-    first = stage.command("n1", "remove", "n3.1")
-    second = stage.command("n1", "remove", "n2.1")
-    repeated = stage.command("n1", "remove", "n3.1", number=1)
+    sim = settled()
+    first = sim.command("n1", "remove", "n3.1")
+    second = sim.command("n1", "remove", "n2.1")
+    repeated = sim.command("n1", "remove", "n3.1", number=1)
     for asked in (second, repeated):
-        result = stage.result(asked)
+        result = sim.result(asked)
         assert result and result.status == "busy"
-    assert stage.result(first) is None
+    assert sim.result(first) is None
 
 
 def test_a_change_is_unknown_when_the_leadership_ends_first() -> None:
-    stage = settled()
-    asked = stage.command("n1", "remove", "n3.1")
-    stage.drop()
-    stage.demote("n1")
-    result = stage.result(asked)
+    sim = settled()
+    asked = sim.command("n1", "remove", "n3.1")
+    sim.drop()
+    sim.demote("n1")
+    result = sim.result(asked)
     assert result and result.status == "unknown"
 
 
 def test_only_a_primary_changes_members() -> None:
-    stage = settled()
-    asked = stage.command("n2", "remove", "n3.1")
-    result = stage.result(asked)
+    sim = settled()
+    asked = sim.command("n2", "remove", "n3.1")
+    result = sim.result(asked)
     assert result and result.status == "not_primary"
-    stage.propose("n1", b"in flight")
-    replica(stage, "n1").demote(stage.now, 5_000)
-    result = stage.result(stage.command("n1", "remove", "n3.1"))
+    sim.propose("n1", b"in flight")
+    replica(sim, "n1").demote(sim.now, 5_000)
+    result = sim.result(sim.command("n1", "remove", "n3.1"))
     assert result and result.status == "not_primary"
 
 
@@ -184,127 +184,127 @@ def test_only_a_primary_changes_members() -> None:
 
 
 def test_the_primary_does_not_remove_itself() -> None:
-    stage = settled()
-    assert "move the role first" in refusal(stage, stage.command("n1", "remove", "n1.1", force=True))
+    sim = settled()
+    assert "move the role first" in refusal(sim, sim.command("n1", "remove", "n1.1", force=True))
 
 
 def test_the_primary_does_not_remove_itself_by_its_nodes_former_name() -> None:
-    stage = settled()
-    replica(stage, "n1").local.member = Member("n9", "n1.1")
-    assert "move the role first" in refusal(stage, stage.command("n1", "remove", "n1.1", force=True))
+    sim = settled()
+    replica(sim, "n1").local.member = Member("n9", "n1.1")
+    assert "move the role first" in refusal(sim, sim.command("n1", "remove", "n1.1", force=True))
 
 
 def test_membership_that_could_not_commit_is_refused_even_with_force() -> None:
-    stage = settled()
-    stage.node("n3").crash()
-    stage.run(2_000, "n1", "n2")
-    text = refusal(stage, stage.command("n1", "remove", "n2.1", force=True))
+    sim = settled()
+    sim.node("n3").crash()
+    sim.run(2_000, "n1", "n2")
+    text = refusal(sim, sim.command("n1", "remove", "n2.1", force=True))
     assert "no answer from n3: a list without n2 could not commit anything" in text
-    assert listed(stage) == STORES
+    assert listed(sim) == STORES
 
 
 def test_nobody_is_added_to_a_membership_that_could_not_commit() -> None:
-    stage = settled(4)
-    stage.command("n1", "remove", "n4.1")
-    stage.run(500)
+    sim = settled(4)
+    sim.command("n1", "remove", "n4.1")
+    sim.run(500)
     for name in ("n2", "n3"):
-        stage.node(name).crash()
-    stage.run(2_000, "n1", "n4")
-    text = refusal(stage, stage.command("n1", "add", "n4.1", force=True))
+        sim.node(name).crash()
+    sim.run(2_000, "n1", "n4")
+    text = refusal(sim, sim.command("n1", "add", "n4.1", force=True))
     assert "no answer from n2, n3: a list with n4 could not commit anything" in text
 
 
 def test_only_a_node_that_answers_with_that_store_is_added() -> None:
-    stage = settled()
-    stage.command("n1", "remove", "n3.1")
-    stage.run(500)
-    assert "n3 does not answer with store n3.9" in refusal(stage, stage.command("n1", "add", "n3.9"))
-    stage.node("n3").crash()
-    stage.run(2_000, "n1", "n2")
-    assert "n3 does not answer" in refusal(stage, stage.command("n1", "add", "n3.1"))
+    sim = settled()
+    sim.command("n1", "remove", "n3.1")
+    sim.run(500)
+    assert "n3 does not answer with store n3.9" in refusal(sim, sim.command("n1", "add", "n3.9"))
+    sim.node("n3").crash()
+    sim.run(2_000, "n1", "n2")
+    assert "n3 does not answer" in refusal(sim, sim.command("n1", "add", "n3.1"))
 
 
 def test_only_a_node_in_corosyncs_list_is_added() -> None:
-    stage = settled()
-    stage.command("n1", "remove", "n3.1")
-    stage.run(500)
-    stage.node("n1").change_environment(nodes=("n1", "n2"))
-    assert "not in Corosync's node list" in refusal(stage, stage.command("n1", "add", "n3.1"))
+    sim = settled()
+    sim.command("n1", "remove", "n3.1")
+    sim.run(500)
+    sim.node("n1").change_environment(nodes=("n1", "n2"))
+    assert "not in Corosync's node list" in refusal(sim, sim.command("n1", "add", "n3.1"))
 
 
 def test_a_store_that_counts_under_its_nodes_former_name_is_not_added() -> None:
-    stage = settled()
-    stage.node("n3").disk.member = renamed = Member("n9", "n3.1")
-    stage.node("n1").change_environment(nodes=("n1", "n2", "n9"))
-    stage.run(500)
-    replica(stage, "n1").change_members("add n9", MembershipChange(1, "add", renamed, False), stage.now)
-    stage.run_iteration("n1")
-    assert refusal(stage, "add n9") == "the store of n9 counts as that of n3: foodctl member remove n3"
+    sim = settled()
+    sim.node("n3").disk.member = renamed = Member("n9", "n3.1")
+    sim.node("n1").change_environment(nodes=("n1", "n2", "n9"))
+    sim.run(500)
+    replica(sim, "n1").change_members("add n9", MembershipChange(1, "add", renamed, False), sim.now)
+    sim.run_iteration("n1")
+    assert refusal(sim, "add n9") == "the store of n9 counts as that of n3: foodctl member remove n3"
 
 
 def test_a_learner_that_is_behind_is_not_added_even_by_force(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(members, "IN_SYNC_ENTRIES", 2)
-    stage = settled()
-    stage.command("n1", "remove", "n3.1")
-    stage.run(500)
+    sim = settled()
+    sim.command("n1", "remove", "n3.1")
+    sim.run(500)
     for number in range(4):
-        stage.propose("n1", b"%d" % number)
-        stage.flow("n1", "n2")
-    asked = stage.command("n1", "add", "n3.1", force=True)
-    result = stage.result(asked)
+        sim.propose("n1", b"%d" % number)
+        sim.flow("n1", "n2")
+    asked = sim.command("n1", "add", "n3.1", force=True)
+    result = sim.result(asked)
     assert result
     assert result == ("behind", {"text": "n3 is 4 entries behind: wait", "behind": 4})
 
 
 def test_a_learner_that_has_acknowledged_nothing_is_not_added() -> None:
     """Its release may be too old for this log. Writes would wait for it, and it could not be removed again."""
-    stage = awaiting()
-    stage.set_bootstrap_nodes("n1", "n1")
-    stage.run(1_000, "n1")
-    stage.promote("n1", "n1")
-    stage.start("n3")
-    stage.tick("n1", ms=300)
-    stage.flow_only_polls()
-    result = stage.result(stage.command("n1", "add", "n3.1", force=True))
+    sim = awaiting()
+    sim.set_bootstrap_nodes("n1", "n1")
+    sim.run(1_000, "n1")
+    sim.promote("n1", "n1")
+    sim.start("n3")
+    sim.tick("n1", ms=300)
+    sim.flow_only_polls()
+    result = sim.result(sim.command("n1", "add", "n3.1", force=True))
     assert result and result.status == "behind"
-    stage.run(500)
-    stage.command("n1", "add", "n3.1")
-    stage.run(500)
-    assert listed(stage) == ("n1.1", "n3.1")
+    sim.run(500)
+    sim.command("n1", "add", "n3.1")
+    sim.run(500)
+    assert listed(sim) == ("n1.1", "n3.1")
 
 
 def test_change_that_depends_on_lagging_members_needs_force(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(members, "IN_SYNC_ENTRIES", 2)
-    stage = settled()
+    sim = settled()
     for number in range(4):
-        stage.propose("n1", b"%d" % number)
-        stage.flow("n1", "n2")
-    result = stage.result(stage.command("n1", "remove", "n2.1"))
+        sim.propose("n1", b"%d" % number)
+        sim.flow("n1", "n2")
+    result = sim.result(sim.command("n1", "remove", "n2.1"))
     assert result and result.status == "behind" and result.value["behind"] == 4
     assert result.value["text"].startswith("n3 is 4 entries behind: wait, or --force")
-    stage.command("n1", "remove", "n2.1", force=True)
-    assert listed(stage) == ("n1.1", "n3.1")
-    stage.run(500)
-    assert replica(stage, "n1").local.commit == replica(stage, "n1").local.log.last.index
+    sim.command("n1", "remove", "n2.1", force=True)
+    assert listed(sim) == ("n1.1", "n3.1")
+    sim.run(500)
+    assert replica(sim, "n1").local.commit == replica(sim, "n1").local.log.last.index
 
 
 def test_a_learner_counts_for_nothing() -> None:
     """A learner counts toward no quorum: not for writes, reads or seals."""
-    stage = settled()
-    stage.command("n1", "remove", "n3.1")
-    stage.run(500)
-    stage.propose("n1", b"a")
-    stage.flow("n1", "n3")
-    assert stage.write_status(b"a") is None
-    read = stage.read_key("n1")
-    stage.flow("n1", "n3")
-    assert stage.read_result(read) is None
-    assert [wired for wired in stage.wire if isinstance(wired.message, Ack)] == []
-    stage.node("n1").crash()
-    stage.promote("n2", "n2", "n3", ms=1_000)
-    stage.run(1_500, "n2", "n3")
-    assert stage.role("n2") != "primary"
-    assert "no answer from n1" in str(replica(stage, "n2").failure)
+    sim = settled()
+    sim.command("n1", "remove", "n3.1")
+    sim.run(500)
+    sim.propose("n1", b"a")
+    sim.flow("n1", "n3")
+    assert sim.write_status(b"a") is None
+    read = sim.read_key("n1")
+    sim.flow("n1", "n3")
+    assert sim.read_result(read) is None
+    assert [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Ack)] == []
+    sim.node("n1").crash()
+    sim.promote("n2", "n2", "n3", ms=1_000)
+    sim.run(1_500, "n2", "n3")
+    assert sim.role("n2") != "primary"
+    assert "no answer from n1" in str(replica(sim, "n2").failure)
 
 
 # --- Bootstrap with a subset of the nodes ---
@@ -312,87 +312,87 @@ def test_a_learner_counts_for_nothing() -> None:
 
 def awaiting() -> ScriptedSimulation:
     """Return a cluster with three nodes in Corosync's list, of which n3 is down."""
-    stage = ScriptedSimulation(3)
-    stage.node("n3").crash()
-    stage.run(1_000, "n1", "n2")
-    return stage
+    sim = ScriptedSimulation(3)
+    sim.node("n3").crash()
+    sim.run(1_000, "n1", "n2")
+    return sim
 
 
 def test_two_of_three_bootstrap_by_command_and_the_third_is_added() -> None:
-    stage = awaiting()
-    assert "waiting for n3" in replica(stage, "n1").desired_score.why
+    sim = awaiting()
+    assert "waiting for n3" in replica(sim, "n1").desired_score.why
     for name in ("n1", "n2"):
-        result = stage.result(stage.set_bootstrap_nodes(name, "n2", "n1"))
+        result = sim.result(sim.set_bootstrap_nodes(name, "n2", "n1"))
         assert result == (0, ["n1", "n2"])
-    stage.run(1_000, "n1", "n2")
-    assert replica(stage, "n1").desired_score.score
-    stage.promote("n1", "n1", "n2")
-    stage.run(500, "n1", "n2")
-    assert stage.role("n1") == "primary" and listed(stage) == ("n1.1", "n2.1")
-    stage.start("n3")
-    stage.run(1_000)
-    assert "foodctl member add n3" in replica(stage, "n3").desired_score.why
-    stage.command("n1", "add", "n3.1")
-    stage.run(500)
-    assert listed(stage, "n3") == STORES
+    sim.run(1_000, "n1", "n2")
+    assert replica(sim, "n1").desired_score.score
+    sim.promote("n1", "n1", "n2")
+    sim.run(500, "n1", "n2")
+    assert sim.role("n1") == "primary" and listed(sim) == ("n1.1", "n2.1")
+    sim.start("n3")
+    sim.run(1_000)
+    assert "foodctl member add n3" in replica(sim, "n3").desired_score.why
+    sim.command("n1", "add", "n3.1")
+    sim.run(500)
+    assert listed(sim, "n3") == STORES
 
 
 def test_one_node_bootstraps_alone() -> None:
-    stage = awaiting()
-    stage.set_bootstrap_nodes("n1", "n1")
-    stage.run(1_000, "n1")
-    stage.promote("n1", "n1")
-    assert listed(stage) == ("n1.1",)
+    sim = awaiting()
+    sim.set_bootstrap_nodes("n1", "n1")
+    sim.run(1_000, "n1")
+    sim.promote("n1", "n1")
+    assert listed(sim) == ("n1.1",)
 
 
 def test_a_bootstrap_node_that_was_not_given_the_names_prevents_bootstrap() -> None:
-    stage = awaiting()
-    stage.set_bootstrap_nodes("n1", "n1", "n2")
-    stage.run(1_000, "n1", "n2")
-    assert replica(stage, "n1").desired_score.why == "first start: n2 has another node list (n1, n2, n3)"
-    stage.promote("n1", "n1", "n2", ms=1_000)
-    stage.run(500, "n1", "n2")
-    assert replica(stage, "n1").failure == "n2 has another node list than n1, n2: not bootstrapping"
+    sim = awaiting()
+    sim.set_bootstrap_nodes("n1", "n1", "n2")
+    sim.run(1_000, "n1", "n2")
+    assert replica(sim, "n1").desired_score.why == "first start: n2 has another node list (n1, n2, n3)"
+    sim.promote("n1", "n1", "n2", ms=1_000)
+    sim.run(500, "n1", "n2")
+    assert replica(sim, "n1").failure == "n2 has another node list than n1, n2: not bootstrapping"
 
 
 def test_another_empty_node_prevents_bootstrap_until_it_is_named_too() -> None:
-    stage = awaiting()
+    sim = awaiting()
     for name in ("n1", "n2"):
-        stage.set_bootstrap_nodes(name, "n1", "n2")
-    stage.start("n3")
-    stage.run(1_000)
-    assert "n3 has another node list" in replica(stage, "n1").desired_score.why
+        sim.set_bootstrap_nodes(name, "n1", "n2")
+    sim.start("n3")
+    sim.run(1_000)
+    assert "n3 has another node list" in replica(sim, "n1").desired_score.why
     for name in ("n1", "n2"):
-        stage.set_bootstrap_nodes(name, "n1", "n2", "n3")
-    stage.run(1_000)
-    stage.promote("n1")
-    stage.run(500)
-    assert listed(stage) == STORES
+        sim.set_bootstrap_nodes(name, "n1", "n2", "n3")
+    sim.run(1_000)
+    sim.promote("n1")
+    sim.run(500)
+    assert listed(sim) == STORES
 
 
 def test_a_node_refuses_if_it_was_not_named_has_a_log_or_does_not_know_a_name() -> None:
-    stage = awaiting()
-    assert "n1 is not one of the named bootstrap nodes" in refusal(stage, stage.set_bootstrap_nodes("n1", "n2"))
-    assert "lacks n8, n9" in refusal(stage, stage.set_bootstrap_nodes("n1", "n1", "n9", "n8"))
-    stage = settled()
-    assert "n1 has a log" in refusal(stage, stage.set_bootstrap_nodes("n1", "n1"))
+    sim = awaiting()
+    assert "n1 is not one of the named bootstrap nodes" in refusal(sim, sim.set_bootstrap_nodes("n1", "n2"))
+    assert "lacks n8, n9" in refusal(sim, sim.set_bootstrap_nodes("n1", "n1", "n9", "n8"))
+    sim = settled()
+    assert "n1 has a log" in refusal(sim, sim.set_bootstrap_nodes("n1", "n1"))
 
 
 def test_an_awaited_bootstrap_node_is_named() -> None:
-    stage = awaiting()
-    stage.set_bootstrap_nodes("n1", "n1", "n2")
-    stage.run(3_000, "n1")
-    assert replica(stage, "n1").desired_score.why == "first start needs n1, n2: waiting for n2"
+    sim = awaiting()
+    sim.set_bootstrap_nodes("n1", "n1", "n2")
+    sim.run(3_000, "n1")
+    assert replica(sim, "n1").desired_score.why == "first start needs n1, n2: waiting for n2"
 
 
 def test_named_bootstrap_nodes_are_forgotten_at_a_restart_or_if_they_leave_corosync() -> None:
-    stage = awaiting()
-    stage.set_bootstrap_nodes("n1", "n1", "n2")
-    assert replica(stage, "n1").local.bootstrap.nodes == ("n1", "n2")
-    stage.node("n1").change_environment(nodes=("n1", "n3"))
-    assert replica(stage, "n1").local.bootstrap.nodes == ("n1", "n3")
-    stage.restart("n1")
-    assert replica(stage, "n1").local.bootstrap.nodes == ("n1", "n2", "n3")
+    sim = awaiting()
+    sim.set_bootstrap_nodes("n1", "n1", "n2")
+    assert replica(sim, "n1").local.bootstrap.nodes == ("n1", "n2")
+    sim.node("n1").change_environment(nodes=("n1", "n3"))
+    assert replica(sim, "n1").local.bootstrap.nodes == ("n1", "n3")
+    sim.restart("n1")
+    assert replica(sim, "n1").local.bootstrap.nodes == ("n1", "n2", "n3")
 
 
 def test_membership_is_encoded_as_number_cluster_and_members() -> None:

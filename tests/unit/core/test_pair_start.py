@@ -10,26 +10,26 @@ from simulator.scripted import paired
 def test_promotion_succeeds_if_the_peer_stops_right_after_the_first_score(seed):
     """Pacemaker promotes the remaining node within milliseconds, so there is no time to clear a premature score."""
     rng = random.Random(seed)
-    stage = paired()
-    stage.run(500)
-    for name in stage.names:
-        stage.node(name).crash()
-    stage.drop()
-    first, second = rng.sample(stage.names, 2)
-    stage.node(first).start()
-    stage.run(rng.randrange(0, 400, 50), first)
-    stage.node(second).start()
-    survivor, leaving = rng.sample(stage.names, 2)
+    sim = paired()
+    sim.run(500)
+    for name in sim.names:
+        sim.node(name).crash()
+    sim.drop()
+    first, second = rng.sample(sim.names, 2)
+    sim.node(first).start()
+    sim.run(rng.randrange(0, 400, 50), first)
+    sim.node(second).start()
+    survivor, leaving = rng.sample(sim.names, 2)
     for _ in range(200):
-        stage.tick(rng.choice(stage.names), ms=rng.randrange(1, 20))
-        stage.flow()
-        if stage.node(survivor).running.desired_score.score is not None:
+        sim.tick(rng.choice(sim.names), ms=rng.randrange(1, 20))
+        sim.flow()
+        if sim.node(survivor).running.desired_score.score is not None:
             break
     else:
         pytest.fail(f"{survivor} never showed a score")
 
-    stage.node(leaving).stop()
-    stage.flow()
-    stage.promote(survivor, survivor)
-    stage.run(500, survivor)
-    assert stage.role(survivor) == "primary"
+    sim.node(leaving).stop()
+    sim.flow()
+    sim.promote(survivor, survivor)
+    sim.run(500, survivor)
+    assert sim.role(survivor) == "primary"

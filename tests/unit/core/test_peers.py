@@ -129,9 +129,9 @@ def test_starts_are_remembered_durably(peers: Peers) -> None:
 
 
 def test_an_incarnation_is_saved_before_any_peer_hears_of_it() -> None:
-    stage = bootstrapped(3)
-    stage.restart("n2")
-    disk = stage.node("n2").disk
+    sim = bootstrapped(3)
+    sim.restart("n2")
+    disk = sim.node("n2").disk
     assert disk.starts == 2
     assert set(disk.known_starts) >= {"n2.1 1", "n2.1 2"}
 
@@ -139,53 +139,53 @@ def test_an_incarnation_is_saved_before_any_peer_hears_of_it() -> None:
 @pytest.fixture
 def older() -> ScriptedSimulation:
     """Return a cluster of three in which n2 is down, with its store rolled back to before its last start."""
-    stage = bootstrapped(3)
-    stage.node("n2").image = stage.node("n2").disk.copy()
-    stage.restart("n2")
-    stage.run(500)
-    stage.node("n2").roll_back()
-    return stage
+    sim = bootstrapped(3)
+    sim.node("n2").image = sim.node("n2").disk.copy()
+    sim.restart("n2")
+    sim.run(500)
+    sim.node("n2").roll_back()
+    return sim
 
 
 def test_an_older_copy_cannot_catch_up_by_restarting(older: ScriptedSimulation) -> None:
-    stage = older
+    sim = older
     for _ in range(5):
-        stage.node("n2").start()
-        stage.tick("n2")
-        stage.drop()
-        stage.node("n2").crash()
-    stage.start("n2")
-    stage.tick("n2")
-    assert stage.node("n2").disk.member.store == "n2.2"
+        sim.node("n2").start()
+        sim.tick("n2")
+        sim.drop()
+        sim.node("n2").crash()
+    sim.start("n2")
+    sim.tick("n2")
+    assert sim.node("n2").disk.member.store == "n2.2"
 
 
 def test_an_older_copy_cannot_catch_up_by_answering_before_it_asks(older: ScriptedSimulation) -> None:
     """The copy has restarted often enough, and is polled before it has received any reply."""
-    stage = older
+    sim = older
     for _ in range(5):
-        stage.node("n2").start()
-        stage.node("n2").crash()
-    stage.node("n2").start()
-    stage.drop()
-    stage.tick("n1", "n3", ms=300)
+        sim.node("n2").start()
+        sim.node("n2").crash()
+    sim.node("n2").start()
+    sim.drop()
+    sim.tick("n1", "n3", ms=300)
     for asker in ("n1", "n3"):
-        stage.deliver_next(asker, "n2", Poll)
-        assert stage.deliver_next("n2", asker, PollReply).starts == 0
-    stage.run(1_000)
-    assert stage.node("n2").disk.member.store == "n2.2"
+        sim.deliver_next(asker, "n2", Poll)
+        assert sim.deliver_next("n2", asker, PollReply).starts == 0
+    sim.run(1_000)
+    assert sim.node("n2").disk.member.store == "n2.2"
 
 
 def test_a_rolled_back_store_must_not_vote() -> None:
-    stage = bootstrapped(3)
-    stage.node("n3").image = stage.node("n3").disk.copy()
-    stage.restart("n3")
-    stage.run(1_000)
-    stage.node("n3").roll_back()
-    stage.node("n3").start()
-    store = stage.node("n3").disk.member.store
-    stage.tick("n3")
-    stage.flow_only_polls()
-    assert stage.node("n3").disk.member.store != store  # it was quarantined and replaced by an empty one
+    sim = bootstrapped(3)
+    sim.node("n3").image = sim.node("n3").disk.copy()
+    sim.restart("n3")
+    sim.run(1_000)
+    sim.node("n3").roll_back()
+    sim.node("n3").start()
+    store = sim.node("n3").disk.member.store
+    sim.tick("n3")
+    sim.flow_only_polls()
+    assert sim.node("n3").disk.member.store != store  # it was quarantined and replaced by an empty one
 
 
 def test_a_peer_that_does_not_vote_counts_as_absent(peers: Peers) -> None:

@@ -193,130 +193,130 @@ def test_each_case_has_its_score_and_reason(case: str) -> None:
     assert promotion_score(situation) == expected
 
 
-def score_of(stage: ScriptedSimulation, name: str) -> DesiredScore:
-    return stage.node(name).running.desired_score
+def score_of(sim: ScriptedSimulation, name: str) -> DesiredScore:
+    return sim.node(name).running.desired_score
 
 
 # --- Real nodes, driven by hand ---
 
 
 def test_up_to_date_members_get_the_in_sync_score() -> None:
-    stage = bootstrapped(3)
-    stage.run(2_000)
-    assert [score_of(stage, name).score for name in stage.names] == [1000, 100, 100]
+    sim = bootstrapped(3)
+    sim.run(2_000)
+    assert [score_of(sim, name).score for name in sim.names] == [1000, 100, 100]
 
 
 def test_the_incumbents_bonus_is_larger_than_any_difference() -> None:
-    stage = bootstrapped(3)
-    stage.run(2_000)
-    assert (score_of(stage, "n1").score or 0) > 2 * (score_of(stage, "n2").score or 0)
+    sim = bootstrapped(3)
+    sim.run(2_000)
+    assert (score_of(sim, "n1").score or 0) > 2 * (score_of(sim, "n2").score or 0)
 
 
 def test_after_a_total_restart_there_are_candidates_although_no_primary_exists() -> None:
-    stage = bootstrapped(3)
-    for name in stage.names:
-        stage.node(name).crash()
-    for name in stage.names:
-        stage.node(name).start()
-    stage.run(300)
-    assert all(score_of(stage, name).score == 100 for name in stage.names)
+    sim = bootstrapped(3)
+    for name in sim.names:
+        sim.node(name).crash()
+    for name in sim.names:
+        sim.node(name).start()
+    sim.run(300)
+    assert all(score_of(sim, name).score == 100 for name in sim.names)
 
 
 def test_an_isolated_node_has_no_score() -> None:
-    stage = bootstrapped(3)
-    stage.run(1_000)
-    stage.run(2_000, "n3")
-    assert score_of(stage, "n3") == DesiredScore(None, Code.ISOLATED(nodes="n1, n2"))
+    sim = bootstrapped(3)
+    sim.run(1_000)
+    sim.run(2_000, "n3")
+    assert score_of(sim, "n3") == DesiredScore(None, Code.ISOLATED(nodes="n1, n2"))
 
 
 def test_a_learner_has_no_score() -> None:
-    stage = bootstrapped(3)
-    stage.run(1_000)
-    assert stage.change("n1", "n1.1", "n2.1") is None
-    stage.run(500)
-    assert score_of(stage, "n3") == DesiredScore(None, Code.LEARNER(number=2, command="foodctl member add n3"))
+    sim = bootstrapped(3)
+    sim.run(1_000)
+    assert sim.change("n1", "n1.1", "n2.1") is None
+    sim.run(500)
+    assert score_of(sim, "n3") == DesiredScore(None, Code.LEARNER(number=2, command="foodctl member add n3"))
 
 
 def test_a_backup_that_lacks_the_newest_membership_has_no_score() -> None:
-    stage = bootstrapped(4)
-    stage.run(1_000)
-    assert stage.change("n1", "n1.1", "n2.1", "n3.1") is None
-    stage.flow("n1", "n2", "n3")
-    stage.drop()
-    stage.now += 300
+    sim = bootstrapped(4)
+    sim.run(1_000)
+    assert sim.change("n1", "n1.1", "n2.1", "n3.1") is None
+    sim.flow("n1", "n2", "n3")
+    sim.drop()
+    sim.now += 300
     for _ in range(2):
-        stage.tick("n1", "n2", "n4", ms=300)
-        stage.flow_only_polls()
-        stage.drop()
-    assert score_of(stage, "n4").score is None
-    assert "knows a newer member list" in score_of(stage, "n4").why
+        sim.tick("n1", "n2", "n4", ms=300)
+        sim.flow_only_polls()
+        sim.drop()
+    assert score_of(sim, "n4").score is None
+    assert "knows a newer member list" in score_of(sim, "n4").why
 
 
 def test_a_membership_known_only_to_the_member_it_removes_blocks_nobody() -> None:
     """Only n4 received the new membership before the primary's disk was lost."""
-    stage = bootstrapped(4)
-    stage.run(1_000)
-    assert stage.change("n1", "n1.1", "n2.1", "n3.1") is None
-    stage.flow("n1", "n4")
-    stage.node("n1").crash()
-    stage.run(SETTLE_MS + 2 * HOLD_MS + 1_000)
-    assert score_of(stage, "n4").score is None
-    assert score_of(stage, "n2").score
-    stage.promote("n2")
-    stage.run(500)
-    assert stage.role("n2") == "primary"
+    sim = bootstrapped(4)
+    sim.run(1_000)
+    assert sim.change("n1", "n1.1", "n2.1", "n3.1") is None
+    sim.flow("n1", "n4")
+    sim.node("n1").crash()
+    sim.run(SETTLE_MS + 2 * HOLD_MS + 1_000)
+    assert score_of(sim, "n4").score is None
+    assert score_of(sim, "n2").score
+    sim.promote("n2")
+    sim.run(500)
+    assert sim.role("n2") == "primary"
 
 
 def test_a_new_disk_is_a_learner_that_waits_for_the_log() -> None:
-    stage = bootstrapped(3)
-    stage.node("n3").wipe()
-    stage.node("n3").start()
-    stage.tick("n3")
-    stage.flow_only_polls()
-    stage.tick("n3")
-    assert score_of(stage, "n3").score is None
-    assert "empty: waiting for the log" in score_of(stage, "n3").why
-    stage.run(500)
-    assert "learner" in score_of(stage, "n3").why
-    assert stage.node("n3").running.local.commit == 1
+    sim = bootstrapped(3)
+    sim.node("n3").wipe()
+    sim.node("n3").start()
+    sim.tick("n3")
+    sim.flow_only_polls()
+    sim.tick("n3")
+    assert score_of(sim, "n3").score is None
+    assert "empty: waiting for the log" in score_of(sim, "n3").why
+    sim.run(500)
+    assert "learner" in score_of(sim, "n3").why
+    assert sim.node("n3").running.local.commit == 1
 
 
 def test_a_backup_that_catches_up_may_be_promoted_but_is_not_preferred() -> None:
-    stage = bootstrapped(3)
-    stage.run(1_000)
+    sim = bootstrapped(3)
+    sim.run(1_000)
     for number in range(5):
-        stage.propose("n1", b"%d" % number)
-        stage.flow("n1", "n2")
+        sim.propose("n1", b"%d" % number)
+        sim.flow("n1", "n2")
     for _ in range(4):
-        stage.tick(ms=300)
-        stage.flow_only_polls()
-        stage.drop()
-    assert score_of(stage, "n3").score == 10
+        sim.tick(ms=300)
+        sim.flow_only_polls()
+        sim.drop()
+    assert score_of(sim, "n3").score == 10
 
 
 def test_an_isolated_primary_clears_its_score_only_while_another_shows_one() -> None:
-    stage = bootstrapped(3)
-    stage.run(1_000)
-    stage.run(1_500, "n1")
-    found = score_of(stage, "n1")
+    sim = bootstrapped(3)
+    sim.run(1_000)
+    sim.run(1_500, "n1")
+    found = score_of(sim, "n1")
     assert found.score is None
     assert found.if_replaceable
-    assert stage.role("n1") == "primary"
+    assert sim.role("n1") == "primary"
 
 
 def test_before_bootstrap_every_node_is_awaited_by_name() -> None:
-    stage = ScriptedSimulation(3)
-    stage.run(300, "n1", "n2")
-    assert score_of(stage, "n1") == DesiredScore(None, Code.BOOTSTRAP_NEEDS_ALL(missing="n3"))
-    stage.run(300)
-    assert score_of(stage, "n1").score == 10
+    sim = ScriptedSimulation(3)
+    sim.run(300, "n1", "n2")
+    assert score_of(sim, "n1") == DesiredScore(None, Code.BOOTSTRAP_NEEDS_ALL(missing="n3"))
+    sim.run(300)
+    assert score_of(sim, "n1").score == 10
 
 
 def test_before_bootstrap_all_need_the_same_node_list() -> None:
-    stage = ScriptedSimulation(2)
-    stage.node("n2").change_environment(nodes=("n1", "n2", "n9"))
-    stage.run(300)
-    assert "another node list" in score_of(stage, "n1").why
+    sim = ScriptedSimulation(2)
+    sim.node("n2").change_environment(nodes=("n1", "n2", "n9"))
+    sim.run(300)
+    assert "another node list" in score_of(sim, "n1").why
 
 
 # --- Hysteresis ---

@@ -11,83 +11,83 @@ from food.core.promotions import KEPT_MAX, Promotion, pack_promotion, with_barri
 WALL_MS = 1_700_000_000_000
 
 
-def promote(stage: ScriptedSimulation, name: str) -> None:
-    stage.node(name).running.promote(stage.now, stage.now + 5_000, WALL_MS)
-    stage.run(600)
-    assert stage.role(name) == "primary"
+def promote(sim: ScriptedSimulation, name: str) -> None:
+    sim.node(name).running.promote(sim.now, sim.now + 5_000, WALL_MS)
+    sim.run(600)
+    assert sim.role(name) == "primary"
 
 
-def last(stage: ScriptedSimulation) -> Promotion:
+def last(sim: ScriptedSimulation) -> Promotion:
     """Return the latest promotion, and assert that all running nodes have the same history."""
-    found = {node.running.local.promotions for node in stage.nodes if node.up}
+    found = {node.running.local.promotions for node in sim.nodes if node.up}
     assert len(found) == 1
     return found.pop()[-1]
 
 
 def test_role_move_is_recorded() -> None:
-    stage = bootstrapped(3)
-    stage.node("n1").running.demote(stage.now, 100)
-    stage.run(150)
-    promote(stage, "n2")
-    found = last(stage)
+    sim = bootstrapped(3)
+    sim.node("n1").running.demote(sim.now, 100)
+    sim.run(150)
+    promote(sim, "n2")
+    found = last(sim)
     assert found[1:4] == ("n2", "n1", "demoted")
     assert 50 <= found.unserved_ms <= 400
     assert WALL_MS <= found.at_ms <= WALL_MS + 100
 
 
 def test_the_primary_is_killed() -> None:
-    stage = bootstrapped(3)
-    stage.node("n1").crash()
-    stage.run(100, "n2", "n3")
-    promote(stage, "n3")
-    assert last(stage)[1:4] == ("n3", "n1", "no answer")
+    sim = bootstrapped(3)
+    sim.node("n1").crash()
+    sim.run(100, "n2", "n3")
+    promote(sim, "n3")
+    assert last(sim)[1:4] == ("n3", "n1", "no answer")
 
 
 def test_the_primary_was_started_again_before_another_is_promoted() -> None:
-    stage = bootstrapped(3)
-    stage.node("n1").crash()
-    stage.node("n1").start()
-    stage.run(600)
-    promote(stage, "n2")
-    assert last(stage)[1:4] == ("n2", "n1", "started again")
+    sim = bootstrapped(3)
+    sim.node("n1").crash()
+    sim.node("n1").start()
+    sim.run(600)
+    promote(sim, "n2")
+    assert last(sim)[1:4] == ("n2", "n1", "started again")
 
 
 def test_the_same_node_is_promoted_again() -> None:
-    stage = bootstrapped(3)
-    stage.node("n1").running.demote(stage.now, 100)
-    stage.run(150)
-    promote(stage, "n1")
-    assert last(stage)[1:4] == ("n1", "n1", "promoted again")
+    sim = bootstrapped(3)
+    sim.node("n1").running.demote(sim.now, 100)
+    sim.run(150)
+    promote(sim, "n1")
+    assert last(sim)[1:4] == ("n1", "n1", "promoted again")
 
 
 def test_all_nodes_lost_their_power() -> None:
-    stage = bootstrapped(3)
-    for node in stage.nodes:
+    sim = bootstrapped(3)
+    for node in sim.nodes:
         node.crash()
-    for node in stage.nodes:
+    for node in sim.nodes:
         node.start()
-    stage.run(600)
-    promote(stage, "n2")
-    found = last(stage)
+    sim.run(600)
+    promote(sim, "n2")
+    found = last(sim)
     assert (found.former, found.why, found.unserved_ms) == ("", "", -1)
 
 
 def test_one_of_two_members_continues_alone() -> None:
-    stage = paired()
-    stage.power_off("n1", "n2")
-    promote(stage, "n2")
-    assert stage.node("n2").running.local.promotions[-1][1:4] == ("n2", "n1", "fenced")
+    sim = paired()
+    sim.power_off("n1", "n2")
+    promote(sim, "n2")
+    assert sim.node("n2").running.local.promotions[-1][1:4] == ("n2", "n1", "fenced")
 
 
 def test_any_node_serves_the_history() -> None:
-    stage = bootstrapped(3)
-    stage.node("n1").running.demote(stage.now, 100)
-    stage.run(150)
-    promote(stage, "n2")
-    stage.node("n3").running.read_stale("the question", "history", [])
-    stage.run_iteration("n3")
-    answer = next(result for request, result in stage.answers if request == "the question")
-    assert answer.value == [list(last(stage))]
+    sim = bootstrapped(3)
+    sim.node("n1").running.demote(sim.now, 100)
+    sim.run(150)
+    promote(sim, "n2")
+    sim.node("n3").running.read_stale("the question", "history", [])
+    sim.run_iteration("n3")
+    answer = next(result for request, result in sim.replies if request == "the question")
+    assert answer.value == [list(last(sim))]
 
 
 def barrier(number: int, data: bytes) -> Entry:

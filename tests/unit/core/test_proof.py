@@ -1,7 +1,7 @@
 """Tests for proofs that a peer's process has terminated, and for replies that invalidate them."""
 
 import pytest
-from simulator.false_reports import both_have_written_alone, left_behind, reported
+from simulator.false_reports import both_have_written_alone, pair_with_evicted_peer, report_fenced
 from simulator.scripted import bootstrapped, paired
 
 from food.core import proof
@@ -107,99 +107,95 @@ def test_what_is_remembered_is_bounded_and_forgetting_proves_nothing(monkeypatch
 # --- Between two members ---
 
 
-def pair(stage, name):
-    return stage.node(name).running.pair
+def pair(sim, name):
+    return sim.node(name).running.pair
 
 
-def why(stage, name):
-    return stage.node(name).running.desired_score.why
+def why(sim, name):
+    return sim.node(name).running.desired_score.why
 
 
 def test_a_proof_that_was_not_used_restarts_nobody():
     """Otherwise a backup's false proof would take down a healthy primary."""
-    stage = paired()
+    sim = paired()
     for fenced in (7, 8):
-        reported(stage, "n2", "n1", fenced)
-        stage.run(1_000)
-    assert stage.role("n1") == "primary" and pair(stage, "n1").paired_peer() and not pair(stage, "n1").unpaired_reason
-    assert len([line for line in stage.log if "FALSE PROOF" in line]) == 1
+        report_fenced(sim, "n2", "n1", fenced)
+        sim.run(1_000)
+    assert sim.role("n1") == "primary" and pair(sim, "n1").paired_peer() and not pair(sim, "n1").unpaired_reason
+    assert len([line for line in sim.log if "FALSE PROOF" in line]) == 1
     told = "n1 was reported as fenced while its food ran: check the fence device, and never suspend a node"
-    assert pair(stage, "n2").false_proof_warning(stage.now).text == told
+    assert pair(sim, "n2").false_proof_warning(sim.now).text == told
     assert (
-        pair(stage, "n2").false_proof_warning(stage.now + WARN_MS)
-        == pair(stage, "n1").false_proof_warning(stage.now)
-        is None
+        pair(sim, "n2").false_proof_warning(sim.now + WARN_MS) == pair(sim, "n1").false_proof_warning(sim.now) is None
     )
 
 
 def test_after_an_early_report_the_state_names_the_remedy():
     """The node answered once more before it died, and Pacemaker will not fence it again."""
-    stage = paired()
-    reported(stage, "n1", "n2", 7)
-    stage.run(500)
-    stage.node("n2").crash()
-    stage.run(2_000, "n1")
-    assert "proves nothing: make sure it is off, then pcs stonith confirm n2, which can lose" in why(stage, "n1")
-    reported(stage, "n1", "n2", 7, 8)
-    stage.run(100, "n1")
-    assert pair(stage, "n1").is_alone_without("n2")
+    sim = paired()
+    report_fenced(sim, "n1", "n2", 7)
+    sim.run(500)
+    sim.node("n2").crash()
+    sim.run(2_000, "n1")
+    assert "proves nothing: make sure it is off, then pcs stonith confirm n2, which can lose" in why(sim, "n1")
+    report_fenced(sim, "n1", "n2", 7, 8)
+    sim.run(100, "n1")
+    assert pair(sim, "n1").is_alone_without("n2")
 
 
 def test_evicted_node_rejoins_only_after_a_restart():
     """An older release does not understand the eviction verdict."""
-    stage = left_behind()
+    sim = pair_with_evicted_peer()
     for _ in range(40):
-        stage.tick()
-        while stage.wire:
-            if isinstance(stage.wire[0].message, PollReply):
-                stage.wire[0].message = stage.wire[0].message._replace(verdict=0)
-            stage.deliver(stage.wire[0])
-    assert pair(stage, "n1").is_alone_without("n2")
-    assert "restart the cluster on n2" in pair(stage, "n1").false_proof_warning(stage.now + WARN_MS).text
-    assert pair(stage, "n1").goodbye_recipients() == []
-    stage.run(500)
-    assert not stage.node("n2").up
-    stage.power_on("n2", "n1")
-    assert stage.node("n1").running.local.voters == ("n1.1", "n2.1")
-    assert pair(stage, "n1").goodbye_recipients() == ["n2"]
-    assert "restart" not in pair(stage, "n1").false_proof_warning(stage.now).text
+        sim.tick()
+        while sim.wire:
+            if isinstance(sim.wire[0].message, PollReply):
+                sim.wire[0].message = sim.wire[0].message._replace(verdict=0)
+            sim.deliver(sim.wire[0])
+    assert pair(sim, "n1").is_alone_without("n2")
+    assert "restart the cluster on n2" in pair(sim, "n1").false_proof_warning(sim.now + WARN_MS).text
+    assert pair(sim, "n1").goodbye_recipients() == []
+    sim.run(500)
+    assert not sim.node("n2").up
+    sim.power_on("n2", "n1")
+    assert sim.node("n1").running.local.voters == ("n1.1", "n2.1")
+    assert pair(sim, "n1").goodbye_recipients() == ["n2"]
+    assert "restart" not in pair(sim, "n1").false_proof_warning(sim.now).text
 
 
 def test_evicted_node_exits_with_the_reason():
-    stage = left_behind()
-    stage.drop()
-    stage.tick("n2", ms=300)
-    stage.deliver_next("n2", "n1", Poll)
-    answer = stage.intercept("n1", "n2", PollReply)
+    sim = pair_with_evicted_peer()
+    sim.drop()
+    sim.tick("n2", ms=300)
+    sim.deliver_next("n2", "n1", Poll)
+    answer = sim.intercept("n1", "n2", PollReply)
     with pytest.raises(DeclaredDead, match="n1 went on alone while food ran here"):
-        stage.node("n2").running.step(answer.sender, answer.message, stage.now)
+        sim.node("n2").running.step(answer.sender, answer.message, sim.now)
 
 
 def test_goodbye_after_a_fencing_exposes_a_false_report():
     """The evicted node may exit before it has replied to any poll."""
-    stage = left_behind()
-    stage.drop()
-    stage.node("n2").stop()
-    stage.flow()
-    assert (
-        pair(stage, "n1").false_proof_warning(stage.now).text.startswith("n2 was reported as fenced while its food ran")
-    )
+    sim = pair_with_evicted_peer()
+    sim.drop()
+    sim.node("n2").stop()
+    sim.flow()
+    assert pair(sim, "n1").false_proof_warning(sim.now).text.startswith("n2 was reported as fenced while its food ran")
 
 
 def test_resumed_primary_steps_down_when_the_peer_returns():
     """The peer has restarted and knows of no false report, but it refuses the older epoch."""
-    stage = left_behind()
-    stage.node("n1").crash()
-    stage.node("n2").hear_of_pause(stage.node("n2").incarnation, 5.0)
-    stage.run(2_000, "n2")
-    assert stage.role("n2") == "primary"
-    stage.start("n1")
-    stage.run(2_000)
-    assert stage.node("n2").running.deposed and stage.node("n2").running.desired_score.score is None
-    stage.promote("n1")
-    stage.propose("n1", b"later")
-    stage.run(500)
-    assert stage.write_status(b"later") == 0
+    sim = pair_with_evicted_peer()
+    sim.node("n1").crash()
+    sim.node("n2").hear_of_pause(sim.node("n2").incarnation, 5.0)
+    sim.run(2_000, "n2")
+    assert sim.role("n2") == "primary"
+    sim.start("n1")
+    sim.run(2_000)
+    assert sim.node("n2").running.deposed and sim.node("n2").running.desired_score.score is None
+    sim.promote("n1")
+    sim.propose("n1", b"later")
+    sim.run(500)
+    assert sim.write_status(b"later") == 0
 
 
 def test_both_stop_if_both_have_written_alone():
@@ -208,46 +204,46 @@ def test_both_stop_if_both_have_written_alone():
 
 @pytest.mark.parametrize(("name", "other"), [("n1", "n2"), ("n2", "n1")], ids=["primary", "backup"])
 def test_after_a_pause_only_a_later_reply_restores_the_pairing(name, other):
-    stage = paired()
-    pair(stage, name).on_pause(4.0)
-    stage.run(2_000, name)
+    sim = paired()
+    pair(sim, name).on_pause(4.0)
+    sim.run(2_000, name)
     said = f"writes wait: this node was paused for 4.0 s, and {other} may have written alone; start {other}"
-    assert why(stage, name) == said
+    assert why(sim, name) == said
     assert (
-        pair(stage, name).failover_blocker().text
+        pair(sim, name).failover_blocker().text
         == f"{name} is not paired with {other} yet: this node was paused for 4.0 s"
     )
-    stage.run(500)
-    assert pair(stage, name).paired_peer() and not pair(stage, name).unpaired_reason
+    sim.run(500)
+    assert pair(sim, name).paired_peer() and not pair(sim, name).unpaired_reason
 
 
 def test_a_pause_means_nothing_to_three_members():
-    stage = bootstrapped(3)
-    pair(stage, "n1").on_pause(4.0)
-    assert not pair(stage, "n1").unpaired_reason and stage.node("n1").running.failover_blocker(stage.now) is None
+    sim = bootstrapped(3)
+    pair(sim, "n1").on_pause(4.0)
+    assert not pair(sim, "n1").unpaired_reason and sim.node("n1").running.failover_blocker(sim.now) is None
 
 
 def test_a_store_that_answers_is_not_replaced():
-    stage = paired()
-    n1 = stage.node("n1").running
-    answer = n1.peers.known["n2.1"].reply._replace(round=n1.peers.poll(stage.now + 1), known_start=None)
-    n1.step(Member("n2", "other"), answer, stage.now)
+    sim = paired()
+    n1 = sim.node("n1").running
+    answer = n1.peers.known["n2.1"].reply._replace(round=n1.peers.poll(sim.now + 1), known_start=None)
+    n1.step(Member("n2", "other"), answer, sim.now)
     assert "n2.1" in n1.peers.replaced
-    stage.run(500)
+    sim.run(500)
     assert "n2.1" not in n1.peers.replaced
 
 
 def test_peer_checks_stay_frequent_for_a_while_after_a_silence():
-    stage = paired()
-    stage.cluster.answers = False
-    stage.run(1_000, "n1")
-    pair(stage, "n1").node_to_check(stage.now)
+    sim = paired()
+    sim.cluster.runs_peer_checks = False
+    sim.run(1_000, "n1")
+    pair(sim, "n1").node_to_check(sim.now)
     for passed_ms, due in ((500, "n2"), (LONG_SILENT_MS, None)):
-        stage.tick(ms=passed_ms)
-        stage.run(500)
-        stage.show("n1", "n2")
-        stage.run(PEER_CHECK_IDLE_MS)
-        assert pair(stage, "n1").node_to_check(stage.now) == due
+        sim.tick(ms=passed_ms)
+        sim.run(500)
+        sim.show_running("n1", "n2")
+        sim.run(PEER_CHECK_IDLE_MS)
+        assert pair(sim, "n1").node_to_check(sim.now) == due
 
 
 @pytest.mark.parametrize(
@@ -261,22 +257,22 @@ def test_peer_checks_stay_frequent_for_a_while_after_a_silence():
     ],
 )
 def test_a_member_tells_the_peer_why_it_could_not_take_over(seen, words):
-    stage = paired()
-    pair(stage, "n1").on_peer_check(None if seen is None else stage.peer_check("n2")._replace(**seen), stage.now)
-    stage.run(500)
-    told = stage.node("n2").running.peers.known["n1.1"].reply.failover_blocker
+    sim = paired()
+    pair(sim, "n1").on_peer_check(None if seen is None else sim.peer_check("n2")._replace(**seen), sim.now)
+    sim.run(500)
+    told = sim.node("n2").running.peers.known["n1.1"].reply.failover_blocker
     assert told.startswith(words) and bool(told) == bool(words)
 
 
 def test_process_never_seen_running_blocks_failover():
-    stage = bootstrapped(2)
-    pair(stage, "n1").on_peer_check(stage.peer_check("n2"), stage.now)
-    assert pair(stage, "n1").failover_blocker().text.startswith("Pacemaker does not show food on n2")
-    assert pair(stage, "n1").fencing == ""
+    sim = bootstrapped(2)
+    pair(sim, "n1").on_peer_check(sim.peer_check("n2"), sim.now)
+    assert pair(sim, "n1").failover_blocker().text.startswith("Pacemaker does not show food on n2")
+    assert pair(sim, "n1").fencing == ""
 
 
 def test_a_node_without_pacemaker_has_to_be_fenced_by_hand():
-    stage = paired()
-    pair(stage, "n1").on_peer_check(stage.peer_check("n2")._replace(left=True), stage.now)
-    stage.run(2_000, "n1")
-    assert why(stage, "n1").endswith("will not fence it: pcs stonith fence n2")
+    sim = paired()
+    pair(sim, "n1").on_peer_check(sim.peer_check("n2")._replace(left=True), sim.now)
+    sim.run(2_000, "n1")
+    assert why(sim, "n1").endswith("will not fence it: pcs stonith fence n2")

@@ -6,122 +6,122 @@ from food.core.memory_budget import LARGE, MIB
 from food.core.quota import QuotaLimit
 
 
-def give(stage, name, **budget):
-    node = stage.node(name)
+def give(sim, name, **budget):
+    node = sim.node(name)
     node.budget = node.running.local.budget = LARGE._replace(**budget)
 
 
-def limit(stage, name="n1"):
-    stage.run(500)
-    return stage.node(name).running.quota.limit
+def limit(sim, name="n1"):
+    sim.run(500)
+    return sim.node(name).running.quota.limit
 
 
-def put(stage, key, size, name="n1"):
-    asked = stage.send(name, "put", key, bytes(size))
-    stage.run(300)
-    return stage.result(asked)
+def put(sim, key, size, name="n1"):
+    asked = sim.send(name, "put", key, bytes(size))
+    sim.run(300)
+    return sim.result(asked)
 
 
 def test_the_smallest_member_decides_also_while_it_is_absent_and_after_a_restart():
-    stage = bootstrapped(3)
-    give(stage, "n2", default_quota=2 * MIB)
-    give(stage, "n3", default_quota=MIB)
-    assert [limit(stage, name) for name in stage.names] == [QuotaLimit(MIB, "n3")] * 3
-    assert put(stage, b"k", MIB) == (
+    sim = bootstrapped(3)
+    give(sim, "n2", default_quota=2 * MIB)
+    give(sim, "n3", default_quota=MIB)
+    assert [limit(sim, name) for name in sim.names] == [QuotaLimit(MIB, "n3")] * 3
+    assert put(sim, b"k", MIB) == (
         "no_space",
         {
             "text": "no space for 1048897 more bytes: the store holds 0.0 MiB, and its quota is 1.0 MiB, set by the"
             " memory of n3: delete keys, or give n3 more memory"
         },
     )
-    stage.node("n3").crash()
-    stage.restart("n2")
-    assert limit(stage) == limit(stage, "n2") == QuotaLimit(MIB, "n3")
-    stage.start("n3")
-    give(stage, "n3")
-    assert limit(stage) == QuotaLimit(2 * MIB, "n2")
+    sim.node("n3").crash()
+    sim.restart("n2")
+    assert limit(sim) == limit(sim, "n2") == QuotaLimit(MIB, "n3")
+    sim.start("n3")
+    give(sim, "n3")
+    assert limit(sim) == QuotaLimit(2 * MIB, "n2")
 
 
 def test_the_parameter_holds_whatever_the_members_memory():
-    stage = bootstrapped(3)
-    give(stage, "n3", default_quota=MIB)
-    give(stage, "n1", configured_quota=5 * MIB)
-    found = limit(stage)
+    sim = bootstrapped(3)
+    give(sim, "n3", default_quota=MIB)
+    give(sim, "n1", configured_quota=5 * MIB)
+    found = limit(sim)
     assert (found.bytes, found.reason, found.remedy) == (5 * MIB, "set by quota_mib", "delete keys, or raise quota_mib")
 
 
 def test_legacy_peer_is_assumed_to_have_the_local_quota():
-    stage = bootstrapped(3)
-    give(stage, "n3", default_quota=0)  # what its answer decodes to
-    assert limit(stage) == QuotaLimit(LARGE.quota, "n1")
+    sim = bootstrapped(3)
+    give(sim, "n3", default_quota=0)  # what its answer decodes to
+    assert limit(sim) == QuotaLimit(LARGE.quota, "n1")
 
 
 def test_one_of_two_counts_while_it_is_away():
-    stage = paired()
-    give(stage, "n2", default_quota=MIB)
-    stage.run(500)
-    stage.power_off("n2", "n1")
-    assert stage.node("n1").running.local.log.members.away and limit(stage) == QuotaLimit(MIB, "n2")
+    sim = paired()
+    give(sim, "n2", default_quota=MIB)
+    sim.run(500)
+    sim.power_off("n2", "n1")
+    assert sim.node("n1").running.local.log.members.away and limit(sim) == QuotaLimit(MIB, "n2")
 
 
 def test_a_learner_does_not_count_and_is_not_added_if_it_is_too_small():
     def change(op, force=False):
-        asked = stage.command("n1", op, "n3.1", force=force)
-        stage.run(500)
-        return stage.result(asked)
+        asked = sim.command("n1", op, "n3.1", force=force)
+        sim.run(500)
+        return sim.result(asked)
 
-    stage = bootstrapped(3)
-    give(stage, "n3", default_quota=10_000)
-    assert change("remove").status == 0 and put(stage, b"k", 200_000).status == 0
+    sim = bootstrapped(3)
+    give(sim, "n3", default_quota=10_000)
+    assert change("remove").status == 0 and put(sim, b"k", 200_000).status == 0
     refusal = change("add")
     assert refusal.status == "refused" and "give n3 more memory, or delete keys" in refusal.value["text"]
-    assert change("add", force=True).status == 0 and limit(stage) == QuotaLimit(10_000, "n3")
+    assert change("add", force=True).status == 0 and limit(sim) == QuotaLimit(10_000, "n3")
     assert change("remove").status == 0
-    give(stage, "n2", default_quota=10_000)
-    stage.run(500)
+    give(sim, "n2", default_quota=10_000)
+    sim.run(500)
     assert change("add").status == 0, "it is no smaller than a member"
 
 
 def test_member_in_low_memory_mode_lowers_the_quota_while_it_is_up():
-    stage = bootstrapped(3)
-    stage.node("n2").change_environment(low_memory_quota=5_000)
-    assert limit(stage) == QuotaLimit(5_000, "n2", low_memory=True)
-    text = put(stage, b"k", 5_000).value["text"]
+    sim = bootstrapped(3)
+    sim.node("n2").change_environment(low_memory_quota=5_000)
+    assert limit(sim) == QuotaLimit(5_000, "n2", low_memory=True)
+    text = put(sim, b"k", 5_000).value["text"]
     assert "lowered because n2 is short of memory" in text and "a restart of food there" in text
-    stage.node("n2").crash()
-    stage.run(1_500)
-    assert put(stage, b"k", 5_000).status == 0
+    sim.node("n2").crash()
+    sim.run(1_500)
+    assert put(sim, b"k", 5_000).status == 0
 
 
 def test_all_nodes_report_full_until_the_refused_write_would_fit():
     def full():
-        stage.run(300)
-        return {node.running.quota.full for node in stage.nodes}
+        sim.run(300)
+        return {node.running.quota.full for node in sim.nodes}
 
-    stage = bootstrapped(3)
-    for name in stage.names:
-        give(stage, name, configured_quota=100_000)
-    assert put(stage, b"a", 85_000).status == put(stage, b"b", 10_000).status == 0 and full() == {False}
-    assert put(stage, b"c", 200_000).status == "no_space" and full() == {False}, "that would never fit"
-    assert put(stage, b"c", 10_000).status == "no_space" and full() == {True}
-    stage.demote("n1")
-    stage.promote("n2")
-    assert stage.role("n2") == "primary" and full() == {True}
-    assert put(stage, b"b", 4_000, "n2").status == 0 and full() == {False}
-    assert put(stage, b"b", 10_000, "n2").status == 0 and full() == {False}
-    told = [line.partition(":")[2] for line in stage.log if line.startswith("n2") and "quota" in line]
+    sim = bootstrapped(3)
+    for name in sim.names:
+        give(sim, name, configured_quota=100_000)
+    assert put(sim, b"a", 85_000).status == put(sim, b"b", 10_000).status == 0 and full() == {False}
+    assert put(sim, b"c", 200_000).status == "no_space" and full() == {False}, "that would never fit"
+    assert put(sim, b"c", 10_000).status == "no_space" and full() == {True}
+    sim.demote("n1")
+    sim.promote("n2")
+    assert sim.role("n2") == "primary" and full() == {True}
+    assert put(sim, b"b", 4_000, "n2").status == 0 and full() == {False}
+    assert put(sim, b"b", 10_000, "n2").status == 0 and full() == {False}
+    told = [line.partition(":")[2] for line in sim.log if line.startswith("n2") and "quota" in line]
     assert len(told) == 2 and told[0].startswith(" full, writes") and told[1].endswith("below its quota again")
 
 
 def test_hovering_at_the_quota_is_logged_once():
-    stage = bootstrapped(1)
-    give(stage, "n1", configured_quota=100_000)
+    sim = bootstrapped(1)
+    give(sim, "n1", configured_quota=100_000)
     for size in (99_679, 99_000, 99_679, 99_000):
-        assert put(stage, b"a", size).status == 0
-    assert len([line for line in stage.log if "quota" in line]) == 1 and stage.node("n1").running.quota.reached
+        assert put(sim, b"a", size).status == 0
+    assert len([line for line in sim.log if "quota" in line]) == 1 and sim.node("n1").running.quota.reached
 
 
 def test_write_delayed_by_snapshot_backpressure_gets_busy(monkeypatch):
-    stage = bootstrapped(1)
-    monkeypatch.setattr(stage.node("n1").running.donor, "must_delay_write", lambda command: True)
-    assert put(stage, b"k", 2_000).status == "busy" and not stage.node("n1").running.local.state.rows
+    sim = bootstrapped(1)
+    monkeypatch.setattr(sim.node("n1").running.donor, "must_delay_write", lambda command: True)
+    assert put(sim, b"k", 2_000).status == "busy" and not sim.node("n1").running.local.state.rows

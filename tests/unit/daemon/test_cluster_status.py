@@ -18,8 +18,8 @@ A_WHILE_MS = 8_000
 class Watched:
     """The cluster status poller of n2 in a simulation, with scripted results from Pacemaker."""
 
-    def __init__(self, stage: ScriptedSimulation):
-        self.stage, self.node = stage, stage.node("n2")
+    def __init__(self, sim: ScriptedSimulation):
+        self.sim, self.node = sim, sim.node("n2")
         self.surveys = ClusterStatusPoller(self.node.running, self.node.now)
         self.said: set[str | None] = set()
 
@@ -27,7 +27,7 @@ class Watched:
         """Advance time, cycling through `answers` as poll results, and return the number of polls."""
         count = 0
         for _ in range(ms // 250):
-            self.stage.run(250)
+            self.sim.run(250)
             if self.surveys.due(self.node.now):
                 self.surveys.on_result(answers[count % len(answers)], self.node.now)
                 count += 1
@@ -37,7 +37,7 @@ class Watched:
 
 def without_primary() -> Watched:
     watched = Watched(bootstrapped(3))
-    watched.stage.node("n1").crash()
+    watched.sim.node("n1").crash()
     return watched
 
 
@@ -55,7 +55,7 @@ def test_a_ready_node_says_why_nobody_is_promoted_until_somebody_is(survey: Clus
     watched = without_primary()
     watched.run(A_WHILE_MS, survey)
     assert watched.surveys.unpromoted.text == f"{NOBODY_PROMOTED}: {why}"
-    watched.stage.promote("n3")
+    watched.sim.promote("n3")
     watched.run(500, survey)
     assert watched.surveys.unpromoted is None
 
@@ -85,22 +85,22 @@ def test_nothing_is_said_while_pacemaker_may_still_act(answers: list[ClusterStat
 def test_ordinary_failover_causes_no_poll() -> None:
     watched = without_primary()
     count = watched.run(INTERVAL_MS, IDLE)
-    watched.stage.promote("n2")
+    watched.sim.promote("n2")
     assert count + watched.run(2 * IDLE_INTERVAL_MS, IDLE) == 0
 
 
 def test_a_node_without_a_majority_is_not_ready() -> None:
     watched = without_primary()
-    watched.stage.node("n3").crash()
+    watched.sim.node("n3").crash()
     assert watched.run(2 * A_WHILE_MS, BANNED) == 0 and watched.said == {None}
 
 
 def test_member_of_two_is_ready_only_once_the_peers_termination_is_proven() -> None:
     watched = Watched(paired())
-    watched.stage.node("n1").crash()
+    watched.sim.node("n1").crash()
     watched.run(3 * IDLE_INTERVAL_MS, BANNED)
     assert watched.node.running.desired_score.score and watched.said == {None}
-    watched.stage.show_terminated("n2", "n1")
+    watched.sim.show_terminated("n2", "n1")
     watched.run(A_WHILE_MS, BANNED)
     assert watched.surveys.unpromoted.text == f"{NOBODY_PROMOTED}: {BAN_TEXT}"
 
@@ -140,6 +140,6 @@ def test_intermittent_cli_failure_does_not_keep_polls_frequent() -> None:
 def test_slow_poll_is_followed_by_a_full_interval() -> None:
     watched = Watched(bootstrapped(3))
     watched.run(IDLE_INTERVAL_MS, IDLE)
-    watched.stage.run(IDLE_INTERVAL_MS - 1_000)
+    watched.sim.run(IDLE_INTERVAL_MS - 1_000)
     watched.surveys.on_result(IDLE, watched.node.now)
     assert watched.run(IDLE_INTERVAL_MS - 1_000, IDLE) == 0

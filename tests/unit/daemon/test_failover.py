@@ -15,75 +15,75 @@ from food.daemon.failover import failover_blockers
 NO_MAJORITY = "no majority would be left"
 
 
-def blocked(stage: ScriptedSimulation, name: str = "n1") -> dict[str, str]:
+def blocked(sim: ScriptedSimulation, name: str = "n1") -> dict[str, str]:
     """Return the failover blocker's text for each node whose loss would stop writes."""
-    found = failover_blockers(stage.node(name).running, stage.node(name).now)
+    found = failover_blockers(sim.node(name).running, sim.node(name).now)
     assert found
     return {node: why.text for node, why in found.items() if why}
 
 
-def change(stage: ScriptedSimulation, name: str, **environment: Any) -> None:
-    node = stage.node(name)
+def change(sim: ScriptedSimulation, name: str, **environment: Any) -> None:
+    node = sim.node(name)
     node.change_environment(**environment)
-    node.short_until_ms = stage.now + 60_000 if environment.get("no_space") else 0  # the node measures its space itself
-    stage.run(500)
+    node.short_until_ms = sim.now + 60_000 if environment.get("no_space") else 0  # the node measures its space itself
+    sim.run(500)
 
 
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
 def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
-    stage = paired() if size == 2 else bootstrapped(size)
-    stage.run(2_000)
-    assert failover_blockers(stage.node("n1").running, stage.node("n1").now) == dict.fromkeys(stage.names)
+    sim = paired() if size == 2 else bootstrapped(size)
+    sim.run(2_000)
+    assert failover_blockers(sim.node("n1").running, sim.node("n1").now) == dict.fromkeys(sim.names)
 
 
 def test_only_a_primary_with_peers_reports_readiness() -> None:
-    for stage, name in ((bootstrapped(3), "n2"), (bootstrapped(1), "n1")):
-        assert failover_blockers(stage.node(name).running, stage.node(name).now) is None
+    for sim, name in ((bootstrapped(3), "n2"), (bootstrapped(1), "n1")):
+        assert failover_blockers(sim.node(name).running, sim.node(name).now) is None
 
 
 def test_a_silent_member_of_three_makes_both_others_indispensable() -> None:
-    stage = bootstrapped(3)
-    stage.node("n3").crash()
-    stage.run(2_000)
-    assert blocked(stage) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 does not answer")
-    change(stage, "n1", nodes=("n1", "n2"))
-    assert blocked(stage)["n1"] == f"{NO_MAJORITY}: n3 left Corosync, but still counts: foodctl member remove n3"
+    sim = bootstrapped(3)
+    sim.node("n3").crash()
+    sim.run(2_000)
+    assert blocked(sim) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 does not answer")
+    change(sim, "n1", nodes=("n1", "n2"))
+    assert blocked(sim)["n1"] == f"{NO_MAJORITY}: n3 left Corosync, but still counts: foodctl member remove n3"
 
 
 def test_five_members_can_spare_one_more() -> None:
-    stage = bootstrapped(5)
-    stage.node("n5").crash()
-    stage.run(2_000)
-    assert blocked(stage) == {}
-    stage.node("n4").crash()
-    stage.run(2_000)
-    assert blocked(stage) == dict.fromkeys(("n1", "n2", "n3"), f"{NO_MAJORITY}: n4 does not answer; n5 does not answer")
+    sim = bootstrapped(5)
+    sim.node("n5").crash()
+    sim.run(2_000)
+    assert blocked(sim) == {}
+    sim.node("n4").crash()
+    sim.run(2_000)
+    assert blocked(sim) == dict.fromkeys(("n1", "n2", "n3"), f"{NO_MAJORITY}: n4 does not answer; n5 does not answer")
 
 
 def test_a_new_disk_does_not_count_until_it_is_a_member() -> None:
-    stage = bootstrapped(3)
-    stage.node("n3").wipe()
-    stage.start("n3")
-    stage.run(2_000)
+    sim = bootstrapped(3)
+    sim.node("n3").wipe()
+    sim.start("n3")
+    sim.run(2_000)
     why = f"{NO_MAJORITY}: n3 has a new store, which does not vote: foodctl member replace n3"
-    assert blocked(stage) == {"n1": why, "n2": why}
+    assert blocked(sim) == {"n1": why, "n2": why}
 
 
 def test_a_member_whose_state_differs_does_not_count() -> None:
-    stage = paired()
-    stage.flip("n2")
-    stage.run(3_000)
-    assert blocked(stage)["n1"] == "n2 does not vote, because its state differs: see its food-state"
+    sim = paired()
+    sim.flip("n2")
+    sim.run(3_000)
+    assert blocked(sim)["n1"] == "n2 does not vote, because its state differs: see its food-state"
 
 
 def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    stage = bootstrapped(3)
-    replica = stage.node("n1").running
+    sim = bootstrapped(3)
+    replica = sim.node("n1").running
     monkeypatch.setattr(replica.primary, "lag_entries", lambda store: IN_SYNC_ENTRIES + 1)
-    assert blocked(stage) == {}, "under load, every backup lacks some batches"
+    assert blocked(sim) == {}, "under load, every backup lacks some batches"
     peer = replica.peers.known["n3.1"]
     replica.peers.known["n3.1"] = peer._replace(reply=peer.reply._replace(matched=False))
-    assert blocked(stage) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 is still catching up")
+    assert blocked(sim) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 is still catching up")
 
 
 @pytest.mark.parametrize(
@@ -96,60 +96,60 @@ def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch
     ],
 )
 def test_one_backup_that_could_lead_is_enough(cause: dict[str, str], why: str) -> None:
-    stage = bootstrapped(3)
-    change(stage, "n2", **cause)
-    assert blocked(stage) == {}
-    change(stage, "n3", **cause)
-    assert blocked(stage) == {"n1": "; ".join(dict.fromkeys([why.format("n2"), why.format("n3")]))}
-    change(stage, "n3", **{name: Environment._field_defaults[name] for name in cause})
-    assert blocked(stage) == {}
+    sim = bootstrapped(3)
+    change(sim, "n2", **cause)
+    assert blocked(sim) == {}
+    change(sim, "n3", **cause)
+    assert blocked(sim) == {"n1": "; ".join(dict.fromkeys([why.format("n2"), why.format("n3")]))}
+    change(sim, "n3", **{name: Environment._field_defaults[name] for name in cause})
+    assert blocked(sim) == {}
 
 
 def test_legacy_peer_is_assessed_by_its_score() -> None:
-    stage = paired()
-    peers = stage.node("n1").running.peers.known
+    sim = paired()
+    peers = sim.node("n1").running.peers.known
     peers["n2.1"] = peers["n2.1"]._replace(reply=peers["n2.1"].reply._replace(score=None, failover_blocker=""))
-    assert blocked(stage) == {"n1": "n2 has no promotion score: see its food-state"}
+    assert blocked(sim) == {"n1": "n2 has no promotion score: see its food-state"}
 
 
 def test_each_of_two_must_be_able_to_prove_the_peers_termination() -> None:
-    stage = bootstrapped(2)
-    stage.run(1_500)
-    assert blocked(stage).keys() == {"n1", "n2"}
-    stage.show("n1", "n2")
-    assert blocked(stage).keys() == {"n1"}
-    stage.show("n2", "n1")
-    stage.run(500)
-    assert blocked(stage) == {}
+    sim = bootstrapped(2)
+    sim.run(1_500)
+    assert blocked(sim).keys() == {"n1", "n2"}
+    sim.show_running("n1", "n2")
+    assert blocked(sim).keys() == {"n1"}
+    sim.show_running("n2", "n1")
+    sim.run(500)
+    assert blocked(sim) == {}
 
 
 def test_one_of_two_that_was_renamed_really_cannot_continue_alone() -> None:
-    stage = paired()
-    renamed = stage.node("n2")
+    sim = paired()
+    renamed = sim.node("n2")
     renamed.crash()
-    renamed.name = stage.names[1] = "N2"
+    renamed.name = sim.names[1] = "N2"
     renamed.disk.member = renamed.disk.member._replace(node="N2")
-    carry = stage.carry  # n1 keeps polling the former name, which no node has
-    stage.carry = lambda source, target, *more, **how: target != "n2" and carry(source, target, *more, **how)
-    stage.drop()
-    stage.node("n1").hear_of_nodes()
-    stage.power_on("N2", "n1")
-    assert blocked(stage)["n1"] == "N2 cannot go on alone while it is listed as n2"
-    stage.power_off("n1", "N2")
-    stage.run(3_000)
+    carry = sim.carry  # n1 keeps polling the former name, which no node has
+    sim.carry = lambda source, target, *more, **how: target != "n2" and carry(source, target, *more, **how)
+    sim.drop()
+    sim.node("n1").hear_of_nodes()
+    sim.power_on("N2", "n1")
+    assert blocked(sim)["n1"] == "N2 cannot go on alone while it is listed as n2"
+    sim.power_off("n1", "N2")
+    sim.run(3_000)
     assert renamed.running.desired_score.score is None
 
 
 def test_full_disk_on_the_primary_is_no_failover_blocker() -> None:
-    stage = paired()
-    change(stage, "n1", no_space="no space: 3 MiB are left")
-    assert blocked(stage) == {}
+    sim = paired()
+    change(sim, "n1", no_space="no space: 3 MiB are left")
+    assert blocked(sim) == {}
 
 
 def test_a_node_that_is_alone_is_indispensable_until_the_peer_is_back() -> None:
-    stage = paired()
-    stage.power_off("n2", "n1")
-    assert blocked(stage) == {"n1": "only n1 has the newest writes, until n2 is a member again"}
-    stage.power_on("n2", "n1")
-    stage.run(2_000)
-    assert blocked(stage) == {}
+    sim = paired()
+    sim.power_off("n2", "n1")
+    assert blocked(sim) == {"n1": "only n1 has the newest writes, until n2 is a member again"}
+    sim.power_on("n2", "n1")
+    sim.run(2_000)
+    assert blocked(sim) == {}

@@ -21,9 +21,9 @@ TEXT = "something new is amiss"
 
 
 class Node:
-    def __init__(self, stage, name):
-        self.stage, self.replica, self.written = stage, stage.node(name).running, []
-        self.orders = GuardianClient(self.replica, self, "food", NOTHING, stage.now, external=False)
+    def __init__(self, sim, name):
+        self.sim, self.replica, self.written = sim, sim.node(name).running, []
+        self.orders = GuardianClient(self.replica, self, "food", NOTHING, sim.now, external=False)
         self.send = self.is_pending = NOTHING
 
     def request(self, attributes=(), **_):
@@ -31,12 +31,12 @@ class Node:
 
     def run(self, ms):
         for _ in range(ms // 100):
-            self.orders.send_changes(self.stage.now, acting=False)
-            self.stage.run(100)
+            self.orders.send_changes(self.sim.now, acting=False)
+            self.sim.run(100)
 
 
 def in_environment(name):
-    return lambda node: node.stage.node("n3").change_environment(**{name: TROUBLE})
+    return lambda node: node.sim.node("n3").change_environment(**{name: TROUBLE})
 
 
 TROUBLE = Code.UNSPECIFIED(detail=TEXT)
@@ -54,11 +54,11 @@ SOURCES = {
 
 @pytest.mark.parametrize("source", SOURCES)
 def test_backups_condition_is_visible_through_the_primary(source):
-    stage = bootstrapped(3)
-    backup = Node(stage, "n3")
+    sim = bootstrapped(3)
+    backup = Node(sim, "n3")
 
     def status():
-        return Status("n1", {"n1": report(stage.node("n1").running, Sockets(), stage.now)})
+        return Status("n1", {"n1": report(sim.node("n1").running, Sockets(), sim.now)})
 
     backup.run(2_000)
     assert evaluate_status(status()).level == OK

@@ -21,9 +21,9 @@ from food.daemon.ticks import (
 )
 
 
-def ticked(stage, name, watchdog_ms=1_500):
+def ticked(sim, name, watchdog_ms=1_500):
     """Return a TickScheduler for the node that has long seen only routine traffic, and has just ticked."""
-    node = stage.node(name)
+    node = sim.node(name)
     ticks = TickScheduler(node.running, node.now - IDLE_AFTER_MS)
     ticks.watchdog_ms = watchdog_ms
     ticks.begin_iteration(node.now)
@@ -37,47 +37,47 @@ def sleep_ms(ticks):
 
 @pytest.mark.parametrize(("size", "name"), [(1, "n1"), (2, "n1"), (2, "n2"), (3, "n1"), (3, "n3")])
 def test_a_member_that_hears_the_others_sleeps_long(size, name):
-    stage = bootstrapped(size)
-    ticks, now_ms = ticked(stage, name), stage.node(name).now
+    sim = bootstrapped(size)
+    ticks, now_ms = ticked(sim, name), sim.node(name).now
     assert sleep_ms(ticks) == LOOK_MS_MAX
     for later_ms in (LOOK_MS, 2 * LOOK_MS, IDLE_TICK_MS - 1, IDLE_TICK_MS):
-        stage.run(100)
+        sim.run(100)
         ticks.begin_iteration(now_ms + later_ms)
         ticks.on_message(Ack(NO_EPOCH, 0, 0))
         assert ticks.is_due() == (later_ms == IDLE_TICK_MS)
 
 
 def test_new_lease_makes_a_tick_due():
-    stage = bootstrapped(1, log_version=2)
-    ticks, now_ms = ticked(stage, "n1"), stage.node("n1").now
-    stage.send("n1", "grant", 7, 1_000)
+    sim = bootstrapped(1, log_version=2)
+    ticks, now_ms = ticked(sim, "n1"), sim.node("n1").now
+    sim.send("n1", "grant", 7, 1_000)
     ticks.begin_iteration(now_ms + LOOK_MS)
     assert ticks.is_due()
 
 
 @pytest.mark.parametrize(("silent", "name"), [("n1", "n2"), ("n3", "n1")])
 def test_silent_member_ends_idle_mode(silent, name):
-    stage = bootstrapped(3)
-    ticks, now_ms = ticked(stage, name), stage.node(name).now
-    stage.run(HEARD_MS + 50, *{*stage.names} - {silent})
+    sim = bootstrapped(3)
+    ticks, now_ms = ticked(sim, name), sim.node(name).now
+    sim.run(HEARD_MS + 50, *{*sim.names} - {silent})
     ticks.begin_iteration(now_ms + HEARD_MS + 1)
     assert ticks.is_due()
-    assert sleep_ms(ticked(stage, name)) == TICK_MS
+    assert sleep_ms(ticked(sim, name)) == TICK_MS
 
 
 @pytest.mark.parametrize(("size", "left"), [(2, ["n1"]), (2, ["n2"]), (3, ["n1", "n2"]), (3, ["n3"])])
 def test_member_becomes_idle_after_a_long_wait_for_peers(size, left):
-    stage = bootstrapped(size)
-    stage.run(GONE_MS - 1_000, *left)
-    assert not ticked(stage, left[0]).idle
-    stage.run(1_000, *left)
-    assert ticked(stage, left[0]).idle
+    sim = bootstrapped(size)
+    sim.run(GONE_MS - 1_000, *left)
+    assert not ticked(sim, left[0]).idle
+    sim.run(1_000, *left)
+    assert ticked(sim, left[0]).idle
 
 
 def test_a_member_that_starts_alone_asks_eagerly_only_for_a_while():
-    stage = bootstrapped(2)
-    stage.restart("n2")
-    node = stage.node("n2")
+    sim = bootstrapped(2)
+    sim.restart("n2")
+    node = sim.node("n2")
     ticks, began_ms = TickScheduler(node.running, node.now), node.now
     for later_ms, calm in ((GONE_MS - 1, False), (GONE_MS, True)):
         ticks.begin_iteration(began_ms + later_ms)
@@ -86,17 +86,17 @@ def test_a_member_that_starts_alone_asks_eagerly_only_for_a_while():
 
 
 def test_no_idle_mode_without_a_primary_or_with_a_short_watchdog():
-    stage = bootstrapped(3)
-    assert sleep_ms(ticked(stage, "n1", LIMIT_MS_MIN - 1)) == TICK_MS
-    stage.demote("n1")
-    assert sleep_ms(ticked(stage, "n1")) == TICK_MS
-    stage.node("n2").running.promote(stage.now, stage.now + 5_000)
-    assert sleep_ms(ticked(stage, "n2")) == TICK_MS
+    sim = bootstrapped(3)
+    assert sleep_ms(ticked(sim, "n1", LIMIT_MS_MIN - 1)) == TICK_MS
+    sim.demote("n1")
+    assert sleep_ms(ticked(sim, "n1")) == TICK_MS
+    sim.node("n2").running.promote(sim.now, sim.now + 5_000)
+    assert sleep_ms(ticked(sim, "n2")) == TICK_MS
 
 
 def test_non_routine_message_suspends_idle_mode():
-    stage = bootstrapped(1)
-    ticks, began_ms = ticked(stage, "n1"), stage.node("n1").now
+    sim = bootstrapped(1)
+    ticks, began_ms = ticked(sim, "n1"), sim.node("n1").now
     ticks.on_message(Fetch(NO_EPOCH, 0))
     assert sleep_ms(ticks) == TICK_MS
     for later_ms, expected_ms in ((IDLE_AFTER_MS - 1, TICK_MS), (IDLE_AFTER_MS, LOOK_MS_MAX)):
@@ -106,8 +106,8 @@ def test_non_routine_message_suspends_idle_mode():
 
 
 def test_heartbeats_and_polls_leave_on_time():
-    stage = bootstrapped(1)
-    ticks, now_ms = ticked(stage, "n1"), stage.node("n1").now
+    sim = bootstrapped(1)
+    ticks, now_ms = ticked(sim, "n1"), sim.node("n1").now
     began_ms, heartbeats, questions = now_ms, [now_ms - HEARTBEAT_MS], [now_ms - POLL_INTERVAL_MS]
     while now_ms < began_ms + 5_000:  # like the core: heartbeats in any iteration, polls only in a tick
         ticks.begin_iteration(now_ms)

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 from support.fake_cluster import FakeCluster
 from support.waiting import HANG_TIMEOUT_S, ended, eventually
-from unit.manual_timeouts import standing_in, timing_out
+from unit.manual_timeouts import fake_cluster_with_long_timeouts, timing_out
 
 from food import __version__
 from food.client import leases
@@ -61,7 +61,7 @@ class Foodctl:
 
 @pytest.fixture
 def cluster() -> Iterator[FakeCluster]:
-    with standing_in() as cluster:
+    with fake_cluster_with_long_timeouts() as cluster:
         cluster.state.log_version = 9  # every member knows leases and transactions
         yield cluster
 

@@ -18,7 +18,7 @@ import pytest
 from support.fake_cli import write_secret
 from support.paths import AGENT
 from support.text_encodings import FORMS
-from unit.manual_timeouts import standing_in
+from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.endpoints import local_socket
 from food.client.errors import Refused, Unavailable
@@ -41,7 +41,7 @@ EVIL, SHOWN = "a\x1b[2J\nb\x9b", "a\\x1b[2J\\nb\\x9b"
 
 @pytest.fixture
 def cluster():
-    with standing_in(1) as cluster:
+    with fake_cluster_with_long_timeouts(1) as cluster:
         cluster.state.log_version = 9  # every member knows leases and transactions
         yield cluster
 

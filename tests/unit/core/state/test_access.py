@@ -158,18 +158,18 @@ def test_a_session_belongs_to_its_sender(machine):
 
 class Members:
     def __init__(self, changes=WITH_ALICE):
-        self.stage = bootstrapped(3, log_version=ON_DEMAND_VERSION)
-        self.primary = self.stage.node("n1").running
+        self.sim = bootstrapped(3, log_version=ON_DEMAND_VERSION)
+        self.primary = self.sim.node("n1").running
         for change in changes:
             assert self.auth(*change).status == 0
 
     def ask(self, how, *args, node="n1", ms=200):
-        request, at = f"request {len(self.stage.answers)} {self.stage.now}", self.stage.node(node)
+        request, at = f"request {len(self.sim.replies)} {self.sim.now}", self.sim.node(node)
         clock = [at.now] if how in ("read", "watch") else []
         getattr(at.running, how)(request, *args[:-1], *clock, args[-1])
-        self.stage.run_iteration(node)
-        self.stage.run(ms)
-        return self.stage.result(request) or request
+        self.sim.run_iteration(node)
+        self.sim.run(ms)
+        return self.sim.result(request) or request
 
     def auth(self, change, *args):
         for _ in range(2):
@@ -186,14 +186,14 @@ class Members:
 def test_first_auth_change_raises_log_version_only_if_all_members_support_it():
     cluster = Members([])
     local = cluster.primary.local
-    cluster.stage.run(2_000)
+    cluster.sim.run(2_000)
     cluster.ask("propose", command("put", b"k", b""), ALICE)
     assert local.state.log_version == 3 and local.log.entry(local.commit).data == command("put", b"k", b"")
-    cluster.stage.update("n3", 3)
-    cluster.stage.run(1_000)
+    cluster.sim.upgrade("n3", 3)
+    cluster.sim.run(1_000)
     assert cluster.auth("add_role", "app").value["text"].endswith("on every member: update or start n3")
-    cluster.stage.update("n3", ON_DEMAND_VERSION)
-    cluster.stage.run(1_000)
+    cluster.sim.upgrade("n3", ON_DEMAND_VERSION)
+    cluster.sim.run(1_000)
     assert cluster.auth("add_role", "app").status == 0 and local.state.log_version == ON_DEMAND_VERSION
     assert decode_committed(local.log.entry(local.commit).data)[3] == "auth"
     local.environment = local.environment._replace(plaintext=True)
@@ -233,7 +233,7 @@ def test_revoked_permission_ends_a_watch():
     waiting = cluster.watch(ALICE), cluster.watch(GATEWAY)
     cluster.auth("revoke", "app", *APP)
     cluster.ask("propose", command("put", b"app/k", b"after the withdrawal"), ROOT)
-    alices, gateways = map(cluster.stage.result, waiting)
+    alices, gateways = map(cluster.sim.result, waiting)
     assert alices.status == "denied" and gateways.value[2] and gateways.value[3] != users_hash
 
 
@@ -251,7 +251,7 @@ def test_no_refusal_tells_the_size_of_a_key_that_the_user_may_not_write(monkeypa
     monkeypatch.setattr(transaction, "KEPT_BYTES_MAX", 99)
     local = cluster.primary.local
     local.budget = local.budget._replace(configured_quota=1)
-    cluster.stage.run(200)
+    cluster.sim.run(200)
     assert answers(b"secret") == with_room and {answer.status for answer in with_room} == {"denied"}
     assert [answer.status for answer in answers(b"app/k")] == ["too_large", "no_space", "no_space"]
 

@@ -4,7 +4,7 @@ import json
 from itertools import count
 
 import pytest
-from unit.manual_timeouts import standing_in
+from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.client import Client
 from food.foodctl.backups import restore, restore_throttle
@@ -18,7 +18,7 @@ ROWS = [(b"%04d" % number, b"value %d" % number) for number in range(600)]
 
 @pytest.fixture
 def cluster():
-    with standing_in() as cluster:
+    with fake_cluster_with_long_timeouts() as cluster:
         cluster.state.log_version = 2
         yield cluster
 

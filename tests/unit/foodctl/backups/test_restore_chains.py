@@ -17,7 +17,7 @@ from support.fake_primary import FakePrimary
 from support.long import SEED, size
 from support.marks import only_long
 from support.users import SHARED
-from unit.manual_timeouts import standing_in
+from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.users import parse_users
 from food.core.replica_state import LOST_REVISIONS
@@ -153,7 +153,7 @@ class Chain:
 
 def test_restore_guarantees_hold_in_random_chains(tmp_path_factory):
     seen = Counter()
-    with standing_in(1) as cluster:
+    with fake_cluster_with_long_timeouts(1) as cluster:
         for seed in range(SEED, SEED + CHAINS):
             print("chain", seed)
             seen += Chain(seed, cluster, tmp_path_factory.mktemp("chain")).play()
@@ -162,7 +162,7 @@ def test_restore_guarantees_hold_in_random_chains(tmp_path_factory):
 
 @pytest.mark.parametrize("kind", ["food", "etcd"])
 def test_unfinished_restore_can_be_aborted_and_does_not_block_empty_cluster(tmp_path, kind):
-    with standing_in(1) as cluster:
+    with fake_cluster_with_long_timeouts(1) as cluster:
         chain = Chain(0, cluster, tmp_path)
         chain.found("none")
         chain.write("put", b"k", b"v")
@@ -343,7 +343,7 @@ def access_chain(tmp_path_factory):
     ):
         monkeypatch.setattr("unit.manual_timeouts.FakeCluster", FakePrimary)
         monkeypatch.delenv("FOOD_KEY_FILE", raising=False)
-        with standing_in(1, [f"{sockets}/client.sock"]) as cluster:
+        with fake_cluster_with_long_timeouts(1, [f"{sockets}/client.sock"]) as cluster:
             monkeypatch.undo()
             yield AccessChain(cluster, tmp_path_factory.mktemp("files"))
 

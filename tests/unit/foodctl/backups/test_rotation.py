@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 from support.paths import ROOT
-from unit.manual_timeouts import standing_in
+from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.client import Client
 from food.core.state.commands import LOG_VERSION
@@ -53,7 +53,7 @@ def series(tmp_path, monkeypatch):
     monkeypatch.setattr(alarm, "local_clones", lambda: ["food"])
     monkeypatch.setattr(directory, "MOUNT_RECORD", str(tmp_path / "mounts"))
     monkeypatch.setattr(unit_settings, "PATH", str(tmp_path / "settings"))
-    with standing_in(1) as cluster, Client(cluster.endpoints) as client:
+    with fake_cluster_with_long_timeouts(1) as cluster, Client(cluster.endpoints) as client:
         cluster.state.log_version = LOG_VERSION
         for key in "abc":
             client.put(key, "")

@@ -17,7 +17,7 @@ from types import SimpleNamespace
 import pytest
 from support.fake_cluster import FakeCluster
 from support.waiting import HANG_TIMEOUT_S
-from unit.manual_timeouts import standing_in
+from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.client import Client
 from food.client.errors import Refused
@@ -32,7 +32,7 @@ KEYS = {b"a": b"text", b"\xff": b"\x00\xff", "ä\n".encode(): b"", b"large": b"x
 
 @pytest.fixture
 def cluster() -> Iterator[FakeCluster]:
-    with standing_in() as cluster, Client(cluster.endpoints) as client:
+    with fake_cluster_with_long_timeouts() as cluster, Client(cluster.endpoints) as client:
         for key, value in KEYS.items():
             client.put(key, value)
         yield cluster
@@ -54,7 +54,7 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
     assert foodctl(cluster, "backup", file) == 6, "it never overwrites a file"
     assert foodctl(cluster, "restore", file) == 6
     assert "the cluster has 4 keys: a backup is restored into an empty one" in capsys.readouterr().err
-    with standing_in() as new:
+    with fake_cluster_with_long_timeouts() as new:
         new.state.log_version = 2  # this version allows raising the revision
         assert foodctl(new, "restore", file) == 0
         assert capsys.readouterr().out == "4 keys written\n"
@@ -62,7 +62,7 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
         first = {row.revision for row in new.state.rows.values()}
         assert min(first) > 10**9 and not new.state.sessions and not new.state.leases
     time.sleep(1.0)
-    with standing_in() as newer:
+    with fake_cluster_with_long_timeouts() as newer:
         newer.state.log_version = 2
         assert foodctl(newer, "restore", file) == 0
         assert min(row.revision for row in newer.state.rows.values()) > max(first), "a client may remember those"
@@ -142,7 +142,7 @@ def test_restore_continues_after_stderr_is_closed(
     monkeypatch.setattr(progress, "LOG_EVERY_S", 0.0)
     reader, writer = os.pipe()
     os.close(reader)
-    with open(writer, "w") as nobody, standing_in() as new:
+    with open(writer, "w") as nobody, fake_cluster_with_long_timeouts() as new:
         monkeypatch.setattr(sys, "stderr", nobody)
         assert foodctl(cluster, "backup", file) == 0 and Path(file).exists()
         new.state.log_version = 2

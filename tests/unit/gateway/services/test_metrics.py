@@ -82,18 +82,18 @@ def test_continuing_alone_is_reported(transport: Transport) -> None:
 
 def test_only_the_primary_says_whether_a_failover_would_work(transport: Transport) -> None:
     def failover(name: str) -> dict[str, float]:
-        found = page(stage.node(name).running, transport, stage.node(name).now)
+        found = page(sim.node(name).running, transport, sim.node(name).now)
         return {name: value for name, value in found.items() if name.startswith("food_failover")}
 
-    stage = paired()
-    stage.run(500)
+    sim = paired()
+    sim.run(500)
     assert failover("n2") == {}
     assert failover("n1") == {
         "food_failover_ready": 1,
         'food_failover_blocked{lost="n1",why=""}': 0,
         'food_failover_blocked{lost="n2",why=""}': 0,
     }
-    stage.power_off("n2", "n1")
+    sim.power_off("n2", "n1")
     assert failover("n1") == {
         "food_failover_ready": 0,
         'food_failover_blocked{lost="n1",why="only n1 has the newest writes, until n2 is a member again"}': 1,
