@@ -75,7 +75,7 @@ def is_job_queued(name: str) -> bool:
 def job_path(name: str, suffix: str) -> str:
     """Return the path of a background job's lock or queue file.
 
-    It lies beside the resource's run directory, which does not exist before the first successful start.
+    It is next to the resource's run directory, which does not exist before the first successful start.
     """
     return f"{RUN_DIRECTORY}/.{resource_name()}.{name}.{suffix}"
 

@@ -54,9 +54,9 @@ def extra_arguments() -> list[str]:
         raise OcfError(OCF_ERR_ARGS, f"args is {text!r}: {error}") from None
     for argument in arguments:
         if argument in NO_START_OPTIONS:
-            raise OcfError(OCF_ERR_ARGS, f"args is {text!r}: must not set {argument}, with which nothing starts")
+            raise OcfError(OCF_ERR_ARGS, f"args is {text!r}: must not set {argument}, because food would not start")
         if argument.partition("=")[0].replace("_", "-") in RESERVED_OPTIONS:
-            raise OcfError(OCF_ERR_ARGS, f"args is {text!r}: must not set {argument}, which the agent does")
+            raise OcfError(OCF_ERR_ARGS, f"args is {text!r}: must not set {argument}, because the agent sets it")
     return arguments
 
 

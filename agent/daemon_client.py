@@ -64,6 +64,7 @@ def request(
 ) -> tuple[int, str]:
     """Send the daemon a request for `action` with extra `fields`, and return its OCF exit code and reason.
 
+    The request also carries any warning about the resource's configuration.
     Raises DaemonNotRunning, OcfError, and DaemonKilled as soon as `is_killed()` is true.
     """
     message = {"v": 1, "action": action, "timeout_ms": max(1, int(timeout_s * 1000)), **fields}
@@ -145,9 +146,9 @@ def parse_reply(action: str, decode: "Callable[[bytes], Any]", frame: bytes) -> 
         reply = decode(frame)
         code, reason = reply["rc"], reply.get("reason", "")
     except (ValueError, TypeError, KeyError, AttributeError) as error:
-        raise NotReady(OCF_ERR_GENERIC, f"the daemon's reply to {action} is not understood: {error!r}") from None
+        raise NotReady(OCF_ERR_GENERIC, f"the daemon's reply to {action} is malformed: {error!r}") from None
     if type(code) is not int or type(reason) is not str:
-        text = f"the daemon's reply to {action} is not understood: {reply!r}"
+        text = f"the daemon's reply to {action} is malformed: {reply!r}"
         raise NotReady(OCF_ERR_GENERIC, text[:TEXT_BYTES_MAX])
     return code, reason
 
@@ -176,7 +177,9 @@ def change_role(action: str) -> None:
         raise DaemonNotRunning
     code, reason = request(action, timer.remaining_s(), is_daemon_killed if action == "demote" else None)
     if code != OCF_SUCCESS:
-        raise OcfError(code if code in MONITOR_CODES else OCF_ERR_GENERIC, reason or f"the daemon returned code {code}")
+        raise OcfError(
+            code if code in MONITOR_CODES else OCF_ERR_GENERIC, reason or f"{action} failed with code {code}"
+        )
 
 
 def send_notification() -> None:

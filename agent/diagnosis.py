@@ -42,9 +42,9 @@ def inferred_reason() -> str:
     if is_full:
         return f"{RUN_DIRECTORY} is full, so the reason is only in food's log"
     if is_guardian_running():
-        return "its guardian has given no reason yet: see food's log"
+        return "its guardian (supervisor) has recorded no reason yet: see food's log"
     if has_run_file("attributes"):  # a clean stop removes it
-        return "its guardian has exited too and left no reason: killed?"
+        return "its guardian (supervisor) has exited too and left no reason: both were probably killed"
     if is_external_configured():
         return f"{systemd_unit()} has exited: see its journal"
     return "it was stopped, but not by the cluster: by hand (pcs resource debug-stop), or by a signal to its guardian"

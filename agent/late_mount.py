@@ -1,7 +1,7 @@
 """Have Pacemaker retry a start that failed because the store's file system was not mounted yet.
 
-After a failed start, Pacemaker tries no other until a cleanup. But a slow disk, or one that needs a passphrase, is only
-late.
+After a failed start, Pacemaker does not retry until a cleanup. But a slow disk, or one that needs a passphrase, may
+just be mounted late.
 """
 
 import os

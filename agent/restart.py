@@ -74,7 +74,7 @@ def restart_or_fail_if_outdated(monitor_code: int) -> None:
     arguments = outdated_arguments()
     # Pacemaker itself restarts an unmanaged resource once it is managed again.
     if arguments and is_managed() and not (monitor_code in UNPROMOTED_CODES and begin_restart()):
-        reason = f"the parameters have changed, so it must restart: it still runs with {arguments}"
+        reason = f"the parameters have changed, so food must restart: it still runs with {arguments}"
         raise OcfError(OCF_ERR_GENERIC, reason)
 
 

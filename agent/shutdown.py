@@ -45,7 +45,7 @@ def terminate_processes(kill_at: float) -> None:
         if timer.remaining_s() <= 0:
             holders = (("guardian", guardian), ("daemon", daemon))
             alive = " and ".join(f"the {name} (process {pid or 'unknown'})" for name, pid in holders if pid is not None)
-            raise OcfError(OCF_ERR_GENERIC, f"still running after SIGKILL: {alive}")
+            raise OcfError(OCF_ERR_GENERIC, f"stop failed, still running after SIGKILL: {alive}")
         if time.monotonic() >= kill_at or guardian is None:
             signal_holder(GUARDIAN_LOCK, guardian, SIGKILL)
             signal_holder(DAEMON_LOCK, daemon, SIGKILL)
@@ -67,7 +67,7 @@ def release_external(deadline: float) -> bool:
     except (DaemonNotRunning, OcfError) as error:
         code, reason = OCF_ERR_GENERIC, str(error)
     if code != OCF_SUCCESS:
-        print(f"food: release failed, terminating the daemon: {reason}", file=sys.stderr)
+        print(f"food: cannot detach the systemd-started daemon, terminating it: {reason}", file=sys.stderr)
     return code == OCF_SUCCESS
 
 
@@ -85,6 +85,6 @@ def clear_attributes() -> None:
         if status == OCF_SUCCESS:
             return
         if time.monotonic() > deadline:
-            print(f"food: score and attributes may be left: {stderr}", file=sys.stderr)
+            print(f"food: cannot delete this node's promotion score and attributes: {stderr}", file=sys.stderr)
             return
         time.sleep(CLEAR_RETRY_S)

@@ -59,14 +59,16 @@ def start_instance(arguments: list[str]) -> None:
     if is_manual_run() and is_daemon_running():  # the cluster would see a restart as a failure
         problem = wait_until_ready(lambda _: is_daemon_running(), confirm_ready)
         if problem:
-            raise OcfError(OCF_ERR_GENERIC, f"food already runs here, and was left as it is: {problem}")
+            raise OcfError(
+                OCF_ERR_GENERIC, f"food already runs here and was not restarted, but is not ready: {problem}"
+            )
     elif not is_already_ready():
         try:
             launch_guardian(arguments)
         except DiedDuringStart as error:
             # The machine may just be busy, as after a boot. Retry, because after a failed start Pacemaker bans this
             # node until an operator's cleanup.
-            ocf_log("error", f"starting again: {error}")
+            ocf_log("error", f"retrying the start: {error}")
             launch_guardian(arguments)
 
 
@@ -133,7 +135,7 @@ def confirm_ready(timeout_s: float) -> None:
             return
         code, reason = request("demote", timer.remaining_s())
     if code not in UNPROMOTED_CODES:
-        raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon returned code {code}")
+        raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon is not ready: it returned OCF code {code}")
 
 
 def is_already_ready() -> bool:
@@ -161,7 +163,10 @@ def adopt_instance() -> None:
 
 
 class ExternalGuardian:
-    """A tracker of the guardian (the daemon's supervisor) that systemd runs, used while a start waits for it."""
+    """A tracker of the guardian (the daemon's supervisor) that systemd runs, used while a start waits for it.
+
+    It terminates a guardian whose adopted daemon has died, so that systemd starts a new one.
+    """
 
     def __init__(self) -> None:
         self.deadline = time.monotonic() + UNIT_START_TIMEOUT_S
@@ -198,5 +203,5 @@ def request_adoption(timeout_s: float) -> None:
         raise NotReady(OCF_ERR_GENERIC, f"{run_path('adopting')} cannot be written: {error.strerror}") from None
     code, reason = request("adopt", min(timeout_s, timer.remaining_s()), settings=reloadable_settings())
     if code != OCF_SUCCESS:
-        raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon returned code {code}")
+        raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon refused the adoption with OCF code {code}")
     confirm_ready(timeout_s)

@@ -73,10 +73,10 @@ def main(argv: Sequence[str]) -> int:
         (run_dir / "data").unlink(missing_ok=True)
         (run_dir / "data").symlink_to(data_dir)  # tells foodctl which file system a backup must not fill
     except BlockingIOError:
-        return _failed(f"it runs already: {run_dir}/client.sock")
+        return _failed(f"another instance is already running: {run_dir}/client.sock")
     except OSError as error:
         return _failed(f"{error}; set XDG_RUNTIME_DIR to a directory of yours")
-    if why := _why_no_gateway(etcd_port, metrics_port):
+    if why := _gateway_error(etcd_port, metrics_port):
         return _failed(why)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     _send(ours, {"hello": _hello(data_dir, run_dir, settings)})
@@ -106,7 +106,7 @@ def main(argv: Sequence[str]) -> int:
             (run_dir / name).unlink(missing_ok=True)
 
 
-def _why_no_gateway(etcd_port: int, metrics_port: int) -> str:
+def _gateway_error(etcd_port: int, metrics_port: int) -> str:
     for option, port, module in (
         ("--etcd-port", etcd_port, "hpack"),
         ("--metrics-port", metrics_port, "prometheus_client"),
@@ -124,7 +124,10 @@ def _why_no_gateway(etcd_port: int, metrics_port: int) -> str:
 
 
 def serve(pipe: socket.socket, gateway: int | None, run_dir: Path, welcome: str) -> str:
-    """Act as guardian and agent for the daemon until it or the gateway exits, and return the reason."""
+    """Act as guardian and agent for the daemon until it or the etcd gateway exits, and return the reason.
+
+    Acknowledge the daemon's requests, promote it once it has a promotion score, and then print `welcome`.
+    """
     reason, promoted = "", False
     with zmq.Context() as context, context.socket(zmq.REQ) as agent:
         agent.setsockopt(zmq.LINGER, 0)
@@ -137,7 +140,7 @@ def serve(pipe: socket.socket, gateway: int | None, run_dir: Path, welcome: str)
         while True:
             ready = dict(poller.poll())
             if gateway in ready:
-                return "the gateway has exited, so its ports are not served"
+                return "the etcd gateway has exited, so its ports are not served"
             if agent in ready:
                 reply = unpack(agent.recv(), PACKET_BYTES_MAX)
                 promoted = reply["rc"] == 0

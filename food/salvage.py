@@ -34,7 +34,7 @@ def main(argv: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="food salvage",
         description="Write all keys of a stopped node, except those with a lease, to a file for foodctl restore. Needs"
-        " little memory, and changes no key. Beside the file it needs free space of header three times the keys' size.",
+        " little memory, and changes no key. Beside the file it needs free space of about three times the keys' size.",
         epilog="Example: food salvage /var/lib/food/food /mnt/backup/food.backup",
     )
     parser.add_argument("data_dir", type=Path, help="the directory with food.db")
@@ -65,7 +65,7 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
         header = write(keys, file, _warn, users.with_shared_as_root(False) if store.has_restore_grant else users)
     return [
         f"{pluralize(header.keys, 'key')} at revision {header.revision} saved in {path}",
-        f"EPOCH {store.last.epoch.number}, POSITION {store.last.index}: of several nodes' files, use the highest",
+        f"EPOCH {store.last.epoch.number}, POSITION {store.last.index}: of several nodes' files, restore the highest",
         "the largest prefixes, as the quota counts them:",
         *(f"{sizes[prefix] / MIB:10,.1f} MiB  {display_text(prefix)}" for prefix in _largest(sizes, PREFIXES_SHOWN)),
     ]

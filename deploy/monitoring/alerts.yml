@@ -12,7 +12,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No node reaches both a primary and a majority, so nothing can be written or read. Or Prometheus reaches no node.
-          remedy: "`crm_mon -A1f` shows what each node waits for; TROUBLESHOOTING.md begins with what to do. If food serves, look at the certificates and the firewall."
+          remedy: "`crm_mon -A1f` shows what each node waits for; TROUBLESHOOTING.md begins with what to do. If food works, check the scrape's certificates and the firewall."
 
       - alert: FoodWritesWait
         expr: max by (job, cluster) (food_trouble{kind="writes"}) == 1
@@ -43,7 +43,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Two nodes that do not reach each other are both primary. Fencing reported one as off, but it runs. In a two-node cluster, both may accept writes.
+          summary: Two nodes that do not reach each other are both primary. Fencing reported one as off, but it is still running. In a two-node cluster, both may accept writes.
           remedy: "Run `crm_mon -A1` on each node: `food-state` shows its epoch. Power off the node with the lower epoch. In a two-node cluster, move its data directory away before it starts again, and keep it: it may have writes that its peer lacks."
 
       - alert: FoodNodeDown
@@ -51,7 +51,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "food does not answer on {{ $labels.instance }}. It failed or was stopped, or the node is off: Pacemaker fences it if food cannot be stopped."
+          summary: "food does not respond on {{ $labels.instance }}. It failed or was stopped, or the node is off: Pacemaker fences it if food cannot be stopped."
           remedy: "`crm_mon -A1f` on another node shows which, and the reason. Start the node, or remove the cause and run `pcs resource cleanup food`."
 
       - alert: FoodFailed
@@ -76,7 +76,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            food serves, but the loss of one node could stop it.
+            food is available, but the loss of one node could stop it.
             {{- range printf "food_failover_blocked{instance=%q} == 1" $labels.instance | query | sortByLabel "lost" }}
             Losing {{ .Labels.lost }} would stop writes: {{ .Labels.why }}.
             {{- end }}
@@ -87,7 +87,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Some members do not answer, or lack many writes. Another failure may stop the service.
+          summary: Some members are unreachable, or lag far behind. Another failure may stop the service.
           remedy: "`foodctl status` names them, and a command if one is needed. Otherwise start food there, or let it catch up."
 
       - alert: FoodStateDiffers
@@ -110,14 +110,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The store has used 80 % of its quota, or more.
-          remedy: "Delete keys, or raise the quota. `foodctl status` says what sets it."
+          remedy: "Delete keys, or raise the quota. `foodctl status` shows what determines the quota."
 
       - alert: FoodFull
         expr: food_full == 1 and food_primary == 1
         labels: {severity: critical}
         annotations:
           summary: The store is at its quota, and rejects writes that would increase its size.
-          remedy: "Delete keys, or raise the quota. `foodctl status` says what sets it."
+          remedy: "Delete keys, or raise the quota. `foodctl status` shows what determines the quota."
 
       - alert: FoodImportUnfinished
         expr: food_importing == 1 and food_primary == 1
@@ -125,7 +125,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: An import of an etcd snapshot is unfinished, and no key is served until it ends.
-          remedy: "`foodctl status` shows how far it is. If it was interrupted, run the same `foodctl restore` again, or `foodctl restore --give-up`."
+          remedy: "`foodctl status` shows its progress. If it was interrupted, run the same `foodctl restore` again, or `foodctl restore --give-up`."
 
       - alert: FoodBackupMissing
         expr: max by (job, cluster, node, why) (food_trouble{kind="backup"}) == 1

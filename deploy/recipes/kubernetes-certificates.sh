@@ -18,8 +18,8 @@ install -d -m 700 $client
 umask 077
 
 issue() {
-    said=$(openssl req -x509 -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes "$@" 2>&1) ||
-        { echo "$said" >&2; exit 1; }
+    output=$(openssl req -x509 -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes "$@" 2>&1) ||
+        { echo "$output" >&2; exit 1; }
 }
 signed() {
     issue -days 730 -CA $tls/ca.pem -CAkey food-ca.key -addext keyUsage=critical,digitalSignature "$@"

@@ -54,7 +54,7 @@ verify)
     [ "$consensus_ms" = $CONSENSUS_MS ] && grep -Eq "${SETTING}[[:space:]]*${CONSENSUS_MS}[[:space:]]*\$" "$CONF" ||
         fail "consensus must be $CONSENSUS_MS ms in Corosync (it is $consensus_ms ms) and in $CONF: run 'set', then reload"
     echo "consensus is $consensus_ms ms on this node"
-    echo "token is $token_ms ms on this node: it must be the same on the other one"
+    echo "token is $token_ms ms on this node: it must be the same on the other node"
     ;;
 verify-unset)
     token_ms=$(runtime_ms token)

@@ -11,28 +11,28 @@ TIMEOUT_FACTOR = 3  # the timeout is this multiple of the recent duration
 
 class AdaptiveTimeout:
     def __init__(self) -> None:
-        self._took_s: dict[str, float] = {}  # recent duration by job kind, even if killed; decays by half per run
+        self._duration_s: dict[str, float] = {}  # recent duration by job kind, even if killed; decays by half per run
         # Recent duration of any successful tool, which predicts the next one. A hanging tool says nothing about the
         # others.
-        self._worked_s = 0.0
+        self._success_s = 0.0
         self._score_s = 0.0  # duration of the last score write; these are rare, so quicker tools must not mask it
 
     def timeout_s(self, kind: str) -> float:
-        return min(max(BASE_TIMEOUT_S, TIMEOUT_FACTOR * self._took_s.get(kind, 0.0), self.working_s), LIMIT_S_MAX)
+        return min(max(BASE_TIMEOUT_S, TIMEOUT_FACTOR * self._duration_s.get(kind, 0.0), self.working_s), LIMIT_S_MAX)
 
     @property
     def working_s(self) -> float:
         """A timeout in seconds that suffices for any CLI tool that does not hang, based on recent successful runs."""
-        return min(TIMEOUT_FACTOR * self._worked_s, LIMIT_S_MAX)
+        return min(TIMEOUT_FACTOR * self._success_s, LIMIT_S_MAX)
 
     @property
     def cleanup_timeout_s(self) -> float:
         """A sufficient timeout for deleting the promotion score and the node attributes."""
         return min(max(self.working_s, TIMEOUT_FACTOR * self._score_s), LIMIT_S_MAX)
 
-    def record_duration(self, kind: str, took_s: float, *, worked: bool) -> None:
-        self._took_s[kind] = max(took_s, self._took_s.get(kind, 0.0) / 2)
+    def record_duration(self, kind: str, duration_s: float, *, worked: bool) -> None:
+        self._duration_s[kind] = max(duration_s, self._duration_s.get(kind, 0.0) / 2)
         if worked:
-            self._worked_s = max(took_s, self._worked_s * 0.8)
+            self._success_s = max(duration_s, self._success_s * 0.8)
         if worked and kind in ("set_score", "delete_score"):
-            self._score_s = took_s
+            self._score_s = duration_s

@@ -35,7 +35,7 @@ class Adoption:
         """
         if not self._files.has("adopted"):
             return
-        self._log("warning", "the previous guardian was killed: clearing its score and attributes")
+        self._log("warning", "the previous guardian was killed: deleting this node's promotion score and attributes")
         pid = os.fork()  # the cleanup has its own signal handlers and child processes
         if pid == 0:
             os._exit(0 if clear_pacemaker_state(self._files, identity) else 1)
@@ -76,7 +76,7 @@ class Adoption:
             return f"the start action that requested the adoption is no longer running ({error.strerror})"
         self._instance.resource = resource
         self._reconciler.adopt()
-        self._log("notice", f"adopted by resource {resource}")
+        self._log("notice", f"adopted by resource {resource}: Pacemaker now manages this daemon")
         return None
 
     def release(self) -> None:
@@ -84,7 +84,9 @@ class Adoption:
 
         Call this after its promotion score and node attributes have been deleted.
         """
-        self._log("notice", f"released by resource {self._instance.resource}")
+        self._log(
+            "notice", f"released by resource {self._instance.resource}: the daemon keeps running outside Pacemaker"
+        )
         self._instance.resource, self.cleanup_pending = "", False
         self._files.remove_attribute_names()
         self._files.remove("adopted")

@@ -41,7 +41,7 @@ class ChildTask:
         self._pid, self._result_pipe = pid, result
 
     def on_child_exit(self, pid: int) -> str | None:
-        """Return the task's result if `pid` is its process, or else None. The result is "" if the child was killed."""
+        """Return the task's result if `pid` is its process, else None. It is "" if the task was killed or raised."""
         if pid != self._pid:
             return None
         result = os.read(self._result_pipe, RESULT_BYTES_MAX).decode()

@@ -13,10 +13,10 @@ from food.guardian.processes import SignalPipe, action_timeout_s, reap_children
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
 
-NOT_CLEARED = "Pacemaker's tools did not delete the score and the attributes in time"
+NOT_CLEARED = "Pacemaker's tools did not delete this node's promotion score and attributes in time"
 ORPHANS_LIMIT_S = 2.0  # how long to wait for tools that the killed guardian had started
 # No tool durations are known here, so the tools get this fraction of the action's timeout, which operators can raise.
-TIMEOUT_PART = 1 / 3
+TIMEOUT_FRACTION = 1 / 3
 
 
 def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "") -> bool:
@@ -36,7 +36,7 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "") ->
     now = time.monotonic()
     reconciler = Reconciler(now, 0, Instance(resource, node or ticket_node or os.uname().nodename))
     reconciler.attributes.restore_names(files.attributes)
-    reconciler.stop(now, TIMEOUT_PART * action_timeout_s())
+    reconciler.stop(now, TIMEOUT_FRACTION * action_timeout_s())
     reconciler.daemon_died("", now)
     tools = CliRunner(reconciler, poller)
     try:

@@ -81,13 +81,13 @@ class CliProcess:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.pid, signal.SIGKILL)
 
-    def printed(self) -> str:
+    def stdout_text(self) -> str:
         return b"".join(self._chunks[0]).decode(errors="replace")
 
     def error(self) -> str:
         """Return an error message for a failed tool: the timeout, its last line of stderr, or its exit status."""
         if self.status == -signal.SIGKILL:
-            return f"{self.name}: no answer within {self.limit_s:.0f} s"
+            return f"{self.name}: timed out after {self.limit_s:.0f} s"
         last_line = b"".join(self._chunks[1]).decode(errors="replace").strip().split("\n")[-1]
         return f"{self.name}: {last_line or f'exit status {self.status}'}"
 
@@ -141,11 +141,11 @@ class CliRunner:
 
     def _finish(self, job: Job, tool: CliProcess, now: float) -> None:
         tool.read()
-        self._forget(job, tool)
+        self._unregister(job, tool)
         assert tool.status is not None
-        self._reconciler.on_job_done(job, tool.status, tool.printed(), tool.error(), now)
+        self._reconciler.on_job_done(job, tool.status, tool.stdout_text(), tool.error(), now)
 
-    def _forget(self, job: Job, tool: CliProcess) -> None:
+    def _unregister(self, job: Job, tool: CliProcess) -> None:
         self._running.remove((job, tool))
         self._poller.unregister(tool.output)
         self._poller.unregister(tool.errors)
@@ -156,7 +156,7 @@ class CliRunner:
         for job, tool in list(self._running):
             if is_unwanted(job):
                 tool.kill()
-                self._forget(job, tool)
+                self._unregister(job, tool)
                 self._reconciler.on_job_cancelled(job)
 
     def kill_overdue(self, now: float) -> None:

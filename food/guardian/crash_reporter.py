@@ -74,7 +74,10 @@ class CrashReporter:
 
 
 def wait_for_guardian_exit(guardian: socket.socket) -> bytes:
-    """Block until the guardian exits, and return the last state packet that it sent, or b""."""
+    """Block until the guardian exits, and return the last state packet that it sent, or b"".
+
+    This first renames the calling process to food-successor, for ps and top.
+    """
     with open("/proc/self/comm", "wb") as file:
         file.write(NAME)
     handover = b""

@@ -23,7 +23,7 @@ PACKET_BYTES_MAX = 64 * 1024
 PACKETS_PER_ITERATION = 64
 STDERR_READS_PER_ITERATION = 16
 DAEMON_NICE = -10  # high priority, because CPU starvation beyond the watchdog timeout causes a failover
-UNSENT_MAX = 256  # a daemon that leaves this many packets unread is as good as dead
+UNSENT_MAX = 256  # a daemon that leaves this many packets unread is effectively dead
 
 
 def start_daemon(argv: Sequence[str], owner: Owner, pipe: int, lock: int, stderr: int) -> int:
@@ -175,4 +175,4 @@ class DaemonProcess:
             for line in chunk.decode(errors="replace").splitlines():
                 if line.strip():
                     self.last_error = line.strip()
-                    self._log("warning", f"the daemon says: {line}")
+                    self._log("warning", f"daemon stderr: {line}")

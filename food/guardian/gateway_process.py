@@ -105,11 +105,11 @@ class GatewayProcess:
                         self.expiries = json.loads(line.removeprefix(EXPIRES_PREFIX))
                     continue
                 if line.startswith(NOTICE_PREFIX):
-                    self._log("warning", f"the etcd gateway says: {line.removeprefix(NOTICE_PREFIX)}")
+                    self._log("warning", f"etcd gateway: {line.removeprefix(NOTICE_PREFIX)}")
                     continue
                 if line.startswith(WARNING_PREFIX):
                     self.condition = Code.GATEWAY_DEGRADED(detail=line.removeprefix(WARNING_PREFIX))
                     self._warning_until = now + WARNING_TTL_S
                 if line != self._last_error:
                     self._last_error = line
-                    self._log("warning", f"the etcd gateway says: {line}")
+                    self._log("warning", f"etcd gateway: {line}")

@@ -47,7 +47,7 @@ from food.guardian.startup.preflight import (
     StartRefused,
     acquire_lock,
     acquire_shared_lock,
-    is_parent_gone,
+    has_parent_exited,
     keys_packet,
     make_owned_directory,
     prepare_log,
@@ -129,7 +129,11 @@ class Guardian:
     # Start
 
     def prepare(self) -> None:
-        """Create the directories, open the log and acquire the locks. Raises StartRefused on failure."""
+        """Create the directories, open the log and acquire the locks. Raises StartRefused on failure.
+
+        This also records the data directory's location. If systemd started the guardian, it deletes the promotion score
+        and attributes that a killed predecessor left in Pacemaker.
+        """
         if self.owner.uid is not None:
             parent = os.path.dirname(self.files.path)
             with refuse_on_os_error(parent):
@@ -143,13 +147,12 @@ class Guardian:
         if error := record_location(location_path, data_dir):
             self.log("warning", error)
         self.lock = acquire_lock(self.files.file(locks.GUARDIAN_LOCK), "food is already running: {}")
-        if not self.foreground and not self.external and is_parent_gone():
+        if not self.foreground and not self.external and has_parent_exited():
             # The start was killed. The stop after it may have found this lock free, so food must not come up any more.
             raise StartRefused(EXIT_GENERIC, "the start action that launched food is no longer running")
         if self.external:
-            locks.write_holder(
-                self.lock, os.getpid(), "external clearing"
-            )  # tells the agent not to expect a daemon yet
+            # "clearing" tells the agent not to expect a daemon yet.
+            locks.write_holder(self.lock, os.getpid(), "external clearing")
             self.adoption.clear_predecessor(self.identity)
         with refuse_on_os_error(self.files.path):
             locks.write_holder(self.lock, os.getpid(), "external" if self.external else "")
@@ -194,7 +197,7 @@ class Guardian:
             self.files.remove("adopted")  # last, because this file tells the next guardian to clean up
         self.crash_reporter.stop()
         reason = self.reconciler.reason
-        self.log("warning" if reason else "notice", "the guardian ends" + (f": {reason}" if reason else ""))
+        self.log("warning" if reason else "notice", "guardian exiting" + (f": {reason}" if reason else ""))
         return self.exit_status()
 
     def exit_status(self) -> int:
@@ -203,7 +206,7 @@ class Guardian:
         return EXIT_INSTALLED if self.daemon.exit_status == EXIT_INSTALLED else EXIT_GENERIC
 
     def start_daemon(self) -> None:
-        """Acquire the daemon's lock and start the daemon process."""
+        """Remove the previous daemon's sockets and marker files, acquire the daemon's lock, and start the daemon."""
         set_oom_score(OOM_NEVER)  # the crash reporter and the CLI tools inherit this
         self.files.remove_stale_files()
         held = "another food daemon still runs: {}; stop the resource first"
@@ -254,9 +257,8 @@ class Guardian:
         now = time.monotonic()
         self.act(now)
         while not self.reconciler.stopped(now):
-            awake_at = (
-                now + self.reconciler.peer_checks.pause_threshold_s / 4
-            )  # a long sleep must not look like a pause
+            # A long sleep must not look like a pause of the machine.
+            awake_at = now + self.reconciler.peer_checks.pause_threshold_s / 4
             timeout_ms = max(0, min(self.reconciler.wake_at(now), self.cli_runner.wake_at(), awake_at) - now) * 1000 + 1
             self.poller.poll(timeout_ms)
             late_s = time.monotonic() - now - timeout_ms / 1000
@@ -352,7 +354,10 @@ class Guardian:
             self.cli_runner.start(job, now)
 
     def flush(self) -> None:
-        """Deliver the reconciler's outbox: send replies to the daemon, write log lines and record failures."""
+        """Send the queued replies to the daemon, write the queued log lines, and record new daemon failures.
+
+        This also tells the daemon if the machine was paused for long enough to have been fenced.
+        """
         outbox = self.reconciler.outbox
         paused_s = max(
             self.pauses.since_last(read_clocks()), self.pauses.by_hardware_clock() if outbox.peer_checks else 0
@@ -374,7 +379,7 @@ class Guardian:
             return
         self.stop_requested = True
         if self.external and self.reconciler.adopted and self.daemon.pid:
-            self.files.write_reason("stopped from outside Pacemaker, while adopted by a resource")
+            self.files.write_reason("stopped from outside Pacemaker, while Pacemaker was managing it")
         self.reconciler.stop(now)
         self.daemon.signal(signal.SIGTERM)
 
@@ -409,7 +414,7 @@ class Guardian:
             try:
                 self.crash_reporter.start(now, self.take_over)
             except OSError as error:
-                self.log("warning", f"cannot start the crash reporter: {error.strerror}; will be tried again")
+                self.log("warning", f"cannot start the crash reporter: {error.strerror}; retrying")
         self.crash_reporter.send_state(self.handover())
 
     def handover(self) -> bytes:
@@ -435,7 +440,7 @@ class Guardian:
         if self.external:
             locks.write_holder(self.lock, os.getpid(), "external clearing")
             if self.files.has("adopted"):
-                self.log("error", "the guardian is gone: clearing its score and attributes")
+                self.log("error", "the guardian was killed: deleting this node's promotion score and attributes")
                 clear_pacemaker_state(self.files, self.identity)  # if that fails, the next guardian tries again
             return EXIT_OK
         return self.work(lambda: self.inherit(handover))
@@ -448,7 +453,7 @@ class Guardian:
         """
         locks.write_holder(self.lock, os.getpid())
         role, reason, exit_values, stop_requested = json.loads(handover)
-        self.log("error", "the guardian is gone: the crash reporter takes over")
+        self.log("error", "the guardian died: its standby process reports the failure to Pacemaker")
         while locks.holder(self.files.file(locks.DAEMON_LOCK)) is not None:
             time.sleep(DAEMON_EXIT_POLL_S)
         # A tool of the killed guardian may still set what is deleted now. Then the agent's stop has to clear once more.

@@ -1,9 +1,9 @@
 """Lock files in the run directory, which show whether the guardian, the daemon or a Pacemaker CLI tool is running.
 
 They are taken with flock, because that lock belongs to the open file and not to a process. So the guardian can take the
-daemon's lock, and the daemon inherits it. Each file has its holder's pid inside, so that the agent can kill it. The
-guardian's has the word `external` after the pid if the guardian was started outside Pacemaker, because the agent must
-not terminate such a guardian.
+daemon's lock, and the daemon inherits it. These two files contain their holder's PID, so that the agent can kill it.
+The guardian's has the word `external` after the PID if the guardian was started outside Pacemaker, because the agent
+normally leaves such a guardian running.
 
 The guardian and the tools that it starts share the third lock. If the guardian is killed, a tool may still run, and set
 a score again that the next guardian has just deleted. So the next guardian first waits until this lock is free.

@@ -237,7 +237,7 @@ def get_membership(instance: Instance, node: str) -> Argv:
 def parse_membership(status: int, output: str) -> tuple[bool, Membership]:
     """Parse lines such as `runtime.members.2.join_count (u32) = 1`. A failed query yields an empty membership."""
     lines = [line.split() for line in output.splitlines()] if status == EXIT_OK else []
-    return True, Membership({words[0]: words[3] for words in lines if len(words) == 4})
+    return True, Membership({fields[0]: fields[3] for fields in lines if len(fields) == 4})
 
 
 def _elements(text: str) -> Elements:

@@ -32,7 +32,7 @@ def parse_deletion(status: int, output: str) -> tuple[bool, None]:
 
 
 # The promotion score. Its lifetime is `reboot`. crm_master's default is `forever`, and a score that outlives a
-# reboot promotes a node that knows nothing. Only the default score is permanent, and it promotes nobody
+# reboot could promote a node with stale data. Only the default score is permanent, and it prevents promotion
 # (controllers/default_score.py).
 
 
@@ -144,7 +144,7 @@ def get_history(instance: Instance, since: int) -> Argv:
 
 
 def parse_history(status: int, output: str) -> tuple[bool, bool]:
-    """Parse cibadmin's reply to a query that matches only if the CIB records no failed operation of this instance.
+    """Parse cibadmin's reply to a query that matches only if the CIB shows this instance as running and healthy.
 
     Return (whether the query worked, whether it matched). The query is made after the daemon has failed, so a match
     means that Pacemaker does not know of that failure yet.

@@ -104,8 +104,8 @@ class Integer:
         if isinstance(raw, str) and raw.strip().isascii() and raw.strip().isdigit():
             value = int(raw.strip().lstrip("0")[:12] or 0)  # 12 digits exceed every limit
         if isinstance(value, bool) or not isinstance(value, int):
-            meant = _in_unit(str(raw), self._unit)
-            advice = f"; write {meant}" if meant is not None and self._low <= meant <= self._high else ""
+            suggestion = _in_unit(str(raw), self._unit)
+            advice = f"; write {suggestion}" if suggestion is not None and self._low <= suggestion <= self._high else ""
             raise InvalidParameter(f"{name} is {raw!r}: {rule}{advice}")
         if not self._low <= value <= self._high:
             raise InvalidParameter(f"{name} is {value}: {rule}")
@@ -179,7 +179,7 @@ def numeric_addresses(name: str, raw: object) -> Value:
             f"{name} is {raw!r}: must be 1 to {ADDRESSES_MAX} numeric IPv4 or IPv6 addresses, separated by commas"
         )
     if any(address in UNSPECIFIED for address in found):
-        raise InvalidParameter(f"{name} is {raw!r}: must be addresses that clients connect to; name each one")
+        raise InvalidParameter(f"{name} is {raw!r}: must not contain 0.0.0.0 or ::; list each address")
     return ",".join(dict.fromkeys(found))
 
 
@@ -308,8 +308,8 @@ def parse_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
     """Parse `--name value`, `--name=value` and `--switch` into (values by name, switches). The last value wins."""
     values: dict[str, str] = {}
     switches: set[str] = set()
-    words = iter(argv)
-    for option in words:
+    remaining = iter(argv)
+    for option in remaining:
         name, separator, value = option.partition("=")
         key = name[2:].replace("-", "_")
         if not name.startswith("--") or (key not in BY_NAME and separator):
@@ -318,7 +318,7 @@ def parse_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
             switches.add(key)
             continue
         if not separator:
-            following = next(words, None)
+            following = next(remaining, None)
             if following is None or following.startswith("--"):
                 raise InvalidParameter(f"{option} needs a value")
             value = following
@@ -333,7 +333,9 @@ def parse_config(text: str) -> dict[str, object]:
     try:
         found = tomllib.loads(text)
     except RecursionError:
-        raise InvalidParameter("the configuration file is not TOML that food reads: it is nested too deeply") from None
+        raise InvalidParameter(
+            "the configuration file is not TOML that food can parse: it is nested too deeply"
+        ) from None
     except ValueError as error:
         form = 'write lines such as port = 9999 and data_dir = "/srv/food"'
         if "\u00a0" in text:  # common in text copied from a web page
@@ -342,8 +344,8 @@ def parse_config(text: str) -> dict[str, object]:
     for name in found:
         if isinstance(found[name], dict):
             raise InvalidParameter(f"the configuration file has a section {name!r}: set the parameters without one")
-        if name not in IN_CONFIG and (meant := name.lower().replace("-", "_")) in IN_CONFIG:
-            raise InvalidParameter(f"the configuration file sets {name!r}: did you mean {meant}?")
+        if name not in IN_CONFIG and (suggestion := name.lower().replace("-", "_")) in IN_CONFIG:
+            raise InvalidParameter(f"the configuration file sets {name!r}: did you mean {suggestion}?")
         if name not in IN_CONFIG:
             raise InvalidParameter(f"the configuration file sets {name!r}: may set only {', '.join(IN_CONFIG)}")
     return found
@@ -387,7 +389,7 @@ def resolve_parameters(
         )
     if resolved["metrics_port"] and resolved["metrics_port"] in (*range(port, port + 3), resolved["etcd_port"]):
         raise InvalidParameter(
-            f"metrics_port is {resolved['metrics_port']}: food uses that port; choose another, say 2381"
+            f"metrics_port is {resolved['metrics_port']}: food uses that port; choose another, usually 2381"
         )
     if not any(certificates) and (resolved["etcd_crl"] or resolved["etcd_local"] == "certificate"):
         which = "etcd_crl" if resolved["etcd_crl"] else "etcd_local=certificate"

@@ -39,7 +39,7 @@ class PauseDetector:
         self._clocks, self._lead = clocks, read_lead()
 
     def by_hardware_clock(self) -> float:
-        """Return how long the machine was paused since the last call, in seconds, going by the hardware clock.
+        """Return how long the machine was paused since the last call, in seconds, according to the hardware clock.
 
         That is what this clock has gained on the monotonic one. A small gain or an unreadable clock gives 0.
         Reading that clock can take milliseconds, so do not call this in every loop iteration.

@@ -38,7 +38,7 @@ SLEEP_S_MAX = 1.0
 
 SETS, DELETES, QUERIES = "sets", "deletes", "asks"
 # Kinds of jobs that run at the same time as any other job, and so delay none. A failover may wait for the last five.
-RUN_BESIDE = (
+CONCURRENT_KINDS = (
     "resolve",
     "get_crm_mon",
     "get_default_score",
@@ -49,7 +49,7 @@ RUN_BESIDE = (
     "get_node_state",
     "get_membership",
 )
-# Two writes of the same thing never run at once: nobody could tell which one came last.
+# Two writes of the same thing never run at once: their order would be unknown.
 OPPOSITES = {"set_score": "delete_score", "set_attribute": "delete_attribute"}
 OPPOSITES |= {delete: write for write, delete in OPPOSITES.items()}
 
@@ -199,7 +199,7 @@ class Reconciler:
             self.score.request_clear_if_replaceable(number, why, now)
             return
         if score is not None:
-            self.failure_report.cancel("the daemon may be promoted again")
+            self.failure_report.cancel("failure report canceled: the daemon can be promoted again")
         self.score.request(number, score, why, now)
 
     def request_attributes(
@@ -240,11 +240,11 @@ class Reconciler:
         The daemon may send a request before it learns of that, and nothing would delete what it sets then.
         """
         if not self.adopted:
-            self.outbox.reply(number, "no resource has adopted this daemon")
+            self.outbox.reply(number, "no resource has adopted this daemon: it runs outside Pacemaker")
         elif self._killed or not self.daemon_alive:
-            self.outbox.reply(number, "the daemon is gone")
+            self.outbox.reply(number, "the daemon has exited")
         elif self.withdrawing:
-            self.outbox.reply(number, "a stop or a release is in progress")
+            self.outbox.reply(number, "the resource is being stopped")
         else:
             return True
         return False
@@ -271,7 +271,7 @@ class Reconciler:
         done = self.is_cleared(now)
         if not done and now < self._cleanup_deadline:
             return False
-        self.outbox.reply(self._release, None if done else "score and attributes could not be deleted in time")
+        self.outbox.reply(self._release, None if done else "timed out deleting the score and node attributes")
         self._release = None
         if done:
             self.adopted = False
@@ -280,7 +280,7 @@ class Reconciler:
         return done
 
     def stop(self, now: float, limit_s: float = 0.0) -> None:
-        """Begin shutting down: delete the score and attributes, and allow at least `limit_s` for that."""
+        """Begin shutting down: schedule the deletion of score and attributes, with a timeout of at least `limit_s`."""
         if self.phase == "stopping":
             return
         self.phase = "stopping"
@@ -350,7 +350,7 @@ class Reconciler:
         came_up = self.phase == "up"
         self.phase = "dead"
         self.reason = self._exit_reason or self.reason or text
-        self.outbox.log("error", f"the daemon is gone ({self.role}): {self.reason}")
+        self.outbox.log("error", f"the daemon exited ({self.role}): {self.reason}")
         if not came_up or not self.adopted:
             # There is nothing to report. Either the agent's start is still waiting, finds the daemon's lock free and
             # fails with the reason, or Pacemaker does not know this daemon.
@@ -360,7 +360,7 @@ class Reconciler:
         self.attributes.daemon_died()
         self.failure_report.daemon_died(self.role, self.reason, now)
         if releasing:
-            self.failure_report.cancel("the daemon is being released")
+            self.failure_report.cancel("failure report canceled: the resource is being stopped")
         self._exit_at = now + EXIT_DELAY_S if self.external else None
 
     def awaits_role_move(self) -> bool:
@@ -384,14 +384,14 @@ class Reconciler:
 
         The caller must run it, and then call `on_job_done` or `on_job_cancelled`. One tool runs at a time, with four
         exceptions: while the score and attributes are being deleted for a stop, for the score of a dead or stalled
-        daemon, for job kinds that delay no others (RUN_BESIDE), and while the running tool is overdue.
+        daemon, for job kinds that delay no others (CONCURRENT_KINDS), and while the running tool is overdue.
         """
-        busy = any(job.kind not in RUN_BESIDE and not self._is_overdue(job, now) for job in self._running)
+        busy = any(job.kind not in CONCURRENT_KINDS and not self._is_overdue(job, now) for job in self._running)
         for job in self._due_jobs(now):
-            if busy and not self.withdrawing and not self._overtakes(job) and job.kind not in RUN_BESIDE:
+            if busy and not self.withdrawing and not self._has_priority(job) and job.kind not in CONCURRENT_KINDS:
                 return None
-            rivals = job.kind, OPPOSITES.get(job.kind)
-            if any(other.kind in rivals and other.name == job.name for other in self._running):
+            conflicting = job.kind, OPPOSITES.get(job.kind)
+            if any(other.kind in conflicting and other.name == job.name for other in self._running):
                 continue
             self._running[job] = now
             for controller in self._controllers:
@@ -402,7 +402,7 @@ class Reconciler:
     def _is_overdue(self, job: Job, now: float) -> bool:
         return now >= self._running[job] + BASE_TIMEOUT_S
 
-    def _overtakes(self, job: Job) -> bool:
+    def _has_priority(self, job: Job) -> bool:
         return self.stalls.stalled if job.kind == "set_score" else job.kind == "delete_score" and not self.daemon_alive
 
     def _due_jobs(self, now: float) -> Iterator[Job]:

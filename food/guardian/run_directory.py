@@ -1,12 +1,12 @@
 """The files in the run directory, through which the guardian, the agent and the next guardian communicate.
 
 reason      why the daemon died, or why it does not come up
-moving      a primary's daemon died or was killed, and its role has time to move; it says when, by the monotonic clock
+moving      a primary's daemon died or was killed, and a failover is in progress; contains the monotonic time of death
 demoted     written by the agent: Pacemaker has demoted the dead daemon
 adopting    written by the agent's start action, with `external`: the ticket of a resource that wants the daemon
 adopted     the same file, renamed when the resource got the daemon
 attributes  the names of the node attributes that a stop must delete; it exists while there may be anything to clear
-failures    how often food has failed since the machine's start. Pacemaker restarts the guardian after each failure
+failures    how often food has failed since the machine booted. Pacemaker restarts the guardian after each failure
 failed      when and why it failed last
 
 The directory belongs to the daemon's user, and root writes here. So nothing here follows a symbolic link.

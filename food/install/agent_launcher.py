@@ -33,7 +33,7 @@ exec(code, {"__name__": "__main__", "__file__": loader.path})"""
 SPARE_PYTHONS = ("/usr/bin/python3.[2-9][0-9]", "/usr/bin/python3.1[1-9]")  # patterns for both sh and glob
 LAST_LINE = "# The end of what sh skips."
 # For Python, the lines of sh are a comment and a string. -O: nobody else must be able to put code there.
-FRONT = """#!/bin/sh
+LAUNCHER = """#!/bin/sh
 ''':' # food install wrote these lines of sh. The agent itself follows, in Python.
 run=${{FOOD_RUN_DIR:-/run/food}}
 python={python}
@@ -67,4 +67,4 @@ def with_launcher(agent: str, python: str) -> str:
     metadata = subprocess.check_output([sys.executable, "-I", "-", "meta-data"], input=agent, encoding="utf-8")
     substitutions = {"metadata": shlex.quote(metadata), "python": shlex.quote(python), "loader": shlex.quote(LOADER)}
     substitutions |= {"spare_patterns": " ".join(SPARE_PYTHONS), "spare_tuple": repr(SPARE_PYTHONS)}
-    return f"{FRONT.format(last_line=LAST_LINE, **substitutions)}{agent}{LAST_LINE}\n"
+    return f"{LAUNCHER.format(last_line=LAST_LINE, **substitutions)}{agent}{LAST_LINE}\n"

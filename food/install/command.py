@@ -36,7 +36,7 @@ def main(argv: Sequence[str], prog: str = "food install") -> int:
     if args.root == "":  # an unset variable in a script must not mean this machine
         command.error("--root needs a directory")
     if args.site is not None and (not args.root or args.remove or not os.path.isabs(args.site)):
-        command.error("--site needs --root and an absolute path, and does not go with --remove")
+        command.error("--site needs --root and an absolute path, and cannot be combined with --remove")
     if args.as_version is not None and not args.site:
         command.error("--as-version needs --site")
     os.umask(0o022)  # root's may be stricter, and the daemon's user must be able to read the library
@@ -66,7 +66,7 @@ def _stage(args: argparse.Namespace) -> Iterable[str]:
     """Write or remove the files below --root, without touching the system. Return the lines to print."""
     root = Path(args.root).resolve()
     if root == node.ROOT:
-        raise Refused("--root / would leave out the checks and the user: for this machine, give no --root")
+        raise Refused("--root / would skip the checks and the creation of the user: to install here, omit --root")
     if args.remove:
         files.remove(root, shared_with_package=True)
         return [f"food is removed from {root}"]

@@ -67,7 +67,7 @@ def installed_paths(layout: Layout) -> Iterator[tuple[str, str]]:
 def check_complete(layout: Layout) -> None:
     for name, _ in installed_paths(layout):
         if not (SOURCE / name).is_file():
-            raise Refused(f"the food in {PACKAGE} lacks {name}: install from a wheel or a checkout")
+            raise Refused(f"the copy of food in {PACKAGE} lacks {name}: install from a wheel or a checkout")
 
 
 def version() -> str:
@@ -87,19 +87,19 @@ def put(root: Path, layout: Layout, python: str, version: str) -> None:
     renames.
     """
     first_line = f"#!{python} -Es\n"
-    # Read before the library is replaced, which may be where they come from.
-    texts = {place: (SOURCE / name).read_text("utf-8") for name, place in installed_paths(layout)}
+    # Read the files before the library is replaced, because they may be inside it.
+    texts = {destination: (SOURCE / name).read_text("utf-8") for name, destination in installed_paths(layout)}
     texts[AGENT] = bundle(SOURCE / "agent")
     search = "" if layout.packaged else f'sys.path.insert(0, "{layout.library}")\n'
     contents: dict[Path, tuple[str, int]] = {}  # text and mode
     for name, module in COMMANDS.items():
         script = f"{first_line}import sys\n\n{search}from {module} import main\n\nsys.exit(main())\n"
         contents[_below(root, f"{layout.prefix}/bin/{name}")] = script, 0o755
-    for place, text in texts.items():
+    for destination, text in texts.items():
         text = text.replace(f"{LOCAL.prefix}/bin/food", f"{layout.prefix}/bin/food")
-        if place == AGENT:
+        if destination == AGENT:
             text = with_launcher(_with_assignment(text.partition("\n")[2], "VERSION", version), python)
-        contents[_below(root, place)] = text, 0o755 if place == AGENT else 0o644
+        contents[_below(root, destination)] = text, 0o755 if destination == AGENT else 0o644
     library = _below(root, layout.library)
     # Hidden, or Pacemaker would list the new agent as a second one.
     staged = {path: path.with_name(f".{path.name}.new") for path in contents}
@@ -109,13 +109,13 @@ def put(root: Path, layout: Layout, python: str, version: str) -> None:
             staged[path].write_text(text, "utf-8")
             staged[path].chmod(mode)
         _put_library(library, layout, python, version)
-        for path, fresh in staged.items():
-            fresh.replace(path)
+        for path, new_path in staged.items():
+            new_path.replace(path)
     finally:
         shutil.rmtree(library / "food.new", ignore_errors=True)
-        for fresh in staged.values():
+        for new_path in staged.values():
             with suppress(OSError):
-                fresh.unlink()
+                new_path.unlink()
 
 
 def remove(root: Path, *, shared_with_package: bool) -> None:
@@ -125,20 +125,20 @@ def remove(root: Path, *, shared_with_package: bool) -> None:
     removed only if `shared_with_package` is true.
     """
     paths = [
-        place
-        for _, place in reversed([*installed_paths(LOCAL)])
-        if shared_with_package or not place.startswith("/usr/lib/")
+        destination
+        for _, destination in reversed([*installed_paths(LOCAL)])
+        if shared_with_package or not destination.startswith("/usr/lib/")
     ]
-    for place in (*paths, *(f"{LOCAL.prefix}/bin/{name}" for name in COMMANDS)):
-        _below(root, place).unlink(missing_ok=True)
+    for destination in (*paths, *(f"{LOCAL.prefix}/bin/{name}" for name in COMMANDS)):
+        _below(root, destination).unlink(missing_ok=True)
     library = _below(root, LOCAL.library)
     for name in ("food", "food.new", "food.old"):  # and nothing else: the virtual environment may be here, too
         _remove_tree(library / name)
     drop_ins = f"{LOCAL.prefix}/lib/systemd/system/pacemaker.service.d"
     firewalld = (FIREWALLD_SERVICES, os.path.dirname(FIREWALLD_SERVICES))
-    for place in (LOCAL.library, drop_ins, os.path.dirname(AGENT), *firewalld):
+    for destination in (LOCAL.library, drop_ins, os.path.dirname(AGENT), *firewalld):
         with suppress(OSError):  # it is not empty
-            _below(root, place).rmdir()
+            _below(root, destination).rmdir()
 
 
 def _put_library(library: Path, layout: Layout, python: str, version: str) -> None:
@@ -146,27 +146,27 @@ def _put_library(library: Path, layout: Layout, python: str, version: str) -> No
 
     The copy is prepared beside the installed one, and byte-compiled unless it is for a distribution's package.
     """
-    final, fresh, old = library / "food", library / "food.new", library / "food.old"
+    final, new_path, old = library / "food", library / "food.new", library / "food.old"
     copies = {path: path.relative_to(PACKAGE) for path in (*PACKAGE.rglob("*.py"), PACKAGE / "py.typed")}
     if not layout.packaged:  # for `food install --remove`, when the checkout or pip's food is gone
         copies |= {
             path: "install" / path.relative_to(SOURCE) for pattern in PACKAGE_DATA for path in SOURCE.glob(pattern)
         }
-    for leftover in (fresh, old):
+    for leftover in (new_path, old):
         _remove_tree(leftover)
     for path, name in copies.items():
-        (fresh / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(path, fresh / name)
-    first = fresh / "__init__.py"
+        (new_path / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(path, new_path / name)
+    first = new_path / "__init__.py"
     first.write_text(_with_assignment(first.read_text("utf-8"), "__version__", version), "utf-8")
     if not layout.packaged:  # the daemon's user cannot write here, and would compile it at every start
-        argv = [python, "-I", "-m", "compileall", "-q", "-d", f"{layout.library}/food", str(fresh)]
+        argv = [python, "-I", "-m", "compileall", "-q", "-d", f"{layout.library}/food", str(new_path)]
         subprocess.run(argv, check=True)
     try:
         final.rename(old)
     except OSError:  # there is none, or it lies in a lower layer of an overlay file system, as in a container
         _remove_tree(final)
-    fresh.rename(final)
+    new_path.rename(final)
     _remove_tree(old)
 
 
@@ -182,5 +182,5 @@ def _remove_tree(path: Path) -> None:
         shutil.rmtree(path)
 
 
-def _below(root: Path, place: str) -> Path:
-    return root / place.lstrip("/")
+def _below(root: Path, destination: str) -> Path:
+    return root / destination.lstrip("/")

@@ -1,4 +1,4 @@
-"""Tells the operator what fapolicyd and firewalld need after an installation. Changes neither of them."""
+"""Tell the operator what fapolicyd and firewalld need after an installation, without changing either."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Installs food on this machine, or removes it. Installs no packages, starts and stops nothing, and deletes no data."""
+"""Install or remove food on this machine. This installs no packages, starts and stops nothing, and deletes no data."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"  # after `su`, root's PATH may lac
 
 
 def install(interpreter: str) -> Iterator[str]:
-    """Install food on this node, and yield messages for the operator."""
+    """Install food's files, create its user and directories, reload systemd, and yield messages for the operator."""
     refuse_if_packaged()
     files.check_complete(files.LOCAL)
     warnings = python.check(interpreter, USER)
@@ -138,7 +138,7 @@ def _find_command(name: str) -> str | None:
 def _run(name: str, *arguments: str) -> str:
     if not (program := _find_command(name)):
         raise Refused(f"the command {name} is missing: install it")
-    done = subprocess.run([program, *arguments], capture_output=True, text=True, errors="replace", check=False)
-    if done.returncode:
-        raise Refused(f"{name} failed with exit code {done.returncode}: {done.stderr.strip()}")
-    return done.stdout
+    result = subprocess.run([program, *arguments], capture_output=True, text=True, errors="replace", check=False)
+    if result.returncode:
+        raise Refused(f"{name} failed with exit code {result.returncode}: {result.stderr.strip()}")
+    return result.stdout

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 from cluster.operations import Cluster
 
-SPARED = "no other node could go on without it"  # in food's log
+SPARED = "the other nodes could not continue without it"  # in food's log
 
 
 @contextlib.contextmanager

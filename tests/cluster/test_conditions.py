@@ -218,7 +218,7 @@ def test_run_is_full_when_the_primary_dies(loaded):
         cluster.wait_primary_not(primary)
         wait_served(cluster, load)
         cluster.wait_restarted(primary, pid)
-        assert not any("killed?" in reason for reason in cluster.reasons())
+        assert not any("probably killed" in reason for reason in cluster.reasons())
 
 
 # --- Commands by hand, and reasons ---

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.cluster, only_long]
 PARTS = {  # crm_mon's possible reasons; food may run again before a monitor misses it
     "daemon": ("killed by signal 9",),
     # A monitor may run before, during or after the crash reporter's cleanup.
-    "guardian": ("its guardian has exited too", "no reason yet", "has exited: see its journal"),
+    "guardian": ("has exited too", "no reason yet", "has exited: see its journal"),
 }
 
 

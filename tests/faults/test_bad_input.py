@@ -102,7 +102,7 @@ PARAMETERS = (
     Wrong("address", "::", "address is '::': must be a numeric IPv4 or IPv6 address of this node"),
     Wrong("client_addresses", "n1,n2", "client_addresses is 'n1,n2': must be 1 to 16 numeric IPv4 or IPv6 addresses"),
     Wrong("client_addresses", ",".join(["10.0.0.1"] * 17), "must be 1 to 16 numeric IPv4 or IPv6 addresses"),
-    Wrong("client_addresses", "0.0.0.0", "client_addresses is '0.0.0.0': must be addresses that clients connect to"),
+    Wrong("client_addresses", "0.0.0.0", "client_addresses is '0.0.0.0': must not contain 0.0.0.0 or ::"),
     Wrong("key_file", "food.key", "key_file is 'food.key': must be an absolute path"),
     Wrong("key_file", "/nowhere/key", "key_file /nowhere/key is not there: put the same file on every node, or unset"),
     Wrong("key_file", "/tmp", "key file /tmp is not a regular file"),
@@ -417,21 +417,21 @@ PLACES = (
         "Corosync hangs",
         tool("hang.corosync-cmapctl", Path.touch),
         GENERIC,
-        "corosync-cmapctl: no answer within 3 s",
+        "corosync-cmapctl: timed out after 3 s",
         10_000,
     ),
-    Place("a file in place of the data directory", data(Path.touch), PERMISSION, "it is no directory: move it away"),
+    Place("a file in place of the data directory", data(Path.touch), PERMISSION, "it is not a directory: move it away"),
     Place(
         "a dangling link in place of the data directory",
         data(lambda path: path.symlink_to("/nowhere")),
         PERMISSION,
-        "it is no directory: move it away",
+        "it is not a directory: move it away",
     ),
     Place(
         "a data directory under a file",
         with_parameters(data_dir="/etc/passwd/food"),
         PERMISSION,
-        "directory /etc/passwd/food cannot be made ready: Not a directory",
+        "directory /etc/passwd/food cannot be prepared: Not a directory",
     ),
     Place(
         "a data directory of another user",
@@ -450,13 +450,13 @@ PLACES = (
         "a file in place of the run directory",
         lambda n: replaced(n.run_dir, Path.touch),
         PERMISSION,
-        "it is no directory",
+        "it is not a directory",
     ),
     Place(
         "a file in place of all run directories",
         lambda n: replaced(n.run_dir.parent, Path.touch),
         PERMISSION,
-        "it is no directory",
+        "it is not a directory",
     ),
     Place(
         "a read-only run directory",
@@ -794,7 +794,7 @@ TOOLS = (
         "Error performing operation: Transport endpoint",
         "writing the promotion score failed",
     ),
-    ("crm_master hangs", "hang.crm_master", "", "crm_master: no answer within 3 s"),
+    ("crm_master hangs", "hang.crm_master", "", "crm_master: timed out after 3 s"),
     (
         "attrd_updater fails",
         "fail.attrd_updater",
@@ -850,7 +850,7 @@ def test_non_root_cannot_start_a_daemon_as_another_user() -> None:
 def test_unwritable_run_directory_is_named() -> None:
     user = pwd.getpwuid(os.geteuid() or 65534).pw_name
     code, text = as_another_user(["--id", "food", "--user", user, "--run-dir", "/proc/food", *NO_KEYS])
-    assert code == PERMISSION and "directory /proc/food cannot be made ready: " in text
+    assert code == PERMISSION and "directory /proc/food cannot be prepared: " in text
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for a time namespace")

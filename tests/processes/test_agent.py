@@ -218,7 +218,7 @@ def test_malformed_reply_is_an_error(node: AgentNode) -> None:
     assert node("start") == 0
     for frame in ("", "c1", "80", "a178", "81a27263a178", "82a2726300a6726561736f6ec0"):
         node.replies(monitor=frame)
-        assert node("monitor") == 1 and "not understood" in node.reason, frame
+        assert node("monitor") == 1 and "is malformed" in node.reason, frame
 
 
 def test_start_of_a_daemon_that_dies_gives_its_reason_and_the_next_start_works(node: AgentNode) -> None:
@@ -293,7 +293,7 @@ def test_stop_removes_the_score_that_a_killed_guardian_left(node: AgentNode) -> 
     eventually("score", lambda: node.cli.score == "100")
     node.kill(locks.GUARDIAN_LOCK)
     eventually("daemon gone", lambda: node.pid(locks.DAEMON_LOCK) is None)
-    assert node("monitor") == 7 and "killed?" in node.reason
+    assert node("monitor") == 7 and "probably killed" in node.reason
     assert node("stop") == 0
     assert node.cli.score is None
 
@@ -319,7 +319,7 @@ def test_stop_retries_a_failed_cleanup_and_reports_what_may_be_left(node: AgentN
     assert node("stop", OCF_RESKEY_CRM_meta_timeout=f"{timeout_s}000") == 0
     assert node.waited_s < timeout_s
     assert (node.cli.score is None) == healed
-    assert ("score and attributes may be left" in node.errors) != healed
+    assert ("cannot delete this node's promotion score" in node.errors) != healed
 
 
 def test_validate_all_starts_nothing(node: AgentNode) -> None:
@@ -470,7 +470,7 @@ def test_an_unexpected_error_is_exit_code_1_with_a_reason(node: AgentNode) -> No
     lock = locks.acquire(str(deep / "food" / locks.DAEMON_LOCK))  # the path is too long for a socket
     assert node("monitor", FOOD_RUN_DIR=str(deep)) == 1
     os.close(lock)
-    assert "agent, monitor: ZMQError" in node.reason
+    assert "error in the agent: monitor: ZMQError" in node.reason
 
 
 def test_metadata_is_complete(node: AgentNode) -> None:

@@ -59,7 +59,7 @@ def test_clients_find_the_dev_server_and_data_persists(tmp_path: Path) -> None:
             with food.lease(ttl_s=600) as lease, food.lock("lock", lease) as term:
                 food.put("fenced", "x", only_if=term)
         second = subprocess.run(process.args, cwd=ROOT, capture_output=True, text=True, check=False)
-        assert (second.returncode, "it runs already" in second.stderr) == (1, True)
+        assert (second.returncode, "already running" in second.stderr) == (1, True)
     assert process.returncode == 0
     with pytest.raises(Unavailable, match="food does not run on this machine"):
         Client()
@@ -93,7 +93,7 @@ def test_dev_server_fails_if_the_etcd_port_cannot_be_served(tmp_path, monkeypatc
         assert "--etcd-port 23793: Address already in use: choose another port" in capsys.readouterr().err
         _, gateway = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
         os.kill(int(gateway), signal.SIGKILL)
-        assert process.wait(HANG_TIMEOUT_S) == 1 and "the gateway has exited" in process.stderr.read()
+        assert process.wait(HANG_TIMEOUT_S) == 1 and "the etcd gateway has exited" in process.stderr.read()
     monkeypatch.setitem(sys.modules, "hpack", None)
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "third"))
     assert main([str(tmp_path / "data"), "--etcd-port", "23793"]) == 1

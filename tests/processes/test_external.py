@@ -188,7 +188,7 @@ def test_a_stop_removes_the_score_before_the_unit_starts_another_guardian(unit: 
     unit.promoted()
     unit.disable(signal.SIGKILL)
     assert unit.cli.score == "1000"
-    assert unit("monitor") == 7 and "killed?" in unit.reason
+    assert unit("monitor") == 7 and "probably killed" in unit.reason
     assert unit("stop") == 0
     assert unit.cli.score is None
     unit.enable()

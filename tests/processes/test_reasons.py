@@ -100,7 +100,7 @@ def fill(node):
 def test_a_full_run_directory(on_a_small_run):
     node = on_a_small_run
     fill(node)
-    assert node("start") == 4 and node.reason.endswith("No space left on device; make room there")
+    assert node("start") == 4 and node.reason.endswith("No space left on device; free up space there")
     (node.run_dir.parent / "filler").unlink()
     assert node("start") == 0 and node("stop") == 0
     fill(node)

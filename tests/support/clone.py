@@ -340,7 +340,7 @@ class Clone:
             assert node is hurt or point.mode == "all" or node.lives, f"{node.name} died, too"
         if point.mode == "all":
             self._recover_all()
-        elif "starting again" in hurt.log[before[hurt.name] :] and hurt.lives:
+        elif "retrying the start" in hurt.log[before[hurt.name] :] and hurt.lives:
             pass  # the agent's second try has succeeded
         elif self._needs_recovery(hurt, point):
             self.recover(hurt, needed=point.provoke == "change members")

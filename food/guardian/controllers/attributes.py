@@ -1,7 +1,7 @@
 """Maintain the node attributes that crm_mon shows to operators, such as food-state.
 
-food itself reads only `food-store` and `food-ended`. In a two-member cluster, they tell a node that its peer's daemon
-has exited.
+The guardian acts only on `food-store` and `food-ended`. In a two-member cluster, they tell a node that its peer's
+daemon has exited.
 
 This module does no I/O; base.py explains how controllers are driven.
 """
@@ -51,7 +51,7 @@ class AttributeController(Controller):
         peer so. The reply is an error if there are too many attributes.
         """
         if not self.has_capacity(attributes | exit_attributes):
-            self._outbox.reply(number, f"more than {ATTRIBUTES_MAX} attributes")
+            self._outbox.reply(number, f"the daemon requested more than {ATTRIBUTES_MAX} node attributes")
             return
         self._desired.update(attributes)
         self.exit_attributes = exit_attributes
@@ -123,9 +123,7 @@ class AttributeController(Controller):
                 continue
             if value is None or observed is LOST:
                 yield Job("delete_attribute", name)
-            elif (
-                name not in self._unrecorded or name in self._urgent
-            ):  # a failover must not wait for free space in /run
+            elif name not in self._unrecorded or name in self._urgent:  # a failover must not wait for space in /run
                 yield Job("set_attribute", name, value)
 
     def urgent_writes(self, now: float) -> Iterator[Job]:

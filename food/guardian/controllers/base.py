@@ -19,9 +19,7 @@ if TYPE_CHECKING:
 RETRY_FIRST_S = 0.2
 RETRY_S_MAX = 10.0
 PERSISTENT_FAILURES = 3  # after this many failures the daemon gets an error reply; the retries continue
-PERSISTENT_FAILURE_S = (
-    8.0  # or after failing for this long, because a hanging tool gets a longer timeout with each retry
-)
+PERSISTENT_FAILURE_S = 8.0  # or after failing this long, because a hanging tool's timeout grows with each retry
 
 UNKNOWN = object()  # the value in Pacemaker is unknown
 LOST = object()  # the CIB lost a value that attrd still has: it must be deleted before setting it has any effect
@@ -109,12 +107,12 @@ class Backoff:
         self.failures += 1
         if self.failures == 1:
             self._since = now
-            self._outbox.log("warning", f"{self._what} failed: {error}; will be tried again")
+            self._outbox.log("warning", f"{self._what} failed: {error}; retrying")
         self.is_persistent = self.failures >= PERSISTENT_FAILURES or now - self._since >= PERSISTENT_FAILURE_S
 
     def on_success(self) -> None:
         if self.failures:
-            self._outbox.log("notice", f"{self._what} works again after {self.failures} failed tries")
+            self._outbox.log("notice", f"{self._what} works again after {self.failures} failed attempts")
         self.reset()
 
     def reset(self) -> None:
@@ -139,9 +137,9 @@ class Controller:
         return ()
 
     def jobs(self, now: float) -> Iterable[Job]:
-        """Return the due CLI jobs, most urgent first, except for those that the method `writes` returns.
+        """Return this controller's due CLI jobs, most urgent first.
 
-        This is called only if nothing more urgent is due.
+        These do not run while the daemon is being stopped or detached from its resource.
         """
         return ()
 
@@ -152,5 +150,5 @@ class Controller:
         """Handle a job whose tool was killed for something more urgent. Its change may still have taken effect."""
 
     def wake_times(self) -> Iterable[float]:
-        """Return the times at which this controller may have work to do. Times in the past are ignored."""
+        """Return the monotonic times at which this controller may have work to do. Times in the past are ignored."""
         return ()

@@ -1,6 +1,7 @@
 """Poll crm_mon to learn whether Pacemaker would promote this node, and whether it is about to promote any node.
 
-The result (see food/daemon/cluster_status.py) only feeds status messages for operators.
+The daemon uses the result only for status messages (food/daemon/cluster_status.py). score.py and stall.py reuse the
+parser to find out whether a peer could be promoted.
 
 This module does no I/O; base.py explains how controllers are driven.
 """

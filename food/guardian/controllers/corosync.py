@@ -11,7 +11,7 @@ from food.shared.addresses import is_loopback, is_numeric_address
 from food.shared.ip_version import FAMILIES, family_of, preferred_address
 
 READ_AGAIN_S = 5.0
-RESOLVE_AGAIN_S = 60.0  # host names are resolved periodically, because their addresses may change
+RESOLVE_INTERVAL_S = 60.0  # host names are resolved periodically, because their addresses may change
 LINKS = [f"ring{number}_addr" for number in range(8)]  # as many as Corosync allows
 
 
@@ -52,10 +52,10 @@ def parse_nodes(status: int, output: str) -> tuple[bool, list[Node]]:
             found.setdefault(parts[2], {})[parts[3]] = value.strip()
     # Use the links that all nodes have. Link 0 may be missing: `pcs cluster link remove 0` leaves the others.
     links = [link for link in LINKS if all(entry.get(link) for entry in found.values())] or LINKS[:1]
-    version = version_in_force(totem.get("ip_version", ""), totem.get("transport", ""))
+    version = effective_ip_version(totem.get("ip_version", ""), totem.get("transport", ""))
     nodes = [
-        Node(entry.get("name") or entry[links[0]], [entry[link] for link in links], place == local_position, version)
-        for place, entry in found.items()
+        Node(entry.get("name") or entry[links[0]], [entry[link] for link in links], position == local_position, version)
+        for position, entry in found.items()
         if entry.get(links[0])
     ]
     return status == EXIT_OK, nodes
@@ -67,8 +67,8 @@ def resolve(instance: Instance, host: str, database: str = "ahosts") -> Argv:
 
 
 def parse_resolved(status: int, output: str) -> tuple[bool, str]:
-    words = output.split()
-    return status == EXIT_OK and bool(words), " ".join(words)
+    fields = output.split()
+    return status == EXIT_OK and bool(fields), " ".join(fields)
 
 
 def addresses_of(found: list[str], ip_version: str) -> list[str]:
@@ -99,7 +99,7 @@ class NodeListController(Controller):
         self._resolve_at = 0.0
         self.error = ""  # why the list could not be read
         self._listed: list[Node] = []
-        self._ip_version = version_in_force("", "")
+        self._ip_version = effective_ip_version("", "")
         self._resolved: dict[str, list[str]] = {}  # by host name: see `addresses_of`
         self._resolved_before: dict[str, list[str]] = {}
         self._wrong_family: dict[str, list[str]] = {}  # by host name: results that had no address of an allowed family
@@ -174,7 +174,7 @@ class NodeListController(Controller):
         if changed or now > self._resolve_at:
             self._resolved_before |= self._resolved
             self._resolved.clear()  # the previous addresses stay in use until all are resolved again
-            self._resolve_at = now + RESOLVE_AGAIN_S
+            self._resolve_at = now + RESOLVE_INTERVAL_S
         self._listed = nodes
         self._resolving = True
         for node in nodes:
@@ -189,7 +189,7 @@ class NodeListController(Controller):
 
     def _unresolvable(self, host: str) -> str:
         first, *others = FAMILIES[self._ip_version]
-        family = "" if others else f" to an IPv{first} address, which its ip_version asks for"
+        family = "" if others else f" to an IPv{first} address, which totem.ip_version requires"
         return f"Corosync's node address {host!r} cannot be resolved{family}"
 
     def _links(self, node: Node) -> str:
@@ -227,13 +227,13 @@ def check_addresses(own: str, addresses: dict[str, str]) -> str:
     for node, address in addresses.items():
         if any(map(is_loopback, addresses[own].split(","))) and not any(map(is_loopback, address.split(","))):
             return (
-                f"address is {addresses[own]}, which {node} ({address}) cannot reach: set this node's own, or leave it"
-                " unset"
+                f"address is {addresses[own]}, which {node} ({address}) cannot reach: use a non-loopback address,"
+                " or unset it"
             )
     return ""
 
 
-def version_in_force(ip_version: str, transport: str) -> str:
+def effective_ip_version(ip_version: str, transport: str) -> str:
     """Return the `ip_version` that Corosync uses. The arguments are empty if corosync.conf does not set them."""
     if ip_version in FAMILIES:
         return ip_version

@@ -1,9 +1,9 @@
 """Maintain the default score: a permanent promotion score of -INFINITY that applies when a node has no other score.
 
 Pacemaker treats a missing score as -1. A location constraint for the promoted role, such as the one that a move leaves
-behind, outweighs that: Pacemaker would demote a healthy primary for a node that must not lead. No constraint outweighs
--INFINITY. It has to be permanent, because Pacemaker plans that demote as the node joins, before food runs there. So
-neither a stop nor a release deletes it.
+behind, outweighs that: Pacemaker would demote a healthy primary for a node that must not be promoted. No constraint
+outweighs -INFINITY. It has to be permanent, because Pacemaker plans that demote as the node joins, before food starts
+there. So neither a stop nor a release deletes it.
 
 This module does no I/O; base.py explains how controllers are driven.
 """

@@ -2,7 +2,7 @@
 
 That command accepts no reason: crm_mon shows "Simulated failure". So after the restart, daemon_link.py
 publishes the reason as a node attribute. A degraded monitor could carry it, too, but that can delay a failover:
-Pacemaker 2.1.5 waits in vain when it cancels such a monitor under a new coordinator.
+Pacemaker 2.1.5 waits in vain when it cancels such a monitor under a new DC.
 
 This module does no I/O; base.py explains how controllers are driven.
 """
@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
 
-# Pacemaker moves the role of a dead primary within 0.15 to 0.2 s after its score is gone. If the failure were reported
+# Pacemaker moves the role of a dead primary within 0.15 to 0.2 s after its score is deleted. If a failure were reported
 # before that, Pacemaker would restart the instance first and promote another one only then. So wait, up to this limit.
 ROLE_MOVE_LIMIT_S = 3.0
 # The promote of a dead candidate fails by itself when the agent sees the daemon's lock free. A report at the same time
@@ -20,7 +20,7 @@ CANDIDATE_DELAY_S = 0.5
 # A report that leads to no stop is repeated if Pacemaker has lost it.
 REPEAT_FIRST_S = 10.0
 REPEAT_S_MAX = 300.0
-HISTORY_AGAIN_S = 1.0
+HISTORY_RETRY_S = 1.0
 
 
 class FailureReportController(Controller):
@@ -31,7 +31,7 @@ class FailureReportController(Controller):
         self._requests: list[int] = []  # numbers of the daemon's requests that await a reply
         self._backoff = Backoff("reporting the failure", outbox)
         self._daemon_died = False
-        self._withdrawn = False  # a stop or release has made the result of a running report irrelevant
+        self._canceled = False  # a stop or release has made the result of a running report irrelevant
         self._repeats = 0
         self._in_history = False  # Pacemaker has operation history for this instance, but no record of this failure
         self._failed_at = 0.0
@@ -62,10 +62,10 @@ class FailureReportController(Controller):
         self._reply(why)
 
     def clear(self) -> None:
-        self.at, self._withdrawn = None, True
+        self.at, self._canceled = None, True
 
     def _report(self, why: str, now: float, wait_s: float) -> None:
-        self.why, self._failed_at, self.at, self._withdrawn = why, now, now + wait_s, False
+        self.why, self._failed_at, self.at, self._canceled = why, now, now + wait_s, False
         self._outbox.failures += 1  # count it now, because a monitor may find the failure before it is reported
 
     def _reply(self, error: str | None) -> None:
@@ -80,7 +80,7 @@ class FailureReportController(Controller):
 
         A failure that a monitor has found would count twice. And after its own restart or `pcs resource cleanup`,
         Pacemaker remembers nothing until it has probed the node again. A failure that is reported in between gets the
-        call number 999999999, and so stays newer than every later start.
+        call ID 999999999, and so stays newer than every later start.
         """
         if self.at is not None and now >= max(self.at, self._backoff.at):
             since = int(self._failed_at + self.time_of_day_s)
@@ -88,12 +88,12 @@ class FailureReportController(Controller):
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind == "get_history":
-            self.at = now + HISTORY_AGAIN_S
+            self.at = now + HISTORY_RETRY_S
         elif job.kind == "fail":
             self.at, self._in_history = None, False
 
     def on_job_cancelled(self, job: Job) -> None:
-        if job.kind == "fail" and self.at is None and not self._withdrawn:
+        if job.kind == "fail" and self.at is None and not self._canceled:
             self.at = 0.0
 
     def wake_times(self) -> Iterator[float]:
@@ -112,7 +112,7 @@ class FailureReportController(Controller):
             self.at, self._in_history = now, True
 
     def on_reported(self, job: Job, result: JobResult, now: float) -> None:
-        if self._withdrawn:
+        if self._canceled:
             return
         if not result.succeeded:
             self._failed(result, now)

@@ -30,12 +30,13 @@ class PeerCheckController(Controller):
         self._instance = instance
         self._external = external
         self._node = ""  # the node being checked; empty if no check is in progress
-        self._began: Moment | None = None
+        self._started_at: Moment | None = None
         # Results of the current check so far:
         self._fencing: FencingRecord | None = None
         self._state: NodeState | None = None
         self._membership: Membership | None = None
-        self._begun: list[Job] = []  # jobs of this check; results of an earlier check may predate the fencing history
+        # The jobs of this check. Results of an earlier check may predate the fencing history.
+        self._started_jobs: list[Job] = []
         # A shorter pause cannot get this node fenced (core/PROTOCOL.md, T9).
         self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S
         self._started_outside: set[str] = set()  # nodes whose food-store attribute last said "external"
@@ -49,30 +50,30 @@ class PeerCheckController(Controller):
         progress keeps its own timestamp: if every request restarted it, a slow check would never finish.
         """
         if not self._node:
-            self._node, self._began = node, began
-            self._fencing, self._state, self._membership, self._begun = None, None, None, []
+            self._node, self._started_at = node, began
+            self._fencing, self._state, self._membership, self._started_jobs = None, None, None, []
         self._outbox.reply(number)
 
     def reset(self) -> None:
         self._node = ""
 
     def jobs(self, now: float) -> Iterator[Job]:
-        begun = {job.kind for job in self._begun}
+        started = {job.kind for job in self._started_jobs}
         kinds = ("get_node_state", "get_membership") if self._fencing else ("get_fencing",)
         if self._node:
-            yield from (Job(kind, self._node) for kind in kinds if kind not in begun)
+            yield from (Job(kind, self._node) for kind in kinds if kind not in started)
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind in ("get_fencing", "get_node_state", "get_membership"):
-            self._begun.append(job)
+            self._started_jobs.append(job)
 
     def on_job_cancelled(self, job: Job) -> None:
-        self._begun = [other for other in self._begun if other is not job]
+        self._started_jobs = [other for other in self._started_jobs if other is not job]
 
     # Job results
 
     def on_result(self, job: Job, result: JobResult, now: float) -> None:
-        if not self._node or job not in self._begun:
+        if not self._node or job not in self._started_jobs:
             return  # the job's check has failed or was aborted
         found = result.value
         if isinstance(found, FencingHistory):
@@ -101,16 +102,16 @@ class PeerCheckController(Controller):
 
     def _describe(self, state: NodeState, membership: Membership, fencing: FencingRecord) -> PeerCheck:
         resource, node = self._instance.resource, self._node
-        shown = state.attributes.get(f"{resource}-store", "")
-        process, condition = parse_store_attribute(shown)
+        store_attribute = state.attributes.get(f"{resource}-store", "")
+        process, condition = parse_store_attribute(store_attribute)
         if condition == "external":
             self._started_outside.add(node)
-        elif shown and condition != "ended":
+        elif store_attribute and condition != "ended":
             self._started_outside.discard(node)
         # A stop action does not terminate a daemon that was started outside Pacemaker, and a probe does not find it.
         is_external = self._external or node in self._started_outside
         stopped = state.has_stopped(resource) and not is_external
-        unseen = state.probe_found_stopped(resource) and not is_external and not shown
+        unseen = state.probe_found_stopped(resource) and not is_external and not store_attribute
         return {
             "node": node,
             "process": process,
@@ -127,7 +128,7 @@ class PeerCheckController(Controller):
             "left": state.left,
             "maintenance": state.maintenance,
             "former": parse_store_attribute(state.attributes.get(f"{resource}-ended", ""))[0],
-            "began": self._began,
+            "began": self._started_at,
         }
 
 

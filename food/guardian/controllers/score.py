@@ -13,7 +13,7 @@ from food.guardian.pacemaker import EXIT_NOT_FOUND, Instance
 
 CHECK_S = 2.0
 CHECK_FIRST_S = 0.5
-CHECK_CALM_S = 10.0  # the check interval while there is no score, and the maximum interval
+CHECK_IDLE_S = 10.0  # the check interval while there is no score, and the maximum interval
 CHECK_PAUSE_FACTOR = 4  # pause for this multiple of a check's duration, to leave a slow machine time for other work
 CIB_LAG_S = 5.0  # on a busy cluster the CIB may show an older score than attrd for this long
 PEER_POLL_S = 0.5
@@ -47,16 +47,15 @@ class ScoreController(Controller):
         self._backoff = Backoff("writing the promotion score", outbox)
         self._unmarked: int | None = None  # the daemon's own score, while `desired` is the marked one
         self._written_at = 0.0
-        self._check_began_at = 0.0
+        self._check_started_at = 0.0
         self._check_at = 0.0
         self._mismatches = 0  # consecutive checks that found a score other than the one written
         # An isolated primary clears its score only if another node can take over: one with a score and no ban.
         self._clear_if_replaceable = False
-        self._ask_at = 0.0
-        self._to_ask: list[str] = []
-        self._peer_score: int | None = (
-            None  # the score of the first peer in `_to_ask`, while its bans are being queried
-        )
+        self._query_at = 0.0
+        self._to_query: list[str] = []
+        # The score of the first peer in `_to_query`, while its bans are being queried.
+        self._peer_score: int | None = None
 
     # Requests
 
@@ -73,7 +72,7 @@ class ScoreController(Controller):
             self._outbox.log("debug", f"promotion score {score if score is not None else 'deleted'}: {why}")
         self._pending_request = number
         self._set_desired(score, why)
-        if self._settled():
+        if self._is_converged():
             self._reply(None)
             # The daemon repeats its request when Pacemaker probes the node, because the score may have been lost then.
             self._check_at = min(self._check_at, max(now, self._written_at + CHECK_FIRST_S))
@@ -85,7 +84,7 @@ class ScoreController(Controller):
         """
         self._reply(None)
         self._attributes.defer_writes(now)
-        self._clear_if_replaceable, self._ask_at, self._to_ask, self._peer_score = True, now, [], None
+        self._clear_if_replaceable, self._query_at, self._to_query, self._peer_score = True, now, [], None
         self._why = why
         self._outbox.reply(number)
 
@@ -102,7 +101,7 @@ class ScoreController(Controller):
     @property
     def persistent_error(self) -> str:
         """The error that keeps the desired score out of Pacemaker; empty unless writes keep failing or time out."""
-        return "" if self._settled() else self._backoff.persistent_error
+        return "" if self._is_converged() else self._backoff.persistent_error
 
     def clear(self) -> None:
         self._set_desired(None, self._why)
@@ -110,7 +109,7 @@ class ScoreController(Controller):
     def daemon_died(self) -> None:
         """Schedule the deletion of the score, even if none was observed: a tool killed now may still have set it."""
         self._pending_request = None
-        self._set_desired(None, "the daemon is gone")
+        self._set_desired(None, "the daemon has exited")
         self.observed = UNKNOWN
 
     def reset(self) -> None:
@@ -127,7 +126,7 @@ class ScoreController(Controller):
         self._backoff.reset()
         self._mismatches = 0  # the CIB may still show the previous score, which does not mean a loss
 
-    def _settled(self) -> bool:
+    def _is_converged(self) -> bool:
         return self.desired is UNKNOWN or self.desired == self.observed
 
     def _reply(self, error: str | None) -> None:
@@ -138,7 +137,7 @@ class ScoreController(Controller):
     # Jobs
 
     def writes(self, now: float) -> Iterator[Job]:
-        if self._settled() or now < self._backoff.at:
+        if self._is_converged() or now < self._backoff.at:
             return
         if isinstance(self.desired, int) and self.observed is not LOST:
             yield Job("set_score", value=self.desired)
@@ -147,16 +146,16 @@ class ScoreController(Controller):
 
     def jobs(self, now: float) -> Iterator[Job]:
         if self._clear_if_replaceable and isinstance(self.desired, int):
-            if not self._to_ask and now >= self._ask_at:
-                self._to_ask, self._ask_at = self._nodes.peer_names(), now + PEER_POLL_S
-            if self._to_ask:
-                yield Job("get_other_score", self._to_ask[0]) if self._peer_score is None else Job("get_other_ban")
-        if self.desired is not UNKNOWN and self._settled() and now >= self._check_at:
+            if not self._to_query and now >= self._query_at:
+                self._to_query, self._query_at = self._nodes.peer_names(), now + PEER_POLL_S
+            if self._to_query:
+                yield Job("get_other_score", self._to_query[0]) if self._peer_score is None else Job("get_other_ban")
+        if self.desired is not UNKNOWN and self._is_converged() and now >= self._check_at:
             yield Job("get_score")
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind == "get_score":
-            self._check_began_at = now
+            self._check_started_at = now
 
     def on_job_cancelled(self, job: Job) -> None:
         if job.kind == "set_score":
@@ -165,7 +164,7 @@ class ScoreController(Controller):
     def wake_times(self) -> Iterator[float]:
         yield self._backoff.at
         if self._clear_if_replaceable:
-            yield self._ask_at
+            yield self._query_at
         if self.desired is not UNKNOWN:
             yield self._check_at
 
@@ -186,7 +185,7 @@ class ScoreController(Controller):
         self.observed = job.value if job.kind == "set_score" else None
         self._written_at, self._check_at = now, now + CHECK_FIRST_S
         self._attributes.defer_writes(now)
-        if self._settled():
+        if self._is_converged():
             self._reply(None)
 
     def on_checked(self, job: Job, result: JobResult, now: float) -> None:
@@ -194,11 +193,11 @@ class ScoreController(Controller):
         if self.desired is UNKNOWN:
             return  # the daemon was released in the meantime
         pause_s = max(
-            CHECK_CALM_S if self.desired is None else CHECK_S, CHECK_PAUSE_FACTOR * (now - self._check_began_at)
+            CHECK_IDLE_S if self.desired is None else CHECK_S, CHECK_PAUSE_FACTOR * (now - self._check_started_at)
         )
-        self._check_at = now + min(pause_s, CHECK_CALM_S)
-        # A stall mark was written meanwhile.
-        if not result.succeeded or not self._settled() or self._check_began_at < self._written_at:
+        self._check_at = now + min(pause_s, CHECK_IDLE_S)
+        # Ignore a failed read, and one that overlapped a change of the score, such as a stall mark.
+        if not result.succeeded or not self._is_converged() or self._check_started_at < self._written_at:
             return
         if result.value == self.desired:
             self._mismatches = 0
@@ -208,23 +207,23 @@ class ScoreController(Controller):
             self._check_at = now + CHECK_FIRST_S
             return
         was = "deleted" if self.desired is None else f"set to {self.desired}"
-        found = "gone" if lost else result.value
+        found = "missing" if lost else result.value
         self._outbox.log("warning", f"the promotion score was {was}, and is {found} in the CIB: restoring it")
         if lost:
             self._attributes.check(now)  # whatever lost the score has probably lost the attributes, too
-        # LOST deletes the score before it is set, which would take the role from a healthy primary. So only where there
-        # is nothing left to delete, or where setting it did not help: attrd does not write a value that it believes to
+        # LOST deletes the score before it is set, which would demote a healthy primary. So use it only if there is
+        # nothing left to delete, or if setting the score did not help: attrd does not write a value that it believes to
         # be in the CIB already.
         self.observed = LOST if lost or self._mismatches else result.value
         self._mismatches += 1
 
     def on_peer_score(self, job: Job, result: JobResult, now: float) -> None:
-        if self._to_ask[:1] != [job.name]:
+        if self._to_query[:1] != [job.name]:
             return  # the query belongs to an earlier request
         if result.succeeded and isinstance(result.value, int) and result.value >= 0:
             self._peer_score = result.value
         else:
-            self._to_ask.pop(0)
+            self._to_query.pop(0)
 
     def on_peer_ban(self, job: Job, result: JobResult, now: float) -> None:
         """Handle crm_mon's output: delete this node's promotion score unless the peer that could take over is banned.
@@ -233,10 +232,12 @@ class ScoreController(Controller):
         """
         if not self._clear_if_replaceable or self._peer_score is None:
             return
-        node, shown, self._peer_score = self._to_ask.pop(0), self._peer_score, None
+        node, peer_score, self._peer_score = self._to_query.pop(0), self._peer_score, None
         if (
             not isinstance(result.value, list)
             or not summarize_status(result.value, Instance(self._instance.resource, node))["ban"]
         ):
-            self._outbox.log("warning", f"promotion score deleted, {node} shows {shown}: {self._why}")
+            self._outbox.log(
+                "warning", f"promotion score deleted, {node} can take over (score {peer_score}): {self._why}"
+            )
             self._set_desired(None, self._why)

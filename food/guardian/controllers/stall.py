@@ -21,9 +21,9 @@ from food.guardian.controllers.score import ScoreController, has_stall_mark
 from food.guardian.controllers.watchdog import EXTENDED_TIMEOUT_S, Watchdog
 from food.guardian.pacemaker import Instance
 
-ASK_S = 0.2  # between two rounds of score queries
+QUERY_INTERVAL_S = 0.2  # interval between two rounds of score queries
 FRESH_S = 0.4  # a kill requires a round that began at most this long before the kill was due
-WAKING_S = 1.5  # daemons that stalled together do not resume at the same moment
+RESUME_GRACE_S = 1.5  # daemons that stalled together do not resume at the same moment
 NEVER = float("-inf")
 
 
@@ -40,20 +40,20 @@ class StallController(Controller):
         self._needed = 1  # how many of them are needed to continue without this node
         self.leads = False  # the daemon is the primary
         self.stalled = False
-        self._begin(0.0)
+        self._reset_queries(0.0)
 
-    def _begin(self, now: float) -> None:
+    def _reset_queries(self, now: float) -> None:
         # The peers' marks take as long to reach the CIB as ours, however busy the cluster is. Until ours is there, a
         # score without a mark means nothing.
-        self._mark_shown = False
+        self._mark_in_cib = False
         self._promotion_blocked: bool | None = None  # Pacemaker would promote no other member; None until queried
-        self._asking: Job | None = None
-        self._ask_at = self._round_at = now
-        self._to_ask: list[str] = []
+        self._query: Job | None = None
+        self._query_at = self._round_at = now
+        self._to_query: list[str] = []
         self._running = 0  # in this round: nodes that show a score without a mark
         self._enough_at = NEVER  # start of the last round that found enough running nodes
         self._too_few_at = NEVER  # end of the last round that found too few
-        self._spared = False
+        self._kill_deferred = False
 
     def members_changed(self, voters: list[str], needed: int) -> None:
         self._voters, self._needed = voters, max(1, needed)
@@ -64,10 +64,10 @@ class StallController(Controller):
         Call this in every loop iteration.
         """
         if stalled != self.stalled:
-            if self._spared and not self._watchdog.stalled(now):
-                self._outbox.log("notice", "the daemon runs again")
+            if self._kill_deferred and not self._watchdog.stalled(now):
+                self._outbox.log("notice", "the daemon has recovered from its stall")
             self.stalled = stalled
-            self._begin(now)
+            self._reset_queries(now)
         self._score.set_stall_mark(stalled)
 
     def replaceable(self, now: float) -> bool:
@@ -76,7 +76,7 @@ class StallController(Controller):
         return now >= due_at and self._enough_at > self._too_few_at and self._enough_at >= due_at - FRESH_S
 
     def _kill_due_at(self) -> float:
-        return max(self._watchdog.limit_at(), self._too_few_at + WAKING_S)
+        return max(self._watchdog.limit_at(), self._too_few_at + RESUME_GRACE_S)
 
     # Jobs
 
@@ -88,46 +88,46 @@ class StallController(Controller):
         """
         if (
             not self.stalled
-            or self._asking
-            or now < self._ask_at
+            or self._query
+            or now < self._query_at
             or self._watchdog.limit_ms >= EXTENDED_TIMEOUT_S * 1000
         ):
             return
         voters = self._listed_voters()
         if len(voters) < self._needed or self._promotion_blocked:
-            self._too_few(now)
+            self._on_too_few_running(now)
         elif self.leads and self._promotion_blocked is None:
             yield Job("get_bans")
-        elif has_stall_mark(self._score.desired) and not self._mark_shown:
+        elif has_stall_mark(self._score.desired) and not self._mark_in_cib:
             if self._score.observed == self._score.desired:
                 yield Job("get_mark", self._instance.node)
         else:
-            if not self._to_ask:
-                self._to_ask, self._running, self._round_at = voters, 0, now
-            yield Job("get_mark", self._to_ask[0])
+            if not self._to_query:
+                self._to_query, self._running, self._round_at = voters, 0, now
+            yield Job("get_mark", self._to_query[0])
 
     def _listed_voters(self) -> list[str]:
         return [node for node in self._nodes.peer_names() if node in self._voters]
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind in ("get_bans", "get_mark"):
-            self._asking = job
+            self._query = job
 
     def on_job_cancelled(self, job: Job) -> None:
-        if job is self._asking:
-            self._asking = None
+        if job is self._query:
+            self._query = None
 
     def wake_times(self) -> Iterator[float]:
         if self.stalled:
-            yield from (self._ask_at, self._kill_due_at())
+            yield from (self._query_at, self._kill_due_at())
 
     # Job results
 
     def on_bans_read(self, job: Job, result: JobResult, now: float) -> None:
         """Record whether bans or unmanaged resources prevent every peer's promotion. A failed query counts as no."""
-        if job is not self._asking:
+        if job is not self._query:
             return
-        self._asking, self._promotion_blocked = None, False
+        self._query, self._promotion_blocked = None, False
         if isinstance(result.value, list):
             found = [
                 summarize_status(result.value, Instance(self._instance.resource, node))
@@ -142,26 +142,28 @@ class StallController(Controller):
         query it does not. This node's own score is not counted: it only shows whether its stall mark has reached the
         CIB.
         """
-        if job is not self._asking:
+        if job is not self._query:
             return  # the query belongs to an earlier stall
-        self._asking = None
+        self._query = None
         score = result.value if result.succeeded else None
         if job.name == self._instance.node:
-            self._mark_shown = has_stall_mark(score)
-            self._ask_at = now if self._mark_shown else now + ASK_S
+            self._mark_in_cib = has_stall_mark(score)
+            self._query_at = now if self._mark_in_cib else now + QUERY_INTERVAL_S
             return
-        self._to_ask.pop(0)
+        self._to_query.pop(0)
         self._running += isinstance(score, int) and score >= 0 and not has_stall_mark(score)
         if self._running >= self._needed:
             self._enough_at = self._round_at
-            self._to_ask, self._ask_at = [], self._round_at + ASK_S
-        elif self._running + len(self._to_ask) < self._needed:
-            self._too_few(now)
+            self._to_query, self._query_at = [], self._round_at + QUERY_INTERVAL_S
+        elif self._running + len(self._to_query) < self._needed:
+            self._on_too_few_running(now)
 
-    def _too_few(self, now: float) -> None:
+    def _on_too_few_running(self, now: float) -> None:
         self._too_few_at = now
-        self._to_ask, self._ask_at = [], now + ASK_S
-        if now >= self._watchdog.limit_at() and not self._spared:
-            self._spared = True
-            text = f"no other node could go on without it, so it is not killed before {EXTENDED_TIMEOUT_S:.0f} s"
+        self._to_query, self._query_at = [], now + QUERY_INTERVAL_S
+        if now >= self._watchdog.limit_at() and not self._kill_deferred:
+            self._kill_deferred = True
+            text = (
+                f"the other nodes could not continue without it, so it is killed only after {EXTENDED_TIMEOUT_S:.0f} s"
+            )
             self._outbox.log("warning", f"the daemon has stalled; {text}")

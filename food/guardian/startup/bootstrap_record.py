@@ -13,7 +13,7 @@ from food.guardian.child_task import ChildTask
 from food.guardian.startup.last_good import WRITTEN, read, write
 from food.guardian.startup.store_location import STORE_FILES
 
-WRITE_AGAIN_S = 10.0
+WRITE_RETRY_S = 10.0
 
 
 class BootstrapRecord:
@@ -63,7 +63,7 @@ class BootstrapRecord:
         """
         result = self._writer.on_child_exit(pid)
         if result is not None:
-            self._write_at = now + WRITE_AGAIN_S
+            self._write_at = now + WRITE_RETRY_S
             self._on_write_result(result or "killed")
         return result is not None
 

@@ -33,11 +33,11 @@ from food.guardian.startup.preflight import Secret, read_config_file, read_secre
 from food.shared.encryption_keys import INSECURE
 
 PERSISTED = tuple(name for name in RELOADABLE if name != "plaintext")
-KEPT_OF_CONFIG = tuple(name for name in IN_CONFIG if name != "plaintext")
+PERSISTED_CONFIG = tuple(name for name in IN_CONFIG if name != "plaintext")
 FILE_BYTES_MAX = 64 * 1024
 # An error quotes the invalid value, however long that is, and the daemon gets all errors in one packet.
 ERROR_CHARS_MAX = 500
-WRITE_AGAIN_S = 600.0
+WRITE_RETRY_S = 600.0
 WRITTEN = "written"
 
 
@@ -55,14 +55,13 @@ class EffectiveParameters:
 class LastGoodParameters:
     def __init__(self, given: Mapping[str, object]) -> None:
         # Resolve only these, because checking the others needs the configuration file, which is not read yet.
-        place = resolve_parameters({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
-        self.path = f"{str(place['data_dir']).rstrip('/')}.parameters"
+        location = resolve_parameters({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
+        self.path = f"{str(location['data_dir']).rstrip('/')}.parameters"
         found = read(self.path)
         config = found.get("config")
         self._values = valid_values(found, PERSISTED)
-        self._last_config = (
-            valid_values(config, KEPT_OF_CONFIG) if isinstance(config, dict) else None
-        )  # None if no last good content is known
+        # None if no last good content is known.
+        self._last_config = valid_values(config, PERSISTED_CONFIG) if isinstance(config, dict) else None
         self._config: Mapping[str, object] = {}  # the configuration file's content, or its last good content
         self._written: object = self._values, self._last_config
         self._writer, self._write_at = ChildTask(), 0.0
@@ -87,7 +86,7 @@ class LastGoodParameters:
         return choice
 
     def _read_config(self, given: Mapping[str, object]) -> InvalidParameter | None:
-        """Load the configuration file. If it is invalid, use its last good content and return the error."""
+        """Load the configuration file. If invalid, return the error and use its last good content, or else raise."""
         try:
             config = read_config_file(str(given.get("config") or ""))
             resolve_with_config(given, config, default)
@@ -132,7 +131,7 @@ class LastGoodParameters:
         """
         encrypted = parameters["plaintext"] != INSECURE  # otherwise the key file is untested
         values = self._values | {name: parameters[name] for name in PERSISTED if encrypted or name != "key_file"}
-        config = valid_values(self._config, KEPT_OF_CONFIG)
+        config = valid_values(self._config, PERSISTED_CONFIG)
         if self._writer.is_running or now < self._write_at or (values, config) == self._written:
             return
         with contextlib.suppress(OSError):  # the next call tries again
@@ -145,7 +144,7 @@ class LastGoodParameters:
         result = self._writer.on_child_exit(pid)
         if result in (None, WRITTEN):
             return ""
-        self._written, self._write_at = None, now + WRITE_AGAIN_S
+        self._written, self._write_at = None, now + WRITE_RETRY_S
         why = result or "killed"
         return (
             f"{self.path} cannot be written ({why}): if a parameter is invalid at the next start, its default is used"
@@ -157,9 +156,8 @@ def resolve_with_config(
     config: Mapping[str, object],
     replace: Callable[[Parameter, InvalidParameter], Value],
 ) -> dict[str, Value]:
-    return resolve_parameters(
-        {**given, "config": None}, config, replace
-    )  # the file has been read, or its path is wrong
+    # Do not check the parameter `config` again: the file has been read, or its path is invalid.
+    return resolve_parameters({**given, "config": None}, config, replace)
 
 
 def default(parameter: Parameter, error: InvalidParameter) -> Value:

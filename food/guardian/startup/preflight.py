@@ -29,7 +29,7 @@ FILES_OF_FOOD = ("food.db", "set-aside-", "guardian.lock")  # name prefixes that
 Secret = tuple[bytes, str]  # the cluster's secret, and the file that it was read from
 # An ext4 file system that became read-only after an error may return either EIO or EROFS.
 REMEDIES: dict[int | None, str] = {
-    errno.ENOSPC: "make room there",
+    errno.ENOSPC: "free up space there",
     errno.EIO: "see dmesg, and repair the file system",
     errno.EROFS: "see dmesg, and mount it writable",
 }
@@ -90,12 +90,12 @@ def read_config_file(path: str | None) -> dict[str, object]:
         raise parameters.InvalidParameter(f"configuration file {path} cannot be read: {error}") from None
 
 
-def read_secret(settled: Mapping[str, parameters.Value]) -> Secret | None:
+def read_secret(resolved: Mapping[str, parameters.Value]) -> Secret | None:
     """Read the cluster's secret, or return None if encryption is disabled. Raises KeyMissing or KeyUnusable."""
-    path = settled["key_file"]
+    path = resolved["key_file"]
     return (
         None
-        if settled["plaintext"] == encryption_keys.INSECURE
+        if resolved["plaintext"] == encryption_keys.INSECURE
         else encryption_keys.read_secret(str(path) if path else None)
     )
 
@@ -108,7 +108,7 @@ def keys_packet(secret: Secret | None, resource: str) -> dict[str, str] | None:
 
 
 def make_owned_directory(path: str, mode: int, owner: Owner) -> None:
-    """Create a directory if necessary, and make `owner` its owner."""
+    """Create a directory if necessary and, if run as root, set its owner and mode. Raises StartRefused."""
     check_directory(path, owner)
     with refuse_on_os_error(path):
         os.makedirs(path, mode, exist_ok=True)
@@ -135,7 +135,7 @@ def check_directory(path: str, owner: Owner) -> None:
                 raise StartRefused(EXIT_PERMISSION, f"{path} belongs to another user: chown -R {owner.name} {path}")
             if names and not any(name.startswith(FILES_OF_FOOD) for name in names):
                 raise StartRefused(
-                    EXIT_PERMISSION, f"{path} has files that are not food's: name a directory of its own"
+                    EXIT_PERMISSION, f"{path} has files that are not food's: choose a dedicated directory"
                 )
 
 
@@ -145,9 +145,9 @@ def refuse_on_os_error(path: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        why = "it is no directory: move it away" if isinstance(error, FileExistsError) else error.strerror
+        why = "it is not a directory: move it away" if isinstance(error, FileExistsError) else error.strerror
         remedy = f"; {REMEDIES[error.errno]}" if error.errno in REMEDIES else ""
-        raise StartRefused(EXIT_PERMISSION, f"directory {path} cannot be made ready: {why}{remedy}") from None
+        raise StartRefused(EXIT_PERMISSION, f"directory {path} cannot be prepared: {why}{remedy}") from None
 
 
 def prepare_log(resource: str, owner: Owner) -> None:
@@ -166,7 +166,7 @@ def prepare_log(resource: str, owner: Owner) -> None:
 # Locks
 
 
-def is_parent_gone() -> bool:
+def has_parent_exited() -> bool:
     """Return whether the agent that started this process has exited, which closes the reader of standard error."""
     poller = select.poll()
     poller.register(2, 0)

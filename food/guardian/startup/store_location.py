@@ -35,10 +35,10 @@ def check_location(record_path: str, data_dir: str) -> None:
     record = read(record_path)
     former, mount = str(record.get("data_dir", data_dir)), str(record.get("mount", "/"))
     former_mtime, current_mtime = _written_at(former), _written_at(data_dir)
-    otherwise = f"to go on without that store, remove {record_path}"
+    otherwise = f"to start without that store, remove {record_path}"
     if not record and not current_mtime and os.path.lexists(record_path):
         raise InvalidParameter(
-            f"data_dir={data_dir} has no store, and {record_path}, which says where it is, is damaged; {otherwise}"
+            f"data_dir={data_dir} has no store, and {record_path}, which records its location, is damaged; {otherwise}"
         )
     # The record dates from when the store got its location. So a newer store was moved here, and an older one is stale.
     if mount not in _mounts() and current_mtime + COPIED_S < _changed_at(record_path):

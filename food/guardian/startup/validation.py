@@ -64,7 +64,7 @@ def validate(given: Mapping[str, object]) -> None:
         try:
             options, _ = parse_arguments(shlex.split(unit_options(str(resolved["id"]))))
         except ValueError as error:
-            raise InvalidParameter(f"the options of food@{resolved['id']}.service: {error}") from None
+            raise InvalidParameter(f"invalid options of food@{resolved['id']}.service: {error}") from None
         if not options:
             return  # a drop-in file of the unit may set them
         resolved = _resolve({"id": resolved["id"], "external": True, **options})
@@ -100,7 +100,7 @@ def _check_ports(resolved: Mapping[str, Value], owner: Owner) -> None:
     for name in (name for name, parameter in BY_NAME.items() if isinstance(parameter.check, Port)):
         port = int(resolved[name] or PRIVILEGED_PORTS)
         if port < PRIVILEGED_PORTS and owner.uid and not resolved["daemon"] and port < (first := _first_free_port()):
-            raise InvalidParameter(f"{name} is {port}: user {owner.name} may listen only on ports from {first} on")
+            raise InvalidParameter(f"{name} is {port}: user {owner.name} may listen only on ports {first} and above")
 
 
 def _first_free_port() -> int:
@@ -142,5 +142,6 @@ def _check_gateway(resolved: Mapping[str, Value], owner: Owner) -> None:
         message = errors.read(ERRORS_BYTES_MAX).decode(errors="replace").strip()
     if status := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
         raise StartRefused(
-            EXIT_ARGUMENTS if status == EXIT_ARGUMENTS else EXIT_INSTALLED, message or "the etcd gateway failed"
+            EXIT_ARGUMENTS if status == EXIT_ARGUMENTS else EXIT_INSTALLED,
+            message or "the etcd gateway's self-check failed",
         )

@@ -15,4 +15,4 @@ SCRIPT: dict[str, Any] = runpy.run_path(str(ROOT / "deploy/sync-client"))
 
 @pytest.mark.parametrize("module", SCRIPT["MODULES"])
 def test_generated_module_is_up_to_date(module: str) -> None:
-    assert (ROOT / f"food/client/{module}.py").read_text() == SCRIPT["written"](module), "run deploy/sync-client"
+    assert (ROOT / f"food/client/{module}.py").read_text() == SCRIPT["generate"](module), "run deploy/sync-client"

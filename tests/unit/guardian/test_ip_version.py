@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from food.foodctl.endpoints import read_addresses
-from food.guardian.controllers.corosync import RESOLVE_AGAIN_S
+from food.guardian.controllers.corosync import RESOLVE_INTERVAL_S
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 
@@ -81,14 +81,14 @@ def test_a_name_without_an_address_of_the_family_is_reported() -> None:
     reconciler = guardian()
     assert addresses("ip_version=ipv6", reconciler, ahosts=[V4], ahostsv6=[f"::ffff:{V4}"]) == ""
     assert reconciler.outbox.reason == (
-        "Corosync's node address 'host' cannot be resolved to an IPv6 address, which its ip_version asks for"
+        "Corosync's node address 'host' cannot be resolved to an IPv6 address, which totem.ip_version requires"
     )
 
 
 def test_new_address_for_a_host_name_does_not_partition_the_cluster() -> None:
     running = guardian()
     assert addresses("", running, ahosts=[V4]) == V4
-    assert addresses("", running, 2.0 + RESOLVE_AGAIN_S, ahosts=[V6, V4]) == V4
+    assert addresses("", running, 2.0 + RESOLVE_INTERVAL_S, ahosts=[V6, V4]) == V4
     assert addresses("", ahosts=[V6, V4]) == f"{V6},{V4}", "a food that starts now still meets the one that runs"
 
 

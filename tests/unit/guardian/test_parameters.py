@@ -59,7 +59,7 @@ def test_an_empty_value_counts_as_unset() -> None:
         ("address", "10.0.0.256", "numeric"),
         ("client_addresses", "vip.example", "numeric"),
         ("client_addresses", "10.0.0.1,,10.0.0.2", "separated by commas"),
-        ("client_addresses", "0.0.0.0", "name each one"),
+        ("client_addresses", "0.0.0.0", "list each address"),
         ("data_dir", "data", "absolute path"),
         ("user", "a b", "without spaces"),
         ("id", "../etc", "without /"),

@@ -10,7 +10,7 @@ from typing import Any
 
 from food.guardian.adaptive_timeout import BASE_TIMEOUT_S
 from food.guardian.controllers.base import Job
-from food.guardian.controllers.failure_report import HISTORY_AGAIN_S, REPEAT_FIRST_S, ROLE_MOVE_LIMIT_S
+from food.guardian.controllers.failure_report import HISTORY_RETRY_S, REPEAT_FIRST_S, ROLE_MOVE_LIMIT_S
 from food.guardian.controllers.score import CIB_LAG_S
 from food.guardian.controllers.watchdog import START_LIMIT_S, STOP_LIMIT_S
 from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
@@ -206,7 +206,7 @@ def test_a_dead_primary_whose_role_does_not_move_is_reported() -> None:
 def test_dead_backup_is_reported_at_once_and_again_with_backoff() -> None:
     reconciler = up()
     reconciler.daemon_died("exit status 1", 5.0)
-    assert run(reconciler, 5.0) == ["delete_score the daemon is gone", "get_history", "fail exit status 1"]
+    assert run(reconciler, 5.0) == ["delete_score the daemon has exited", "get_history", "fail exit status 1"]
     times = []
     for tick in range(3000):
         now = 6.0 + tick
@@ -229,11 +229,11 @@ def test_nothing_is_reported_again_while_pacemaker_has_forgotten_the_node() -> N
 
     assert reports(again, False) == ["get_history"]
     assert reports(again + 0.5, True) == []
-    assert reports(again + HISTORY_AGAIN_S, True, fails="get_history") == ["get_history"]
-    assert reports(again + 2 * HISTORY_AGAIN_S, True) == ["get_history", "fail exit status 1"]
+    assert reports(again + HISTORY_RETRY_S, True, fails="get_history") == ["get_history"]
+    assert reports(again + 2 * HISTORY_RETRY_S, True) == ["get_history", "fail exit status 1"]
     third = again + 5 * REPEAT_FIRST_S
     assert reports(third, False) == ["get_history"], "each time anew"
-    job = reconciler.next_job(third + HISTORY_AGAIN_S)
+    job = reconciler.next_job(third + HISTORY_RETRY_S)
     assert job is not None and job.kind == "get_history"
     reconciler.stop(third + 2)
     end(reconciler, job, third + 2)
@@ -292,8 +292,11 @@ def test_killed_daemon_that_does_not_exit_loses_its_score_and_gets_exit_attribut
     assert reconciler.must_kill(2.6)
     reconciler.request_attributes(6, {"food-store": "a, start 3"}, {})
     reconciler.request_score(7, 1000, "primary", False, 2.6)
-    assert answers(reconciler)[1:] == [(6, "the daemon is gone"), (7, "the daemon is gone")]
-    assert run(reconciler, 2.6)[:2] == ["delete_score the daemon is gone", "set_attribute food-store a, start 3, ended"]
+    assert answers(reconciler)[1:] == [(6, "the daemon has exited"), (7, "the daemon has exited")]
+    assert run(reconciler, 2.6)[:2] == [
+        "delete_score the daemon has exited",
+        "set_attribute food-store a, start 3, ended",
+    ]
 
 
 def test_a_paused_machine_is_not_the_daemons_fault() -> None:
@@ -336,7 +339,7 @@ def test_exit_attributes_are_written_as_soon_as_the_daemon_has_died() -> None:
     reconciler.request_attributes(5, texts, {"food-store": "a, start 3, ended"})
     assert set(run(reconciler, 20.0)) >= {"set_attribute food-store a, start 3"}
     reconciler.daemon_died("killed", 21.0)
-    assert run(reconciler, 21.0) == ["delete_score the daemon is gone", "set_attribute food-store a, start 3, ended"]
+    assert run(reconciler, 21.0) == ["delete_score the daemon has exited", "set_attribute food-store a, start 3, ended"]
     reconciler.stop(22.0)
     assert "delete_attribute food-store" in run(reconciler, 22.0)
 
@@ -442,7 +445,7 @@ def test_requests_after_a_stop_began_are_refused() -> None:
     reconciler.request_score(7, None, "isolated", True, 6.0)
     reconciler.request_attributes(8, {"food-state": "in sync"})
     reconciler.request_failure_report(9, "its disk", 6.0)
-    assert answers(reconciler) == [(order, "a stop or a release is in progress") for order in (6, 7, 8, 9)]
+    assert answers(reconciler) == [(order, "the resource is being stopped") for order in (6, 7, 8, 9)]
     reconciler.daemon_died("exit status 0", 6.1)
     assert run(reconciler, 6.1) == ["delete_score in sync"]
     assert reconciler.stopped(6.1)
@@ -486,7 +489,7 @@ def test_request_of_a_dead_daemon_is_refused() -> None:
     reconciler = up("backup", 100)
     reconciler.daemon_died("killed by signal 9", 2.0)
     reconciler.request_score(6, 1000, "primary", False, 2.0)
-    assert answers(reconciler) == [(6, "the daemon is gone")]
+    assert answers(reconciler) == [(6, "the daemon has exited")]
     assert "set_score" not in " ".join(run(reconciler, 2.0))
 
 
@@ -517,7 +520,7 @@ def test_a_living_daemons_report_is_carried_out_and_answered() -> None:
 def test_a_candidates_death_is_left_to_the_failing_promote_first() -> None:
     reconciler = up("candidate")
     reconciler.daemon_died("killed by signal 9", 5.0)
-    assert run(reconciler, 5.1) == ["delete_score the daemon is gone"]
+    assert run(reconciler, 5.1) == ["delete_score the daemon has exited"]
     assert "fail killed by signal 9" in run(reconciler, 5.6)
 
 
@@ -571,7 +574,9 @@ def test_before_its_adoption_pacemaker_is_told_nothing() -> None:
     reconciler.request_score(1, 100, "in sync", False, 1.0)
     reconciler.request_attributes(2, {"food-state": "in sync"})
     reconciler.request_failure_report(3, "role did not move", 1.0)
-    assert [error for _, error in answers(reconciler)] == ["no resource has adopted this daemon"] * 3
+    assert [error for _, error in answers(reconciler)] == [
+        "no resource has adopted this daemon: it runs outside Pacemaker"
+    ] * 3
     reconciler.request_release(4, 2.0)
     assert answers(reconciler)[3:] == [(4, None)]
     assert run(reconciler, 60.0) == []
@@ -612,7 +617,7 @@ def test_a_release_that_the_cli_tools_do_not_carry_out_is_refused_in_time() -> N
     run(reconciler, 6.0, fails="delete_score")
     assert not reconciler.release_completed(6.1)
     assert not reconciler.release_completed(6.0 + CLEANUP_TIMEOUT_S)
-    assert answers(reconciler) == [(9, "score and attributes could not be deleted in time")]
+    assert answers(reconciler) == [(9, "timed out deleting the score and node attributes")]
     assert reconciler.adopted
 
 
@@ -629,7 +634,7 @@ def test_a_death_during_a_release_is_no_failure() -> None:
 def test_guardian_reports_an_external_daemons_death_and_exits() -> None:
     reconciler = adopted("primary", 1000)
     reconciler.daemon_died("killed by signal 9", 10.0)
-    assert run(reconciler, 10.0) == ["delete_score the daemon is gone"]
+    assert run(reconciler, 10.0) == ["delete_score the daemon has exited"]
     assert "fail killed by signal 9" in run(reconciler, 10.0 + ROLE_MOVE_LIMIT_S)
     reconciler.exit_if_due(10.0 + EXIT_DELAY_S - 0.1)
     assert reconciler.phase == "dead"

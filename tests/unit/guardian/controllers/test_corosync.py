@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from food.guardian.controllers.corosync import READ_AGAIN_S, RESOLVE_AGAIN_S, check_addresses, parse_nodes
+from food.guardian.controllers.corosync import READ_AGAIN_S, RESOLVE_INTERVAL_S, check_addresses, parse_nodes
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 
@@ -127,7 +127,7 @@ def test_every_link_has_an_address() -> None:
 def test_host_names_are_looked_up_again() -> None:
     reconciler = Reconciler(0.0, 1500, Instance("food", "n0"))
     run(reconciler, 1.0, node_list("10.0.0.1", "host1"), {"host1": "10.0.0.2"})
-    later = 2.0 + RESOLVE_AGAIN_S
+    later = 2.0 + RESOLVE_INTERVAL_S
     run(reconciler, later, node_list("10.0.0.1", "host1"), {})
     assert reconciler.nodes.addresses["n1"] == "10.0.0.2", "until there is an answer"
     run(reconciler, later + 2 * READ_AGAIN_S, node_list("10.0.0.1", "host1"), {"host1": "10.0.0.3"})

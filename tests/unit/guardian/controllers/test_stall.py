@@ -12,7 +12,7 @@ from support.guardians import Guardians
 
 from food.core.promotion_score import SCORE_ELIGIBLE, SCORE_IN_SYNC, SCORE_PRIMARY
 from food.guardian.controllers.score import has_stall_mark
-from food.guardian.controllers.stall import WAKING_S
+from food.guardian.controllers.stall import RESUME_GRACE_S
 from food.guardian.controllers.watchdog import EXTENDED_TIMEOUT_S
 
 BEGIN_S = 5.0
@@ -35,7 +35,7 @@ def test_one_daemon_is_killed_at_watchdog_ms(nodes, name):
     guardians.stall(4.0, name)
     assert killed_after(guardians.run(6.0)) == {name: LIMIT_S}
     assert guardians.scores[name] is None
-    assert not guardians.logged(name, "not killed")
+    assert not guardians.logged(name, "killed only after")
 
 
 @pytest.mark.parametrize(("nodes", "names"), [(1, "n1"), (2, "n1 n2"), (3, "n1 n3"), (3, "n2 n3"), (5, "n1 n2 n4")])
@@ -48,7 +48,10 @@ def test_nobody_is_killed_if_too_few_would_be_left(nodes, names):
     guardians.run(10.0)
     assert not guardians.killed and guardians.scores == scores
     for name in names.split():
-        assert (guardians.logged(name, "not killed before 10 s"), guardians.logged(name, "runs again")) == (1, 1)
+        assert (
+            guardians.logged(name, "killed only after 10 s"),
+            guardians.logged(name, "recovered from its stall"),
+        ) == (1, 1)
         assert not guardians.logged(name, "restoring")
 
 
@@ -72,7 +75,7 @@ def test_a_daemon_that_does_not_wake_with_the_peer_is_killed():
     guardians.stall(60.0, "n1")
     guardians.stall(3.0, "n2")
     guardians.run(8.0)
-    assert guardians.killed == {"n1": pytest.approx(BEGIN_S + 3.0 + WAKING_S, abs=0.25)}
+    assert guardians.killed == {"n1": pytest.approx(BEGIN_S + 3.0 + RESUME_GRACE_S, abs=0.25)}
 
 
 def test_only_members_count():

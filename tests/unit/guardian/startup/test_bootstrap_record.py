@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from food.guardian.startup.bootstrap_record import WRITE_AGAIN_S, BootstrapRecord
+from food.guardian.startup.bootstrap_record import WRITE_RETRY_S, BootstrapRecord
 from food.guardian.startup.store_location import record_location
 
 
@@ -93,11 +93,11 @@ def test_a_record_that_cannot_be_written_is_reported_kept_elsewhere_and_written_
     assert not memory.condition
     found(memory)
     assert memory.condition.text.startswith(f"{machine.note} cannot be written (Not a directory): make it writable")
-    memory.persist_if_due(WRITE_AGAIN_S - 1)
+    memory.persist_if_due(WRITE_RETRY_S - 1)
     assert not memory._writer.is_running
     assert machine.start().had_store, "until the next boot"
     machine.etc.unlink()
-    found(memory, WRITE_AGAIN_S)
+    found(memory, WRITE_RETRY_S)
     assert not memory.condition
     machine.lose_store_and_reboot()
     assert machine.start().had_store

@@ -101,7 +101,7 @@ def test_parameters_are_validated_together_wherever_each_is_set(given):
 
 
 def test_a_data_directory_that_cannot_be_used_is_refused_by_both(given):
-    assert "it is no directory: move it away" in refusal(given(data_dir="/etc/passwd"))
+    assert "it is not a directory: move it away" in refusal(given(data_dir="/etc/passwd"))
     assert "Not a directory" in refusal(given(data_dir="/etc/passwd/food"))
 
 
@@ -117,7 +117,7 @@ def test_what_the_daemons_user_cannot_have_is_refused_by_both(given, monkeypatch
     assert "has files that are not food's" in refusal(given(user="nobody", data_dir="/etc"))
     monkeypatch.setattr(validation, "FIRST_FREE_PORT", "/nowhere")
     for name in ("port", "etcd_port"):
-        assert f"{name} is 443: user nobody may listen only on ports from 1024 on" in refusal(
+        assert f"{name} is 443: user nobody may listen only on ports 1024 and above" in refusal(
             given(user="nobody", **{name: "443"})
         )
     assert accepted(given(port="443"))["port"] == 443, "root may"
@@ -190,7 +190,7 @@ def test_the_certificates_are_checked_as_the_user_that_loads_them(given, monkeyp
 
 def test_damaged_location_file_does_not_allow_a_new_store(tmp_path):
     (tmp_path / "place").write_text('{"data_dir": "/srv/food",}')
-    with pytest.raises(InvalidParameter, match="place, which says where it is, is damaged; to go on"):
+    with pytest.raises(InvalidParameter, match="place, which records its location, is damaged; to start"):
         check_location(f"{tmp_path}/place", str(tmp_path))
     (tmp_path / "food.db").touch()
     check_location(f"{tmp_path}/place", str(tmp_path))
@@ -210,7 +210,7 @@ def test_last_good_values_and_location_are_read_however_they_were_saved(given, t
 @pytest.mark.parametrize("number", [errno.EIO, errno.EROFS])
 def test_a_file_system_that_has_failed_is_named_with_the_remedy(number):
     with (
-        pytest.raises(StartRefused, match=r"/var/lib/food cannot be made ready: .*; see dmesg"),
+        pytest.raises(StartRefused, match=r"/var/lib/food cannot be prepared: .*; see dmesg"),
         refuse_on_os_error("/var/lib/food"),
     ):
         raise OSError(number, os.strerror(number))
