@@ -1,6 +1,6 @@
 """`foodctl bench`: measure throughput and request latency.
 
-Every client has its own connection, session and key, and waits for each answer before it sends the next request. At the
+Every client has its own connection, session and key, and waits for each reply before it sends the next request. At the
 end the clients delete their keys and close their sessions.
 """
 
@@ -47,13 +47,13 @@ class BenchResult:
         clients: int,
         kind: str,
         seconds: float,
-        took: Sequence[float],
+        latencies_s: Sequence[float],
         cpu_s: float,
         errors: int,
         error_texts: Sequence[str],
     ) -> BenchResult:
-        """Compute the result of a run from `took`, the request latencies in seconds, in any order."""
-        times = sorted(took)
+        """Compute the result of a run from `latencies_s`, the request latencies in seconds, in any order."""
+        times = sorted(latencies_s)
         return cls(
             clients=clients,
             kind=kind,

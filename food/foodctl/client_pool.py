@@ -48,7 +48,7 @@ class PooledConnection(Connection):
         self.client = client
         self.fd = int(self.socket.FD)
         self.usable_at = time.monotonic()  # time of the last successful send
-        self.probe_waits = False  # send a probe as soon as the socket is connected
+        self.is_probe_pending = False  # send a probe as soon as the socket is connected
         self.queued = False  # `run_once` will check this socket for messages
 
 
@@ -169,9 +169,9 @@ class ClientPool:
         for endpoint in self.finder.probes(now):
             if endpoint not in self._for_probes:
                 self._for_probes[endpoint] = self._open(endpoint, None)
-            self._for_probes[endpoint].probe_waits = True
+            self._for_probes[endpoint].is_probe_pending = True
         for connection in self._for_probes.values():
-            if connection.probe_waits:
+            if connection.is_probe_pending:
                 self._probe(connection)
 
     def _probe(self, connection: PooledConnection) -> None:
@@ -186,10 +186,10 @@ class ClientPool:
             if self._must_reopen(connection, now):
                 self._close(connection)
                 self._for_probes[connection.endpoint] = self._open(connection.endpoint, None)
-                self._for_probes[connection.endpoint].probe_waits = True
+                self._for_probes[connection.endpoint].is_probe_pending = True
             return
         connection.usable_at = now
-        connection.probe_waits = False
+        connection.is_probe_pending = False
         self._enqueue(connection)
 
     def _must_reopen(self, connection: PooledConnection, now: float) -> bool:

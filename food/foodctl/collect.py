@@ -77,7 +77,7 @@ def versions() -> str:
 def output_of(command: str) -> str:
     """Run a command and return its combined stdout and stderr, or the error text if it cannot start or times out."""
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             command.split(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -87,7 +87,7 @@ def output_of(command: str) -> str:
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         return str(error)
-    return done.stdout.decode(errors="replace")
+    return process.stdout.decode(errors="replace")
 
 
 def last_lines(path: str) -> str:

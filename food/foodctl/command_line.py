@@ -170,7 +170,7 @@ def parser() -> argparse.ArgumentParser:
     top = Parser(
         prog="foodctl",
         usage=SYNOPSIS,
-        description=f"Reads, writes and inspects the replicated state of food.\n\n{COMMANDS}",
+        description=f"Reads and writes keys in a food cluster, and administers the cluster.\n\n{COMMANDS}",
         epilog=EXIT_CODES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -189,20 +189,24 @@ def parser() -> argparse.ArgumentParser:
 
     put = command("put", commands.do_put, "Sets a key.")
     put.add_argument("key")
-    put.add_argument("value", help=f"at most {format_size(VALUE_BYTES_MAX)}; - reads it from standard input")
+    put.add_argument("value", help=f"the value, at most {format_size(VALUE_BYTES_MAX)}; - reads it from standard input")
     put.add_argument(
         "--if-revision",
         type=_count,
         metavar="N",
-        help="only if the key is at this revision (0: only if it does not exist)",
+        help="write only if the key was last changed at this revision (0: only if it does not exist); else exit with 5",
     )
     put.add_argument(
         "--lease", type=_lease, default=0, metavar="N", help="delete the key when this lease expires or is revoked"
     )
     get = command("get", commands.do_get, "Prints the value of a key.")
     get.add_argument("key")
-    get.add_argument("--prefix", action="store_true", help="all keys with the prefix KEY, each followed by its value")
-    get.add_argument("--rev", type=_count, metavar="REVISION", help="as of this revision (default, or 0: the newest)")
+    get.add_argument(
+        "--prefix", action="store_true", help="print all keys with the prefix KEY, each followed by its value"
+    )
+    get.add_argument(
+        "--rev", type=_count, metavar="REVISION", help="read the value as of this revision (default, or 0: the newest)"
+    )
     get.add_argument(
         "--stale", action="store_true", help="read from any node, even without a primary; the result may be out of date"
     )
@@ -211,13 +215,13 @@ def parser() -> argparse.ArgumentParser:
     delete.add_argument(
         "--prefix",
         action="store_true",
-        help="delete all keys with the prefix KEY; a large number is deleted in several steps",
+        help="delete all keys with the prefix KEY; many keys are deleted in several steps, not atomically",
     )
     listing = command("list", commands.do_list, "Lists keys in order, with revision and value.")
-    listing.add_argument("prefix", nargs="?", default="", help="only keys with this prefix (default: all keys)")
+    listing.add_argument("prefix", nargs="?", default="", help="list only keys with this prefix (default: all keys)")
     listing.add_argument("--from", dest="start", default="", metavar="KEY", help="start at this key")
     listing.add_argument("--to", dest="end", metavar="KEY", help="stop before this key")
-    listing.add_argument("--limit", type=_count, metavar="N", help="only the first N keys")
+    listing.add_argument("--limit", type=_count, metavar="N", help="list only the first N keys")
     listing.add_argument("--keys-only", action="store_true", help="do not fetch or print the values")
     listing.add_argument("--whole", action="store_true", help="do not shorten long keys and values")
     listing.add_argument("--count", action="store_true", help="print only the number of keys")
@@ -227,50 +231,69 @@ def parser() -> argparse.ArgumentParser:
     compact = command(
         "compact",
         commands.do_compact,
-        "Discards the history before a revision, which can then no longer be read or watched. No key changes.",
+        "Discards the history before a revision, which can then no longer be read or watched. Current values "
+        "are not affected.",
     )
     compact.add_argument("revision", type=_integer(NUMBER_MAX, 1))
     _add_coordination_parsers(command)
     saving = command(
-        "backup", backup_commands.do_backup, "Saves the users and all keys without a lease, at one revision."
+        "backup",
+        backup_commands.do_backup,
+        "Saves a consistent backup of the keys, users and roles. Keys that are attached to a lease are "
+        "omitted, except with --format etcd.",
     )
-    saving.add_argument("file", help="must not exist yet; - writes to standard output. With --keep, a directory")
+    saving.add_argument(
+        "file",
+        help="the backup file to create, which must not exist; - writes to standard output. With --keep, an "
+        "existing directory",
+    )
     saving.add_argument(
         "--keep",
         type=_deferring_errors(_integer(NUMBER_MAX, 1)),
         metavar="N",
-        help="add a verified backup to the directory, and keep this node's newest N backups",
+        help="add a verified backup to the directory, and delete this node's older backups beyond the newest N",
     )
     saving.add_argument(
         "--overdue-h",
         type=_deferring_errors(_integer(HOURS_MAX, 1)),
         metavar="HOURS",
-        help="with --keep, as root on a node: `check` warns if this backup fails, or the next is not made in time",
+        help="make `foodctl check` warn if this backup fails, or if no other succeeds within HOURS; needs "
+        "--keep, and root on a node",
     )
-    saving.add_argument("--no-users", action="store_true", help="omit users and roles")
+    saving.add_argument("--no-users", action="store_true", help="omit users and roles from the backup")
     saving.add_argument(
-        "--stale", action="store_true", help="if there is no primary: back up the only node that answers"
+        "--stale",
+        action="store_true",
+        help="back up without a primary, from the only running node; the backup may lack recent writes",
     )
     saving.add_argument(
         "--format",
         choices=("food", "etcd"),
         default="food",
-        help="etcd: a snapshot that etcd restores, with leases and their keys; needs free space in TMPDIR, or /var/tmp",
+        help="the file format (default: food). etcd writes a snapshot that etcd can restore, including leases "
+        "and their keys, and needs temporary space in TMPDIR (default: /var/tmp)",
     )
     checking = command(
         "check-backup",
         backup_commands.do_check_backup,
         "Checks that a backup is complete and undamaged, or that food can import an etcd snapshot.",
     )
-    checking.add_argument("file", help="- reads from standard input")
+    checking.add_argument("file", help="the backup or etcd snapshot to check; - reads from standard input")
     restoring = command(
         "restore",
         backup_commands.do_restore,
-        "Loads a backup or an etcd snapshot into a new, empty cluster.",
+        "Loads a backup or an etcd snapshot into a new, empty cluster. If it is interrupted, run the same "
+        "command again.",
     )
-    restoring.add_argument("file", nargs="?", help="- reads from standard input; a pipe is copied to TMPDIR first")
     restoring.add_argument(
-        "--missing", action="store_true", help="restore into a cluster that has keys, adding only the missing ones"
+        "file",
+        nargs="?",
+        help="the backup or etcd snapshot to load; - reads from standard input. A pipe is copied to TMPDIR first",
+    )
+    restoring.add_argument(
+        "--missing",
+        action="store_true",
+        help="restore into a cluster that has keys, adding only the missing ones; not for etcd snapshots",
     )
     restoring.add_argument(
         "--without",
@@ -280,7 +303,11 @@ def parser() -> argparse.ArgumentParser:
         help="skip the keys with this prefix (repeatable)",
     )
     checking.add_argument(
-        "--without", action="append", default=[], metavar="PREFIX", help="count the keys that restore would skip"
+        "--without",
+        action="append",
+        default=[],
+        metavar="PREFIX",
+        help="count the keys with this prefix, which `restore --without` would skip (repeatable)",
     )
     for subparser in (checking, restoring):
         subparser.add_argument(
@@ -294,13 +321,20 @@ def parser() -> argparse.ArgumentParser:
         type=_integer(ABOVE_MAX),
         default=0,
         metavar="REVISION",
-        help="start above this revision: the highest that a client may have seen",
+        help="make the restored cluster's revisions start above REVISION; give the highest that any client "
+        "may have seen",
     )
     restoring.add_argument(
-        "--give-up", action="store_true", help="abort an unfinished restore; keys from an etcd snapshot are deleted"
+        "--give-up",
+        action="store_true",
+        help="abort an unfinished restore; takes no file. Keys already loaded from an etcd snapshot are "
+        "deleted, and those from a food backup remain",
     )
     status = command(
-        "status", commands.do_status, "Shows every member: role, epoch, position, lag, score, time in role."
+        "status",
+        commands.do_status,
+        "Shows each member's role, epoch (Raft term), log position, lag, promotion score and time in its role, "
+        "and whether a failover would work.",
     )
     status.add_argument("--watch", action="store_true", help="refresh every second, until Ctrl-C")
     history = command(
@@ -312,9 +346,9 @@ def parser() -> argparse.ArgumentParser:
     command(
         "check",
         commands.do_check,
-        "Prints one line for monitoring systems, with the exit codes of Nagios: 0 ok; 1 food is serving, but a "
-        "member is missing, for example; 2 no primary is serving, an import is unfinished, or the store or the "
-        "primary's disk is full; 3 unknown.",
+        "Prints one line for monitoring systems, with the exit codes of Nagios: 0 (OK); 1 (WARNING) if food "
+        "serves but is degraded, for example by a missing member; 2 (CRITICAL) if no primary serves, an etcd "
+        "import is unfinished, the quota is reached or the primary's disk is full; 3 (UNKNOWN).",
     )
     doctor = command(
         "doctor",
@@ -340,12 +374,17 @@ def parser() -> argparse.ArgumentParser:
     )
     users.add_parsers(lambda name, text: _add_subcommands(command(name, users.do_auth_status, text), name))
     key = command(
-        "client-key", commands.do_client_key, "Prints a key file for clients on other machines. Run it on a node."
+        "client-key",
+        commands.do_client_key,
+        "Creates a key file, which clients on other machines need to connect. Run it on a node.",
     )
     key.add_argument(
         "file", nargs="?", help="write to this new file, readable only by its owner (default, or -: standard output)"
     )
-    key.add_argument("--user", help="create a revocable key that authenticates as this user")
+    key.add_argument(
+        "--user",
+        help="create a revocable key that authenticates as this user (default: the key that all clients share)",
+    )
     report = command(
         "collect", commands.do_collect, "Gathers this node's diagnostics for a bug report, without data or secrets."
     )
@@ -353,7 +392,10 @@ def parser() -> argparse.ArgumentParser:
         "file", nargs="?", help="write to this new file, readable only by its owner (default, or -: standard output)"
     )
     measure = command(
-        "bench", commands.do_bench, "Measures writes (or reads) per second, with one connection per client."
+        "bench",
+        commands.do_bench,
+        "Measures writes (or reads) per second, with one connection per client. It writes temporary keys under "
+        "bench/, and deletes them afterwards.",
     )
     measure.add_argument(
         "--clients",
@@ -362,9 +404,14 @@ def parser() -> argparse.ArgumentParser:
         metavar="N,…",
         help="numbers of concurrent clients, one run each (default: 1,64,500)",
     )
-    measure.add_argument("--seconds", type=_positive, default=5.0, help="duration of each run (default: %(default)s)")
     measure.add_argument(
-        "--value-bytes", type=_integer(VALUE_BYTES_MAX), default=100, help="size of each value (default: %(default)s)"
+        "--seconds", type=_positive, default=5.0, help="duration of each run, in seconds (default: %(default)s)"
+    )
+    measure.add_argument(
+        "--value-bytes",
+        type=_integer(VALUE_BYTES_MAX),
+        default=100,
+        help="size of each value, in bytes (default: %(default)s)",
     )
     measure.add_argument("--reads", action="store_true", help="measure linearizable reads instead of writes")
     return top
@@ -395,17 +442,20 @@ def _add_common_options(to: argparse.ArgumentParser, suppress: dict[str, Any]) -
     to.add_argument(
         "--endpoints",
         metavar="HOST:PORT,…",
-        help="nodes to contact (the port is the clone's `port` + 2); default: FOOD_ENDPOINTS, else this machine's node",
+        help="nodes to contact; PORT is the resource's `port` parameter plus 2 (default: $FOOD_ENDPOINTS, else "
+        "the local instance)",
         **suppress,
     )
     to.add_argument(
         "--key-file",
         metavar="FILE",
-        help="key file from `foodctl client-key`, for access from other machines; default: FOOD_KEY_FILE, else the key "
-        "of this machine's instance",
+        help="key file from `foodctl client-key`, for access from other machines (default: $FOOD_KEY_FILE, "
+        "else the local instance's key)",
         **suppress,
     )
-    to.add_argument("--id", help="the resource's name, if several clones run on this machine", **suppress)
+    to.add_argument(
+        "--id", help="the ID of the Pacemaker resource, if several food resources run on this machine", **suppress
+    )
     to.add_argument(
         "--timeout",
         type=_positive,
@@ -414,13 +464,13 @@ def _add_common_options(to: argparse.ArgumentParser, suppress: dict[str, Any]) -
         f"(default: {WAIT_S:g}) and switchover (default: {SWITCHOVER_S:g})",
         **suppress,
     )
-    how = "text for people, json for scripts (default: text)"
+    how = "output format: text, or json for scripts (default: text)"
     to.add_argument("-w", "--output", choices=["text", "json"], help=how, **(suppress or {"default": "text"}))
 
 
 def _add_subcommands(group: argparse.ArgumentParser, group_name: str) -> Callable[..., argparse.ArgumentParser]:
     """Give a command subcommands, and return a function that adds one."""
-    verbs = group.add_subparsers(metavar="WHAT")
+    verbs = group.add_subparsers(metavar="SUBCOMMAND")
 
     def list_verbs(options: argparse.Namespace) -> int:
         group.print_help(sys.stderr)
@@ -439,16 +489,24 @@ def _add_subcommands(group: argparse.ArgumentParser, group_name: str) -> Callabl
 
 def _add_coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -> None:
     watch = command("watch", coordination.do_watch, "Prints each change to the keys as it happens.")
-    watch.add_argument("prefix", nargs="?", default="", help="only keys with this prefix (default: all keys)")
-    watch.add_argument("--exact", action="store_true", help="watch only this exact key")
+    watch.add_argument("prefix", nargs="?", default="", help="watch only keys with this prefix (default: all keys)")
+    watch.add_argument(
+        "--exact", action="store_true", help="treat the prefix argument as a single key, and watch only that key"
+    )
     watch.add_argument("--from", dest="start", default="", metavar="KEY", help="start at this key")
     watch.add_argument("--to", dest="end", metavar="KEY", help="stop before this key")
-    watch.add_argument("--after", type=_count, metavar="REVISION", help="start with the changes after this revision")
+    watch.add_argument(
+        "--after",
+        type=_count,
+        metavar="REVISION",
+        help="start with the changes after this revision (default: only new changes)",
+    )
     watch.add_argument(
         "--cluster",
         default="",
         metavar="NAME",
-        help="the cluster name that was reported with REVISION; fail if the cluster has been re-created since",
+        help="with --after: the `cluster` field that -w json printed with that revision; fail if the cluster "
+        "has been re-created since",
     )
     watch.add_argument("--count", type=_count, metavar="N", help="exit after N changes")
     txn = command(
@@ -462,7 +520,7 @@ def _add_coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -
     for option, where, text in (
         ("--if", "when", "a condition that must hold"),
         ("--then", "then", "an operation to run if all conditions hold"),
-        ("--else", "otherwise", "an operation to run otherwise"),
+        ("--else", "otherwise", "an operation to run if a condition does not hold"),
     ):
         txn.add_argument(option, dest=where, action="append", default=[], metavar="TEXT", help=f"{text} (repeatable)")
     _add_lease_parsers(
@@ -473,23 +531,33 @@ def _add_coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -
         )
     )
     ttl = (
-        "how long others wait for the lock if this machine dies; the command is stopped if a failover takes about two "
-        "thirds of this time (default: %(default)g)"
+        "the TTL of the lock's lease, which is how long others wait if this machine dies; the command is stopped "
+        "if a failover takes about two thirds of this time (default: %(default)g)"
     )
     for name, run, text in (
         ("lock", coordination.do_lock, "Waits for a lock, runs a command while holding it, and releases it."),
         ("elect", coordination.do_elect, "Runs a command on one machine at a time: when one dies, another takes over."),
     ):
         lock = command(
-            name, run, f"{text} Without a command, it holds the key until Ctrl-C. Put options before the key."
+            name, run, f"{text} Without a command, it holds the lock until Ctrl-C. Put options before the key."
         )
         lock.add_argument("--ttl", type=_ttl, default=10.0, metavar="SECONDS", help=ttl)
-        lock.add_argument("--name", help="the key's value while it is held (default: host name and process ID)")
+        lock.add_argument(
+            "--name", help="the holder's name, stored as the key's value (default: host name and process ID)"
+        )
         if name == "lock":
-            lock.add_argument("--wait", type=_seconds, metavar="SECONDS", help="give up after this time (exit code 1)")
+            lock.add_argument(
+                "--wait",
+                type=_seconds,
+                metavar="SECONDS",
+                help="exit with 1 if the lock is not acquired within this time (default: wait indefinitely)",
+            )
         lock.add_argument("key")
         lock.add_argument(
-            "command", nargs=argparse.REMAINDER, help="runs with FOOD_TOKEN set, and gets SIGTERM if the lock is lost"
+            "command",
+            nargs=argparse.REMAINDER,
+            help="the command to run, with its arguments. It gets a fencing token in $FOOD_TOKEN, and SIGTERM "
+            "if the lock is lost",
         )
 
 
@@ -497,7 +565,7 @@ def _add_lease_parsers(lease: argparse.ArgumentParser) -> None:
     verb = _add_subcommands(lease, "lease")
     verb("list", coordination.do_lease_list, "Prints the IDs of all leases.")
     grant = verb("grant", coordination.do_lease_grant, "Creates a lease and prints its ID, for `put --lease`.")
-    grant.add_argument("seconds", type=_ttl, help="its time to live, at least 1")
+    grant.add_argument("seconds", type=_ttl, help="the lease's time to live in seconds, at least 1")
     for name, run, text in (
         ("renew", coordination.do_lease_renew, "Resets a lease to its full time to live."),
         ("revoke", coordination.do_lease_revoke, "Revokes a lease and deletes its keys."),
@@ -508,39 +576,54 @@ def _add_lease_parsers(lease: argparse.ArgumentParser) -> None:
 
 def _add_member_parsers(member: argparse.ArgumentParser) -> None:
     verb = _add_subcommands(member, "member")
-    verb("list", commands.do_member_list, "Shows the member list, and the stores that are not members.")
+    verb("list", commands.do_member_list, "Shows the voting members, and the learners, which do not vote.")
     for name, text in (
-        ("add", "Makes a node's current store a member, once it has caught up."),
-        ("remove", "Removes a node's store from the voting members."),
-        ("replace", "After a node has lost its disk: removes its old store from the members, and adds the new one."),
+        ("add", "Adds a node to the voting members, once it has caught up with the primary."),
+        ("remove", "Removes a node from the voting members."),
+        (
+            "replace",
+            "Replaces a member that has lost its disk: removes its old store (database) from the members, and "
+            "adds the new one.",
+        ),
     ):
         subparser = verb(name, commands.do_member_change, text)
         subparser.add_argument("node")
         subparser.add_argument(
             "--force",
             action="store_true",
-            help="even if writes must then wait for members to catch up, or the new one has too little memory",
+            help="make the change even if writes must then wait for members to catch up, or the new member has "
+            "too little memory",
         )
     for name, text in (
-        ("bootstrap", "Creates an empty cluster from a subset of Corosync's nodes, or after every store was lost."),
-        ("found", "The former name of bootstrap."),
+        (
+            "bootstrap",
+            "Creates an empty cluster from a subset of Corosync's nodes, or after all nodes have lost their data.",
+        ),
+        ("found", "The former name of `member bootstrap`, with the same effect."),
     ):
         first = verb(name, commands.do_member_bootstrap, text)
-        first.add_argument("nodes", nargs="+", metavar="node", help="the members of the new cluster; all must be empty")
+        first.add_argument(
+            "nodes",
+            nargs="+",
+            metavar="node",
+            help="the node names of the new cluster's members; none of them may hold data",
+        )
         first.add_argument(
             "--yes",
             action="store_true",
-            help="confirm that the other nodes never held this cluster's data, and that lost stores may be abandoned",
+            help="confirm that the other nodes never held this cluster's data, and that any data which the "
+            "named nodes have lost may be abandoned",
         )
     last = verb(
         "survive",
         commands.do_member_survive,
-        "After all other disks are permanently lost: lets the last node continue without them.",
+        "Forces the last node with data to continue as the only member, after all other members' disks are "
+        "permanently lost. Writes that it lacks are lost.",
     )
     last.add_argument(
         "--yes",
         action="store_true",
-        help="confirm that writes held only by the other disks are lost, even if those come back",
+        help="confirm that writes held only by the other disks are lost, even if those disks come back",
     )
 
 

@@ -419,13 +419,13 @@ def do_member_change(options: argparse.Namespace) -> int:
     if options.op == "add" and not options.endpoints:
         _warn_of_short_consensus()  # it imports modules, which an upgrade may replace while the change waits
     with make_client(options) as client:
-        done = change(client, options.op, options.node, options.force, options.timeout or WAIT_S, _progress_printer())
-    if isinstance(done, Done):
-        print_result(options, done.text, {"done": done.text})
+        result = change(client, options.op, options.node, options.force, options.timeout or WAIT_S, _progress_printer())
+    if isinstance(result, Done):
+        print_result(options, result.text, {"done": result.text})
     else:
-        nodes = [node for node, _ in done.members]
-        text = f"member list {done.number}: {', '.join(nodes)}; {describe_fault_tolerance(nodes)}"
-        print_result(options, text, {"number": done.number, "members": [list(member) for member in done.members]})
+        nodes = [node for node, _ in result.members]
+        text = f"member list {result.number}: {', '.join(nodes)}; {describe_fault_tolerance(nodes)}"
+        print_result(options, text, {"number": result.number, "members": [list(member) for member in result.members]})
     return 0
 
 

@@ -31,10 +31,10 @@ LOCK_POLL_S = 0.2  # how often the lock is checked while the command runs
 GRACE_S = 5.0  # time for the command to exit after SIGTERM
 # If the lease cannot be renewed, stop the command this long before expiry (at most a fifth of the TTL). The command
 # gets two thirds of that time to exit, so it has exited before another machine acquires the lock.
-END_BEFORE_S = 1.5
+STOP_MARGIN_S = 1.5
 EXIT_POLL_S = 0.02  # how often to check whether the command has exited
 TARGETS = ("value", "revision", "created", "version", "lease")
-CONDITION = f"a condition is 'KEY absent', 'KEY exists' or 'KEY {'|'.join(TARGETS)} =|!=|<|> WHAT'"
+CONDITION = f"a condition is 'KEY absent', 'KEY exists' or 'KEY {'|'.join(TARGETS)} =|!=|<|> OPERAND'"
 OPERATION = "an operation is 'put KEY VALUE [LEASE]', 'del KEY' or 'get KEY'"
 
 
@@ -149,7 +149,7 @@ def do_lease_show(options: argparse.Namespace) -> int:
     with make_client(options) as client:
         info = client.lease_info(options.lease)
     if info is None:
-        raise LeaseLost(f"lease {options.lease} does not exist, or has ended")
+        raise LeaseLost(f"lease {options.lease} does not exist: it may have expired or been revoked")
     keys = [display_text(key) for key in info.keys]
     print_result(
         options,
@@ -242,7 +242,7 @@ def _run(options: argparse.Namespace, term: Term, lease: Lease) -> int | None:
     # If foodctl is killed, the lease is no longer renewed, so have the kernel terminate the command.
     argv = ["setpriv", "--pdeathsig", "TERM", "--", *command]
     process = subprocess.Popen(argv, env={**os.environ, "FOOD_TOKEN": str(term.token)})
-    grace_s, margin_s = GRACE_S, min(END_BEFORE_S, lease.ttl_s / 5)
+    grace_s, margin_s = GRACE_S, min(STOP_MARGIN_S, lease.ttl_s / 5)
     try:
         while term.held and lease.remaining_s > margin_s:
             with suppress(subprocess.TimeoutExpired):

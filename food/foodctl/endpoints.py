@@ -26,7 +26,7 @@ from food.shared.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
 COROSYNC_CONF = "/etc/corosync/corosync.conf"
 PACEMAKER_CIB = "/var/lib/pacemaker/cib/cib.xml"
 PORT_DEFAULT = "9999"
-NO_OTHERS = "food is down on this machine, and the other nodes cannot be asked"
+NO_FALLBACK = "food is down on this machine, and the other nodes cannot be contacted"
 
 
 def resolve_endpoints(
@@ -45,16 +45,16 @@ def resolve_endpoints(
         down = Unavailable(f"food is down on this machine: nobody listens on {endpoints[0]}")
     except Unavailable as error:
         down = error
-    endpoints, its_key_file = find(resource)
+    endpoints, derived_key_file = find(resource)
     if not endpoints:
         raise down
     if not quiet:
         warn("food is down on this machine; asking the other nodes")
-    return endpoints, key_file or its_key_file
+    return endpoints, key_file or derived_key_file
 
 
 def is_deleted(resource: str | None) -> bool:
-    """Return whether food has run on this node but its clone is no longer in the CIB. This needs root."""
+    """Return whether food has run on this node but its clone is no longer in the CIB. Without root, return False."""
     try:
         clones = read_clones(PACEMAKER_CIB)
     except UnreadableFile:
@@ -74,13 +74,14 @@ def find(resource: str | None) -> tuple[list[str], str | None]:
     except UnreadableFile as error:
         if error.errno:  # not a cluster node, or not root
             return [], None
-        raise Unavailable(f"{NO_OTHERS}: {PACEMAKER_CIB} cannot be read: {error}") from None
+        raise Unavailable(f"{NO_FALLBACK}: {PACEMAKER_CIB} cannot be read: {error}") from None
     name = resource or (next(iter(clones)) if len(clones) == 1 else "")
     if name not in clones:
         return [], None
     if is_external(clones[name]):
         raise Unavailable(
-            "food is down on this machine, and with external=true its port and key are set where it is started. "
+            "food is down on this machine, and with external=true its port and key are not in the CIB, so the "
+            "other nodes cannot be contacted. "
             f"Start it (systemctl start food@{name}), run foodctl on another node, or name one with "
             "--endpoints HOST:PORT, and with --key-file a file that `foodctl client-key` made there"
         )
@@ -94,7 +95,7 @@ def find(resource: str | None) -> tuple[list[str], str | None]:
             return endpoints, None
         secret, source = read_secret(parameters.get("key_file"))
     except ValueError as error:
-        raise Unavailable(f"{NO_OTHERS}: {error}") from None
+        raise Unavailable(f"{NO_FALLBACK}: {error}") from None
     return endpoints, memory_file(format_key_file(client_keys(derive(secret, name, source)), "made by foodctl"))
 
 

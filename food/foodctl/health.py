@@ -27,9 +27,9 @@ OK, WARNING, CRITICAL, UNKNOWN = range(4)  # the exit codes that Nagios and its 
 LEVEL_NAMES = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
 READ_KEY = b"foodctl check"  # the key need not exist
 # Performance data in output order. Append new names, because some monitoring systems store them by position.
-FIGURES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota", "certificate_days")
+PERFDATA_NAMES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota", "certificate_days")
 READY = (Code.IN_SYNC, Code.CATCHING_UP)
-NO_PROMOTION_HINT = "Pacemaker has not promoted one yet: crm_mon -A1 shows what it is doing"
+NO_PROMOTION_HINT = "Pacemaker has not promoted a node yet: crm_mon -A1 shows what it is doing"
 
 
 class Health(NamedTuple):
@@ -44,7 +44,7 @@ class Health(NamedTuple):
     def line(self) -> str:
         """Format the result as a Nagios plugin line: the text, then `|` and the performance data."""
         text = f"FOOD {LEVEL_NAMES[self.level]} - {self.text.replace('|', '/')}"
-        names = sorted(self.perfdata, key=FIGURES.index)
+        names = sorted(self.perfdata, key=PERFDATA_NAMES.index)
         perfdata_fields = " ".join(f"{name}={self.perfdata[name]}" for name in names)
         return f"{text} | {perfdata_fields}" if perfdata_fields else text
 
@@ -57,7 +57,7 @@ def probe(connect: Callable[[], Client], *, everybody: bool = False) -> Health:
     unserved, is_importing = "", False
     try:
         with connect() as client:
-            began = time.monotonic()
+            started = time.monotonic()
             try:
                 client.get(READ_KEY)
             except Unavailable as error:
@@ -68,7 +68,7 @@ def probe(connect: Callable[[], Client], *, everybody: bool = False) -> Health:
                 if error.reason != Reason.IMPORTING:
                     raise
                 unserved, is_importing = str(error), True
-            read_s = round(time.monotonic() - began, 4)
+            read_s = round(time.monotonic() - started, 4)
             status = client.status(everybody=True) if everybody else client.status()
             is_answered = is_importing or not unserved
             serves = is_answered and status.primary is not None and not status.primary.writes_wait

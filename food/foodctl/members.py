@@ -21,7 +21,7 @@ from food.shared.addresses import is_numeric_address
 WAIT_S = 300.0  # default time for a new store to catch up
 REMIND_FIRST_S, REMIND_S = 5.0, 30.0  # when a waiting command first prints its remaining time, and how often afterwards
 BOOTSTRAP_QUIET_S = 3.0  # for this long, nodes may still report why they did not bootstrap automatically
-LOOK_S = 1.0  # interval between status polls
+POLL_S = 1.0  # interval between status polls
 # A store counts as responsive for 1.5 s after its last reply. Right after a disk was replaced, the primary may
 # therefore still report that there is nothing to do. After this delay its status is reliable.
 STATUS_SETTLE_S = 2.0
@@ -103,13 +103,19 @@ def next_step(op: str, node: str, view: MembershipView) -> ChangeStep | WaitStep
         return WaitStep(f"{node} does not answer: food must run there")
     if learner is None:
         if op == "replace" and not member.answers:
-            return WaitStep(f"{node} shows no new store: food must run there, with an empty data directory")
+            return WaitStep(
+                f"{node} reports no new store to replace the lost one: food must run there, with an empty "
+                "data directory"
+            )
         return Done(f"{node} is already a member, with its current store")
     if op == "add":
-        raise Refused(f"the former store of {node} still counts: foodctl member replace {node}")
+        raise Refused(
+            f"{node} has a new data directory, but its former store is still a voting member: run foodctl "
+            f"member replace {node}"
+        )
     if learner.lag is None or learner.lag > IN_SYNC_ENTRIES:
         # Remove the old store only when the new one can be added right after it: in between there is one member fewer.
-        return WaitStep(f"{node} is {'?' if learner.lag is None else learner.lag} entries behind")
+        return WaitStep(f"waiting for catch-up: {node} is {'?' if learner.lag is None else learner.lag} entries behind")
     return ChangeStep("remove", node, member.store)
 
 
@@ -178,7 +184,7 @@ def _no_primary(status: Status) -> str:
     return (
         f"{text}: a majority of the {len(voters)} members must answer, and {printable(', '.join(lost))} do not:"
         f" {printable(', or '.join(remedies))}. Only if their disks are lost for good,"
-        f" and no other silent node has data, {last_resort}"
+        f" and no other unreachable node has data, {last_resort}"
     )
 
 
@@ -197,24 +203,24 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn:
 
     Return the new membership, or `Done` if nothing was left to change. Raise FoodError on failure.
     """
-    waiting, sure_at = Waiting(wait_s, warn), time.monotonic() + STATUS_SETTLE_S
-    begun = False  # whether the membership may already have changed
+    waiting, settled_at = Waiting(wait_s, warn), time.monotonic() + STATUS_SETTLE_S
+    may_have_changed = False  # whether the membership may already have changed
     while True:
         status = client.status()
         primary = status.primary
         view = MembershipView.of(primary) if primary else MembershipView(0, {}, {}, {})
         step = next_step(op, node, view) if primary else WaitStep(_no_primary(status))
-        begun = begun or view.pending  # an earlier run of the same command may have appended it
+        may_have_changed = may_have_changed or view.pending  # an earlier run of the same command may have appended it
         if isinstance(step, Done):
-            if op != "replace" or time.monotonic() >= sure_at:
+            if op != "replace" or time.monotonic() >= settled_at:
                 return step
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
             continue
         if isinstance(step, ChangeStep):
             try:
                 done = client.change_members(view.number, *step, force)
             except (Behind, ListChanged, OutcomeUnknown, Unavailable) as error:
-                begun = begun or error.executed
+                may_have_changed = may_have_changed or error.executed
                 step = WaitStep(str(error))
             except Silent as error:
                 if step.op != "add" or waiting.over:
@@ -224,19 +230,21 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn:
                 if op == step.op or step.op == "add":
                     return done
                 warn(f"the former store of {node} is no longer a member (list {done.number})")
-                begun = True
+                may_have_changed = True
                 continue
-        waiting.wait(step.why, begun)
+        waiting.wait(step.why, may_have_changed)
 
 
 # --- Bootstrap ---
 
 
-def bootstrap_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: float, warn: Warn) -> MembershipView:
+def bootstrap_cluster(
+    client: Client, nodes: Sequence[str], confirmed: bool, wait_s: float, warn: Warn
+) -> MembershipView:
     """Ask each of the nodes to bootstrap a new cluster, and wait until one reports a member list.
 
-    `sure` confirms that Corosync's other nodes never held this cluster's data, and that any former store of a listed
-    node may be abandoned. Raises FoodError.
+    `confirmed` (--yes) means that Corosync's other nodes never held this cluster's data, and that any former store of a
+    listed node may be abandoned. Raises FoodError.
     """
     waiting = Waiting(wait_s, warn, quiet_s=BOOTSTRAP_QUIET_S)
     status = client.status()
@@ -254,16 +262,18 @@ def bootstrap_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: 
         if node not in _known_nodes(status) and _similar(node, known):
             raise Refused(f"there is no node {node}: did you mean {printable(known)}? Separate the names with spaces")
     if lost:
-        raise Refused(f"the address of {', '.join(lost)} is not known: food must run there; or name it in --endpoints")
+        raise Refused(
+            f"the address of {', '.join(lost)} is not known: food must run there; or give its address in --endpoints"
+        )
     without = ", ".join(sorted(_known_nodes(status) - {*nodes}))
-    if without and not sure:
+    if without and not confirmed:
         raise Refused(
             f"this would bootstrap an empty cluster without {without}: add --yes if none of them ever held its data"
         )
-    if not sure and (emptied := sorted(printable(node.node) for node in status.nodes.values() if node.had_store)):
+    if not confirmed and (emptied := sorted(printable(node.node) for node in status.nodes.values() if node.had_store)):
         raise Refused(
             f"this would bootstrap an empty cluster although {', '.join(emptied)} had data: restore that data as"
-            " food-state says, or add --yes to abandon it"
+            " the food-state node attribute describes, or add --yes to abandon it"
         )
     _request_bootstrap(client, nodes, endpoints, warn)
     while True:
@@ -277,11 +287,11 @@ def bootstrap_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: 
 # --- Recovery after the other disks are permanently lost ---
 
 
-def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> MembershipView:
+def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> MembershipView:
     """Force the only running node with data to continue as a one-member cluster, and wait for its promotion.
 
-    This is the recovery after all other disks are lost. `sure` confirms that writes which this node lacks may be lost.
-    Return the new membership, or raise FoodError.
+    This is the recovery after all other disks are lost. `confirmed` (--yes) accepts the loss of writes that this node
+    lacks. Return the new membership, or raise FoodError.
     """
     waiting = Waiting(wait_s, warn)
     status = client.status()
@@ -293,10 +303,10 @@ def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> Membership
     if not with_data:
         hint = f"run this on {names}, which has data" if names else DOCTOR_HINT
         raise Refused(f"no node that has data answers; {hint}")
-    if not sure:
+    if not confirmed:
         raise Refused(f"writes that {names} lacks will be lost: add --yes if the other disks are gone for good")
     endpoint = with_data[0]
-    warn(f"{names} gives up {', '.join(map(printable, client.survive(endpoint)))}, and waits to be promoted")
+    warn(f"{names} continues without {', '.join(map(printable, client.survive(endpoint)))}, and waits to be promoted")
     while True:
         if primary := client.status().primary:
             return MembershipView.of(primary)
@@ -313,12 +323,12 @@ def _request_bootstrap(client: Client, nodes: Sequence[str], endpoints: dict[str
         try:
             client.found_cluster(endpoints[node], nodes)
         except (OutcomeUnknown, Refused, Unavailable) as error:
-            undo = "name every node of Corosync's list instead, or restart food there, to undo it"
+            undo = "to undo that, restart food there, or bootstrap again with all of Corosync's nodes"
             so_far = f"; already accepted by {', '.join(accepted)}: {undo}" if accepted else ""
             kind = OutcomeUnknown if accepted and isinstance(error, Unavailable) else type(error)
             raise kind(f"{node}: {error}{so_far}") from None
         accepted.append(node)
-        warn(f"{node} accepted the request")
+        warn(f"{node} accepted the request to bootstrap")
 
 
 def _endpoints(status: Status) -> dict[str, str]:
@@ -354,14 +364,16 @@ class Waiting:
     def over(self) -> bool:
         return time.monotonic() >= self._deadline
 
-    def wait(self, why: str, begun: bool) -> None:
+    def wait(self, why: str, may_have_changed: bool) -> None:
         """Print the reason and sleep for one poll interval, or raise if the deadline has passed.
 
-        `begun` means that something may have changed already. The error is then OutcomeUnknown, because Unavailable
-        promises that nothing changed.
+        If the membership `may_have_changed` already, the error is OutcomeUnknown, because Unavailable promises that
+        nothing changed.
         """
         if self.over:
-            raise (OutcomeUnknown if begun else Unavailable)(f"{why}; run the same command again to continue")
+            raise (OutcomeUnknown if may_have_changed else Unavailable)(
+                f"{why}; run the same command again to continue"
+            )
         now = time.monotonic()
         if now >= self._remind_at:
             self._remind_at = now + REMIND_S
@@ -369,7 +381,7 @@ class Waiting:
             self._warn(f"waiting for up to {left_s:.0f} s more; Ctrl-C is safe, and the command can be run again")
         if now >= self._quiet_until:
             self._warn(why)
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
 def describe_fault_tolerance(members: Sequence[str]) -> str:

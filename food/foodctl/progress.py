@@ -51,9 +51,9 @@ class Progress:
         self._verb, self._total, self._unit = verb, total, unit
         self._live = _is_terminal()
         self._drawn = False
-        self._began_s = monotonic()
-        self._next_s = self._began_s + (TERMINAL_AFTER_S if self._live else LOG_EVERY_S)
-        self._reports = deque([(self._began_s, done)], RATE_REPORTS)
+        self._started_s = monotonic()
+        self._next_s = self._started_s + (TERMINAL_AFTER_S if self._live else LOG_EVERY_S)
+        self._reports = deque([(self._started_s, done)], RATE_REPORTS)
 
     def __enter__(self) -> Self:
         return self
@@ -74,7 +74,7 @@ class Progress:
             self._next_s, self._drawn = now_s + TERMINAL_EVERY_S, True
             _draw(text)
         else:
-            self._next_s = now_s + min(max(LOG_EVERY_S, (now_s - self._began_s) / 10), LOG_EVERY_S_MAX)
+            self._next_s = now_s + min(max(LOG_EVERY_S, (now_s - self._started_s) / 10), LOG_EVERY_S_MAX)
             if not _is_mailed():
                 self._warn(text)
 

@@ -99,7 +99,7 @@ def _headline(status: Status) -> str:
         text = f"{_name(leader.node)} is primary, epoch {_number(leader.epoch)}, at {status.leader}"
         rivals = [_name(node.node) for node in nodes if node.role == Role.PRIMARY and node.node != leader.node]
         if rivals:
-            text += f"; {', '.join(rivals)} still claims the role, of an older epoch: it cannot acknowledge anything"
+            text += f"; {', '.join(rivals)} still claims the role, from an older epoch, but cannot acknowledge writes"
         return f"{text}. Revision {_number(leader.revision)}."
     if ready := [f"{_name(node.node)} is {printable(node.unpromoted)}." for node in nodes if node.unpromoted]:
         return "\n".join(["Nobody is primary: nothing can be written.", *ready])
@@ -174,7 +174,8 @@ def unfinished_import(node: NodeStatus | None) -> str:
         left = "1 key is" if keys == 1 else f"{keys:,} keys are"
         return f"an import is being aborted, {left} left, and none is served: run foodctl restore --give-up"
     return (
-        f"an import is UNFINISHED at {keys:,} of {announced:,} keys, and none is served: if foodctl restore has ended,"
+        f"an import is UNFINISHED at {keys:,} of {announced:,} keys, and none is served: if foodctl restore is "
+        "no longer running,"
         " run it again, or foodctl restore --give-up, which deletes the imported keys"
     )
 
@@ -225,7 +226,10 @@ def _warnings(nodes: Iterable[NodeStatus]) -> list[str]:
         if node.refused:
             counts = sorted((_name(kind), _name(count)) for kind, count in node.refused.items())
             kinds = ", ".join(f"{kind} {count}" for kind, count in counts[:REFUSALS_SHOWN_MAX])
-            lines.append(f"{_name(node.node)}: refused in the last ten minutes: {kinds}. Its log says from where.")
+            lines.append(
+                f"{_name(node.node)}: connections refused in the last ten minutes: {kinds}. Its log shows the "
+                "source addresses."
+            )
     return lines
 
 

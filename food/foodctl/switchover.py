@@ -46,7 +46,9 @@ exec cibadmin --delete --scope constraints --xml-text "$REFERENCE" >/dev/null"""
 
 def do_switchover(options: argparse.Namespace) -> int:
     if options.endpoints or options.key_file:
-        raise ValueError("switchover asks this machine's Pacemaker: run it on a node, without --endpoints, --key-file")
+        raise ValueError(
+            "switchover uses this machine's Pacemaker: run it on a node, without --endpoints and --key-file"
+        )
     if os.geteuid() != 0:
         raise Refused("only root can move the Promoted role: run `sudo foodctl switchover` on a node")
     cib, wait_s = read_cib(), options.timeout or SWITCHOVER_S
@@ -119,7 +121,7 @@ def _target(facts: Facts, resource: Resource, primary: NodeStatus, named: str | 
         raise Refused(f"{named} is not a member: {choice}" if named else choice)
     reasons = []
     for member in sorted(chosen, key=lambda one: (one.lag or 0, one.node)):
-        if not (why := _why_unready(member) or _why_unpromoted(facts, resource, primary, member.node)):
+        if not (why := _readiness_blocker(member) or _promotion_blocker(facts, resource, primary, member.node)):
             return member.node
         reasons.append(_joined(causes.of_node(facts, resource, member.node)) or why)
     raise Refused(_joined(causes.against_any_move(facts, resource, primary.node or "")) or "; ".join(reasons))
@@ -129,16 +131,20 @@ def _joined(conditions: list[Condition]) -> str:
     return "; ".join(map(str, conditions))
 
 
-def _why_unready(member: MemberStatus) -> str:
+def _readiness_blocker(member: MemberStatus) -> str:
     """Return why a member is not ready to become primary, or "" if it is."""
     if not member.answers:
         return f"{member.node} does not answer, although Pacemaker runs food there: check the network, and its log"
     if not (member.voting and member.in_sync):
-        return f"{member.node} is not in sync ({member.state}): wait until foodctl status shows that"
-    return f"{member.node} has no promotion score: see its food-state" if member.score is None else ""
+        return f"{member.node} is not in sync ({member.state}): wait until foodctl status shows it in sync"
+    return (
+        f"{member.node} has no promotion score: its food-state attribute in crm_mon -A1 says why"
+        if member.score is None
+        else ""
+    )
 
 
-def _why_unpromoted(facts: Facts, resource: Resource, primary: NodeStatus, node: str) -> str:
+def _promotion_blocker(facts: Facts, resource: Resource, primary: NodeStatus, node: str) -> str:
     """Simulate a switchover to `node`, and return why Pacemaker would not promote it or keep it promoted, or ""."""
     with tempfile.TemporaryDirectory(prefix="foodctl-switchover-") as directory:
         scheduler = Scheduler(facts, directory)

@@ -1,4 +1,4 @@
-"""`foodctl user`, `role` and `auth`: manage users, their keys, and roles. These commands need the root role."""
+"""`foodctl user`, `role` and `auth`: manage users, their client keys, roles, and authentication."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SHARED_IS_ROOT = (
 )
 NO_PASSWORD_FILE = (
     "there is no such password file in this directory. A password itself is never an argument, where every local user"
-    " could read it: give --password-file FILE, or - for standard input, or leave the option out to be asked"
+    " could read it: give --password-file FILE, or - for standard input, or omit the option to be prompted"
 )
 EXAMPLES = {
     "user": "user list",
@@ -56,26 +56,36 @@ def add_parsers(group: Callable[[str, str], Verb]) -> None:
     """
     verb = group("user", "Manages users. Permissions apply after `foodctl auth enable`.")
     verb("list", do_user_list, "Prints each user with its roles.")
-    verb("show", do_user_show, "Shows a user's roles, keys and permissions.").add_argument("user")
+    verb("show", do_user_show, "Shows a user's roles, client keys and permissions.").add_argument("user")
     for name, run, text in (
         ("add", do_user_add, "Adds a user, and asks for its password."),
-        ("passwd", do_user_passwd, "Sets a user's password. Changing it invalidates the user's logins."),
+        ("passwd", do_user_passwd, "Sets a user's password. Changing it invalidates the user's login tokens."),
     ):
         subparser = verb(name, run, text)
         subparser.add_argument("user")
         how = subparser.add_mutually_exclusive_group()
-        how.add_argument("--password-file", metavar="FILE", help="a file with the password; - is standard input")
-        how.add_argument("--no-password", action="store_true", help="for a user with only a key or a certificate")
-    verb("delete", _change_handler("delete_user", "user"), "Deletes a user, its keys and its logins.").add_argument(
-        "user"
-    )
+        how.add_argument(
+            "--password-file",
+            metavar="FILE",
+            help="read the password from this file instead of prompting; - reads standard input",
+        )
+        how.add_argument(
+            "--no-password",
+            action="store_true",
+            help="give the user no password; it authenticates with a client key or a certificate",
+        )
+    verb(
+        "delete",
+        _change_handler("delete_user", "user"),
+        "Deletes a user, and revokes its client keys and login tokens.",
+    ).add_argument("user")
     for name, text in (("grant-role", "Grants a role to a user."), ("revoke-role", "Revokes a role from a user.")):
         subparser = verb(name, _change_handler(name.replace("-", "_"), "user", "role"), text)
         subparser.add_argument("user")
         subparser.add_argument("role")
     subparser = verb("revoke-key", do_user_revoke_key, "Revokes a key created by `foodctl client-key --user`.")
     subparser.add_argument("user")
-    subparser.add_argument("key", help="its ID, as shown by `foodctl user show` and in the key file's first line")
+    subparser.add_argument("key", help="the key's ID, as shown by `foodctl user show` and in the key file's first line")
 
     verb = group("role", "Manages roles: what their users may read and write. The role root may do everything.")
     verb("list", do_role_list, "Prints the names of all roles.")
@@ -94,11 +104,11 @@ def add_parsers(group: Callable[[str, str], Verb]) -> None:
             subparser.add_argument("access", choices=KINDS)
         subparser.add_argument("key")
         how = subparser.add_mutually_exclusive_group()
-        how.add_argument("--prefix", action="store_true", help="all keys with the prefix KEY")
-        how.add_argument("--to", metavar="END", help="all keys from KEY on and before END")
-        how.add_argument("--from-key", action="store_true", help="all keys from KEY on")
+        how.add_argument("--prefix", action="store_true", help="apply to all keys with the prefix KEY")
+        how.add_argument("--to", metavar="END", help="apply to all keys from KEY up to, but not including, END")
+        how.add_argument("--from-key", action="store_true", help="apply to KEY and all keys that sort after it")
 
-    verb = group("auth", "Enables or disables authentication. Root on a node can always do that.")
+    verb = group("auth", "Enables or disables authentication. The system's root user on a node can always do that.")
     verb("status", do_auth_status, "Shows whether authentication is enabled.")
     verb("enable", do_auth_enable, "Enables authentication. Adds the user root, without a password, if there is none.")
     verb("disable", do_auth_disable, "Disables authentication: every client that connects may do everything.")
@@ -125,7 +135,7 @@ def _name(text: str) -> str:
         text.encode()
     except UnicodeError:
         raise ValueError(
-            f"{display_text(argument_bytes(text))} is not UTF-8, as the names of users and roles are"
+            f"{display_text(argument_bytes(text))} is not UTF-8: user and role names must be valid UTF-8"
         ) from None
     return text
 
@@ -208,11 +218,14 @@ def _password(options: argparse.Namespace) -> bytes:
     """
     if options.no_password:
         return b""
-    password = _read_password(options.password_file) if options.password_file else _ask_password(options.user)
+    password = _read_password(options.password_file) if options.password_file else _prompt_for_password(options.user)
     if not 0 < len(data := argument_bytes(password)) <= passwords.PASSWORD_BYTES_MAX or "\n" in password:
         raise ValueError(f"a password is one line of 1 to {passwords.PASSWORD_BYTES_MAX} bytes; or give --no-password")
     if password != password.strip():
-        warn("the password begins or ends with a blank, which counts: if that is unintended, run foodctl user passwd")
+        warn(
+            "the password begins or ends with a blank, which is part of the password: if that is unintended, "
+            "run foodctl user passwd"
+        )
     return data
 
 
@@ -229,7 +242,7 @@ def _read_password(path: str) -> str:
         raise ValueError(f"the password cannot be read from {path}: {error}") from None
 
 
-def _ask_password(user: str) -> str:
+def _prompt_for_password(user: str) -> str:
     from getpass import getpass  # other commands need not load it
 
     if not os.isatty(0):
@@ -252,7 +265,9 @@ def do_user_revoke_key(options: argparse.Namespace) -> int:
     wanted = [key for key in keys if options.key.lower() in (key_id(key), key.hex())]
     if len(wanted) != 1:
         has = ", ".join(key.hex() if wanted else key_id(key) for key in keys) or "none"
-        raise Refused(f"{options.key} does not name one key of {options.user}, whose keys are: {has}")
+        raise Refused(
+            f"{options.key} does not identify exactly one client key of {options.user}, whose keys are: {has}"
+        )
     return _change(options, "remove_key", options.user, wanted[0])
 
 
@@ -302,7 +317,7 @@ def _range(options: argparse.Namespace) -> tuple[bytes, bytes]:
     """Return the (key, range end), in etcd's encoding, that KEY and --prefix, --to or --from-key select."""
     key = argument_bytes(options.key)
     if options.to == "" or not (key or options.prefix or options.from_key or options.to):
-        raise ValueError("no key is empty: write '' --prefix for all keys")
+        raise ValueError("a key or range end cannot be empty: write '' --prefix for all keys")
     end = prefix_range_end(key) if options.prefix else TO_END if options.from_key else argument_bytes(options.to or "")
     return key or TO_END, end  # TO_END is also the smallest key
 
@@ -312,7 +327,9 @@ def do_role_grant(options: argparse.Namespace) -> int:
     if b"*" in key + end and not options.prefix:  # wildcards.py covers prefixes
         warn("* is not a wildcard: for all keys that begin with KEY, leave the * out and give --prefix")
     elif not end and key.endswith(b"/"):
-        warn(f"this is for the one key {display_text(key)}: --prefix would be for all keys that begin with KEY")
+        warn(
+            f"this permission covers only the one key {display_text(key)}: add --prefix for all keys that begin with it"
+        )
     return _change(options, "grant", _name(options.role), key, end, KINDS.index(options.access))
 
 
@@ -340,7 +357,10 @@ def do_auth_enable(options: argparse.Namespace) -> int:
         if ROOT not in table.users:
             client.change_users("add_user", ROOT, b"")
             client.change_users("grant_role", ROOT, ROOT)
-            warn(f"added the user {ROOT} without a password: foodctl user passwd {ROOT} lets it log in by etcd's API")
+            warn(
+                f"added the user {ROOT} without a password: foodctl user passwd {ROOT} lets it log in "
+                "through etcd's API"
+            )
         client.change_users("enable")
     if ROOT in table.users[SHARED].roles:
         warn(SHARED_IS_ROOT)

@@ -356,7 +356,7 @@ def test_foodctl_txn_lease_and_watch(cluster: Cluster, capsys: pytest.CaptureFix
     assert said(capsys, cluster, "lease", "renew", str(number)) == {"ttl_s": 600}
     said(capsys, cluster, "lease", "revoke", str(number))
     assert said(capsys, cluster, "lease", "list") == []
-    assert "has ended" in said(capsys, cluster, "lease", "show", str(number), code=6)["error"]
+    assert "does not exist" in said(capsys, cluster, "lease", "show", str(number), code=6)["error"]
     for wrong in (["--if", "lamp is on"], ["--then", "drop lamp"]):
         assert main(["txn", *wrong]) == 2
     with Client(cluster.endpoints, HANG_TIMEOUT_S) as food:

@@ -24,7 +24,7 @@ from support.waiting import HOUR_S, eventually
 from food import FoodError, OutcomeUnknown, Unavailable, aio
 from food.client.leases import RENEWALS
 from food.foodctl.command_line import EXAMPLES, main
-from food.foodctl.coordination import END_BEFORE_S
+from food.foodctl.coordination import STOP_MARGIN_S
 
 PORT = 20_820
 PAUSE_S = 17  # two nodes with the default token, a fencing delay of 7 s and a fence device that takes 5 s
@@ -93,7 +93,7 @@ def test_timeout_names_the_failover_with_three_nodes(cluster: Cluster) -> None:
 
 
 def test_every_example_uses_the_documented_ttl_and_timeout() -> None:
-    assert TTL_S * (1 - 1 / RENEWALS) - END_BEFORE_S > PAUSE_S + 5 and TIMEOUT_S > PAUSE_S + 5
+    assert TTL_S * (1 - 1 / RENEWALS) - STOP_MARGIN_S > PAUSE_S + 5 and TIMEOUT_S > PAUSE_S + 5
     paths = [ROOT / "README.md", *(ROOT / "deploy").rglob("*.md"), *(ROOT / "food").rglob("*.md")]
     pages = "\n".join(path.read_text() for path in paths)
     sources = "\n".join(path.read_text() for path in (ROOT / "food").rglob("*.py"))

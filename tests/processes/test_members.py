@@ -60,7 +60,7 @@ def test_a_lost_disk_is_replaced_under_load(cluster: Cluster, capsys: pytest.Cap
         eventually("the remedy is named", lambda: "foodctl member replace n3" in why(n3))
         eventually("the primary sees both stores", lambda: votes(n1, "n3") == [False, True])
         foodctl(cluster, "add", "n3", code=6)
-        assert "the former store of n3 still counts: foodctl member replace n3" in capsys.readouterr().err
+        assert "former store is still a voting member: run foodctl member replace n3" in capsys.readouterr().err
         foodctl(cluster, "replace", "n3")
         shown = capsys.readouterr()
         assert shown.out == "member list 3: n1, n2, n3; any 2 of 3 suffice for writes\n"
@@ -207,7 +207,7 @@ def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture
 
             def refused() -> bool:
                 assert main(["--endpoints", n2.endpoint, "--timeout", "2", "member", "replace", "n1"]) == 3
-                return "n1 shows no new store: food must run there" in capsys.readouterr().err
+                return "n1 reports no new store to replace the lost one: food must run there" in capsys.readouterr().err
 
             eventually("the reason", refused)
             assert members(n2) == ["n1", "n2"]

@@ -1,7 +1,7 @@
-"""Report the outcome of scheduled backups to the guardian, and so to `foodctl check`, a metric and an alert.
+"""Report the outcome of scheduled backups to monitoring: `foodctl check`, a metric and an alert.
 
-Each guardian reads only the backup status file of its own clone. If a run cannot be attributed to a clone on this node,
-its failure is therefore reported to all of them.
+Each guardian (a daemon's supervisor) reads only the backup status file of its own clone. If a run cannot be attributed
+to a clone on this node, its failure is therefore reported to all of them.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from food.shared.backup_status import BACKUP_STATUS_FILE, read_backup_status, wr
 from food.shared.text_file import UnreadableFile
 from food.shared.x509 import format_date
 
-BACKUP_S_MAX = 3_600  # a run that has not ended by then counts as failed: it may have been killed
+BACKUP_S_MAX = 3_600  # a run that has not finished by then counts as failed: it may have been killed
 
 
 def local_clones() -> list[str]:
@@ -67,15 +67,15 @@ class Alarm:
         if self.clone:
             deadline_s, before = time.time() + BACKUP_S_MAX, read_backup_status(BACKUP_STATUS_FILE.format(self.clone))
             if not before or before[1] > deadline_s:
-                text = f"of {format_date(time.time())} has not ended: see journalctl -u {self._unit}"
+                text = f"of {format_date(time.time())} has not finished: see journalctl -u {self._unit}"
                 self._write(self.clone, text, deadline_s)
 
     def succeed(self, overdue_h: int) -> None:
         """Record a successful backup: replace any monitoring warning with one that is due in `overdue_h` hours."""
         if self.clone:
-            remedy = f"see systemctl status {self._unit}.timer; if none is wanted any more, remove"
+            remedy = f"see systemctl status {self._unit}.timer; if backups are no longer wanted, remove"
             text = (
-                f"is overdue, the last is of {format_date(time.time())}: {remedy} "
+                f"is overdue, the last one was made on {format_date(time.time())}: {remedy} "
                 f"{BACKUP_STATUS_FILE.format(self.clone)}"
             )
             self._write(self.clone, text, time.time() + 3600 * overdue_h)
@@ -101,7 +101,10 @@ class Alarm:
 
     def _address_problem(self) -> str:
         named = f"the clone {self.clone}" if self.clone else "no clone"
-        return f"it names {named}, and this node has {', '.join(self._clones)}: correct --id or the timer's name"
+        return (
+            f"the backup command names {named}, and this node has {', '.join(self._clones)}: correct --id or the "
+            "timer's name"
+        )
 
     def _write(self, clone: str, text: str, from_s: float) -> None:
         if self._is_enabled and "/" not in clone:

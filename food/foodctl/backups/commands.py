@@ -48,11 +48,11 @@ def do_check_backup(options: argparse.Namespace) -> int:
         file_kind,  # other commands need not load their modules
     )
 
-    without, left_out = tuple(map(argument_bytes, options.without)), 0
+    without, skipped = tuple(map(argument_bytes, options.without)), 0
 
     def count_skipped(chunk: list[Pair]) -> None:
-        nonlocal left_out
-        left_out += sum(key.startswith(without) for key, _ in chunk)
+        nonlocal skipped
+        skipped += sum(key.startswith(without) for key, _ in chunk)
 
     with open_input(options.file) as (file, name):
         file, is_etcd = file_kind.detect_format(file)
@@ -61,7 +61,7 @@ def do_check_backup(options: argparse.Namespace) -> int:
         header = check(file, name, on_chunk=count_skipped if without else None)
     if without:
         print_result(
-            options, f"{_summary(header)}; {left_out:,} would be left out", header._asdict() | {"left_out": left_out}
+            options, f"{_summary(header)}; {skipped:,} would be left out", header._asdict() | {"left_out": skipped}
         )
     else:
         print_result(options, _summary(header), header._asdict())

@@ -27,7 +27,7 @@ REVISION_MAX = 2**61  # half of the highest value to which the revision can be r
 NUMBER_BYTES = 8  # maximum growth of a packed number
 READ_WRITE = KINDS.index("readwrite")
 
-LEAVE_OUT = "delete it in etcd, or leave it out with --without"
+SKIP_KEY_REMEDY = "delete it in etcd, or leave it out with --without"
 NO_USERS_INSTEAD = "change that in etcd, or use --no-users"
 
 
@@ -53,11 +53,12 @@ class Contents:
         self.keys = self.bytes = 0
         if need_hash and not snapshot.has_hash:
             self._add_blocker(
-                "it has no SHA-256 at its end, so it is truncated, or a copy of member/snap/db, which may lack the last"
+                "the snapshot has no SHA-256 at its end, so it is truncated, or a copy of member/snap/db, "
+                "which may lack the last"
                 " writes: use etcdctl snapshot save, or accept this file with --no-hash"
             )
         if snapshot.revision > REVISION_MAX:
-            self._add_blocker(f"its revision is {snapshot.revision}, the limit is {REVISION_MAX}")
+            self._add_blocker(f"the snapshot's revision is {snapshot.revision}, the limit is {REVISION_MAX}")
         self._measure_keys()
         self.leases = self._leases()
         self.users = (self._embedded_users() or self._users()) if with_users else NO_USERS
@@ -94,7 +95,7 @@ class Contents:
                 self._refuse_key(key, f"is beyond the {LEASE_KEYS_MAX:,} keys that its lease {lease} may have")
 
     def _refuse_key(self, key: bytes, why: str) -> None:
-        self._add_blocker(f"the key {display_text(key)} {why}: {LEAVE_OUT}", key)
+        self._add_blocker(f"the key {display_text(key)} {why}: {SKIP_KEY_REMEDY}", key)
 
     def _leases(self) -> list[tuple[int, int]]:
         """Return the snapshot's leases as (ID, TTL in ms), and record each exceeded limit as a reason to refuse it.
@@ -103,10 +104,12 @@ class Contents:
         """
         leases = [(number, max(TTL_MS_MIN, ttl_s * 1000)) for number, ttl_s in sorted(self.snapshot.leases.items())]
         if len(leases) > LEASES_MAX:
-            self._add_blocker(f"it has {len(leases):,} leases, the limit is {LEASES_MAX:,}: revoke some in etcd")
+            self._add_blocker(
+                f"the snapshot has {len(leases):,} leases, the limit is {LEASES_MAX:,}: revoke some in etcd"
+            )
         for number, ttl_ms in leases:
             if ttl_ms > TTL_MS_MAX:
-                text = f"lease {number} lives for {ttl_ms // 1000:,} s, the limit is {TTL_MS_MAX // 1000:,}"
+                text = f"lease {number} has a TTL of {ttl_ms // 1000:,} s, the limit is {TTL_MS_MAX // 1000:,}"
                 self._add_blocker(f"{text}: revoke it in etcd")
         return leases
 
@@ -136,7 +139,9 @@ class Contents:
         users = dict(NO_USERS.users)
         for name, user in snapshot.users.items():
             if name == SHARED.encode():
-                self._add_blocker(f"the user {SHARED} is built into food: {NO_USERS_INSTEAD}")
+                self._add_blocker(
+                    f"the snapshot has a user named '{SHARED}', which is reserved in food: {NO_USERS_INSTEAD}"
+                )
             if user.password and not passwords.is_bcrypt(user.password):
                 text = f"the password of the user {display_text(name)} is not hashed by bcrypt"
                 self._add_blocker(f"{text} with a cost of at most {passwords.BCRYPT_COST_MAX}: {NO_USERS_INSTEAD}")

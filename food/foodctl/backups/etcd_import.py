@@ -98,7 +98,7 @@ def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         f" {pluralize(len(snapshot.leases), 'lease')}, {users};"
         f" authentication is {'enabled' if snapshot.auth_enabled else 'disabled'}",
         *([f"{pluralize(contents.skipped, 'key')} would be left out"] if options.without else []),
-        f"it needs {contents.size / MIB:,.1f} MiB of the quota",
+        f"restoring it needs {contents.size / MIB:,.1f} MiB of the quota",
         *(["food cannot restore it:"] if blockers else []),
         *(f"  {blocker.text}" for blocker in blockers),
     ]
@@ -133,16 +133,25 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
             loads = plan.loads_users(contents.users, present, in_use=False)
             _remove_stale_marker(client, contents)
             saved = plan.BackupOrigin(contents.snapshot.revision, created_at_s)
-            had = _import(client, contents, plan.first_revision(saved, time.time(), options.above), loads)
+            already_imported = _import(client, contents, plan.first_revision(saved, time.time(), options.above), loads)
     users = contents.users if loads else present
     has_users = not contents.users.empty and users == contents.users
     text = f"{pluralize(contents.keys, 'key')} and {pluralize(len(contents.leases), 'lease')} imported"
-    fields = {"written": contents.keys - had, "present": had, "leases": len(contents.leases), "users_on": users.enabled}
+    fields = {
+        "written": contents.keys - already_imported,
+        "present": already_imported,
+        "leases": len(contents.leases),
+        "users_on": users.enabled,
+    }
     if has_users:
         text, fields = f"{text}, and the users and roles", fields | {"users": True}
     if options.without:
         text, fields = f"{text}, {contents.skipped:,} left out", fields | {"left_out": contents.skipped}
-    print_result(options, text + (f"; an earlier run had imported {had:,} of the keys" if had else ""), fields)
+    print_result(
+        options,
+        text + (f"; an earlier run had imported {already_imported:,} of the keys" if already_imported else ""),
+        fields,
+    )
     if not contents.users.empty and not has_users:
         warn(plan.KEPT)
     if not users.enabled or (loads and ROOT in users.users[SHARED].roles):
@@ -174,7 +183,7 @@ def _import(client: Client, contents: Contents, revision: int, with_users: bool)
     users = pack(contents.users.for_loading()) if with_users else b""
     announced = contents.keys, len(contents.leases), contents.bytes, revision, users
     try:
-        had = client.import_step("begin", contents.name, *announced)
+        already_imported = client.import_step("begin", contents.name, *announced)
     except OutcomeUnknown as error:
         raise OutcomeUnknown(f"{error}: run the same command again") from None
     except Refused as error:
@@ -186,7 +195,7 @@ def _import(client: Client, contents: Contents, revision: int, with_users: bool)
     with _with_remedy(UNFINISHED):
         _send(client, contents)
         client.import_step("end", contents.name)
-    return had
+    return already_imported
 
 
 def _send(client: Client, contents: Contents) -> None:
@@ -213,8 +222,9 @@ def _chunks(rows: Iterable[Row]) -> Iterator[list[Any]]:
 
 @contextmanager
 def _with_remedy(remedy: str) -> Iterator[None]:
-    """Add the text `remedy` to any error in the block, or print it on Ctrl-C.
+    """Add the text `remedy` to an error in the block, or print it on Ctrl-C.
 
+    A timeout becomes OutcomeUnknown. A refusal that another foodctl's import or abort has caused is left unchanged.
     An interrupted import leaves a cluster that serves no requests, so the operator must learn how to continue.
     """
     try:

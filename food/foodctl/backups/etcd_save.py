@@ -27,8 +27,9 @@ from food.shared.plurals import pluralize
 
 OPEN = "the file has no users or roles: a cluster that is restored from it is open to every client that reaches it"
 CLOSED = (
-    "etcd cannot check food's passwords: if you restore the file there, only certificates log in until root sets new"
-    " ones. --no-users gives an open etcd instead"
+    "etcd cannot check food's passwords: if you restore the file there, only clients with certificates can log "
+    "in until root sets new"
+    " passwords. With --no-users, etcd runs without authentication instead"
 )
 
 
@@ -37,7 +38,7 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
     if piped:
         options.output = "text"  # so that an error goes to standard error, and not into the file
         if sys.stdout is None or sys.stdout.isatty():
-            raise ValueError("- means standard output, which is closed or a terminal: pipe it on, or name a file")
+            raise ValueError("- means standard output, which is closed or a terminal: redirect it, or name a file")
     with guarded_stdout() if piped else atomic_create(options.file) as file:
         with make_client(options) as client:
             writer, users = _fetch(client, options)
@@ -45,14 +46,14 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
             _write(writer, file)
     if users.enabled:
         warn(OPEN if options.no_users else CLOSED)
-    revision, made = writer.revision - 1, datetime.now(UTC).isoformat(timespec="seconds")
+    revision, created = writer.revision - 1, datetime.now(UTC).isoformat(timespec="seconds")
     contents = f"{pluralize(writer.keys, 'key')} and {pluralize(len(writer.leases), 'lease')}"
-    text = f"{contents} at revision {revision}, saved {made} for etcd"
+    text = f"{contents} at revision {revision}, saved {created} for etcd"
     if piped:
         warn(text)
     else:
         print_result(
-            options, text, {"revision": revision, "keys": writer.keys, "leases": len(writer.leases), "made": made}
+            options, text, {"revision": revision, "keys": writer.keys, "leases": len(writer.leases), "made": created}
         )
     return 0
 

@@ -264,18 +264,18 @@ class Reader:
 
         JSON values contain no raw CR or LF, so either one ends a line.
         """
-        begun, after_cr = bytearray(), False
+        partial_line, after_cr = bytearray(), False
         for chunk in self._as_utf8(file):
             rest = chunk.removeprefix(b"\n") if after_cr else chunk
             after_cr = chunk.endswith(b"\r")
             if end := max(rest.rfind(b"\n"), rest.rfind(b"\r")) + 1:
-                lines, begun = b"".join([begun, rest[:end]]).splitlines(), bytearray()
+                lines, partial_line = b"".join([partial_line, rest[:end]]).splitlines(), bytearray()
                 yield lines
-            begun += rest[end:]
-            if len(begun) > self._line_bytes_max:
+            partial_line += rest[end:]
+            if len(partial_line) > self._line_bytes_max:
                 raise self._too_long()
-        if begun:
-            yield [bytes(begun)]
+        if partial_line:
+            yield [bytes(partial_line)]
 
     def _as_utf8(self, file: IO[bytes]) -> Iterator[bytes]:
         chunk = file.read(READ_BYTES)

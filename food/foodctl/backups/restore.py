@@ -106,13 +106,14 @@ class Restore:
     def _round(self, batches: list[dict[bytes, bytes]]) -> None:
         """Send one transaction per batch of keys, wait for all replies, and count the keys that were written.
 
-        The time that this takes adjusts the size of the next batches, so that other clients are not slowed down.
+        A batch whose key range was not empty is queued again. Any other error is raised. The round's duration adjusts
+        the size of the next batches, so that other clients are not slowed down.
         """
         careful, self._careful_rounds = self._careful_rounds > 0, max(0, self._careful_rounds - 1)
         sent = dict(zip(self._clients, batches, strict=False))
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         for client, batch in sent.items():
-            client.submit(_each_if_absent(batch) if careful else _all_if_absent(batch), began_s, self._timeout_s)
+            client.submit(_each_if_absent(batch) if careful else _all_if_absent(batch), started_s, self._timeout_s)
         outcomes = self._wait(len(sent))
         now_s = time.monotonic()
         errors, revisions, own = [], [self._revision], 0
@@ -134,7 +135,7 @@ class Restore:
             self._throttle.on_other_writes(now_s)
             self._check_at_s = now_s + READER_CHECK_EVERY_S
         self._revision = max(revisions)
-        self._throttle.on_round(now_s - began_s, now_s)
+        self._throttle.on_round(now_s - started_s, now_s)
         if now_s >= self._check_at_s:
             self._check_for_readers(now_s)
 
@@ -194,4 +195,4 @@ def _parse_reply(reply: Any, keys: int, careful: bool) -> tuple[int, int]:
             return revision, keys * succeeded
         case [int(revision), True, [*each]] if len(each) == keys and all(type(one) is list and one for one in each):
             return revision, sum(one[0] is True for one in each)
-    raise ProtocolError("a transaction was answered without its revision and its results")
+    raise ProtocolError("malformed reply from the primary to a restore transaction: expected a revision and results")

@@ -1,6 +1,6 @@
 """Check, before its first write and without I/O, that a restore of either format keeps these guarantees.
 
-- It fits, so it ends whole unless it is interrupted.
+- It fits within the quota, so it completes unless it is interrupted.
 - Keys that users protected are not left unprotected.
 - The clients of a cluster that is in use are not locked out.
 - A cluster that is in use gets no deleted user back, and nobody keeps more access than the file or the operator gave.
@@ -21,7 +21,7 @@ WRITES_S_MAX = 100_000
 MARGIN = 10**10
 CLOCK_BEGINS_S = 1_767_225_600  # 2026-01-01
 
-OPEN_INSTEAD = "or accept an open cluster with --no-users"
+OPEN_INSTEAD = "or use --no-users, which leaves the keys unprotected"
 OWN_ARE_OFF = (
     "the file's keys are protected by its users, but the cluster has users or roles of its own, with"
     f" authentication disabled: run foodctl auth enable, or delete them, {OPEN_INSTEAD}"

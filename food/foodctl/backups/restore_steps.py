@@ -91,9 +91,12 @@ def restoring(
 ) -> Iterator[bool]:
     """Begin or resume a restore, let the block write the keys, and then mark the restore as finished.
 
-    Yields whether the cluster gets the backup's users (`saved`). `chunks` returns the keys to restore, and `size` is
-    the quota that they need. Raises Refused before any change if the cluster is unexpectedly not empty, if the keys do
-    not fit, or if the restore would leave keys unprotected or lock clients out.
+    Before the block, this loads the backup's users (`saved`) where appropriate, and raises the cluster's revision.
+    Yields whether the cluster ends up with those users. `chunks` returns the keys to restore, and `size` is the quota
+    that they need.
+
+    Raises Refused before any change if the cluster is unexpectedly not empty, if the keys do not fit, or if the restore
+    would leave keys unprotected or lock clients out.
     """
     keys, marks = client.count(), _read_marks(client, header)
     if keys and not (options.missing or marks.is_same_file):

@@ -46,7 +46,7 @@ def do_rotating_backup(options: argparse.Namespace) -> int:
     clone = alarm.clone or DEFAULT_RESOURCE
     in_effect = {"DIRECTORY": options.file, "KEEP": str(options.keep), "OVERDUE_H": str(options.overdue_h)}
     if ignored := find_ignored_setting(clone, in_effect):
-        warn(f"no old backups are deleted: {ignored}")
+        warn(f"old backups will not be deleted until the backup's settings file is fixed: {ignored}")
     try:
         _validate(options)
         header, path, deleted, spared = _add(options, ExpectedMounts(clone), rotate=not ignored)
@@ -54,12 +54,13 @@ def do_rotating_backup(options: argparse.Namespace) -> int:
         alarm.fail(f"failed: {ignored}; {error}" if ignored else f"failed: {error}")
         raise
     if ignored:
-        alarm.fail(f"deletes no old backups: {ignored}")
+        alarm.fail(f"deletes no old backups until its settings file is fixed: {ignored}")
     else:
         alarm.succeed(options.overdue_h or 0)
     if spared:
         warn(
-            f"{len(spared)} older backups have more than twice the keys, and stay until you delete them: {spared[0]} …"
+            f"{len(spared)} older backups have more than twice the keys of the new one, and stay until you "
+            f"delete them: {spared[0]} …"
         )
     keys = pluralize(header.keys, "key")
     text = f"{keys} at revision {header.revision}, saved and checked: {path}; {deleted} older deleted"
@@ -78,7 +79,7 @@ def _validate(options: argparse.Namespace) -> None:
     if options.format == "etcd" or options.stale or options.no_users:
         raise ValueError("--keep makes complete backups in food's format: leave out --format, --stale and --no-users")
     if not options.file:  # an empty variable, which Path would take for the current directory
-        raise ValueError("the directory's name is empty: set DIRECTORY, or name one")
+        raise ValueError("the backup directory's name is empty: set DIRECTORY, or give it as an argument")
 
 
 def _add(
@@ -119,7 +120,7 @@ def _cluster_digest(client: Client) -> str:
         raise Refused("a restore is unfinished, so the store lacks keys: finish it, or run foodctl restore --give-up")
     known = client.status().best_informed
     if not (known and known.cluster):
-        raise Unavailable("no node reports the cluster's identity")
+        raise Unavailable("no node reports the cluster's identity, which names the backup file: see foodctl status")
     return _digest(known.cluster)
 
 

@@ -49,6 +49,7 @@ def save_to(client: Client, file: IO[bytes], warn: Warn, stale: bool = False, wi
     """Write a backup to a seekable file, and return its header.
 
     If the cluster refuses to continue, as after a failover, truncate the file and start again, up to three attempts.
+    There is no retry with `stale` (read from the only running node), or during an etcd import.
     """
     for _ in range(0 if stale else TRIES_MAX - 1):
         try:
@@ -110,7 +111,7 @@ def require_one_node(client: Client) -> None:
     if not nodes:
         raise Unavailable("no node answers: food must run on the node whose keys are to be saved")
     if len(nodes) > 1:
-        raise Refused(f"{len(nodes)} nodes answer, and may have different keys: stop food on all but one")
+        raise Refused(f"{len(nodes)} nodes answer, and may have different keys: for --stale, stop food on all but one")
 
 
 @contextmanager
@@ -123,7 +124,7 @@ def open_export(client: Client, stale: bool = False, whole: bool = False) -> Ite
     if stale:
         require_one_node(client)
     export, users = client.export_with_users(stale, whole)
-    ended, keepalives = threading.Event(), 0
+    finished, keepalives = threading.Event(), 0
 
     def chunks() -> Iterator[list[list[Any]]]:
         nonlocal keepalives
@@ -133,7 +134,7 @@ def open_export(client: Client, stale: bool = False, whole: bool = False) -> Ite
 
     def keep_open() -> None:
         nonlocal keepalives
-        while not ended.wait(KEEPALIVE_INTERVAL_S):
+        while not finished.wait(KEEPALIVE_INTERVAL_S):
             keepalives += 1
             if 1 < keepalives <= KEEPALIVES_MAX:
                 with suppress(FoodError):  # fetching the next chunk fails too, and reports why
@@ -144,7 +145,7 @@ def open_export(client: Client, stale: bool = False, whole: bool = False) -> Ite
     try:
         yield export._replace(pieces=chunks()), users
     finally:
-        ended.set()
+        finished.set()
         keepalive_thread.join()
 
 
@@ -161,7 +162,7 @@ def write(export: ChunkedExport, file: IO[bytes], warn: Warn, users: Users = NO_
             writer.add(chunk)
             progress.add(len(chunk))
     if progress.done != header.keys:
-        raise FoodError(f"the primary sent {progress.done} keys, but had announced {header.keys}")
+        raise FoodError(f"backup failed: the primary sent {progress.done} keys, but had announced {header.keys}")
     writer.finish()
     return header
 

@@ -32,8 +32,8 @@ def find_ignored_setting(clone: str, in_effect: Mapping[str, str]) -> str:
     for line, name, value in statements:
         if "\ufffd" in f"{name}{value}":
             return f"{path}, line {line} makes systemd ignore the file: {SAVE_AS_UTF8}"
-        words = [word for word in re.findall(r"[a-z]+", name.lower()) if word not in PREFIXES]
-        variable = VARIABLES.get(words[0]) if words else None
+        name_parts = [word for word in re.findall(r"[a-z]+", name.lower()) if word not in PREFIXES]
+        variable = VARIABLES.get(name_parts[0]) if name_parts else None
         is_bare_export = value is None and name.split()[:1] == ["export"]
         if not variable or is_bare_export or (name == variable and value is not None) or value == in_effect[variable]:
             continue

@@ -1,6 +1,6 @@
 """Explain why Pacemaker does not run or promote food. A daemon that is not running cannot report that itself.
 
-The doctor, `check`, `status`, `member` and `switchover` all use these conditions, so they name the same causes.
+The doctor, `check`, `status` and `switchover` all use these conditions, so they name the same causes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Findings about Corosync's consensus timeout, which the recipe for two nodes shortens."""
+"""Findings about Corosync's consensus timeout, which the recommended two-node setup may shorten."""
 
 from __future__ import annotations
 
@@ -127,7 +127,9 @@ def _pause_unnoticed(facts: Facts, totem: Totem) -> Iterator[Finding]:
     if not hardware_clock_suffices(facts.corosync) and (totem.is_shortened or is_virtual):
         longer = f"Raise `token` to {DEFAULT_TOKEN_MS} in corosync.conf on every node, and then reload"
         remedy = change(facts, "") if totem.is_shortened else (longer, "corosync-cfgtool -R")
-        yield Finding(WARNING, "pause-unnoticed", f"{text}, too short for the hardware clock to show. {harm}", *remedy)
+        yield Finding(
+            WARNING, "pause-unnoticed", f"{text}, too short for food to detect with the hardware clock. {harm}", *remedy
+        )
     elif outdated and (pause_threshold_ms(facts.corosync) or 0) < totem.token_ms and totem.is_shortened:
         text += f", which the older food on {', '.join(outdated)} may not notice. {harm}"
         undo, command = change(facts, "")

@@ -38,7 +38,9 @@ class FoodResource(NamedTuple):
     unreachable: bool = False  # this node lacks the address or the key to query the daemons
     had_data: bool = False  # some node is known to hold its data, or to have held it
     with_data: Sequence[str] = ()  # the nodes that answer with a store that is not empty
-    outdated: Sequence[str] = ()  # the nodes that run food 0.3.0 or older, whose rule T9 ignores the consensus
+    outdated: Sequence[
+        str
+    ] = ()  # the nodes that run food 0.3.0 or older, whose pause detection (T9) ignores `consensus`
 
 
 class Location(NamedTuple):

@@ -36,7 +36,11 @@ def examine(facts: Facts, food: FoodResource, others: Sequence[Finding]) -> Iter
         name, learner = food.resource.id, min(food.versions.keys() - {food.primary or food.members[0]})
         text = f"{food.members[0]} is the only member of {name}, so there is no failover to {learner}"
         add = shlex.join(["foodctl", "--id", name, "member", "add", learner])
-        remedy = ("Give it a vote", add) if food.primary else ("Give it a vote once there is a primary", "")
+        remedy = (
+            ("Add that node as a voting member", add)
+            if food.primary
+            else ("Add that node as a voting member once there is a primary", "")
+        )
         yield Finding(DANGER, "one-member", text, *remedy)
     if facts.locations is None:
         text = "crm_resource failed or timed out, so the location constraints were not checked"

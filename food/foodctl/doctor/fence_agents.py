@@ -1,4 +1,4 @@
-"""What a fence agent's report of success says about the node, according to the agents' sources and metadata."""
+"""Classify fence agents by whether their success proves that the node is off, from their sources and metadata."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ VIRTUAL = _agents(
 ) | {"external/ec2", "external/libvirt", "external/vcenter", "external/vmware", "external/xen0"}
 
 
-def action_of(device: Resource, ordered: str) -> str:
-    """Return the action that the fence agent receives when Pacemaker requests `ordered` ("off" or "reboot")."""
-    return device.parameters.get(f"pcmk_{ordered}_action", ordered).lower()
+def action_of(device: Resource, requested: str) -> str:
+    """Return the action that the fence agent receives when Pacemaker requests `requested` ("off" or "reboot")."""
+    return device.parameters.get(f"pcmk_{requested}_action", requested).lower()
 
 
-def leaves_running(device: Resource, ordered: str) -> bool:
+def leaves_running(device: Resource, requested: str) -> bool:
     """Return whether the node may still be running after this device reports success."""
     by_network = any(is_true(device.parameters.get(name)) for name in ("network_fencing", "network-fencing"))
-    other_action = action_of(device, ordered) not in ("off", "reboot")
+    other_action = action_of(device, requested) not in ("off", "reboot")
     return device.agent in FABRIC | UNSURE or by_network or other_action
 
 
-def cycles(device: Resource, ordered: str) -> bool:
+def cycles(device: Resource, requested: str) -> bool:
     """Return whether the device power-cycles the node without verifying that it was off."""
     method = device.parameters.get("method", "cycle" if device.agent in CYCLE_BY_DEFAULT else "onoff")
-    return method.lower() == "cycle" and action_of(device, ordered) == "reboot" and device.agent not in SBD
+    return method.lower() == "cycle" and action_of(device, requested) == "reboot" and device.agent not in SBD

@@ -94,7 +94,11 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
     for device in in_use.values():
         yield from _unchecked(facts, device, pair)
     if virtual := [device for device in in_use.values() if device.agent in fence_agents.VIRTUAL]:
-        harm = "a suspended machine can count as fenced" if pair else "a reverted disk lacks writes that it confirmed"
+        harm = (
+            "a suspended machine can count as fenced"
+            if pair
+            else "a disk reverted to a snapshot lacks writes that the node acknowledged"
+        )
         never = "suspend, save or revert one of the two nodes" if pair else "revert a node to a snapshot"
         text = f"the nodes are virtual machines ({_listed(virtual)}): {harm}, {LOSS}"
         yield Finding(NOTE, "virtual-machines", text, f"Never {never}")
@@ -103,7 +107,7 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
 # --- Which devices fence a node ---
 
 
-def ordered_action(cib: Cib) -> str:
+def requested_action(cib: Cib) -> str:
     """Return the fencing action that Pacemaker requests: "off" or "reboot"."""
     return "off" if cib.option("stonith-action") in ("off", "poweroff") else "reboot"
 
@@ -233,17 +237,24 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
 
     Fencing ends at the first level that succeeds, so every level needs a device that stops food.
     """
-    ordered, working = ordered_action(facts.cib), usable_by_level(facts, node)
+    requested, working = requested_action(facts.cib), usable_by_level(facts, node)
     weak = {
         index: method
         for index, method in working.items()
-        if all(fence_agents.leaves_running(one, ordered) for one in method)
+        if all(fence_agents.leaves_running(one, requested) for one in method)
     }
     if not weak:
         return
-    text = f"{node} can count as fenced while it still runs ({_listed([one for way in weak.values() for one in way])})"
+    text = (
+        f"{node} can count as fenced while it still runs ({_listed([one for level in weak.values() for one in level])})"
+    )
     if not pair:
-        yield Finding(NOTE, "node-left-running", f"{text}, {HARMLESS}", "Before you go down to two, add power fencing")
+        yield Finding(
+            NOTE,
+            "node-left-running",
+            f"{text}, {HARMLESS}",
+            "Add power fencing before you shrink the cluster to two members",
+        )
         return
     strong = next(
         (method for index, method in working.items() if index not in weak and not requires_kernel_crash(method)), None
@@ -254,7 +265,7 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
             facts.commands.create_device(node),
         )
     else:
-        added = [device.id for device in strong if not fence_agents.leaves_running(device, ordered)]
+        added = [device.id for device in strong if not fence_agents.leaves_running(device, requested)]
         remedy, command = f"Let {', '.join(added)} turn it off as well", _with_devices(facts, node, [*weak], added)
     yield Finding(DANGER, "node-left-running", f"{text}, {LOSS}", remedy, command)
 
@@ -277,13 +288,18 @@ def _with_devices(facts: Facts, node: str, indexes: list[str], added: list[str])
 def _unchecked(facts: Facts, device: Resource, pair: bool) -> Iterator[Finding]:
     """Yield findings for device settings that report success without verifying that the node is off."""
     level, harm = (DANGER, LOSS) if pair else (NOTE, HARMLESS)
-    ordered = ordered_action(facts.cib)
-    if fence_agents.cycles(device, ordered) and not fence_agents.leaves_running(device, ordered):
+    requested = requested_action(facts.cib)
+    if fence_agents.cycles(device, requested) and not fence_agents.leaves_running(device, requested):
         text = f"the fence device {device.id} uses method=cycle and does not check that the node has gone off, {harm}"
-        yield Finding(level, "method-cycle", text, "Change it", facts.commands.parameters(device, method="onoff"))
+        yield Finding(
+            level, "method-cycle", text, "Set method=onoff", facts.commands.parameters(device, method="onoff")
+        )
     text = f"the fence device {device.id} reports success for a machine that it cannot find, {harm}"
     if device.agent in fence_agents.ALWAYS_MISSING_AS_OFF:
-        remedy = f"{device.agent} always does: test the fencing of each node, and again whenever a machine is renamed"
+        remedy = (
+            f"{device.agent} always behaves this way: test the fencing of each node, and again whenever a "
+            "machine is renamed"
+        )
         yield Finding(NOTE, "missing-as-off", text, remedy)
     elif is_true(device.parameters.get("missing_as_off")):
         yield Finding(

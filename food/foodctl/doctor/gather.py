@@ -101,13 +101,13 @@ def start_command() -> str:
     return "pcs cluster start" if is_installed("pcs") else "systemctl start pacemaker"
 
 
-def read_cluster(tool_s: float | None = None) -> Facts:
-    """Read the CIB and Corosync's runtime configuration, with a timeout of `tool_s` seconds for each.
+def read_cluster(timeout_s: float | None = None) -> Facts:
+    """Read the CIB and Corosync's runtime configuration, with a timeout of `timeout_s` seconds for each.
 
     food's daemons are not queried, so the result lists no food resources yet.
     """
-    cib = read_cib(tool_s)
-    corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist.", TOTEM_PREFIX, timeout_s=tool_s))
+    cib = read_cib(timeout_s)
+    corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist.", TOTEM_PREFIX, timeout_s=timeout_s))
     return Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
 
 
@@ -197,7 +197,7 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
         versions={one.node: one.version or "an older one" for one in status.nodes.values() if one.node},
         members=sorted({one.node for one in members}),
         primary=(status.primary.node or "") if status.primary else "",
-        conditions=[(node, one) for node, troubles in status.conditions.items() for one in troubles],
+        conditions=[(node, one) for node, conditions in status.conditions.items() for one in conditions],
         silent=sorted({one.node for one in members} - answering),
         unreachable=bool(status.failed) and not status.nodes,
         had_data=any(node.member_list or node.had_store for node in status.nodes.values()),

@@ -16,12 +16,12 @@ MARKDOWN_LINK = re.compile(r"\[([^]]+)\]\(([^)#]+)[^)]*\)")
 
 def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     name = food.resource.id
-    for node, trouble in food.conditions:
-        if trouble.code is Code.SECRET_CHANGED:
+    for node, condition in food.conditions:
+        if condition.code is Code.SECRET_CHANGED:
             remedy, command = installation.read_secret_again(facts, food.resource)
         else:
-            explanation = MARKDOWN_LINK.sub(r"\1 (handbook/\2)", trouble.code.value.doc)
+            explanation = MARKDOWN_LINK.sub(r"\1 (handbook/\2)", condition.code.value.doc)
             remedy, command = f"{explanation} To see all nodes", f"foodctl --id {name} status"
-        text = f"{name} on {node} says: {trouble.text.rstrip('.')}"
-        level = DANGER if trouble.severity is Severity.CRITICAL else WARNING
+        text = f"{name} on {node} says: {condition.text.rstrip('.')}"
+        level = DANGER if condition.severity is Severity.CRITICAL else WARNING
         yield Finding(level, "trouble", text, remedy, command)

@@ -161,7 +161,7 @@ def _certificates(file: Certificates, now: float) -> Iterator[Finding]:
     end = x509.effective_expiry(file.parameter, file.expiries, now)
     day = x509.format_date(end)
     if end <= now:
-        text = f"a certificate in {what} expired on {day}, so clients of etcd on other machines are refused"
+        text = f"a certificate in {what} expired on {day}, so etcd clients on other machines are refused"
         yield Finding(DANGER, "certificate", text, remedy, command)
     elif end < now + x509.WARNING_S:
         yield Finding(WARNING, "certificate", f"a certificate in {what} expires on {day}", remedy, command)

@@ -42,7 +42,10 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
         show = shlex.join(["attrd_updater", "--query", "--all", "--name", f"{resource.id}-state"])
         yield Finding(WARNING, "no-forecast", text, "To see the cause", show)
     for node, name in food.hidden_failures or ():
-        text = f"attrd has a count {name} for {node} that crm_mon does not show, and that can stop {resource.id} there"
+        text = (
+            f"attrd has the fail count {name} for {node} that crm_mon does not show, and that can stop "
+            f"{resource.id} there"
+        )
         delete = shlex.join(["attrd_updater", "--node", node, "--name", name, "--delete"])
         yield Finding(DANGER, "hidden-failure", f"{text} when another node leaves or joins", "Delete it", delete)
     if is_true(resource.parameters.get("external")) and is_pair(facts, food):

@@ -54,7 +54,7 @@ class Estimate(NamedTuple):
             return [f"{loss}: no estimate, because {self.unknown}."]
         if not self.terms:
             return [f"{loss} would not stop writes."]
-        device = ", plus your fence device" if self.plus_fence_device else ""
+        device = ", plus your fence device's run time" if self.plus_fence_device else ""
         terms = " + ".join(f"{name} {value:g}" for name, value in self.terms.items())
         return [f"{loss} would stop writes for about {self.seconds:.0f} s{device}.", f"  {terms}"]
 
@@ -190,7 +190,7 @@ def _waits(facts: Facts, method: list[Resource], node: str, sbd: SbdTimeouts) ->
 
 def _kdump_timeout_s(cib: Cib, device: Resource) -> float:
     """Return how long fence_kdump waits: its `timeout` parameter, or Pacemaker's fencing timeout if that is shorter."""
-    for_action = seconds(device.parameters.get(f"pcmk_{fencing.ordered_action(cib)}_timeout"))
+    for_action = seconds(device.parameters.get(f"pcmk_{fencing.requested_action(cib)}_timeout"))
     limit_s = for_action or seconds(cib.option("stonith-timeout")) or FENCING_TIMEOUT_S
     return min(seconds(device.parameters.get("timeout")) or KDUMP_TIMEOUT_S, limit_s)
 

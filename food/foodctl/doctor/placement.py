@@ -55,7 +55,8 @@ def _left_by_moves(facts: Facts, moved: Resource, food: Resource) -> Iterator[Fi
             text = f"a move or ban has left the constraint {one.id}, so {what} cannot fail over to {nodes}"
         else:
             text = (
-                f"a move has left the constraint {one.id}, so {what} goes back to {nodes} even if that is not in sync"
+                f"a move has left the constraint {one.id}, so {what} goes back to {nodes} even if that node "
+                "is not in sync"
             )
         yield Finding(DANGER, "left-by-move", text, "Remove it", facts.commands.clear(one.resource))
 
@@ -92,7 +93,7 @@ def _bans(facts: Facts, resource: Resource, nodes: list[str], found: list[Locati
         if one.promoted:
             text = f"the constraint {one.id} can keep Pacemaker from promoting {resource.top} on {names}"
         else:
-            text = f"the constraint {one.id} keeps {resource.top} off {names}, whose store is a member"
+            text = f"the constraint {one.id} keeps {resource.top} off {names}, although it is a voting member"
         remove = facts.commands.delete("rsc_location", one.id)
         yield Finding(failover.level(facts, resource), "ban", text, "Unless that is intended, remove it", remove)
 
@@ -160,6 +161,6 @@ def _remote_nodes(facts: Facts, resource: Resource) -> Iterator[Finding]:
             DANGER,
             "remote-nodes",
             f"Pacemaker may start {resource.top} on {', '.join(allowed)}, but food cannot run on remote or guest nodes",
-            "Keep it off them",
+            "Ban it from those nodes",
             facts.commands.keep_on_cluster_nodes(resource.top),
         )

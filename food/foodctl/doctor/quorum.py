@@ -14,7 +14,7 @@ from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 
 PRIORITY_DELAY = "priority-fencing-delay"
 DELAYS = ("pcmk_delay_base", "pcmk_delay_max", "delay")  # the last one is the agents' own
-PRIORITY_DELAY_S, TIE_DELAY_S = 5, 1  # as in the recipe
+PRIORITY_DELAY_S, TIE_DELAY_S = 5, 1  # as in the recommended two-node setup
 
 
 def examine(facts: Facts) -> Iterator[Finding]:
@@ -81,12 +81,15 @@ def _race(facts: Facts) -> Iterator[Finding]:
 
     Both nodes keep quorum in a partition, so one must wait before it fences the other.
     """
-    ways = [fencing.usable(facts, node) for node in facts.nodes]
-    if not all(ways) or not facts.foods:
+    usable_levels = [fencing.usable(facts, node) for node in facts.nodes]
+    if not all(usable_levels) or not facts.foods:
         return
     # For each node, the first level that does not need a kernel crash (fence_kdump), or else its first level.
-    first = [next((way for way in found if not fencing.requires_kernel_crash(way)), found[0]) for found in ways]
-    one, other = (delay_range_s(way, node) for way, node in zip(first, facts.nodes, strict=True))
+    first = [
+        next((level for level in found if not fencing.requires_kernel_crash(level)), found[0])
+        for found in usable_levels
+    ]
+    one, other = (delay_range_s(level, node) for level, node in zip(first, facts.nodes, strict=True))
     lead_s = max(one[1] - other[0], other[1] - one[0])  # by how much the devices' own delays can favor a node
     priority_s, weights = seconds(facts.cib.option(PRIORITY_DELAY)), _weights(facts.cib)
     if facts.forecast and not any(facts.forecast.outages.values()):
@@ -95,7 +98,7 @@ def _race(facts: Facts) -> Iterator[Finding]:
         waits = bool(priority_s and weights)
     # Pacemaker drops the priority's delay when it passes to a fencing level above 1, even if there is no level 1.
     waits = waits and all("1" in fencing.usable_by_level(facts, node) for node in facts.nodes)
-    recipe = _as_in_the_recipe(facts, first, priority_s)
+    recipe = _recommended_delay_commands(facts, first, priority_s)
     if not lead_s and not waits:
         text = "neither node waits before it fences the other, so a broken link can turn both off"
         yield Finding(DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins", recipe)
@@ -129,7 +132,7 @@ def _can_be_equal(weights: list[int]) -> bool:
     return not odd and bool(sums >> half & 1)
 
 
-def _as_in_the_recipe(facts: Facts, first: list[list[Resource]], priority_s: float) -> str:
+def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], priority_s: float) -> str:
     """Return the shell commands that set the fencing delays recommended for two nodes.
 
     With them the primary wins a fence race, or the first node if the priorities are equal. `first` holds the devices
@@ -140,7 +143,7 @@ def _as_in_the_recipe(facts: Facts, first: list[list[Resource]], priority_s: flo
         commands.append(facts.commands.option(PRIORITY_DELAY, f"{PRIORITY_DELAY_S}s"))
     if not score(food.option("priority")):
         commands.append(facts.commands.meta(food.id, "priority", "1"))
-    for device in {device.id: device for way in first for device in way}.values():
+    for device in {device.id: device for level in first for device in level}.values():
         values = {name: "" for name in DELAYS if name in device.parameters}
         if device.id == first[0][0].id:
             values["pcmk_delay_base"] = f"{facts.nodes[0]}:{TIE_DELAY_S}s"
@@ -149,10 +152,10 @@ def _as_in_the_recipe(facts: Facts, first: list[list[Resource]], priority_s: flo
     return join_commands(*commands)
 
 
-def delay_range_s(way: list[Resource], node: str) -> tuple[float, float]:
+def delay_range_s(level: list[Resource], node: str) -> tuple[float, float]:
     """Return the minimum and maximum time that these devices wait before they fence the node."""
     least = most = 0.0
-    for device in way:
+    for device in level:
         base, limit, own = (device.parameters.get(name, "") for name in DELAYS)
         by_node = dict(re.findall(r"([^:;\s]+):([^;\s]+)", base.lower()))  # n1:0s;n2:5s
         # Pacemaker's fencer rounds both of its delays down to whole seconds.

@@ -36,8 +36,8 @@ def read_config() -> SbdConfig | None:
     with suppress(Unavailable, ValueError, OSError):
         unit = run("systemctl", "show", "sbd.service", "--property=Environment,EnvironmentFiles")
         if files := re.findall(r"^EnvironmentFiles=(.+) \(ignore_errors=\w+\)$", unit, re.M):
-            words = shlex.split(" ".join(re.findall(r"^Environment=(.*)$", unit, re.M)))
-            settings = {name: value for name, _, value in (word.partition("=") for word in words)}
+            assignments = shlex.split(" ".join(re.findall(r"^Environment=(.*)$", unit, re.M)))
+            settings = {name: value for name, _, value in (word.partition("=") for word in assignments)}
             for path in files:
                 settings |= _read_settings(path)
             return SbdConfig(files, settings, {path: _read_settings(path) for path in USUAL_FILES if path not in files})

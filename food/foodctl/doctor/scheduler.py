@@ -101,9 +101,9 @@ class Scheduler:
         named = {one.get("rsc") for one in cib.constraints if one.tag == "rsc_location"}
         followers = (one for food in foods for one in placement.followers(self._facts, food))
         relevant = (*foods, *followers, *fencing.devices(cib)) if named else ()
-        asked = {name for one in relevant for name in one.family if name == one.top or name in named}
+        queried = {name for one in relevant for name in one.family if name == one.top or name in named}
         found = []
-        for name in sorted(asked):  # without --force, it answers for the outermost resource
+        for name in sorted(queried):  # without --force, it answers for the outermost resource
             answer = run("crm_resource", "-r", name, "--constraints", "--force", "--output-as=xml", CIB_file=self._cib)
             for one in ElementTree.fromstring(answer).iterfind("constraints/rsc_location"):
                 if one.get("rsc", "").partition(":")[0] == name:  # and not of a resource that is colocated with it
@@ -180,7 +180,7 @@ class Scheduler:
         answer = ElementTree.fromstring(run(*play, "--output-as=xml", CIB_shadow_dir=self._directory))
         statuses = [*answer.iterfind("cluster_status"), *answer.iterfind("revised_cluster_status")]
         if not statuses:
-            raise Unavailable("crm_simulate shows no status")
+            raise Unavailable("failover simulation failed: crm_simulate's XML output has no cluster status")
         return Outcome(ElementTree.parse(self._graph).getroot(), statuses[-1])
 
     def _write(self, root: Element) -> None:

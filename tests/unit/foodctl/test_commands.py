@@ -208,7 +208,7 @@ def test_status_names_an_old_primary(foodctl: Foodctl, cluster: FakeCluster) -> 
     cluster.claims[0] = 1
     cluster.promote(1)
     assert "n2 is primary, epoch 2, " in foodctl("status").out
-    assert "n1 still claims the role, of an older epoch" in foodctl("status").out
+    assert "n1 still claims the role, from an older epoch" in foodctl("status").out
 
 
 @pytest.mark.parametrize(

@@ -108,10 +108,10 @@ def test_the_quorum_device_term_is_the_median_of_two_concurrent_timers(consensus
 
 def test_two_nodes_wait_for_the_fencing_of_either_one() -> None:
     assert pause(cluster(TWO)).lines()[:4] == [
-        "food: losing n1 (the primary) would stop writes for about 14 s, plus your fence device.",
+        "food: losing n1 (the primary) would stop writes for about 14 s, plus your fence device's run time.",
         "  token 2.71 + consensus 3.6 + controller_sleep 1 + controller 0.3 + priority_fencing_delay 5 + "
         "device_delay 1 + food 0.15",
-        "food: losing n2 would stop writes for about 8 s, plus your fence device.",
+        "food: losing n2 would stop writes for about 8 s, plus your fence device's run time.",
         "  token 2.71 + consensus 3.6 + controller_sleep 1 + controller 0.3 + food 0.15",
     ]
 

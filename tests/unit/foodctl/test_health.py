@@ -50,7 +50,7 @@ LEARNER = member("n3", voting=False, state="learner, in sync")
         (
             Status(None, {A: {"node": "n1", "self": {"why": "in sync"}}}),
             CRITICAL,
-            "nobody is primary; n1: in sync; Pacemaker has not promoted one yet: crm_mon -A1 shows what it is doing",
+            "nobody is primary; n1: in sync; Pacemaker has not promoted a node yet: crm_mon -A1 shows what it is doing",
         ),
         (Status(None, {A: None, B: None}), CRITICAL, "no node answers: a:1, b:1"),
         (Status(None, {A: None}, {A: "it wants a key"}), UNKNOWN, "a:1: it wants a key"),

@@ -460,5 +460,5 @@ def test_foodctl_reads_the_parameters_as_food_does(configured, agent, parameters
 )
 def test_foodctl_says_why_it_cannot_ask_the_other_nodes(configured, parameters, cause):
     configured(parameters)
-    with pytest.raises(Unavailable, match=f"the other nodes cannot be asked: .*{cause}"):
+    with pytest.raises(Unavailable, match=f"the other nodes cannot be contacted: .*{cause}"):
         endpoints.find("food")

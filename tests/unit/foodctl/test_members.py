@@ -70,9 +70,15 @@ LATE = row("n3", "new", voting=False, lag=IN_SYNC_ENTRIES + 1)
         ("remove", [{**LEARNER, "away": True}], ChangeStep("remove", "n3", "new")),
         ("add", [{**LEARNER, "away": True}], ChangeStep("add", "n3", "new")),
         ("replace", [VOTER], Done("n3 is already a member, with its current store")),
-        ("replace", [GONE], WaitStep("n3 shows no new store: food must run there, with an empty data directory")),
-        ("replace", [GONE, LATE], WaitStep(f"n3 is {IN_SYNC_ENTRIES + 1} entries behind")),
-        ("replace", [GONE, {**LATE, "lag": None}], WaitStep("n3 is ? entries behind")),
+        (
+            "replace",
+            [GONE],
+            WaitStep(
+                "n3 reports no new store to replace the lost one: food must run there, with an empty data directory"
+            ),
+        ),
+        ("replace", [GONE, LATE], WaitStep(f"waiting for catch-up: n3 is {IN_SYNC_ENTRIES + 1} entries behind")),
+        ("replace", [GONE, {**LATE, "lag": None}], WaitStep("waiting for catch-up: n3 is ? entries behind")),
         ("replace", [GONE, LEARNER], ChangeStep("remove", "n3", "old")),
         ("replace", [LEARNER], ChangeStep("add", "n3", "new")),
         ("replace", [SILENT], WaitStep("n3 does not answer: food must run there")),
@@ -83,7 +89,7 @@ def test_next_step_follows_from_membership(op: str, rows: list[dict[str, Any]], 
 
 
 def test_a_second_store_of_one_node_is_not_added() -> None:
-    with pytest.raises(Refused, match="former store of n3 still counts: foodctl member replace n3"):
+    with pytest.raises(Refused, match="former store is still a voting member: run foodctl member replace n3"):
         next_step("add", "n3", view(GONE, LEARNER))
 
 
@@ -134,7 +140,7 @@ def look(*rows: dict[str, Any], number: int = 4) -> Status:
 
 @pytest.fixture(autouse=True)
 def no_sleep(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(members, "LOOK_S", 0)
+    monkeypatch.setattr(members, "POLL_S", 0)
 
 
 def test_replace_removes_then_adds() -> None:
@@ -231,13 +237,13 @@ LAST_STORE = Code.LAST_STORE(nodes="n2, n3", here="n1").text
             without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE),
             f"{NO_PRIMARY}: a majority of the 3 members must answer, and n1, n3 do not:"
             f" start food on n1, or start food on n3. Only if their disks are lost for good,"
-            f" and no other silent node has data, {SURVIVE}",
+            f" and no other unreachable node has data, {SURVIVE}",
         ),
         (  # a released daemon, which sends no code
             without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE, {**LEARNER, "last": 7}),
             f"{NO_PRIMARY}: a majority of the 3 members must answer, and n1, n3 do not:"
             " start food on n1, or put the old data directory back on n3."
-            " Only if their disks are lost for good, and no other silent node has data,"
+            " Only if their disks are lost for good, and no other unreachable node has data,"
             " follow Recovery in the handbook, which can lose writes",
         ),
         (
@@ -284,12 +290,12 @@ def test_bootstrap_request_goes_to_endpoint_of_each_named_node(
     said: list[str] = []
     assert bootstrap_cluster(client, ["n1", "n2"], False, 5, said.append).number == 1
     assert client.asked == [(A, ["n1", "n2"]), ("10.0.0.2:10001", ["n1", "n2"])]
-    assert said == ["n1 accepted the request", "n2 accepted the request", *reasons]
+    assert said == ["n1 accepted the request to bootstrap", "n2 accepted the request to bootstrap", *reasons]
 
 
 def test_bootstrap_refusal_names_node_and_those_that_accepted() -> None:
     client = Scripted([Status(None, {A: unfounded(row("n2", "s", endpoint="x:1"))})], [Members(0, []), Refused("no")])
-    with pytest.raises(Refused, match="n2: no; already accepted by n1: name every node of Corosync's list instead"):
+    with pytest.raises(Refused, match="n2: no; already accepted by n1: to undo that, restart food there"):
         bootstrap_cluster(client, ["n1", "n2"], False, 5, print)
     client = Scripted([Status(None, {A: unfounded()})], [Unavailable("no answer")])
     with pytest.raises(Unavailable, match=r"^n1: no answer$"):
@@ -341,9 +347,9 @@ def test_survive_removes_other_members(monkeypatch: pytest.MonkeyPatch) -> None:
     left, told = Status(None, {A: with_data("n2"), B: {"node": "n1"}}), list[str]()
     client = Scripted([left, left, look(row("n2", "s"), number=9)], [])
     monkeypatch.setattr(client, "survive", lambda endpoint: ["n1"] if endpoint == A else None)
-    monkeypatch.setattr(members, "LOOK_S", 0)
+    monkeypatch.setattr(members, "POLL_S", 0)
     assert survive(client, True, 5, told.append).number == 9
-    assert told[0] == "n2 gives up n1, and waits to be promoted"
+    assert told[0] == "n2 continues without n1, and waits to be promoted"
     assert "first make sure that the other nodes are off, then pcs quorum unblock" in told[1]
 
 
@@ -377,7 +383,7 @@ def test_survive_refuses_unsafe_or_unconfirmed_requests() -> None:
     [
         (partial(change, op="remove", node="n3", force=False), look(VOTER), OutcomeUnknown("moved")),
         (partial(change, op="replace", node="n3", force=False), look(GONE, LEARNER), Members(5, [("n1", "s1")])),
-        (partial(survive, sure=True), Status(None, {A: with_data("n2")}), None),
+        (partial(survive, confirmed=True), Status(None, {A: with_data("n2")}), None),
     ],
 )
 def test_change_that_may_have_begun_is_reported_as_unknown(

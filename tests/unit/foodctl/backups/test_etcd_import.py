@@ -110,10 +110,10 @@ def test_a_backup_for_etcd_says_once_that_an_import_is_unfinished(tmp_path, caps
 @pytest.mark.parametrize(
     ("change", "words"),
     [
-        ({"revision": 2**62}, "its revision"),
-        ({"leases": {1: 10**11}}, "lease 1 lives"),
+        ({"revision": 2**62}, "the snapshot's revision"),
+        ({"leases": {1: 10**11}}, "lease 1 has a TTL"),
         ({"leases": dict.fromkeys(range(1, 16_002), 5)}, "16,001 leases"),
-        ({"users": {b"shared": User(b"", [])}}, "built into food"),
+        ({"users": {b"shared": User(b"", [])}}, "reserved in food"),
         ({"users": {b"u": User(b"$2a$31$" + b"a" * 53, [])}}, "cost of at most 14"),
         ({"users": {b"\xff": User(b"", [])}}, "in UTF-8"),
         ({"users": {}, "auth_enabled": True}, "no user root"),

@@ -96,7 +96,7 @@ def test_failed_backup_changes_no_files_and_is_reported(series):
     assert series.run()[0] == 0 and not series.trouble()
     with mock.patch.object(Writer, "finish", side_effect=SystemExit), pytest.raises(SystemExit):
         series.run()
-    assert not series.trouble() and "has not ended" in series.trouble(2)
+    assert not series.trouble() and "has not finished" in series.trouble(2)
     shutil.rmtree(series.directory)
     assert series.run()[0] and "create it, or mount it" in series.trouble()
 
