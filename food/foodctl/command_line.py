@@ -188,7 +188,7 @@ def parser() -> argparse.ArgumentParser:
         return subparser
 
     put = command("put", commands.do_put, "Sets a key.")
-    put.add_argument("key")
+    put.add_argument("key", help="the key to set")
     put.add_argument("value", help=f"the value, at most {format_size(VALUE_BYTES_MAX)}; - reads it from standard input")
     put.add_argument(
         "--if-revision",
@@ -200,7 +200,7 @@ def parser() -> argparse.ArgumentParser:
         "--lease", type=_lease, default=0, metavar="N", help="delete the key when this lease expires or is revoked"
     )
     get = command("get", commands.do_get, "Prints the value of a key.")
-    get.add_argument("key")
+    get.add_argument("key", help="the key to read; with --prefix, the prefix")
     get.add_argument(
         "--prefix", action="store_true", help="print all keys with the prefix KEY, each followed by its value"
     )
@@ -211,7 +211,7 @@ def parser() -> argparse.ArgumentParser:
         "--stale", action="store_true", help="read from any node, even without a primary; the result may be out of date"
     )
     delete = command("del", commands.do_delete, "Deletes a key.")
-    delete.add_argument("key")
+    delete.add_argument("key", help="the key to delete; with --prefix, the prefix")
     delete.add_argument(
         "--prefix",
         action="store_true",
@@ -234,7 +234,7 @@ def parser() -> argparse.ArgumentParser:
         "Discards the history before a revision, which can then no longer be read or watched. Current values "
         "are not affected.",
     )
-    compact.add_argument("revision", type=_integer(NUMBER_MAX, 1))
+    compact.add_argument("revision", type=_integer(NUMBER_MAX, 1), help="the oldest revision to keep")
     _add_coordination_parsers(command)
     saving = command(
         "backup",
@@ -552,7 +552,7 @@ def _add_coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -
                 metavar="SECONDS",
                 help="exit with 1 if the lock is not acquired within this time (default: wait indefinitely)",
             )
-        lock.add_argument("key")
+        lock.add_argument("key", help="the key that represents the lock; all contenders use the same one")
         lock.add_argument(
             "command",
             nargs=argparse.REMAINDER,
@@ -571,7 +571,7 @@ def _add_lease_parsers(lease: argparse.ArgumentParser) -> None:
         ("revoke", coordination.do_lease_revoke, "Revokes a lease and deletes its keys."),
         ("show", coordination.do_lease_show, "Shows a lease's remaining time and its keys."),
     ):
-        verb(name, run, text).add_argument("lease", type=_lease)
+        verb(name, run, text).add_argument("lease", type=_lease, help="the ID that `lease grant` printed")
 
 
 def _add_member_parsers(member: argparse.ArgumentParser) -> None:
@@ -587,7 +587,7 @@ def _add_member_parsers(member: argparse.ArgumentParser) -> None:
         ),
     ):
         subparser = verb(name, commands.do_member_change, text)
-        subparser.add_argument("node")
+        subparser.add_argument("node", help="the node's name, as `foodctl status` shows it")
         subparser.add_argument(
             "--force",
             action="store_true",

@@ -56,13 +56,15 @@ def add_parsers(group: Callable[[str, str], Verb]) -> None:
     """
     verb = group("user", "Manages users. Permissions apply after `foodctl auth enable`.")
     verb("list", do_user_list, "Prints each user with its roles.")
-    verb("show", do_user_show, "Shows a user's roles, client keys and permissions.").add_argument("user")
+    verb("show", do_user_show, "Shows a user's roles, client keys and permissions.").add_argument(
+        "user", help="the user's name"
+    )
     for name, run, text in (
         ("add", do_user_add, "Adds a user, and asks for its password."),
         ("passwd", do_user_passwd, "Sets a user's password. Changing it invalidates the user's login tokens."),
     ):
         subparser = verb(name, run, text)
-        subparser.add_argument("user")
+        subparser.add_argument("user", help="the user's name")
         how = subparser.add_mutually_exclusive_group()
         how.add_argument(
             "--password-file",
@@ -78,31 +80,33 @@ def add_parsers(group: Callable[[str, str], Verb]) -> None:
         "delete",
         _change_handler("delete_user", "user"),
         "Deletes a user, and revokes its client keys and login tokens.",
-    ).add_argument("user")
+    ).add_argument("user", help="the user's name")
     for name, text in (("grant-role", "Grants a role to a user."), ("revoke-role", "Revokes a role from a user.")):
         subparser = verb(name, _change_handler(name.replace("-", "_"), "user", "role"), text)
-        subparser.add_argument("user")
-        subparser.add_argument("role")
+        subparser.add_argument("user", help="the user's name")
+        subparser.add_argument("role", help="the role's name")
     subparser = verb("revoke-key", do_user_revoke_key, "Revokes a key created by `foodctl client-key --user`.")
-    subparser.add_argument("user")
+    subparser.add_argument("user", help="the user's name")
     subparser.add_argument("key", help="the key's ID, as shown by `foodctl user show` and in the key file's first line")
 
     verb = group("role", "Manages roles: what their users may read and write. The role root may do everything.")
     verb("list", do_role_list, "Prints the names of all roles.")
-    verb("show", do_role_show, "Shows a role's permissions.").add_argument("role")
-    verb("add", _change_handler("add_role", "role"), "Adds a role with no permissions.").add_argument("role")
+    verb("show", do_role_show, "Shows a role's permissions.").add_argument("role", help="the role's name")
+    verb("add", _change_handler("add_role", "role"), "Adds a role with no permissions.").add_argument(
+        "role", help="the role's name"
+    )
     verb(
         "delete", _change_handler("delete_role", "role"), "Deletes a role and revokes it from its users."
-    ).add_argument("role")
+    ).add_argument("role", help="the role's name")
     for name, run, text in (
         ("grant", do_role_grant, "Allows a role to read or write a key, or a range of keys."),
         ("revoke", do_role_revoke, "Revokes a permission, and cancels the watches that needed it."),
     ):
         subparser = verb(name, run, text)
-        subparser.add_argument("role")
+        subparser.add_argument("role", help="the role's name")
         if name == "grant":
-            subparser.add_argument("access", choices=KINDS)
-        subparser.add_argument("key")
+            subparser.add_argument("access", choices=KINDS, help="the kind of access to allow")
+        subparser.add_argument("key", help="a single key, or the prefix or first key of a range")
         how = subparser.add_mutually_exclusive_group()
         how.add_argument("--prefix", action="store_true", help="apply to all keys with the prefix KEY")
         how.add_argument("--to", metavar="END", help="apply to all keys from KEY up to, but not including, END")
