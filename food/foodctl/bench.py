@@ -83,6 +83,7 @@ class Stage:
         self.errors = 0
         self.error_texts: list[str] = []
         self.first_error: FoodError | None = None
+        self.has_unknown_outcome = False  # a request failed, but may have taken effect
         self.measuring = False
         self.working = 0  # number of clients with a request in flight
         run, value = os.urandom(4).hex(), os.urandom(value_bytes)
@@ -93,26 +94,40 @@ class Stage:
         self.clients = [pool.add(self._on_outcome) for _ in keys]
 
     def run(self, seconds: float) -> BenchResult:
-        self._submit_all(self.first, self.timeout_s)
-        if self.first_error:
-            raise self.first_error
-        self.measuring = True
-        started, cpu = time.monotonic(), time.process_time()
-        now = started
+        """Write each client's key, and then measure for `seconds`. Raise the first error of those initial writes.
+
+        The keys are deleted afterwards, also after an error or Ctrl-C.
+        """
         try:
             # An interrupt in the middle of a loop iteration would lose replies.
             with defer_signals(signal.SIGINT) as interrupts:
-                for client in self.clients:
-                    self._submit(client, self.requests[client.number], now, self.timeout_s)
-                while now < started + seconds and not interrupts:
-                    self.pool.run_once(0.1)
-                    now = time.monotonic()
-            cpu = time.process_time() - cpu
-            return BenchResult.of(
-                len(self.clients), self.kind, now - started, self.times, cpu, self.errors, self.error_texts
-            )
-        finally:  # also after Ctrl-C
-            self._clean_up()
+                self._submit_all(self.first, self.timeout_s, interrupts)
+            if self.first_error:
+                raise self.first_error
+            return self._measure(seconds)
+        finally:
+            if self._may_have_written():  # otherwise an unreachable cluster would cost a second timeout
+                self._clean_up()
+
+    def _measure(self, seconds: float) -> BenchResult:
+        self.measuring = True
+        started, cpu = time.monotonic(), time.process_time()
+        now = started
+        with defer_signals(signal.SIGINT) as interrupts:
+            for client in self.clients:
+                self._submit(client, self.requests[client.number], now, self.timeout_s)
+            while now < started + seconds and not interrupts:
+                self.pool.run_once(0.1)
+                now = time.monotonic()
+        cpu = time.process_time() - cpu
+        return BenchResult.of(
+            len(self.clients), self.kind, now - started, self.times, cpu, self.errors, self.error_texts
+        )
+
+    def _may_have_written(self) -> bool:
+        """Return whether a put may have reached the cluster. A client opens a session before its first put."""
+        sessions = (client.requester.session for client in self.clients)
+        return self.measuring or self.has_unknown_outcome or any(one.id or one.abandoned for one in sessions)
 
     def _clean_up(self) -> None:
         """Wait for requests in flight, then delete the benchmark's keys and close the sessions."""
@@ -123,16 +138,16 @@ class Stage:
         self.working = sum(client.finish(now, CLEAN_WAIT_S) for client in self.clients)
         self._wait(CLEAN_WAIT_S)
 
-    def _submit_all(self, requests: Sequence[Request], timeout_s: float) -> None:
-        """Send one request from each client and wait for the replies."""
+    def _submit_all(self, requests: Sequence[Request], timeout_s: float, interrupts: Sequence[int] = ()) -> None:
+        """Send one request from each client, and wait for the replies or until `interrupts` lists a signal."""
         now = time.monotonic()
         for client in self.clients:
             self._submit(client, requests[client.number], now, timeout_s)
-        self._wait(timeout_s)
+        self._wait(timeout_s, interrupts)
 
-    def _wait(self, timeout_s: float) -> None:
+    def _wait(self, timeout_s: float, interrupts: Sequence[int] = ()) -> None:
         deadline = time.monotonic() + timeout_s + 1
-        while self.working and time.monotonic() < deadline:
+        while self.working and not interrupts and time.monotonic() < deadline:
             self.pool.run_once(0.1)
 
     def _submit(self, client: PooledClient, request: Request, now: float, timeout_s: float) -> None:
@@ -144,6 +159,7 @@ class Stage:
         self.working -= 1
         if outcome.error:
             self.errors += 1
+            self.has_unknown_outcome |= outcome.error.maybe_executed
             self.first_error = self.first_error or outcome.error
             if len(self.error_texts) < ERRORS_SHOWN_MAX:
                 self.error_texts.append(str(outcome.error))

@@ -405,6 +405,30 @@ def test_bench_cleans_up_after_ctrl_c(foodctl: Foodctl, cluster: FakeCluster, mo
     assert (cluster.state.rows, cluster.state.sessions) == ({}, {})
 
 
+@pytest.mark.usefixtures("counted_bench")
+def test_bench_cleans_up_if_only_some_first_puts_fail(foodctl: Foodctl, cluster: FakeCluster) -> None:
+    cluster.faults.extend(["ok"] * 7 + ["bad_request"])  # four sessions and three puts succeed
+    result = foodctl("bench", "--clients", "4", "--seconds", "0.003")
+    assert result.code == 6 and "the test wants bad_request" in result.err
+    assert (cluster.state.rows, cluster.state.sessions) == ({}, {})
+
+
+@pytest.mark.usefixtures("counted_bench")
+def test_bench_cleans_up_after_ctrl_c_during_first_puts(
+    foodctl: Foodctl, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    drain, drained_with_keys = ClientPool._drain, count()
+
+    def interrupt(pool: ClientPool, connection: PooledConnection) -> None:
+        if cluster.state.rows and next(drained_with_keys) == 0:
+            signal.raise_signal(signal.SIGINT)
+        drain(pool, connection)
+
+    monkeypatch.setattr(ClientPool, "_drain", interrupt)
+    assert foodctl("bench", "--clients", "20", "--seconds", "60").code == 130
+    assert (cluster.state.rows, cluster.state.sessions) == ({}, {})
+
+
 def test_bench_without_a_cluster(foodctl: Foodctl) -> None:
     result = foodctl("--endpoints", NOBODY, "--timeout", "0.3", "bench", "--clients", "2")
     assert result.code == 3
