@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT), str(ROOT / "tests")]
 
 from bench.scale import Writers, percentile_ms, puts, value_of
-from support.daemons import Cluster, client, level, report
+from support.daemons import Cluster, client, report, wait_for_same_state
 from support.waiting import eventually
 
 from food.foodctl.backups.file import BackupHeader, Writer
@@ -98,7 +98,7 @@ def measure(keys: int, options: argparse.Namespace) -> dict[str, float]:
             if writers:
                 writers.end()
         assert not (writers and writers.errors), writers.errors[:3]
-        level(cluster, within_s=PATIENCE_S)
+        wait_for_same_state(cluster, within_s=PATIENCE_S)
     return took
 
 

@@ -24,7 +24,7 @@ sys.path[0:1] = [str(Path(__file__).resolve().parents[up]) for up in (1, 2)]
 from bench import systems
 from bench.go_headers import GoHeaders
 from bench.grpc_client import DATA, HEADERS, PING, PREFACE, SETTINGS, WINDOW, WINDOW_UPDATE, encode
-from bench.throughput import turned
+from bench.throughput import rotated
 from support.certificates import issue
 from support.daemons import Cluster
 from support.gateways import Gateway
@@ -203,7 +203,7 @@ def main():
     print("|---|" + "---:|" * len(STAGES))
     for name, setup in SETUPS.items():
         rounds = [
-            {system: rates(system, setup, options.seconds) for system in turned((food, etcd), number)}
+            {system: rates(system, setup, options.seconds) for system in rotated((food, etcd), number)}
             for number in range(options.rounds)
         ]
         cells = []

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from bench.systems import BenchError
-from bench.throughput import counted
+from bench.throughput import format_clients
 from lab import plot
 
 Result = Mapping[str, Any]
@@ -162,7 +162,7 @@ def comparison(checkouts: Sequence[Result]) -> str:
 def small(result: Result) -> str:
     rows = []
     for kind, clients in _stages(result):
-        row = [f"{kind}, {counted(clients)}"]
+        row = [f"{kind}, {format_clients(clients)}"]
         for system in (PEER, *WAYS):
             rate, p99 = (
                 statistics.median(_of(result, system, kind, clients, name)) for name in ("per_second", "p99_ms")
@@ -203,7 +203,7 @@ def small_picture(result: Result) -> str:
         for clients in result["plan"]["clients"]:
             found = {label: _ratios(result, system, kind, clients) for system, label in WAYS.items()}
             bars = {label: plot.Bar(statistics.median(one), min(one), max(one)) for label, one in found.items()}
-            groups.append(plot.Group(counted(clients), bars))
+            groups.append(plot.Group(format_clients(clients), bars))
         panels.append(plot.Panel(kind.capitalize(), groups))
     return plot.ratios(
         "Requests per second, as a ratio to etcd",

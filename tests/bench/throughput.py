@@ -54,7 +54,7 @@ class Plan:
 def measure(plan: Plan, tell: Callable[[str], object]) -> list[Row]:
     rows = []
     for number in range(plan.rounds):
-        for name in turned(plan.systems, number):
+        for name in rotated(plan.systems, number):
             with system(name, plan.directory) as running:
                 for kind in plan.kinds:
                     for clients in plan.clients:
@@ -64,7 +64,7 @@ def measure(plan: Plan, tell: Callable[[str], object]) -> list[Row]:
     return rows
 
 
-def turned(those: Sequence[Any], by: int) -> Sequence[Any]:
+def rotated(those: Sequence[Any], by: int) -> Sequence[Any]:
     """Rotate a sequence by `by` places, so that no system is always measured first."""
     by %= len(those)
     return [*those[by:], *those[:by]]
@@ -103,7 +103,7 @@ def line(row: Row) -> str:
     )
 
 
-def counted(clients: int) -> str:
+def format_clients(clients: int) -> str:
     return f"{clients} client{'s' if clients > 1 else ''}"
 
 

@@ -175,8 +175,10 @@ def load_food():
     """Import food's modules and patch support.daemons for this suite. Call this once, before forking any test."""
     for name in ("uvloop", "food.daemon.__main__", "food.gateway.__main__", "food.gateway.serve"):
         importlib.import_module(name)
-    shown = daemons.Node.shown
-    daemons.Node.shown = lambda node: shown(node) | {"ended": False}  # the tests expect one of two members to wait
+    peer_check_result = daemons.Node.peer_check_result
+    daemons.Node.peer_check_result = lambda node: (
+        peer_check_result(node) | {"ended": False}
+    )  # the tests expect one of two members to wait
     daemons.subprocess = SimpleNamespace(Popen=Forked)
     daemons.tempfile = SimpleNamespace(TemporaryDirectory=lambda **_: tempfile.TemporaryDirectory())
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from faults.disk.shim import FAILING, FULL, HANG, SYNC, WRITE, build
-from support.daemons import Cluster, Node, client, lead, level, report
+from support.daemons import Cluster, Node, client, promote_best, report, wait_for_same_state
 from support.marks import only_long
 from support.real_node import RealNode
 from support.waiting import eventually
@@ -59,12 +59,12 @@ def test_failing_disk_is_named_and_other_nodes_continue(shim: Path, fault: int, 
             assert "saving failed" in str(n1.exiting) and str(n1.data_dir / "food.db") in str(n1.exiting)
             assert remedy in str(n1.exiting)
             n1.kill()
-            assert lead(cluster) is not n1
+            assert promote_best(cluster) is not n1
             assert writer.get(b"before") == Row(b"1", first)
             writer.put(b"after", b"2")
             switch.unlink()
             n1.start()
-            level(cluster)
+            wait_for_same_state(cluster)
             assert not list(n1.data_dir.glob("set-aside-*"))
 
 
@@ -103,7 +103,7 @@ def overwrite(path: Path, at: int, data: bytes) -> None:
 def wait_until_replaced(cluster: Cluster, node: Node, stores: int) -> None:
     """Wait until the node has quarantined its store and caught up again as a learner."""
     eventually("it is a learner", lambda: "learner" in report(node).get("self", {}).get("why", ""))
-    level(cluster)
+    wait_for_same_state(cluster)
     assert len(list(node.data_dir.glob("set-aside-*/food.db"))) == stores
 
 
@@ -113,7 +113,7 @@ def test_a_damaged_store_is_quarantined_and_replaced_from_the_others(cluster: Cl
     with client(cluster) as writer:
         for number in range(20):
             writer.put(b"%d" % number, b"a value to be found" * 50)
-        level(cluster)
+        wait_for_same_state(cluster)
         # The header, the schema's page, a row.
         for stores, (place, data) in enumerate(((18, b"\x42"), (100, b"\x00"), (None, b"A")), 1):
             n3.kill(signal.SIGTERM)  # then everything is in the database, and nothing in its write-ahead log

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 import pytest
 from faults.failpoints import BY_NAME, EXTERNAL, POINTS, Point, arm, load_agent
-from support.clone import Clone, launched
+from support.clone import Clone, enable_failpoints
 from support.external_node import ExternalNode
 from support.long import SEED
 from support.marks import only_long, only_release
@@ -115,7 +115,7 @@ def test_no_data_is_lost_and_nothing_is_left_behind_after_all_failpoints(clones:
 def unit(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExternalNode]:
     """Provide one node whose daemon was started by a unit, then adopted and promoted."""
     found = ExternalNode(tmp_path_factory.mktemp("unit"))
-    found.program = launched(found)
+    found.program = enable_failpoints(found)
     found.enable()
     found.promoted()
     yield found

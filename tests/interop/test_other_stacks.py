@@ -24,7 +24,7 @@ from urllib.parse import unquote
 import pytest
 from support import stacks
 from support.certificates import issue
-from support.daemons import Cluster, lead
+from support.daemons import Cluster, promote_best
 from support.gateways import Endpoint, Gateway
 from support.http2_wire import prefixed
 from support.marks import only_long, only_release
@@ -93,7 +93,7 @@ def behind_proxies(stack, directory, direct, tls, process):
 def food(tmp_path_factory):
     directory = tmp_path_factory.mktemp("food")
     with Cluster(1, 20_740) as cluster, contextlib.ExitStack() as stack:
-        node = lead(cluster)
+        node = promote_best(cluster)
         del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
         direct, tls = routes_of(node.address, directory)
         files = f"--cert={directory}/node.pem", f"--key={directory}/node.key", f"--ca={directory}/ca.pem"

@@ -118,7 +118,7 @@ def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: 
     node.set_constants({"controllers.failure_report.ROLE_MOVE_LIMIT_S": HOUR_S})
     node.count_waits()
     assert node("start", OCF_RESKEY_watchdog_ms="1000") == 0
-    node.say(node.cli.n2_could_go_on())
+    node.send_from_daemon(node.cli.make_n2_promotable())
     node.take_role("primary")
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
     recurring = {"OCF_RESKEY_CRM_meta_interval": "10000"}
@@ -204,7 +204,7 @@ def test_start_gives_a_slow_daemon_more_time_with_each_request(node: AgentNode) 
     node.replies(monitor=None)
 
     def given_ms() -> list[int]:
-        asked = node.asked("monitor") if (node.run_dir / "asked").exists() else []
+        asked = node.agent_requests("monitor") if (node.run_dir / "asked").exists() else []
         return [msgpack.unpackb(frame)["timeout_ms"] for frame in asked]
 
     with subprocess.Popen([*node.program, "start"], env=node.environment) as start:
@@ -232,10 +232,10 @@ def test_start_replaces_a_hung_daemon(node: AgentNode) -> None:
     """After a start that failed, Pacemaker would start no food on this node until an operator's cleanup."""
     node.run_dir.mkdir(parents=True)
     node.replies(monitor=None)
-    node.say(node.cli.n2_could_go_on(), {"role": "backup"})
+    node.send_from_daemon(node.cli.make_n2_promotable(), {"role": "backup"})
 
     def stop_the_first() -> None:
-        eventually("a request", lambda: (node.run_dir / "control.sock").exists() and node.asked("monitor"))
+        eventually("a request", lambda: (node.run_dir / "control.sock").exists() and node.agent_requests("monitor"))
         node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
         node.replies()
 
@@ -274,7 +274,7 @@ def test_start_leaves_the_instance_unpromoted(node: AgentNode) -> None:
     assert node("start") == 0
     node.replies(monitor=role(8))
     assert node("start") == 0
-    assert node.asked("demote")
+    assert node.agent_requests("demote")
 
 
 def test_stop_kills_processes_that_do_not_exit(node: AgentNode) -> None:
@@ -289,7 +289,7 @@ def test_stop_kills_processes_that_do_not_exit(node: AgentNode) -> None:
 
 def test_stop_removes_the_score_that_a_killed_guardian_left(node: AgentNode) -> None:
     assert node("start") == 0
-    node.say({"order": 1, "score": 100, "why": "test"})
+    node.send_from_daemon({"order": 1, "score": 100, "why": "test"})
     eventually("score", lambda: node.cli.score == "100")
     node.kill(locks.GUARDIAN_LOCK)
     eventually("daemon gone", lambda: node.pid(locks.DAEMON_LOCK) is None)
@@ -301,7 +301,7 @@ def test_stop_removes_the_score_that_a_killed_guardian_left(node: AgentNode) -> 
 @pytest.mark.parametrize("healed", [True, False])
 def test_stop_retries_a_failed_cleanup_and_reports_what_may_be_left(node: AgentNode, healed: bool) -> None:
     assert node("start") == 0
-    node.say({"order": 1, "score": 100, "why": "test"})
+    node.send_from_daemon({"order": 1, "score": 100, "why": "test"})
     eventually("score", lambda: node.cli.score == "100")
     node.kill(locks.GUARDIAN_LOCK)
     broken = node.cli.directory / "fail.crm_master"
@@ -350,7 +350,7 @@ def test_promote_notices_a_death_before_its_budget_ends(node: AgentNode) -> None
     node.take_role("candidate")
     argv = [*PYTHON, str(AGENT), "promote"]
     process = subprocess.Popen(argv, env=node.environment | HOUR, stderr=subprocess.PIPE, text=True)
-    eventually("asked", lambda: node.asked("promote"))
+    eventually("asked", lambda: node.agent_requests("promote"))
     node.kill(locks.DAEMON_LOCK)
     assert process.wait(HANG_TIMEOUT_S) == 7
     assert process.stderr is not None
@@ -383,7 +383,7 @@ def test_notify_never_fails_and_never_waits(node: AgentNode) -> None:
     node.count_waits()
     assert node("notify") == 0
     assert node.waited_s == 0
-    eventually("the daemon gets it all the same", lambda: node.asked("notify"))
+    eventually("the daemon gets it all the same", lambda: node.agent_requests("notify"))
 
 
 def test_reload_never_fails(node: AgentNode) -> None:
@@ -429,9 +429,9 @@ def test_requests_are_those_of_the_golden_file(node: AgentNode) -> None:
     assert node("start") == 0
     found = {}
     for name, (action, environment) in FRAMES.items():
-        before = len(node.asked(action.split("-")[0]))
+        before = len(node.agent_requests(action.split("-")[0]))
         assert node(action, **environment) == 0
-        frames = eventually("asked", lambda a=action, b=before: node.asked(a.split("-")[0])[b:])
+        frames = eventually("asked", lambda a=action, b=before: node.agent_requests(a.split("-")[0])[b:])
         request = msgpack.unpackb(frames[0])
         assert 0 < request["timeout_ms"] <= HANG_TIMEOUT_MS - 1_000
         found[name] = {"request": request | {"timeout_ms": 1000}}

@@ -43,7 +43,7 @@ def wait_restarted(node: AgentNode) -> None:
 
 def test_demote_restarts_gracefully_and_allows_the_start_timeout_for_loading(node: AgentNode) -> None:
     old = node.pid(locks.GUARDIAN_LOCK)
-    node.say({"order": 1, "score": 100, "why": "test"})
+    node.send_from_daemon({"order": 1, "score": 100, "why": "test"})
     eventually("score", lambda: node.cli.score == "100")
     (node.run_dir / "loading").touch()
     assert node("demote", **NEW) == 0

@@ -11,7 +11,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from support.daemons import Cluster, Node, client, lead, level, recovered, report
+from support.daemons import Cluster, Node, client, promote_best, recovered, report, wait_for_same_state
 from support.marks import only_long
 from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
@@ -90,7 +90,7 @@ def test_a_backup_and_a_node_that_catches_up_do_not_disturb_each_other(tmp_path:
         cluster.promote("n1")
         with client(cluster) as writer, client(cluster) as reader:
             writer.put(b"first", b"x")
-            level(cluster)
+            wait_for_same_state(cluster)
             cluster["n3"].kill()
             before = recovered(cluster["n3"]).log.last.index
             for number in range(2_000):
@@ -101,7 +101,7 @@ def test_a_backup_and_a_node_that_catches_up_do_not_disturb_each_other(tmp_path:
             for number in range(0, 2_000, 20):
                 writer.put(b"key %04d" % number, b"new")
                 found.append(next(snapshot.items))
-            level(cluster)
+            wait_for_same_state(cluster)
             found.extend(snapshot.items)
         assert len(found) == snapshot.keys == 2_001
         assert {item.value for item in found} == {b"x", b"old" * 30}
@@ -125,7 +125,7 @@ def test_a_lost_cluster_is_restored_and_no_revision_is_seen_twice(
         new.promote("n1")
         assert foodctl(new["n2"], "restore", str(file)) == 0
         assert "500 keys written" in capsys.readouterr().out
-        level(new)
+        wait_for_same_state(new)
         for node in new:
             node.kill(signal.SIGKILL)
         for node in new:
@@ -137,7 +137,7 @@ def test_a_lost_cluster_is_restored_and_no_revision_is_seen_twice(
             assert min(item.revision for item in found) > about.revision + 10**9
             newest = reader.put(b"next", b"")
             assert newest > max(item.revision for item in found)
-        level(new)
+        wait_for_same_state(new)
         assert {report(node)["revision"] for node in new} == {newest}
 
 
@@ -218,7 +218,7 @@ def test_a_restore_outlasts_a_failover_and_is_finished_after_it_was_killed(tmp_p
             eventually("it goes on", lambda: reader.count() > before + 2_000, 120)
             new["n1"].kill()
             assert second.poll() is None
-            lead(new)
+            promote_best(new)
             done = json.loads(second.communicate()[0])
         assert second.returncode == 0 and done["written"] + done["present"] == len(rows) and done["present"] >= before
         assert keys_in(new) == rows and not reader.leases()

@@ -10,7 +10,7 @@ import sys
 from typing import Any
 
 import zmq
-from support.daemons import Cluster, client, lead, report
+from support.daemons import Cluster, client, promote_best, report
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
@@ -111,7 +111,7 @@ def test_settings_example_stays_up_to_date(cluster: Cluster) -> None:
             food.put("settings/size", "7")
             assert program.line() == "{'colour': 'green', 'size': '7'}"
             cluster["n1"].kill()
-            lead(cluster)
+            promote_best(cluster)
             food.delete("settings/colour")
             assert program.line() == "{'size': '7'}"
 

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any
 
 import pytest
-from support.daemons import Cluster, client, lead, level
+from support.daemons import Cluster, client, promote_best, wait_for_same_state
 from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
@@ -44,7 +44,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
 def fail_over(cluster: Cluster) -> None:
     """Kill the primary's daemon and promote another node."""
     cluster["n1"].kill()
-    lead(cluster)
+    promote_best(cluster)
 
 
 @on_three_nodes
@@ -236,7 +236,7 @@ def test_a_watch_that_comes_too_late_is_told_so(cluster: Cluster) -> None:
         newest = food.put("k", "2")
         assert next(iter(food.watch("k", after=after))).text == "1"
         food._run(Request("w", "compact", (newest,)))
-        level(cluster)
+        wait_for_same_state(cluster)
         with pytest.raises(Compacted):
             food.get("k", at=after)
         with pytest.raises(Compacted) as caught:

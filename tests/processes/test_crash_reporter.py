@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from support.agent_node import HOUR, AgentNode
 from support.paths import SUPPORT
-from support.waiting import HOUR_S, ended, eventually
+from support.waiting import HOUR_S, eventually, exited
 
 from food.guardian import locks
 
@@ -38,7 +38,7 @@ def node(tmp_path: Path) -> Iterator[AgentNode]:
 def up(node: AgentNode, role: str, score: int) -> int:
     """Start food in this role, and return the guardian's PID."""
     assert node("start") == 0, node.errors
-    node.say({"role": role}, {"order": 1, "score": score, "why": "test"})
+    node.send_from_daemon({"role": role}, {"order": 1, "score": score, "why": "test"})
     eventually("score", lambda: node.cli.score == str(score))
     guardian = node.pid(locks.GUARDIAN_LOCK)
     assert guardian
@@ -69,12 +69,12 @@ def test_a_killed_guardians_primary_loses_its_score_at_once_and_its_role_moves_f
 def test_stop_terminates_the_crash_reporter_and_leaves_nothing(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     [successor] = node.crash_reporters()
-    node.say({"order": 2, "attributes": {"food-state": "in sync"}})
+    node.send_from_daemon({"order": 2, "attributes": {"food-state": "in sync"}})
     eventually("attribute", lambda: node.cli.calls("attrd_updater", "food-state", "-U"))
     os.kill(guardian, signal.SIGKILL)
     eventually("its successor", lambda: node.pid(locks.GUARDIAN_LOCK) == successor)
     assert node("stop", **HOUR) == 0, node.errors
-    eventually("the successor's end", ended(successor))
+    eventually("the successor's end", exited(successor))
     assert node.cli.score is None and not list(node.cli.directory.glob("attribute.*"))
     assert node.pid(locks.GUARDIAN_LOCK) is None
     assert node("start") == 0, node.errors
@@ -85,7 +85,7 @@ def test_start_replaces_the_crash_reporter(node: AgentNode) -> None:
     [successor] = node.crash_reporters()
     os.kill(guardian, signal.SIGKILL)
     assert node("start") == 0, node.errors
-    eventually("the successor's end", ended(successor))
+    eventually("the successor's end", exited(successor))
     assert node("monitor") == 0
 
 
@@ -93,7 +93,7 @@ def test_crash_reporter_exits_when_the_guardian_exits_cleanly(node: AgentNode) -
     up(node, "backup", 100)
     [successor] = node.crash_reporters()
     assert node("stop") == 0
-    eventually("the successor's end", ended(successor))
+    eventually("the successor's end", exited(successor))
     assert not node.cli.calls("--fail")
 
 
@@ -118,7 +118,7 @@ def test_termination_proof_is_written_only_after_the_daemon_exits(node: AgentNod
     program.chmod(0o755)
     node.environment["OCF_RESKEY_daemon"] = str(program)
     guardian = up(node, "primary", 1000)
-    node.say({"order": 2, "attributes": {"food-store": "a1, start 3"}, "will": WILL})
+    node.send_from_daemon({"order": 2, "attributes": {"food-store": "a1, start 3"}, "will": WILL})
     path = node.cli.directory / "attribute.food-store"
     eventually("attribute", path.exists)
     os.kill(guardian, signal.SIGKILL)
@@ -134,7 +134,7 @@ def test_orphaned_cli_process_does_not_undo_the_stops_cleanup(node: AgentNode) -
     guardian = up(node, "backup", 100)
     slow = node.cli.directory / "slow.crm_master"
     slow.touch()
-    node.say({"order": 2, "score": 20, "why": "test"})
+    node.send_from_daemon({"order": 2, "score": 20, "why": "test"})
     eventually("the tool at work", lambda: node.cli.calls("crm_master", "-v 20"))
     os.kill(guardian, signal.SIGKILL)
     slow.unlink()

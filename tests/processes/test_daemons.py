@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 import zmq
-from support.daemons import Cluster, ask, client, lead, level, on_disk, recovered, report
+from support.daemons import Cluster, client, on_disk, promote_best, query_node, recovered, report, wait_for_same_state
 from support.load_process import Load
 from support.long import SEED
 from support.marks import only_long
@@ -59,7 +59,7 @@ def test_new_cluster_bootstraps_accepts_writes_and_moves_the_role() -> None:
             assert writer.put(b"c", b"3") == first + 3
         with client(cluster, "n1") as reader:
             eventually("n1 follows", lambda: reader.get(b"c", stale=True) == Row(b"3", first + 3))
-        level(cluster)
+        wait_for_same_state(cluster)
         found = report(cluster["n1"])
         assert found["primary"] == {"node": "n3", "endpoint": cluster["n3"].endpoint}
         assert [member["voting"] for member in found["members"]] == [True] * 3
@@ -79,10 +79,10 @@ def test_a_first_start_waits_for_every_node_by_name() -> None:
 def test_moves_under_load_lose_nothing(cluster: Cluster) -> None:
     with Load(cluster) as load:
         for source, target in (("n1", "n2"), ("n2", "n3"), ("n3", "n1")):
-            load.goes_on()
+            load.wait_for_progress()
             assert cluster[source].request("demote")["rc"] == 0
             cluster.promote(target)
-        load.judge()
+        load.stop_and_check()
 
 
 def test_kills_at_random_instants_lose_nothing(cluster: Cluster) -> None:
@@ -90,7 +90,7 @@ def test_kills_at_random_instants_lose_nothing(cluster: Cluster) -> None:
     primary = cluster["n1"]
     with Load(cluster) as load:
         for victims in ("primary", "backup", "all", "primary", "all", "primary and backup", "primary"):
-            load.goes_on(dice.randrange(20, 100))
+            load.wait_for_progress(dice.randrange(20, 100))
             backups = [node for node in cluster if node is not primary]
             dice.shuffle(backups)
             dead = {
@@ -100,18 +100,18 @@ def test_kills_at_random_instants_lose_nothing(cluster: Cluster) -> None:
                 "primary and backup": [primary, backups[0]],
             }[victims]
             for node in dead:
-                node.kill(wait_for_end=False)  # as nearly simultaneous as possible
+                node.kill(wait_for_exit=False)  # as nearly simultaneous as possible
             for node in dead:
                 node.kill()
             if victims == "primary":
-                primary = lead(cluster)  # the others continue without it
+                primary = promote_best(cluster)  # the others continue without it
                 time.sleep(dice.uniform(0.0, 0.3))
             for node in dead:
                 node.start()
             if victims not in ("primary", "backup"):
-                primary = lead(cluster)
-        load.judge()
-    level(cluster)
+                primary = promote_best(cluster)
+        load.stop_and_check()
+    wait_for_same_state(cluster)
 
 
 # --- The old primary ---
@@ -144,7 +144,7 @@ def test_a_stopped_primary_neither_acknowledges_nor_serves_old_reads(cluster: Cl
             eventually("n1 notices", lambda: n1.request("monitor")["rc"] == 9)
             eventually("its score is gone", lambda: n1.score is None)
             assert n1.request("demote")["rc"] == 0 and n1.request("monitor")["rc"] == 0
-            level(cluster)
+            wait_for_same_state(cluster)
             assert report(n1)["self"]["state_hash"] == report(cluster["n2"])["self"]["state_hash"]
             assert writer.get(b"key") == Row(b"new", new)
 
@@ -161,16 +161,16 @@ def test_isolated_primary_neither_acknowledges_nor_serves_stale_reads() -> None:
         cluster.promote("n2")
         with client(cluster, "n2") as writer:
             new = writer.put(b"key", b"new")
-            assert ask(n1, [1, "s", ["get", b"key"]]) == [1, 0, [b"old", old]]  # stale reads may
+            assert query_node(n1, [1, "s", ["get", b"key"]]) == [1, 0, [b"old", old]]  # stale reads may
             assert report(n1)["role"] == "primary"
             write = [2, "w", pack([0, 0, 0, "put", b"key", b"lost"])]
-            assert (ask(n1, write, within_ms=500) or [2, "nothing"])[1] in ("nothing", "unknown", "not_primary")
-            assert (ask(n1, [3, "r", ["get", b"key"]]) or [3, "nothing"])[1] == "no_quorum"
+            assert (query_node(n1, write, within_ms=500) or [2, "nothing"])[1] in ("nothing", "unknown", "not_primary")
+            assert (query_node(n1, [3, "r", ["get", b"key"]]) or [3, "nothing"])[1] == "no_quorum"
             eventually("n1 offers its role", lambda: any(order.get("if_replaceable") for order in n1.guardian_requests))
             cut.unlink()
             eventually("n1 notices", lambda: n1.request("monitor")["rc"] == 9)
             assert n1.request("demote")["rc"] == 0
-            level(cluster)
+            wait_for_same_state(cluster)
             assert writer.get(b"key") == Row(b"new", new)
 
 
@@ -192,7 +192,7 @@ def test_a_backup_that_was_down_catches_up_by_entries(cluster: Cluster) -> None:
         for number in range(300):
             writer.put(b"%d" % number, b"x" * 1000)
         cluster["n3"].start()
-        level(cluster)
+        wait_for_same_state(cluster)
         assert writer.get(b"299")
     cluster["n3"].kill()
     assert recovered(cluster["n3"]).log.base.index == 0
@@ -203,15 +203,15 @@ def test_a_backup_that_was_down_for_long_catches_up_by_snapshot() -> None:
         cluster.promote("n1")
         with client(cluster) as writer:
             writer.put(b"first", b"x")
-            level(cluster)
+            wait_for_same_state(cluster)
             cluster["n3"].kill()
             before = recovered(cluster["n3"]).log.last.index
             for number in range(200):
                 writer.put(b"key %d" % number, b"x" * 100)
             cluster["n3"].start()
             with Load(cluster) as load:  # the snapshot is read out while writes go on
-                load.judge()
-            level(cluster)
+                load.stop_and_check()
+            wait_for_same_state(cluster)
             rows = writer.range(b"key ", 1000)
             assert len(rows) == 200
             cluster["n1"].kill()
@@ -232,7 +232,7 @@ def test_a_backup_killed_while_it_receives_a_snapshot_keeps_its_former_state() -
         cluster.promote("n1")
         with client(cluster) as writer:
             writer.put(b"first", b"x")
-            level(cluster)
+            wait_for_same_state(cluster)
             on_disk(cluster["n3"].data_dir, lambda found: found.state.rows)
             cluster["n3"].kill()
             for number in range(200):
@@ -251,7 +251,7 @@ def test_a_backup_killed_while_it_receives_a_snapshot_keeps_its_former_state() -
         found = recovered(cluster["n3"])
         assert list(found.state.rows) == [b"first"] and found.commit == found.log.last.index
         cluster["n3"].start()
-        level(cluster)
+        wait_for_same_state(cluster)
 
 
 # --- Stores that must not vote ---
@@ -333,14 +333,14 @@ def test_backup_that_diverges_from_the_primary_of_two_stops_and_is_replaced() ->
             eventually("n1 says so", lambda: "the state of n2 differs" in n1.request("status")["status"])
             with pytest.raises(FoodError), client(cluster, timeout_s=1.5) as hasty:
                 hasty.put(b"key", b"not acknowledged by two")
-            assert ask(n2, [1, "s", ["get", b"key"]])[1] == "no_quorum"
+            assert query_node(n2, [1, "s", ["get", b"key"]])[1] == "no_quorum"
         n2.kill()
         shutil.rmtree(n2.data_dir)
         n2.data_dir.mkdir()
         n2.start()
         with client(cluster) as writer:
             assert writer.put(b"key", b"acknowledged again")
-        level(cluster, "n1", "n2")
+        wait_for_same_state(cluster, "n1", "n2")
 
 
 # --- Shutdown and reconfiguration ---
@@ -387,7 +387,7 @@ def test_a_node_that_corosync_no_longer_names_still_votes(cluster: Cluster) -> N
         assert writer.put(b"with", b"n1 and n3")
         n2.start()
         n1.kill()
-        assert lead(cluster) in (n2, n3)
+        assert promote_best(cluster) in (n2, n3)
         assert writer.get(b"with")
 
 

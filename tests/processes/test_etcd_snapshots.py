@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 from support.certificates import issue
-from support.daemons import Cluster, client, lead, level
+from support.daemons import Cluster, client, promote_best, wait_for_same_state
 from support.gateways import ETCDCTL_ENVIRONMENT, Endpoint, Gateway, gateways
 from support.long import size
 from support.marks import only_long, only_release
@@ -201,7 +201,7 @@ def test_hashkv_and_defrag(shared):
     cluster, primary, backup = shared
 
     def hashes(*words):
-        level(cluster)
+        wait_for_same_state(cluster)
         found = [etcdctl("endpoint", "hashkv", "-w", "json", *words, at=gateway) for gateway in (primary, backup)]
         first, second = (json.loads(text)[0]["HashKV"] for text in found)
         assert first["hash"] == second["hash"] and first["header"]["member_id"] != second["header"]["member_id"]
@@ -262,7 +262,7 @@ def test_snapshot_with_authentication_needs_the_root_role_and_keeps_users(shared
     primary.call("auth/user/grant", user="alice", role="all")
     assert "header" in primary.call("auth/enable")
     try:
-        level(cluster)
+        wait_for_same_state(cluster)
         for call in ("snapshot", "hashkv", "defragment"):
             assert backup.call(f"maintenance/{call}")["message"] == "etcdserver: user name is empty"
         for words in (["snapshot", "save", tmp_path / "food.db"], ["endpoint", "hashkv"], ["defrag"]):
@@ -355,7 +355,7 @@ def test_a_snapshot_begins_again_after_a_failover(tmp_path):
         with client(cluster) as food:
             for first in range(0, 20_000, 100):
                 food.txn(then=[Put(b"%d" % n, bytes(1_000)) for n in range(first, first + 100)])
-        level(cluster)
+        wait_for_same_state(cluster)
         del os.environ["FOOD_KEY_FILE"]
         with beside(cluster["n3"]) as gateway, ThreadPoolExecutor() as threads:
             saving = threads.submit(etcdctl, "snapshot", "save", tmp_path / "food.db", at=gateway)
@@ -364,7 +364,7 @@ def test_a_snapshot_begins_again_after_a_failover(tmp_path):
             os.kill(maker, signal.SIGSTOP)
             assert spooled_bytes(maker) < 20_000_000, "it was stopped too late"
             cluster["n1"].kill()
-            lead(cluster)
+            promote_best(cluster)
             os.kill(maker, signal.SIGCONT)
             saving.result()
     assert len(rows_in(tmp_path / "food.db")) == 20_000

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
-from support.daemons import Cluster, client, lead, report
+from support.daemons import Cluster, client, promote_best, report
 from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HOUR_S, eventually
@@ -135,7 +135,7 @@ def test_documented_leases_outlast_a_pause_that_begins_before_a_renewal(pair: Cl
         pair["n1"].kill(signal.SIGSTOP)
         time.sleep(PAUSE_S)
         pair["n1"].kill()
-        lead(pair)
+        promote_best(pair)
         eventually("a renewal", lambda: lease.remaining_s > TTL_S / 2 or not lease.held)
         assert term.held and not default_lease.held
         assert holders() == before and [process.poll() for process in commands] == [None] * 3

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.daemons import Cluster, ask, client, report
+from support.daemons import Cluster, client, query_node, report
 from support.marks import only_long
 from support.paths import ROOT, SUPPORT
 from support.waiting import HANG_TIMEOUT_S, eventually
@@ -233,7 +233,7 @@ def test_history_goes_back_beyond_a_replaced_disk(capsys: pytest.CaptureFixture[
         eventually("the remedy is named", lambda: "member replace n3" in report(cluster["n3"])["self"]["why"])
         assert main(["--endpoints", cluster["n2"].endpoint, "member", "replace", "n3"]) == 0
         cluster.promote("n3")
-        known = [row[1] for row in ask(cluster["n3"], [1, "s", ["history"]])[2]]
+        known = [row[1] for row in query_node(cluster["n3"], [1, "s", ["history"]])[2]]
         assert known == ["n3"], "it was sent the log, not a snapshot"
         for more in ([], ["--stale"]):
             capsys.readouterr()

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support.daemons import Cluster, client, level
+from support.daemons import Cluster, client, wait_for_same_state
 from support.marks import only_long, only_release
 from support.waiting import eventually
 
@@ -120,6 +120,6 @@ def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
             writers.ending = True
         for run in runs:
             run.result()
-        level(cluster)
+        wait_for_same_state(cluster)
         assert food.count() == full * writers.keys and not food.count(f"{writers.refused[0][0]:07}/")
         print(f"figure: limit {memory_mib} MiB, values of {value_bytes} B: a daemon took up to {peak} MiB")

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from support.certificates import issue
-from support.daemons import Cluster, lead, level, report
+from support.daemons import Cluster, promote_best, report, wait_for_same_state
 from support.gateways import ETCDCTL_ENVIRONMENT, PORT, Endpoint, Follower, Gateway, gateways
 from support.marks import only_long
 from support.paths import ROOT
@@ -111,12 +111,12 @@ def test_a_watch_misses_nothing_while_the_primary_is_killed(cluster: Cluster, no
     for number in range(200):
         if number == 100:
             cluster["n1"].kill()
-            threading.Thread(target=lead, args=(cluster,), daemon=True).start()
+            threading.Thread(target=promote_best, args=(cluster,), daemon=True).start()
         assert "header" in nodes["n3"].call("kv/put", key=b"w/%d" % (number % 7), value=b"%d" % number)
     eventually("all events", lambda: len(follower.events) >= 200)
     assert follower.events == [(f"w/{number % 7}", str(number)) for number in range(200)]
     cluster["n1"].start()
-    level(cluster)
+    wait_for_same_state(cluster)
 
 
 def backup(cluster: Cluster) -> str:
@@ -140,7 +140,7 @@ def test_watch_moves_to_another_daemon_and_ends_when_there_is_none(cluster: Clus
     finally:
         for node in cluster:
             node.kill(signal.SIGCONT)
-    lead(cluster)
+    promote_best(cluster)
     assert "header" in nodes["n1"].call("kv/put", key=b"silent", value=b"2")
     eventually("the next event", lambda: follower.events == [("silent", "1"), ("silent", "2")])
 
@@ -157,7 +157,7 @@ def test_watch_ends_on_an_isolated_node(cluster: Cluster, nodes: dict[str, Gatew
     finally:
         for node in others:
             node.kill(signal.SIGCONT)
-    lead(cluster)
+    promote_best(cluster)
 
 
 def test_watch_ends_with_its_gateway_and_resumes_at_another(cluster: Cluster, nodes: dict[str, Gateway]) -> None:

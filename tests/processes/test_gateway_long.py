@@ -16,7 +16,7 @@ from itertools import count, cycle
 from typing import Any
 
 from support import linearizability
-from support.daemons import Cluster, Node, client, lead, report
+from support.daemons import Cluster, Node, client, promote_best, report
 from support.gateways import Endpoint, Follower, Gateway, gateways, text
 from support.long import size
 from support.marks import only_long
@@ -79,7 +79,7 @@ class Clients:
 def test_clients_see_one_store_and_every_event_once_through_many_failovers() -> None:
     """The primary's daemon is killed, and every other time its gateway, too."""
     with Cluster(3, 19_960) as cluster:
-        primary = lead(cluster)
+        primary = promote_best(cluster)
         with gateways(cluster) as nodes:
             endpoints = [Endpoint(gateway.endpoint) for gateway in nodes.values()]
             followers = [
@@ -113,7 +113,7 @@ def fail_over(cluster: Cluster, primary: Node, nodes: dict[str, Gateway], with_g
     primary.kill()
     if with_gateway:
         nodes[primary.name].close()
-    found = lead(cluster)
+    found = promote_best(cluster)
     primary.start()
     if with_gateway:
         nodes[primary.name] = Gateway.beside(primary)
@@ -153,7 +153,7 @@ def watch(gateway: Endpoint, numbers: Sequence[int]) -> list[socket.socket]:
 def test_ten_thousand_idle_watchers_take_bounded_memory_and_leave_the_role_alone() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     with Cluster(1, 19_960) as cluster, contextlib.ExitStack() as stack:
-        node = lead(cluster)
+        node = promote_best(cluster)
         gateway = stack.enter_context(gateways(cluster))["n1"]
         before, pid = report(node), gateway.process.pid
         watchers = [

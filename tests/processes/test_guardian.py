@@ -16,11 +16,11 @@ from typing import Any
 
 import pytest
 from faults.disk import shim
-from support.agent_node import setting
+from support.agent_node import override_constants
 from support.fake_cli import FakeCli, write_secret
 from support.marks import only_long
 from support.paths import ROOT, SUPPORT
-from support.waiting import HANG_TIMEOUT_S, HOUR_S, ended, eventually
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually, exited
 
 from food.guardian import locks
 from food.guardian.gateway_process import HEARTBEAT_TIMEOUT_S
@@ -41,11 +41,12 @@ class Guarded:
         self.arguments += ["--user", pwd.getpwuid(os.geteuid()).pw_name, "--daemon", str(DAEMON)]
         self.directory = directory
         self.environment = {**os.environ, **self.tools.environment(), "PYTHONPATH": str(ROOT)}
-        self.constants: dict[str, float] = {}  # the guardian's constants, in the form that `setting` takes
+        self.constants: dict[str, float] = {}  # the guardian's constants, in the form that `override_constants` takes
         self.process: subprocess.Popen[str] | None = None
 
     def start(self, *more: str, **environment: str) -> subprocess.Popen[str]:
-        program = f"{setting(self.constants)}; import runpy; runpy.run_module('food.guardian', run_name='__main__')"
+        overrides = override_constants(self.constants)
+        program = f"{overrides}; import runpy; runpy.run_module('food.guardian', run_name='__main__')"
         argv = [sys.executable, "-c", program, *self.arguments, *more]
         self.process = subprocess.Popen(
             argv,
@@ -60,13 +61,13 @@ class Guarded:
     def up(self, role: str = "backup", score: int | None = 100, *more: str) -> Guarded:
         self.start(*more)
         eventually("hello", self.heard)
-        self.say(self.tools.n2_could_go_on())
-        self.say({"role": role}, {"order": 1, "score": score, "why": "test", "if_replaceable": False})
+        self.send_from_daemon(self.tools.make_n2_promotable())
+        self.send_from_daemon({"role": role}, {"order": 1, "score": score, "why": "test", "if_replaceable": False})
         eventually("score", lambda: self.tools.score == (None if score is None else str(score)))
         eventually("order answered", lambda: {"done": 1, "error": None} in self.heard())
         return self
 
-    def say(self, *packets: dict[str, Any]) -> None:
+    def send_from_daemon(self, *packets: dict[str, Any]) -> None:
         with (self.run_dir / "say").open("a") as file:
             file.write("".join(json.dumps(packet) + "\n" for packet in packets))
 
@@ -121,7 +122,7 @@ def test_hello_carries_settings_and_nodes(guarded: Guarded) -> None:
     assert (hello["node"], hello["nodes"]) == ("n1", {"n1": "10.0.0.1", "n2": "10.0.0.2"})
     assert (hello["settings"]["port"], hello["settings"]["watchdog_ms"]) == (7000, 2000)
     assert guarded.pid(locks.GUARDIAN_LOCK) == guarded.guardian_pid
-    assert ended(guarded.daemon_pid)() is False
+    assert exited(guarded.daemon_pid)() is False
 
 
 def test_own_address_replaces_only_this_nodes(guarded: Guarded) -> None:
@@ -140,7 +141,7 @@ def test_daemon_is_notified_of_a_changed_node_list(guarded: Guarded) -> None:
 
 def test_stop_terminates_all_processes_and_clears_the_score(guarded: Guarded) -> None:
     guarded.up()
-    guarded.say({"order": 2, "attributes": {"food-state": "in sync"}})
+    guarded.send_from_daemon({"order": 2, "attributes": {"food-state": "in sync"}})
     eventually("attribute", lambda: guarded.tools.calls("attrd_updater", "food-state", "-U"))
     assert guarded.stop() == 0
     assert guarded.tools.score is None
@@ -213,7 +214,7 @@ def test_failure_count_survives_restarts(guarded: Guarded) -> None:
     (guarded.run_dir / "heard").unlink()
     guarded.up()
     assert guarded.heard()[0]["hello"]["failures"] == 1
-    guarded.say({"order": 2, "fail": "the role did not move"})
+    guarded.send_from_daemon({"order": 2, "fail": "the role did not move"})
     eventually("the daemon is told", lambda: {"failures": 2} in guarded.heard())
     assert guarded.stop() == 0
 
@@ -221,7 +222,7 @@ def test_failure_count_survives_restarts(guarded: Guarded) -> None:
 def test_exit_attributes_are_written_even_if_no_attribute_was_set_before(guarded: Guarded) -> None:
     """The daemon dies right after it starts, while its peer in a two-node cluster waits for the proof."""
     guarded.up()
-    guarded.say({"order": 2, "attributes": {}, "will": {"food-store": "a, start 1, ended"}})
+    guarded.send_from_daemon({"order": 2, "attributes": {}, "will": {"food-store": "a, start 1, ended"}})
     eventually("order answered", lambda: {"done": 2, "error": None} in guarded.heard())
     assert not guarded.tools.calls("attrd_updater", "food-store")
     os.kill(guarded.daemon_pid, signal.SIGKILL)
@@ -265,7 +266,7 @@ def test_attributes_are_set_only_once_their_names_can_be_persisted(guarded: Guar
     guarded.up()
     obstacle = guarded.run_dir / "attributes.new"
     obstacle.mkdir()
-    guarded.say({"order": 2, "attributes": {"food-state": "in sync"}})
+    guarded.send_from_daemon({"order": 2, "attributes": {"food-state": "in sync"}})
     (told,) = eventually("why not", lambda: [p["unreported"] for p in guarded.heard() if "unreported" in p])
     assert told.startswith(f"recording the node attribute names fails: {guarded.run_dir}/attributes: ")
     assert not guarded.tools.calls("attrd_updater")
@@ -279,7 +280,7 @@ def test_hung_cli_command_blocks_nothing(guarded: Guarded) -> None:
     guarded.constants["adaptive_timeout.BASE_TIMEOUT_S"] = HOUR_S
     guarded.up("primary", 1000, "--watchdog-ms", "500")
     (guarded.tools.directory / "hang.attrd_updater").touch()
-    guarded.say({"order": 2, "attributes": {"food-state": "primary"}})
+    guarded.send_from_daemon({"order": 2, "attributes": {"food-state": "primary"}})
     eventually("hanging", lambda: guarded.tools.calls("attrd_updater"))
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
     eventually("score gone", lambda: guarded.tools.score is None)
@@ -289,7 +290,7 @@ def test_hung_cli_command_is_killed_and_retried(guarded: Guarded) -> None:
     hang = guarded.tools.directory / "hang.crm_master"
     guarded.up()
     hang.touch()
-    guarded.say({"order": 2, "score": 10, "why": "test"})
+    guarded.send_from_daemon({"order": 2, "score": 10, "why": "test"})
     eventually("hanging", lambda: guarded.tools.calls("crm_master", "10"))
     hang.unlink()
     eventually("second try", lambda: guarded.tools.score == "10")
@@ -312,12 +313,12 @@ def test_no_orphan_when_the_guardian_is_killed(guarded: Guarded) -> None:
     guarded.up()
     pid = guarded.daemon_pid
     os.kill(guarded.guardian_pid, signal.SIGKILL)
-    eventually("the daemon follows", ended(pid))
+    eventually("the daemon follows", exited(pid))
 
 
 def test_killed_guardians_leftovers_are_cleaned_up(guarded: Guarded) -> None:
     guarded.up()
-    guarded.say({"order": 2, "attributes": {"food-state": "in sync"}})
+    guarded.send_from_daemon({"order": 2, "attributes": {"food-state": "in sync"}})
     eventually("attribute", lambda: guarded.tools.calls("attrd_updater", "food-state", "-U"))
     guarded.close()
     assert guarded.tools.score == "100"
@@ -341,7 +342,7 @@ def test_orphaned_cli_process_does_not_undo_the_cleanup(guarded: Guarded) -> Non
     slow = guarded.tools.directory / "slow.crm_master"
     guarded.up()
     slow.touch()
-    guarded.say({"order": 2, "score": 20, "why": "test"})
+    guarded.send_from_daemon({"order": 2, "score": 20, "why": "test"})
     eventually("the tool at work", lambda: guarded.tools.calls("crm_master", "-v 20"))
     guarded.close()
     slow.unlink()
@@ -354,7 +355,7 @@ def test_orphaned_cli_process_does_not_undo_the_cleanup(guarded: Guarded) -> Non
 def test_failed_cleanup_is_completed_by_the_next_attempt(guarded: Guarded) -> None:
     """The file `attributes` remains until then, whether the guardian or --clear failed to delete the attributes."""
     guarded.up()
-    guarded.say({"order": 2, "attributes": {"food-state": "in sync"}})
+    guarded.send_from_daemon({"order": 2, "attributes": {"food-state": "in sync"}})
     eventually("attribute", lambda: guarded.tools.calls("attrd_updater", "food-state", "-U"))
     broken = guarded.tools.directory / "fail.attrd_updater"
     broken.write_text("attrd does not answer")
@@ -392,7 +393,7 @@ def test_the_daemon_is_told_the_reloaded_parameters(guarded: Guarded) -> None:
     config.write_text("isolation_ms = 2500\n")
     guarded.up("backup", 100, "--config", str(config), "--isolation-ms", "3000", "--watchdog-ms", "600000")
     more = {"watchdog_ms": "700", "isolation_ms": None, "degraded": "true", "log_level": None}
-    guarded.say({"reload": more | {"key_file": str(guarded.secret)}})
+    guarded.send_from_daemon({"reload": more | {"key_file": str(guarded.secret)}})
     told = eventually("settings", lambda: [p["settings"] for p in guarded.heard() if "settings" in p])[0]
     assert (told["watchdog_ms"], told["isolation_ms"], told["degraded"]) == (700, 2500, True)
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
@@ -408,9 +409,9 @@ def test_configuration_file_on_a_hung_disk_blocks_nothing(guarded: Guarded) -> N
     guarded.up("backup", 100, "--config", str(config))
     switch.write_text(f"{shim.ALL} {shim.HANG}")
 
-    guarded.say({"reload": {"key_file": str(guarded.secret)}})
+    guarded.send_from_daemon({"reload": {"key_file": str(guarded.secret)}})
     eventually("settings", lambda: [p for p in guarded.heard() if "settings" in p])
-    guarded.say({"order": 2, "score": 10, "why": "test"})
+    guarded.send_from_daemon({"order": 2, "score": 10, "why": "test"})
     eventually("next order", lambda: guarded.tools.score == "10")
     assert guarded.stop() == 0
     assert guarded.pid(locks.GUARDIAN_LOCK) is None and guarded.pid(locks.DAEMON_LOCK) is None
@@ -447,14 +448,14 @@ def test_a_reload_reads_the_key_file_again(guarded: Guarded) -> None:
         packets = eventually("settings", lambda: [p for p in guarded.heard() if "settings" in p][number - 1 :])
         return dict(packets[0])
 
-    guarded.say({"reload": {"key_file": str(guarded.secret)}})
+    guarded.send_from_daemon({"reload": {"key_file": str(guarded.secret)}})
     assert "keys" not in told(1), "the keys are the same, so no connection has to be cut"
-    guarded.say({"reload": {"key_file": str(other)}})
+    guarded.send_from_daemon({"reload": {"key_file": str(other)}})
     assert told(2)["keys"] == derive(bytes(range(100, 164)), "food", str(other)).packet()
     write_secret(other, bytes(range(64)))
-    guarded.say({"reload": {"key_file": str(other)}})
+    guarded.send_from_daemon({"reload": {"key_file": str(other)}})
     assert told(3)["keys"]["name"] == derive(bytes(range(64)), "food", "").name
-    guarded.say({"reload": {"key_file": f"{other}.gone"}})
+    guarded.send_from_daemon({"reload": {"key_file": f"{other}.gone"}})
     assert "keys" not in told(4), "it cannot be read: the keys in use stay"
 
     def complained() -> bool:
@@ -462,7 +463,7 @@ def test_a_reload_reads_the_key_file_again(guarded: Guarded) -> None:
         return any(each[0].endswith(f"; using key_file={other}") for each in found)
 
     eventually("the complaint", complained)
-    guarded.say({"reload": {"plaintext": INSECURE}})
+    guarded.send_from_daemon({"reload": {"plaintext": INSECURE}})
     assert told(5)["keys"] is None
 
 
@@ -530,13 +531,17 @@ def test_plaintext_needs_an_explicit_parameter(guarded: Guarded) -> None:
 
 def test_malformed_packets_do_no_harm(guarded: Guarded) -> None:
     guarded.up()
-    guarded.say({"order": "x", "score": 1}, {"order": 3}, {"order": 4, "attributes": 5}, {"order": 5, "score": "a"})
+    guarded.send_from_daemon(
+        {"order": "x", "score": 1}, {"order": 3}, {"order": 4, "attributes": 5}, {"order": 5, "score": "a"}
+    )
     with (guarded.run_dir / "say").open("a") as file:
         file.write("not json\n[]\n7\n" + "[" * 60_000 + "\n")
-    guarded.say({"order": 7, "score": 10**4_000}, {"order": 8, "attributes": {"maintenance": "true", "food-x": "1"}})
-    guarded.say({"order": 9, "attributes": {f"food-{n}": "x" for n in range(65)}})
-    guarded.say({"order": 10, "attributes": {"food-state": "in \0 sync \ud800"}})
-    guarded.say({"order": 6, "score": 10, "why": "test"})
+    guarded.send_from_daemon(
+        {"order": 7, "score": 10**4_000}, {"order": 8, "attributes": {"maintenance": "true", "food-x": "1"}}
+    )
+    guarded.send_from_daemon({"order": 9, "attributes": {f"food-{n}": "x" for n in range(65)}})
+    guarded.send_from_daemon({"order": 10, "attributes": {"food-state": "in \0 sync \ud800"}})
+    guarded.send_from_daemon({"order": 6, "score": 10, "why": "test"})
     eventually("next order", lambda: guarded.tools.score == "10")
     eventually("attribute", lambda: guarded.tools.calls("attrd_updater", r"in \x00 sync \ud800"))
     assert guarded.tools.calls("attrd_updater") == guarded.tools.calls("food-state"), "not food's to set, or too many"
@@ -625,11 +630,11 @@ def test_dead_or_hung_gateway_is_restarted(guarded: Guarded, number: int) -> Non
     time.sleep(1.5)  # now it has told the guardian so
     os.kill(first, number)
     second = eventually("another gateway", lambda: (pid := gateway_pid(guarded)) != first and pid)
-    assert second and ended(first)()
+    assert second and exited(first)()
     eventually("food-state tells it", lambda: "the etcd gateway is down: killed by signal 9" in complaints(guarded))
     assert not guarded.tools.calls("--fail") and guarded.tools.score == "100"
     assert guarded.stop() == 0
-    eventually("the gateway has ended, too", ended(second))
+    eventually("the gateway has ended, too", exited(second))
 
 
 def test_without_an_etcd_port_there_is_no_gateway(guarded: Guarded) -> None:

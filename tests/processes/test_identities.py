@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 import zmq
-from support.daemons import Cluster, level
+from support.daemons import Cluster, wait_for_same_state
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.channels import Channels, Settings
@@ -85,7 +85,7 @@ def cluster():
             eventually("the first role was made", first)
             for change, *args in CHANGES:
                 root("w", "auth", change, args)
-        level(made)
+        wait_for_same_state(made)
         yield made
 
 
@@ -151,10 +151,10 @@ def test_revoked_key_stops_working_on_an_open_connection(cluster):
         with closing(Caller(cluster.endpoints, key_file(cluster, secret))) as bob:
             assert bob.may(b"app/k") is True
             root("w", "auth", "remove_key", ["alice", public_key_of(secret)])
-            level(cluster)
+            wait_for_same_state(cluster)
             assert bob.may(b"app/k") == "permission"
             root("w", "auth", "disable", [])
-            level(cluster)
+            wait_for_same_state(cluster)
             assert bob.may(b"app/k") == bob.may(b"app/k", credentials.NOBODY) == "permission"
             root("w", "auth", "enable", [])
     late = Caller(cluster.endpoints, key_file(cluster, secret))

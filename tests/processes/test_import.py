@@ -10,10 +10,10 @@ from contextlib import closing, contextmanager, suppress
 from itertools import count
 
 import pytest
-from support.daemons import Cluster, ask, client, lead, level, recovered, report
+from support.daemons import Cluster, client, promote_best, query_node, recovered, report, wait_for_same_state
 from support.etcd_snapshots import expected_rows, sample
 from support.gateways import Gateway
-from support.imports import content, shown
+from support.imports import content, rows_and_leases
 from support.marks import only_long, only_release
 from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
@@ -39,13 +39,13 @@ def foodctl(cluster, *words, timeout_s=HANG_TIMEOUT_S):
 
 def on_disks(cluster):
     """Kill the daemons, and return the rows and leases on their disks, which must be identical."""
-    level(cluster)
+    wait_for_same_state(cluster)
     found = []
     for node in cluster:
         node.kill()
         local = ReplicaState(recovered(node), "", Environment((), 0, log_version=LOG_VERSION))
         local.advance(local.log.last.index)
-        found.append(shown(local.state))
+        found.append(rows_and_leases(local.state))
     assert all(one == found[0] for one in found)
     return found[0]
 
@@ -100,7 +100,7 @@ def test_a_sample_with_users_comes_through_a_pipe(tmp_path, capsys):
             for name, password in (("root", "apppw"), ("cert", ""), ("app", "apppw"), ("root", "rootpw")):
                 answer = gateway.call("auth/authenticate", name=name, password=password)
                 assert ("token" in answer) == (password == said["users"][name]["password"]), answer
-        _, _, (enabled, _, users, roles) = ask(cluster["n1"], [1, "r", ["auth"]])
+        _, _, (enabled, _, users, roles) = query_node(cluster["n1"], [1, "r", ["auth"]])
         assert enabled and {name: held for name, _, _, held, _ in users if name != "shared"} == {
             name: user["roles"] for name, user in said["users"].items()
         }
@@ -213,7 +213,7 @@ def test_the_primary_is_killed(tmp_path, wanted, step, delay_s):
                     code = foodctl(cluster, "restore", tmp_path / "etcd.db", timeout_s=1)
             killer.join()
             assert code in (3, 4) or (delay_s and step == STEPS - 1)
-            primary = lead(cluster)
+            primary = promote_best(cluster)
             if 0 < step < STEPS - 1:
                 eventually("a client is refused", lambda: seen["importing"])
                 with client(cluster) as food:
@@ -221,7 +221,7 @@ def test_the_primary_is_killed(tmp_path, wanted, step, delay_s):
                         with suppress(Refused):
                             food.put("refused", "")
             cluster["n1"].start()
-            level(cluster)
+            wait_for_same_state(cluster)
             assert primary.request("demote")["rc"] == 0
             cluster.promote("n1")
             assert foodctl(cluster, "restore", tmp_path / "etcd.db") == 0
@@ -245,7 +245,7 @@ def test_older_member_blocks_imports_and_negative_lease_ids(tmp_path, wanted, ca
             assert "update or start n3" in gateway.call("lease/grant", ID=-9, TTL=600)["message"]
             assert gateway.call("kv/put", key=b"k", lease=-9)["message"] == "etcdserver: requested lease not found"
             assert gateway.call("lease/revoke", ID=-9)["message"] == "etcdserver: requested lease not found"
-        level(cluster)
+        wait_for_same_state(cluster)
         cluster["n3"].kill()
         install(cluster["n3"], ROOT)
         cluster["n3"].start()

@@ -6,7 +6,7 @@ import json
 import threading
 
 import pytest
-from support.daemons import Cluster, ask, client, level
+from support.daemons import Cluster, client, query_node, wait_for_same_state
 from support.marks import only_long
 
 from food.client.transaction import Put
@@ -28,7 +28,7 @@ def test_foodctl_lists_every_key_even_if_the_values_are_large(
     with client(cluster) as writer:
         for name in names:
             writer.put(name.encode(), b"x" * LARGE)
-    level(cluster)
+    wait_for_same_state(cluster)
     words = ["--endpoints", cluster["n2"].endpoint, "list"]
     for more in ([], ["--stale"]):
         assert foodctl([*words, *more, "--output", "json"]) == 0
@@ -40,7 +40,7 @@ def test_foodctl_lists_every_key_even_if_the_values_are_large(
     assert foodctl([*words, "--from", "large 2", "--to", "large 7", "--limit", "3", "--keys-only"]) == 0
     shown = capsys.readouterr()
     assert shown.out.split()[2::3] == ["large"] * 3 and "continue with --from 'large 5'" in shown.err
-    older_clients = ask(cluster["n1"], [1, "r", ["range", b"large", 1000]])
+    older_clients = query_node(cluster["n1"], [1, "r", ["range", b"large", 1000]])
     assert [row[0] for row in older_clients[2]] == [name.encode() for name in names[:4]], "cut, as it always was"
 
 
@@ -104,7 +104,7 @@ def test_the_last_node_gives_all_its_keys_without_a_primary(
     with client(cluster) as writer:
         for number in range(8):
             writer.put(b"large %d" % number, b"x" * LARGE)
-    level(cluster)
+    wait_for_same_state(cluster)
     cluster["n1"].kill()
     cluster["n3"].kill()
     words = ["--endpoints", str(cluster["n2"].run_dir / "client.sock"), "list", "--output", "json"]

@@ -2,7 +2,7 @@
 
 import re
 
-from support.daemons import Cluster, client, level, report
+from support.daemons import Cluster, client, report, wait_for_same_state
 from support.paths import SUPPORT
 from support.waiting import eventually
 
@@ -40,7 +40,7 @@ def test_debug_log_traces_a_promotion_and_a_catch_up(tmp_path):
         )
 
         def restart_n3_after(writes):
-            level(cluster)
+            wait_for_same_state(cluster)
             cluster["n3"].kill()
             n3_log.write_text("")
             with client(cluster, "n1") as writer:

@@ -10,7 +10,7 @@ import sys
 import time
 
 import pytest
-from support.daemons import Cluster, Node, ask, level, report
+from support.daemons import Cluster, Node, query_node, report, wait_for_same_state
 from support.load_process import Load
 from support.marks import only_long
 from support.paths import ROOT
@@ -72,7 +72,7 @@ def test_a_lost_disk_is_replaced_under_load(cluster: Cluster, capsys: pytest.Cap
         assert listed["number"] == 3 and all(row["voting"] for row in listed["stores"])
         assert old not in [row["store"] for row in listed["stores"]]
         n2.kill()  # from now on every write needs the new disk
-        load.judge()
+        load.stop_and_check()
     eventually("n3 is eligible", lambda: n3.score == 100)
 
 
@@ -105,8 +105,8 @@ def test_a_node_is_added_and_one_removed_under_load(capsys: pytest.CaptureFixtur
             assert "n3" not in [row["node"] for row in report(n1)["members"]]
             foodctl(cluster, "list")
             assert "Member list 3: any 2 of 3 suffice for writes." in capsys.readouterr().out
-            load.judge()
-        level(cluster, "n1", "n2", "n4")
+            load.stop_and_check()
+        wait_for_same_state(cluster, "n1", "n2", "n4")
         n1.kill()
         cluster.promote("n4")
         assert members(n4) == ["n1", "n2", "n4"]
@@ -134,7 +134,7 @@ def test_two_of_three_bootstrap_and_the_third_is_added(capsys: pytest.CaptureFix
         )
         foodctl(cluster, "found", "n1", code=6)
         assert "already bootstrapped: member list 1 is n1, n2" in capsys.readouterr().err
-        refused = ask(n1, [0, "m", ["found", ["n1"]]])
+        refused = query_node(n1, [0, "m", ["found", ["n1"]]])
         assert refused == [0, "refused", {"text": "n1 has a log: its cluster is already bootstrapped"}]
         n3.start()
         eventually("it is a learner", lambda: "foodctl member add n3" in why(n3))
@@ -161,10 +161,14 @@ def test_two_of_three_bootstrap_and_the_third_is_added(capsys: pytest.CaptureFix
         assert (adding.returncode, errors) == (0, "") and "member list 2: n1, n2, n3" in out
         cluster_id = report(n1)["cluster"]
         stores = [[row["node"], row["store"]] for row in report(n1)["members"]]
-        assert ask(n1, [0, "m", ["add", 1, *stores[2], False]]) == [0, 0, [2, cluster_id, stores]]  # done already
-        assert ask(n1, [1, "m", ["found", []]])[1] == "bad_request"
-        assert ask(n1, [2, "m", ["add", 1, "n1"]])[1] == "bad_request"
-        assert ask(n2, [3, "m", ["remove", 2, "n3", "s", False]])[1] == "not_primary"
+        assert query_node(n1, [0, "m", ["add", 1, *stores[2], False]]) == [
+            0,
+            0,
+            [2, cluster_id, stores],
+        ]  # done already
+        assert query_node(n1, [1, "m", ["found", []]])[1] == "bad_request"
+        assert query_node(n1, [2, "m", ["add", 1, "n1"]])[1] == "bad_request"
+        assert query_node(n2, [3, "m", ["remove", 2, "n3", "s", False]])[1] == "not_primary"
 
 
 def test_survivor_of_two_continues_alone(capsys: pytest.CaptureFixture[str]) -> None:
@@ -175,7 +179,7 @@ def test_survivor_of_two_continues_alone(capsys: pytest.CaptureFixture[str]) -> 
     with Cluster(2, PORT) as cluster:
         n1, n2 = cluster
         cluster.promote("n2")
-        eventually("n1 is shown in Pacemaker", lambda: n1.shown()["process"])
+        eventually("n1 is shown in Pacemaker", lambda: n1.peer_check_result()["process"])
         eventually("n2 asks whether n1 runs", lambda: [order for order in n2.guardian_requests if "look" in order])
         eventually("n2 has seen that n1 runs", lambda: _either_could_continue_alone(cluster))
         n1.kill()
@@ -220,7 +224,7 @@ def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture
             eventually("n1 has seen that n2 runs", lambda: _either_could_continue_alone(cluster))
             n2.kill()  # from now on only the new disk has what was acknowledged
             cluster.promote("n1")
-            load.judge()
+            load.stop_and_check()
 
 
 def _either_could_continue_alone(cluster: Cluster) -> bool:

@@ -19,7 +19,7 @@ from random import Random
 import pytest
 from support import call_outcomes, certificates, memory_probe
 from support.call_outcomes import DATA_KEYS, HELD_LOCK, HOLDER_LEASE, LEASE, MISSING_LEASE, VALUE
-from support.daemons import Cluster, client, lead
+from support.daemons import Cluster, client, promote_best
 from support.gateways import Gateway
 from support.long import SEED, size
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, GaveUp, eventually
@@ -50,7 +50,7 @@ class System:
     def __init__(self, stack, directory):
         self._stack, self._directory, self._gateways = stack, directory, {}
         self.cluster = stack.enter_context(Cluster(3, PORT, memory_probe.probed("food.daemon"), log_level="warning"))
-        self.primary = lead(self.cluster)
+        self.primary = promote_best(self.cluster)
         with client(self.cluster) as food:
             for number in range(DATA_KEYS):
                 food.put(f"data/{number}", VALUE)
@@ -116,7 +116,7 @@ class System:
             with client(self.cluster, timeout_s=2 * SHORT_TIMEOUT_S) as food, pytest.raises(FoodError):
                 food.get("missing")
         if fault:
-            self.primary = lead(self.cluster)
+            self.primary = promote_best(self.cluster)
 
     def check_daemons(self):
         garbage = [memory_probe.query(node.process.pid).garbage for node in self.cluster]

@@ -11,7 +11,7 @@ from resource import RLIMIT_NOFILE, getrlimit, setrlimit
 import pytest
 from bench import grpc_client as grpc
 from bench.systems import BenchError
-from support.daemons import Cluster, client, level
+from support.daemons import Cluster, client, wait_for_same_state
 from support.gateways import Gateway
 from support.long import SEED, size
 from support.marks import only_long, only_release
@@ -50,7 +50,7 @@ def capped(memory_mib):
             food.delete_all("")
             assert food.put("afterwards", VALUE)
         assert all("header" in door.call("kv/put", key=b"k", value=VALUE) for door in doors)
-        level(cluster)
+        wait_for_same_state(cluster)
         peaks = [round(mib(one.process.pid, "VmHWM")) for one in (*cluster, *doors)]
         print(f"under {memory_mib} MiB, daemons and gateways took {peaks} MiB")
 

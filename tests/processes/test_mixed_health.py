@@ -88,4 +88,4 @@ def test_each_nodes_problem_is_reported_while_versions_differ(release, tmp_path)
                     cluster.promote(successor.name)
                     primary = successor
                     check_each_node(primary)
-            load.judge()
+            load.stop_and_check()

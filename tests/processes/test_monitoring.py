@@ -21,7 +21,7 @@ from support.gateways import Gateway, gateways
 from support.marks import only_long
 from support.paths import ROOT
 from support.real_node import RealNode
-from support.waiting import ended, eventually
+from support.waiting import eventually, exited
 
 from food.guardian import locks
 
@@ -206,7 +206,7 @@ def test_node_counts_its_failures_and_client_requests(tmp_path: Path) -> None:
         pid = locks.holder(str(node.run_dir / locks.DAEMON_LOCK))
         assert pid
         os.kill(pid, signal.SIGKILL)
-        eventually("the daemon has ended", ended(pid))
+        eventually("the daemon has ended", exited(pid))
         assert node("stop") == 0, node.errors
         node.up()
         assert node.report()["failures"] == 1

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 
-from support.daemons import Cluster, ask, client, level
+from support.daemons import Cluster, client, query_node, wait_for_same_state
 from support.next_version import NEXT
 from support.paths import SUPPORT
 from support.waiting import eventually
@@ -20,7 +20,7 @@ def test_a_new_operation_comes_into_use_with_the_last_member_that_is_updated() -
     with Cluster(3, PORT) as cluster:
         n1, n2, n3 = cluster
         cluster.promote("n1")
-        eventually("the log gets today's version", lambda: ask(n1, GRANT)[1] in (0, "lease_exists"))
+        eventually("the log gets today's version", lambda: query_node(n1, GRANT)[1] in (0, "lease_exists"))
         with client(cluster) as writer:
             for node in (n3, n2):
                 node.kill(signal.SIGTERM)
@@ -28,17 +28,17 @@ def test_a_new_operation_comes_into_use_with_the_last_member_that_is_updated() -
                 node.start()
                 eventually(f"{node.name} comes back", lambda node=node: node.score is not None)
                 writer.put(b"k", b"v")
-            refused = ask(n1, REPLACE)
+            refused = query_node(n1, REPLACE)
             assert refused[1] == "bad_request", "the older primary does not even know it"
             assert n1.request("demote")["rc"] == 0
             cluster.promote("n2")
-            refused = ask(n2, REPLACE)
+            refused = query_node(n2, REPLACE)
             assert refused[1] == "refused" and "once every member runs a food that knows it" in refused[2]["text"]
             n1.kill(signal.SIGTERM)
             n1.program = n2.program
             n1.start()
-            eventually("it is accepted", lambda: ask(n2, REPLACE)[1] == 0)
-            level(cluster)
+            eventually("it is accepted", lambda: query_node(n2, REPLACE)[1] == 0)
+            wait_for_same_state(cluster)
             n1.kill(signal.SIGTERM)
             n1.program = None
             n1.start()
@@ -48,4 +48,4 @@ def test_a_new_operation_comes_into_use_with_the_last_member_that_is_updated() -
             n1.program = n2.program
             n1.start()
             writer.put(b"k", b"later")
-            level(cluster)
+            wait_for_same_state(cluster)

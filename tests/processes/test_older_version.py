@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 
 import pytest
-from support.daemons import Cluster, Node, client, level, recovered, report
+from support.daemons import Cluster, Node, client, recovered, report, wait_for_same_state
 from support.load_process import Load
 from support.marks import only_long
 from support.older_versions import install, source_tree
@@ -49,7 +49,7 @@ def replace(node: Node, tree: Path, load: Load) -> None:
     install(node, tree)
     node.start()
     eventually(f"{node.name} comes back with the other version", lambda: node.score is not None)
-    load.goes_on()
+    load.wait_for_progress()
 
 
 def learn_the_member_list(cluster: Cluster) -> None:
@@ -65,7 +65,7 @@ def learn_the_member_list(cluster: Cluster) -> None:
 def move(cluster: Cluster, source: str, target: str, load: Load) -> None:
     assert cluster[source].request("demote")["rc"] == 0
     cluster.promote(target)
-    load.goes_on()
+    load.wait_for_progress()
 
 
 @versions(pytest.param(NOVEMBER, marks=only_long), DECEMBER)
@@ -85,10 +85,10 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(older: Path) -> None:
             move(cluster, "n3", "n2", load)  # the older one leads two newer ones
             move(cluster, "n2", "n1", load)
             with load.paused():
-                level(cluster)  # while the versions differ
+                wait_for_same_state(cluster)  # while the versions differ
             replace(n2, ROOT, load)  # the last one, after which the log's version rises
-            load.judge()
-        level(cluster)
+            load.stop_and_check()
+        wait_for_same_state(cluster)
 
 
 @only_long
@@ -102,8 +102,8 @@ def test_node_is_downgraded_under_load(older: Path) -> None:
             time.sleep(FLUSH_S)
             replace(cluster["n2"], older, load)
             move(cluster, "n1", "n2", load)
-            load.judge()
-        level(cluster)
+            load.stop_and_check()
+        wait_for_same_state(cluster)
 
 
 @only_long
@@ -115,7 +115,7 @@ def test_two_nodes_are_upgraded_after_one_continued_alone(older: Path) -> None:
         install(node, older)
     with cluster:
         cluster.promote("n1")
-        level(cluster)
+        wait_for_same_state(cluster)
         learn_the_member_list(cluster)
         n2.kill(signal.SIGTERM)
         with client(cluster) as writer:
@@ -127,7 +127,7 @@ def test_two_nodes_are_upgraded_after_one_continued_alone(older: Path) -> None:
                 install(node, ROOT)
                 node.start()
             cluster.promote("n1")
-            level(cluster)
+            wait_for_same_state(cluster)
             found = writer.get(b"alone")
             assert found and found.value == b"x"
 
@@ -141,7 +141,7 @@ def test_version_without_away_members_refuses_the_store_and_leaves_it_intact(old
     install(n2, older)  # so the log's version does not rise, which would raise the store's format, too
     with cluster:
         cluster.promote("n1")
-        level(cluster)
+        wait_for_same_state(cluster)
         learn_the_member_list(cluster)
         n2.kill(signal.SIGTERM)
         with client(cluster) as writer:
@@ -169,7 +169,7 @@ def test_downgrade_is_refused_once_the_last_member_is_upgraded(older: Path) -> N
         cluster.promote("n1")
         with client(cluster) as writer:
             eventually("a write", lambda: writer.put(b"k", b"v") > 2)
-            level(cluster)
+            wait_for_same_state(cluster)
             n3.kill(signal.SIGTERM)
             install(n3, older)
             n3.start()
@@ -179,7 +179,7 @@ def test_downgrade_is_refused_once_the_last_member_is_upgraded(older: Path) -> N
             install(n3, ROOT)
             n3.start()
             writer.put(b"k", b"w")
-            level(cluster)
+            wait_for_same_state(cluster)
 
 
 @only_long
@@ -197,13 +197,13 @@ def test_each_version_sends_the_other_a_snapshot(older: Path, reader: str, tmp_p
         cluster.promote("n1")
         with client(cluster) as writer:
             writer.put(b"first", b"x")
-            level(cluster)
+            wait_for_same_state(cluster)
             n3.kill()
             before = recovered(n3).log.last.index
             for number in range(1_000):
                 writer.put(b"key %d" % number, b"x" * 100)
         n3.start()
-        level(cluster)
+        wait_for_same_state(cluster)
         n3.kill(signal.SIGTERM)  # SIGKILL could arrive between its status reply and its save
         assert recovered(n3).log.base.index > before, "the snapshot is not on its disk"
     assert "installed a snapshot" in (tmp_path / "food.log").read_text(), "it was sent entries, not a snapshot"

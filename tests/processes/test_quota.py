@@ -6,7 +6,7 @@ import re
 import subprocess
 
 import pytest
-from support.daemons import Cluster, client, level, report
+from support.daemons import Cluster, client, report, wait_for_same_state
 from support.gateways import ETCDCTL_ENVIRONMENT, Gateway
 from support.waiting import eventually
 
@@ -78,6 +78,6 @@ def test_full_store_refuses_writes_reports_it_everywhere_and_recovers(capsys):
             food.put("d", largest)
             eventually("the alarm ends", door.ready)
             assert not etcdctl("alarm", "list") and "\nSize: 4.5 MiB, 9 % of the quota" in foodctl("status")[1]
-            level(cluster)
+            wait_for_same_state(cluster)
         finally:
             door.close()

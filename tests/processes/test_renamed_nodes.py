@@ -6,7 +6,7 @@ import json
 import re
 
 import pytest
-from support.daemons import Cluster, client, level
+from support.daemons import Cluster, client, wait_for_same_state
 from support.waiting import eventually
 
 from food.foodctl.command_line import main
@@ -39,7 +39,7 @@ def test_renamed_nodes_count_once_and_the_suggested_commands_clean_up(capsys: py
     first, second = NEW.values()
     with Cluster(2, PORT) as cluster:
         cluster.promote("n1")
-        level(cluster)
+        wait_for_same_state(cluster)
         rename(cluster)
         cluster.promote(first)
         advice = [

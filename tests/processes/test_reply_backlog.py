@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import zmq
 from hpack import Encoder
-from support.daemons import Cluster, Node, client, level, report
+from support.daemons import Cluster, Node, client, report, wait_for_same_state
 from support.gateways import Gateway
 from support.http2_wire import grpc_fields
 from support.marks import only_long
@@ -174,12 +174,12 @@ def test_small_primary_survives_a_paused_backup() -> None:
     with Cluster(3, PORT, limited(150)) as cluster, client(cluster, "n1") as writer:
         cluster.promote("n1")
         writer.put(b"large", VALUE)
-        level(cluster)
+        wait_for_same_state(cluster)
         cluster["n3"].kill(signal.SIGSTOP)
         for _ in range(150):
             writer.put(b"large", VALUE)
         cluster["n3"].kill(signal.SIGCONT)
-        level(cluster)
+        wait_for_same_state(cluster)
         assert all(node.alive and report(node) for node in cluster)
 
 

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.daemons import Cluster, client, level, report
+from support.daemons import Cluster, client, report, wait_for_same_state
 from support.marks import only_long
 from support.memory import MIB, limited, mib
 from support.paths import ROOT
@@ -34,14 +34,14 @@ def test_a_snapshot_that_does_not_fit_beside_the_old_keys_is_installed(tmp_path:
     with Cluster(3, PORT, limited(256), {"FOOD_LOG_DIRECTORY": str(tmp_path)}) as cluster:
         cluster.promote("n1")
         fill(cluster, b"k", 80)
-        level(cluster)
+        wait_for_same_state(cluster)
         cluster["n3"].kill()
         fill(cluster, b"k", 80, b"y")
         cluster["n3"].start()
-        level(cluster)
+        wait_for_same_state(cluster)
         assert "does not fit beside the old keys" in logged(tmp_path)
         fill(cluster, b"k", 3, b"z")
-        level(cluster)
+        wait_for_same_state(cluster)
         peak = mib(cluster["n3"].process.pid, "VmHWM")
         print(f"figure: peak of the node that caught up: {peak:.0f} MiB, with 80 MiB of values")
         assert peak < 190 and all(node.alive for node in cluster)

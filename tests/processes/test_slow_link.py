@@ -9,9 +9,9 @@ import re
 import time
 
 import pytest
-from support.daemons import Cluster, client, level, report
+from support.daemons import Cluster, client, report, wait_for_same_state
 from support.marks import only_long, only_release
-from support.throttled_link import NarrowLink
+from support.throttled_link import ThrottledLink
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Put
@@ -40,9 +40,9 @@ def test_catch_up_over_a_slow_link_completes(by, keys, value_bytes, tmp_path):
     program = "-c", SHORT_LOG.format(2 if by == "snapshot" else 20_000)
     cluster = Cluster(3, PORT, program, {"FOOD_LOG_DIRECTORY": str(tmp_path)})
     cluster.addresses["n3"] = "127.0.2.3"
-    with NarrowLink(ROUTES, 10e6, DELAY_S) as link, cluster, client(cluster, "n1") as food:
+    with ThrottledLink(ROUTES, 10e6, DELAY_S) as link, cluster, client(cluster, "n1") as food:
         cluster.promote("n1")
-        level(cluster)
+        wait_for_same_state(cluster)
         cluster["n3"].kill()
         batch = max(1, 100_000 // value_bytes)
         for first in range(0, keys, batch):
@@ -62,7 +62,7 @@ def test_catch_up_over_a_slow_link_completes(by, keys, value_bytes, tmp_path):
 
         eventually("n3 catches up", caught_up, 3 * HANG_TIMEOUT_S)
         took_s, share = time.monotonic() - began, (link.outward.carried_bytes - carried_bytes) / (keys * value_bytes)
-        level(cluster)
+        wait_for_same_state(cluster)
         log = (tmp_path / "food.log").read_text()[logged:]
     snapshots = log.count("receiving a snapshot")
     assert bool(snapshots) == (by == "snapshot")

@@ -19,7 +19,7 @@ import time
 from pathlib import Path
 
 import pytest
-from support.daemons import Cluster, client, lead, level, report
+from support.daemons import Cluster, client, promote_best, report, wait_for_same_state
 from support.etcd_watchers import FLUSH_S
 from support.gateways import Endpoint, Gateway
 from support.marks import only_long
@@ -127,7 +127,7 @@ class Nodes:
             node.start()
             self.gateways[node.name] = Gateway.beside(node, tree=tree)
         if not any(report(node).get("role") == "primary" for node in self.cluster):
-            lead(self.cluster)
+            promote_best(self.cluster)
         for node in nodes:
             eventually(f"{node.name}'s gateway becomes healthy", self.gateways[node.name].ready)
             self.serving.append(self.gateways[node.name])
@@ -136,7 +136,7 @@ class Nodes:
         leads = report(node)["role"] == "primary"
         self.stop([node])
         if leads:
-            lead(self.cluster)
+            promote_best(self.cluster)
         self.start([node], tree)
 
     def all_see(self, leader, mark):
@@ -223,7 +223,7 @@ def test_patroni_keeps_seeing_its_leader_and_no_request_fails(tmp_path):
         assert "demoted self" not in nodes.patronis[0].log.read_text()
 
         # The worst case: all restart without a history, and nobody writes. Patroni watches from just before it.
-        level(cluster)
+        wait_for_same_state(cluster)
         time.sleep(FLUSH_S)
         revision = report(n1)["revision"]
         nodes.stop(cluster)

@@ -10,7 +10,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.daemons import Cluster, level, report
+from support.daemons import Cluster, report, wait_for_same_state
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
@@ -100,7 +100,7 @@ def test_users_survive_from_creation_to_a_restore(capsys, monkeypatch, tmp_path)
         shared = f"--endpoints {cluster['n1'].endpoint} --key-file {cluster.key_file}"
         assert "the user 'shared' may not read 'secret'" in root(f"{shared} get secret", 6)
         assert root(f"{shared} auth status") == "authentication is enabled"
-        level(cluster)
+        wait_for_same_state(cluster)
         table = root.table()
         assert passwords.verify_password("sésame".encode(), table.users["alice"].password)
 
@@ -114,7 +114,7 @@ def test_users_survive_from_creation_to_a_restore(capsys, monkeypatch, tmp_path)
             eventually("n1 starts", lambda: report(cluster["n1"]))
             eventually("n2 is promoted", lambda: cluster["n2"].request("promote")["rc"] == 0)
             cluster["n3"].start()  # the log has been compacted, so it needs a snapshot
-            level(cluster)
+            wait_for_same_state(cluster)
             for root.node in ("n1", "n3", "n2"):
                 assert root.table() == table
             with alice.lease(ttl_s=60) as lease, alice.lock("app/lock", lease):

@@ -13,7 +13,7 @@ import sys
 from base64 import b64encode
 from functools import partial
 
-from support.daemons import Cluster, client, lead, level, report
+from support.daemons import Cluster, client, promote_best, report, wait_for_same_state
 from support.etcd_watchers import watchers
 from support.gateways import Follower, Gateway, gateways
 from support.marks import only_long
@@ -36,21 +36,21 @@ def restart(cluster, nodes, names):
         nodes[name].close()
         cluster[name].kill()
     if len(names) == 1 and not any(report(node)["role"] == "primary" for node in cluster if node.alive):
-        lead(cluster)
+        promote_best(cluster)
     for name in names:
         cluster[name].start()
         nodes[name] = Gateway.beside(cluster[name])
     if len(names) > 1:
-        lead(cluster)
+        promote_best(cluster)
     for name in names:
         eventually(f"{name}'s gateway becomes healthy", nodes[name].ready)
-    level(cluster)
+    wait_for_same_state(cluster)
 
 
 @only_long
 def test_no_watch_is_cancelled_while_all_nodes_restart(tmp_path):
     with Cluster(3, PORT) as cluster, contextlib.ExitStack() as stack:
-        lead(cluster)
+        promote_best(cluster)
         nodes = stack.enter_context(gateways(cluster))
         with client(cluster) as food:
             first = food.put("first", "")
@@ -114,7 +114,7 @@ def test_watchers_that_do_not_read_hold_little_memory_and_miss_nothing(tmp_path)
     """
     keys = [b"k/%03d" % number for number in range(WRITES)]
     with Cluster(1, PORT) as cluster, contextlib.ExitStack() as stack:
-        daemon = lead(cluster).process
+        daemon = promote_best(cluster).process
         gateway, food = stack.enter_context(gateways(cluster))["n1"], stack.enter_context(client(cluster))
         for key in 2 * keys:
             food.put(key, VALUE)

@@ -25,7 +25,7 @@ PYTHON = [sys.executable, "-Es"]  # the agent's first line names the system's Py
 HOUR = {"OCF_RESKEY_CRM_meta_timeout": str(1000 * HOUR_S)}  # for an action that must not wait for its timeout
 
 
-def setting(constants: Mapping[str, float]) -> str:
+def override_constants(constants: Mapping[str, float]) -> str:
     """Return a line of Python that overrides guardian constants, each named as "module.NAME"."""
     statements = ["import food"]
     for name, value in constants.items():
@@ -61,7 +61,12 @@ class AgentNode:
 
     def set_constants(self, constants: Mapping[str, float]) -> None:
         """Override constants in the guardians that start after this call."""
-        lines = [f"#!{sys.executable} -Es", "import sys", f"sys.path.insert(0, {str(ROOT)!r})", setting(constants)]
+        lines = [
+            f"#!{sys.executable} -Es",
+            "import sys",
+            f"sys.path.insert(0, {str(ROOT)!r})",
+            override_constants(constants),
+        ]
         lines += ["from food.guardian.__main__ import main", "sys.exit(main())"]
         (self.directory / "food").write_text("\n".join(lines))
         (self.directory / "food").chmod(0o755)
@@ -96,16 +101,16 @@ class AgentNode:
     def replies(self, **by_action: dict[str, Any] | str | None) -> None:
         (self.run_dir / "replies").write_text(json.dumps(by_action))
 
-    def say(self, *packets: dict[str, Any]) -> None:
+    def send_from_daemon(self, *packets: dict[str, Any]) -> None:
         with (self.run_dir / "say").open("a") as file:
             file.write("".join(json.dumps(packet) + "\n" for packet in packets))
 
     def take_role(self, role: str) -> None:
         """Make the fake daemon report a role, and wait until the guardian has replied to a request sent after it."""
-        self.say({"role": role}, {"order": 1, "attributes": {}})
+        self.send_from_daemon({"role": role}, {"order": 1, "attributes": {}})
         eventually("the guardian's answer", lambda: '"done":1,' in (self.run_dir / "heard").read_text())
 
-    def asked(self, action: str) -> list[bytes]:
+    def agent_requests(self, action: str) -> list[bytes]:
         frames = [bytes.fromhex(line) for line in (self.run_dir / "asked").read_text().splitlines()]
         return [frame for frame in frames if msgpack.unpackb(frame)["action"] == action]
 

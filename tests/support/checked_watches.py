@@ -90,7 +90,7 @@ class Watch:
     def on_compacted(self):
         after = self.next - 1
         for member in self.cluster.members.values():
-            if member.is_well and member.well_since < self.asked_at and member.local.state.recent.since <= after:
+            if member.is_healthy and member.healthy_since < self.asked_at and member.local.state.recent.since <= after:
                 skipped = any(start < after < end - 1 for start, end in self.cluster.jumps)
                 require(skipped or self._has_huge_revision(), "compacted, but a member has it all", member.name, after)
 

@@ -45,7 +45,7 @@ RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
 LOG_SHOWN = 3_000  # characters of each node's log, in the message of a failure
 
 
-def launched(node: AgentNode) -> list[str]:
+def enable_failpoints(node: AgentNode) -> list[str]:
     """Enable failpoints in the node's guardian, and return the command line of an agent with failpoints."""
     lines = [f"#!{sys.executable} -Es", "import sys", f"sys.path.insert(0, {str(ROOT / 'tests')!r})"]
     lines += ["from faults.failpoints import main", "sys.exit(main('guardian', sys.argv[1:]))"]
@@ -62,7 +62,7 @@ class Node(RealNode):
         super().__init__(directory, address)
         self.name, self.address, self.cli = name, address, tools
         self.endpoint = f"{address}:{PORT + 2}"
-        self.program = launched(self)
+        self.program = enable_failpoints(self)
         self.environment |= {
             **tools.environment(),
             "OCF_RESKEY_daemon": str(LAUNCHER),

@@ -60,7 +60,7 @@ class Node:
         self.score: int | None = None
         self.why = ""
         self.exiting: str | None = None
-        self.store_shown = ""  # the node attribute food-store
+        self.store_attribute = ""  # the node attribute food-store
         self.settings: dict[str, Any] = {}
         self.on_packet: Callable[[dict[str, Any]], None] | None = None
         self._pipe: socket.socket | None = None
@@ -95,7 +95,7 @@ class Node:
             "refused": [],  # what the older food of test_older_version.py calls them
         }
         ours.send(json.dumps({"hello": hello}).encode())
-        self._pipe, self.score, self.exiting, self.store_shown = ours, None, None, ""
+        self._pipe, self.score, self.exiting, self.store_attribute = ours, None, None, ""
         self._thread = threading.Thread(target=self._serve, args=(ours,), daemon=True)
         self._thread.start()
 
@@ -110,10 +110,10 @@ class Node:
                     if "score" in packet:
                         self.score, self.why = packet["score"], packet["why"]
                     if "attributes" in packet:
-                        self.store_shown = packet["attributes"].get("food-store", self.store_shown)
+                        self.store_attribute = packet["attributes"].get("food-store", self.store_attribute)
                     pipe.send(json.dumps({"done": packet["order"], "error": None}).encode())
                     if "look" in packet:
-                        look = self.cluster[packet["look"]].shown() | self.newer_peer_check_fields
+                        look = self.cluster[packet["look"]].peer_check_result() | self.newer_peer_check_fields
                         pipe.send(json.dumps({"look": look}).encode())
                 if "reload" in packet:  # a real guardian checks them first
                     for name, value in packet["reload"].items():
@@ -122,9 +122,9 @@ class Node:
                     pipe.send(json.dumps({"settings": self.settings}).encode())
                 self.exiting = packet.get("exiting", self.exiting)
 
-    def shown(self) -> dict[str, Any]:
+    def peer_check_result(self) -> dict[str, Any]:
         """Return the result of a peer check of this node, as Pacemaker would show it."""
-        process, _ = parse_store_attribute(self.store_shown)
+        process, _ = parse_store_attribute(self.store_attribute)
         what = {"process": process, "ended": process is not None and not self.alive}
         what |= dict.fromkeys(("stopped", "off", "absent", "fencing_disabled"), False)
         return {"node": self.name, "fenced": "", "fencing_failed": "", **what}
@@ -159,11 +159,11 @@ class Node:
     def alive(self) -> bool:
         return self.process is not None and self.process.poll() is None
 
-    def kill(self, number: int = signal.SIGKILL, wait_for_end: bool = True) -> None:
+    def kill(self, number: int = signal.SIGKILL, wait_for_exit: bool = True) -> None:
         """Send a signal and, by default, wait for the daemon to exit unless it is SIGSTOP or SIGCONT."""
         assert self.process is not None
         self.process.send_signal(number)
-        if wait_for_end and number not in (signal.SIGSTOP, signal.SIGCONT):
+        if wait_for_exit and number not in (signal.SIGSTOP, signal.SIGCONT):
             self.process.wait()
             self._close_pipe()
 
@@ -264,11 +264,11 @@ def client(cluster: Cluster, *names: str, timeout_s: float = HANG_TIMEOUT_S) -> 
 
 def report(node: Node) -> dict[str, Any]:
     """Return the node's status, or {} if it does not reply."""
-    answer = ask(node, [1, "i", None])
+    answer = query_node(node, [1, "i", None])
     return answer[2] if answer else {}
 
 
-def ask(node: Node, request: list[Any], within_ms: int = HANG_TIMEOUT_MS) -> Any:
+def query_node(node: Node, request: list[Any], within_ms: int = HANG_TIMEOUT_MS) -> Any:
     """Send one request to this node only, and return the reply or None."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.setsockopt(zmq.LINGER, 0)
@@ -277,7 +277,7 @@ def ask(node: Node, request: list[Any], within_ms: int = HANG_TIMEOUT_MS) -> Any
         return unpack(dealer.recv(), 1 << 22) if node.answers(dealer, within_ms) else None
 
 
-def lead(cluster: Cluster, within_s: float = HANG_TIMEOUT_S) -> Node:
+def promote_best(cluster: Cluster, within_s: float = HANG_TIMEOUT_S) -> Node:
     """Promote the node with the best score, as Pacemaker does, retrying until that succeeds."""
 
     def promoted() -> Node | None:
@@ -295,7 +295,7 @@ def lead(cluster: Cluster, within_s: float = HANG_TIMEOUT_S) -> Node:
     return found
 
 
-def level(cluster: Cluster, *names: str, within_s: float = HANG_TIMEOUT_S) -> None:
+def wait_for_same_state(cluster: Cluster, *names: str, within_s: float = HANG_TIMEOUT_S) -> None:
     """Wait until these nodes (default: all) have applied the same state."""
 
     def same() -> bool:

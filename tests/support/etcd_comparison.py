@@ -16,14 +16,14 @@ from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 
 
-async def compare(daemons: Daemons, seed: int, operations: int, express: bool) -> tuple[Counter[str], Gateway]:
+async def compare(daemons: Daemons, seed: int, operations: int, use_fast_path: bool) -> tuple[Counter[str], Gateway]:
     r, seen, told = Random(seed), Counter[str](), list[Any]()
     expected = list[Any]()
     model = Etcd(compacted=0, keeps_last_deletions=True, strict=True)
     identity = Identity(daemons)
     await identity.wait_for_cluster()
     services, created = Services(daemons, identity), asyncio.Event()
-    gateway = Gateway(Api(services, lambda node, address: address), express)
+    gateway = Gateway(Api(services, lambda node, address: address), use_fast_path)
     everything = {"key": plain(b"\0"), "range_end": plain(TO_END), "prev_kv": True}
     tasks = [
         asyncio.create_task(services.watches.run()),

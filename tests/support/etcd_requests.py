@@ -71,9 +71,9 @@ def read(answer: Message) -> Result:
 class Gateway:
     """Wraps a gateway's API in the same methods as the model."""
 
-    def __init__(self, api: Api, express: bool = False):
-        """Wrap `api`. With `express`, calls use the fast path where possible, as gRPC calls do."""
-        self._api, self._express = api, express
+    def __init__(self, api: Api, use_fast_path: bool = False):
+        """Wrap `api`. With `use_fast_path`, calls use the fast path where possible, as gRPC calls do."""
+        self._api, self._use_fast_path = api, use_fast_path
         self.answers: list[bytes] = []  # as protobuf
         self.fast_path_calls = Counter[str]()
 
@@ -82,7 +82,7 @@ class Gateway:
         assert method.unary
         try:
             request, found = from_json(method.request, fields), None
-            if self._express and method.fast_path:
+            if self._use_fast_path and method.fast_path:
                 found = await via_fast_path(method, request)
                 self.fast_path_calls[path] += found is not None
             if isinstance(found, errors.EtcdError):

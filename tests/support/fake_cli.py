@@ -89,7 +89,7 @@ class FakeCli:
     def environment(self) -> dict[str, str]:
         return {"FAKE_TOOLS": str(self.directory), "PATH": f"{self.bin}:/usr/sbin:/usr/bin:/sbin:/bin"}
 
-    def n2_could_go_on(self) -> dict[str, object]:
+    def make_n2_promotable(self) -> dict[str, object]:
         """Give n2 a score, and return the packet in which a daemon reports n2 as its only peer."""
         (self.directory / "score.n2").write_text("100\n")
         return {"voters": ["n2"], "needed": 1, "away": []}

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 PROBLEMS_SHOWN_MAX = 20
 NUMBER = "+"  # suffix of keys that hold a number, which the contenders increment
-LAST_LOOK = "last look"  # name suffix of the client that reads the contended keys after all others have stopped
+FINAL_READ = "final read"  # name suffix of the client that reads the contended keys after all others have stopped
 
 
 # --- The history ---
@@ -350,7 +350,7 @@ def _check_numbers(report: Report, touches: list[Touch]) -> None:
         if touch.key.endswith(NUMBER):
             if touch.op == "cas" and touch.outcome != "compare":
                 added[touch.key].append(touch.outcome)
-            elif touch.client.endswith(LAST_LOOK):
+            elif touch.client.endswith(FINAL_READ):
                 last[touch.key] = number_in(touch.value)
     for key, found in last.items():
         least, most = added[key].count("ack"), len(added[key])

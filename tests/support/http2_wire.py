@@ -157,6 +157,6 @@ def running(test):
     return functools.wraps(test)(lambda **given: asyncio.run(test(**given)))
 
 
-async def turns():
+async def run_ready_tasks():
     for _ in range(10):
         await asyncio.sleep(0)

@@ -30,7 +30,7 @@ class Content(NamedTuple):
         size = sum(len(key) + len(value) for key, value, *_ in self.rows)
         return "import_begin", self.name, len(self.rows), len(self.leases), size, revision, self.users
 
-    def pieces(self, rows=7):
+    def chunks(self, rows=7):
         yield "import_rows", self.name, msgpack.packb([*self.leases.items()]), NONE
         for at in range(0, len(self.rows), rows):
             yield "import_rows", self.name, NONE, msgpack.packb(self.rows[at : at + rows])
@@ -39,7 +39,7 @@ class Content(NamedTuple):
         return "import_end", self.name
 
     def commands(self):
-        return [self.begin(), *self.pieces(), self.end()]
+        return [self.begin(), *self.chunks(), self.end()]
 
     def save(self, path):
         """Write the content as an etcd snapshot, and return its path."""
@@ -61,7 +61,7 @@ def content(seed, keys=20, value_bytes=50, ttl_ms=3_600_000):
     return Content(f"content {seed}", rows, leases)
 
 
-def shown(state):
+def rows_and_leases(state):
     """Return a state's rows and leases in the format of Content."""
     rows = [state.rows[key].to_wire(key) for key in state.keys]
     for number, lease in state.leases.items():

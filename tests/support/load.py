@@ -42,7 +42,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))  # for food and sup
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from support.history import (
-    LAST_LOOK,
+    FINAL_READ,
     NUMBER,
     Final,
     History,
@@ -66,7 +66,7 @@ from food.foodctl.client_pool import ClientPool, PooledClient
 
 # Tests that run a load also read its history, and import both from here.
 __all__ = [
-    "LAST_LOOK", "Final", "History", "Load", "Read", "Report", "Touch", "Write", "check", "main", "merge",
+    "FINAL_READ", "Final", "History", "Load", "Read", "Report", "Touch", "Write", "check", "main", "merge",
     "read_history", "write_gap", "write_gap_ms",
 ]  # fmt: skip
 
@@ -360,7 +360,7 @@ class Load:
                 start = time.monotonic()
                 value, revision = _row(client.get(key.encode()))
                 final_read = Touch(
-                    f"{self.name}/{LAST_LOOK}", "get", key, value, 0, "ack", revision, start, time.monotonic()
+                    f"{self.name}/{FINAL_READ}", "get", key, value, 0, "ack", revision, start, time.monotonic()
                 )
                 self.record("x", final_read)
             for key, value, revision in self._rows(client):

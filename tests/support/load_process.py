@@ -16,7 +16,7 @@ from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
 
 class Load:
-    """A load process that writes and reads until `judge` is called."""
+    """A load process that writes and reads until `stop_and_check` is called."""
 
     def __init__(self, cluster: Cluster):
         self.out = cluster.directory / "load.jsonl"
@@ -55,14 +55,14 @@ class Load:
         kinds = Counter(line[2] for line in self.out.read_text().splitlines() if '"ack"' in line)
         return min(kinds["w"], 4 * kinds["r"])
 
-    def goes_on(self, writes: int = 50) -> None:
+    def wait_for_progress(self, writes: int = 50) -> None:
         """Wait until this many more writes, and some reads, are acknowledged."""
         wanted = self._done() + writes
         eventually("the load goes on", lambda: self._done() >= wanted)
 
-    def judge(self) -> None:
+    def stop_and_check(self) -> None:
         """Wait for further progress, stop the load, and assert that its history is clean."""
-        self.goes_on()
+        self.wait_for_progress()
         self.process.send_signal(signal.SIGTERM)
         output, _ = self.process.communicate(timeout=2 * HANG_TIMEOUT_S)
         assert self.process.returncode in (0, 1), f"load.py ended with {self.process.returncode}"

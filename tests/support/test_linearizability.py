@@ -347,7 +347,7 @@ def test_command_line_checks_each_file_format(tmp_path: Path, capsys: pytest.Cap
         ["x", "a/x0", "cas", "x", "r", 6, "compare", 7, 2.4, 2.5],
         ["x", "a/x1", "del", "x", None, 0, "ack", 8, 2.6, 2.7],
         ["x", "a/x1", "put", "x", "s", 0, "unknown", 0, 2.8, 9.0],
-        ["x", "a/last look", "get", "x", None, 0, "ack", 0, 3.0, 3.1],
+        ["x", "a/final read", "get", "x", None, 0, "ack", 0, 3.0, 3.1],
         ["state", "c", "v3", 5],
         ["state", "k", "v1", 2],
         ["end", [1, 7]],

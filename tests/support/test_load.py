@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from support.fake_cluster import FakeCluster
 from support.load import (
-    LAST_LOOK,
+    FINAL_READ,
     Final,
     History,
     Load,
@@ -179,7 +179,7 @@ def touched() -> tuple[History, Final]:
         Touch("a", "del", "k", None, 0, "ack", 0, 1.4, 1.5),
         Touch("a", "cas", "n+", "2 a:5", 3, "ack", 5, 1.5, 1.6),
         Touch("b", "put", "k", "b:2", 0, "ack", 6, 1.5, 1.7),
-        Touch(f"load/{LAST_LOOK}", "get", "n+", "2 a:5", 0, "ack", 5, 2.0, 2.1),
+        Touch(f"load/{FINAL_READ}", "get", "n+", "2 a:5", 0, "ack", 5, 2.0, 2.1),
     ]
     return History(touches=touches, end=2.1), Final({}, (1, 7))
 

@@ -29,7 +29,7 @@ class Direction:
         loop.call_later(self._delay_s, writer.close)
 
 
-class NarrowLink:
+class ThrottledLink:
     """A throttled relay. `routes` maps each listening address to (target, whether it is at the link's far end)."""
 
     def __init__(self, routes, bits_per_s, delay_s):

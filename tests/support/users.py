@@ -28,7 +28,7 @@ WITH_ALICE = (
 )
 
 
-class Guarded(Machine):
+class MachineWithAuth(Machine):
     def __init__(self, changes=WITH_ALICE):
         super().__init__(ON_DEMAND_VERSION)
         for change in changes:

@@ -9,8 +9,8 @@ from typing import Any
 
 from support.processor_time import ProcessorTime
 
-LOOK_S = 0.01
-LOOK_S_MAX = 0.1  # slow conditions are polled less often, which leaves them more CPU time
+POLL_S = 0.01
+POLL_S_MAX = 0.1  # slow conditions are polled less often, which leaves them more CPU time
 HANG_TIMEOUT_S = 60.0  # also for the timeouts of sockets, clients and subprocesses that are not meant to run out
 HANG_TIMEOUT_MS = 60_000
 HOUR_S = 3_600  # a delay on the wrong code path: if that is taken, the test times out
@@ -32,7 +32,7 @@ def eventually(what: str, found: Callable[[], Any], limit_s: float = HANG_TIMEOU
             return value
         if passed_s >= limit_s and passed_s >= limit_s + min(given.waited_s, limit_s):
             raise GaveUp(f"{what}: gave up after {limit_s} s ({given})")
-        time.sleep(min(max(LOOK_S, passed_s / 20), LOOK_S_MAX))
+        time.sleep(min(max(POLL_S, passed_s / 20), POLL_S_MAX))
 
 
 def wait(condition: Callable[[], Any], within_s: float, what: str) -> None:
@@ -40,6 +40,6 @@ def wait(condition: Callable[[], Any], within_s: float, what: str) -> None:
     eventually(what, condition, max(within_s, HANG_TIMEOUT_S))
 
 
-def ended(pid: int) -> Callable[[], bool]:
+def exited(pid: int) -> Callable[[], bool]:
     """Return a condition for `eventually` that holds once the process is gone."""
     return lambda: not Path(f"/proc/{pid}").exists()

@@ -54,7 +54,7 @@ class Cluster:
         self.jumps = []  # (start, end): the revisions between are of another history
         self.forgotten = 0  # some member has lost or compacted the changes up to here
         self.members = {}
-        self.name_anew()
+        self.change_identity()
         self._commit(Kind.VERSION, pack_version(LOG_VERSION))
         self.members = {f"{name}:1": Member(self, name, directory / name) for name in NAMES}
         self.gateways = [Gateway(self, endpoint) for endpoint in self.members]
@@ -79,7 +79,7 @@ class Cluster:
         assert self.model.revision == self.leader.state.revision, (op, args, result)
         return result
 
-    def name_anew(self):
+    def change_identity(self):
         """Give the cluster a new identity, as bootstrap and `foodctl member survive` do."""
         listed = tuple(messages.Member(name, name) for name in NAMES)
         if self.log:
@@ -100,7 +100,7 @@ class Member:
         self.cluster, self.name, self.directory = cluster, name, directory
         self.budget = LARGE._replace(history=cluster.r.choice([4_000, 15_000, 1 << 20, 1 << 20]))
         self.store = None
-        self.trouble = ""  # "cut off": it replies that it is not following; "frozen": it does not reply
+        self.fault = ""  # "cut off": it replies that it is not following; "frozen": it does not reply
         directory.mkdir()
         self.start()
 
@@ -116,7 +116,7 @@ class Member:
         self._ticks = asyncio.create_task(self._tick())
 
     def recover(self, by_snapshot=False):
-        self.trouble, self.well_since = "", now()
+        self.fault, self.healthy_since = "", now()
         leader = self.cluster.leader
         if by_snapshot and leader.commit > self.local.commit:
             source = SnapshotSender(leader.log.last, leader.log.members, leader.state.open_view())
@@ -135,8 +135,8 @@ class Member:
             self.store = None
 
     @property
-    def is_well(self):
-        return bool(self.store) and not self.trouble
+    def is_healthy(self):
+        return bool(self.store) and not self.fault
 
     async def _tick(self):
         while True:
@@ -145,13 +145,13 @@ class Member:
 
     def turn(self, commit=0):
         local = self.local
-        if not self.store or self.trouble == "frozen":
+        if not self.store or self.fault == "frozen":
             return
-        if commit > local.commit and not self.trouble:
+        if commit > local.commit and not self.fault:
             local.append(self.cluster.log[local.log.last.index : commit])
             local.advance(commit)
         local.tick(now_ms())
-        self.watches.send_due_replies(now_ms(), -FRAME_BYTES_MAX if self.trouble else now_ms())
+        self.watches.send_due_replies(now_ms(), -FRAME_BYTES_MAX if self.fault else now_ms())
         self.cluster.forgotten = max(self.cluster.forgotten, local.state.recent.since, local.state.compacted)
         ready = local.take_ready(now_ms())
         if ready.save:
@@ -161,11 +161,11 @@ class Member:
             reply(result)
 
     def receive(self, kind, body, reply):
-        if not self.store or self.trouble == "frozen":
+        if not self.store or self.fault == "frozen":
             return
         if kind == "s":
             reply(self.local.query(body[0], body[1:]))
-        elif self.trouble:
+        elif self.fault:
             reply(NOT_FOLLOWING)
         else:
             self.watches.add(reply, body, now_ms())
@@ -211,7 +211,7 @@ class Channels:
 
     async def _at_primary(self, request):
         await asyncio.sleep(self._delay_s())
-        primary = next((member for member in self._cluster.members.values() if member.is_well), None)
+        primary = next((member for member in self._cluster.members.values() if member.is_healthy), None)
         if primary is None:
             raise Unavailable("no primary")
         if request.kind == "w":
@@ -233,7 +233,7 @@ class NodeDaemons(Daemons):
         self._member, self._channels = cluster.members[own], Channels(cluster, own)
 
     async def status(self):
-        if not self._member.is_well:
+        if not self._member.is_healthy:
             return parse(None)
         local = self._member.local
         return parse({"cluster": local.log.members.cluster, "revision": local.state.revision})

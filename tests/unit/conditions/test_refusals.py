@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 from support.paths import ROOT
-from support.users import ALICE, NOBODY, Guarded
+from support.users import ALICE, NOBODY, MachineWithAuth
 from support.waiting import HANG_TIMEOUT_S
 from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
@@ -55,7 +55,7 @@ REFUSALS = {
 def core_result(name):
     try:
         with mock.patch.object(transaction, "CHANGED_KEYS_MAX", 0):
-            return REFUSALS[name][1](Guarded())
+            return REFUSALS[name][1](MachineWithAuth())
     except InvalidCommand as error:
         return Result(error.code, error.fields)
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 from support.fake_cluster import FakeCluster
-from support.waiting import HANG_TIMEOUT_S, ended, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually, exited
 from unit.manual_timeouts import fake_cluster_with_long_timeouts, timing_out
 
 from food import __version__
@@ -522,7 +522,7 @@ def test_command_is_killed_before_its_lock_can_expire(
     clock.runs = lambda: pid.exists() and pid.read_text()
     monkeypatch.setattr(subprocess.Popen, "wait", wait_by_the_clock)
     assert foodctl("lock", "--ttl", "3", "nightly", "sh", "-c", f"trap '' TERM; echo $$ >{pid}; exec sleep 3600").code
-    assert ended(int(pid.read_text()))() and 2 < clock.now < 3
+    assert exited(int(pid.read_text()))() and 2 < clock.now < 3
 
 
 @pytest.mark.usefixtures("clock")
@@ -582,7 +582,7 @@ def test_what_a_command_starts_to_clean_up_does_not_outlive_it(
     monkeypatch.setattr(Term, "held", property(lambda term: not begun.exists()))
     cleaning = f"trap 'sh -c \"echo \\$\\$ > {late}; exec sleep 3600\"' TERM"
     foodctl("lock", "backup", "sh", "-c", f"{cleaning}; {waiting(begun)}")
-    eventually("it goes on without the lock", ended(int(late.read_text())))
+    eventually("it goes on without the lock", exited(int(late.read_text())))
 
 
 @pytest.mark.usefixtures("clock")

@@ -27,10 +27,10 @@ OPERATIONS = size(1_000, 10_000, 100_000)  # for each seed
 def test_every_answer_error_and_event_is_as_with_etcd(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kv, "PAGE_KEYS", 2)  # so even a few keys need several pages
     monkeypatch.setattr(kv, "KEYS_MAX", 1 + seed)  # also those that a transaction reads between its writes
-    (seen, ordinary), (_, express) = (
+    (seen, ordinary), (_, fast) = (
         asyncio.run(compare(StateDaemons().as_daemons(), seed, OPERATIONS, way)) for way in (False, True)
     )
-    assert express.answers == ordinary.answers and len(+express.fast_path_calls) == 3
+    assert fast.answers == ordinary.answers and len(+fast.fast_path_calls) == 3
     refusals = {text for text in seen if text.startswith("etcdserver: ")}
     assert len(refusals) >= 9 and seen["compact"], seen
 

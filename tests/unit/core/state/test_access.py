@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from simulator.scripted import bootstrapped
 from support.commands import command
-from support.users import ALICE, ALICES_KEY, NOBODY, SHARED, WITH_ALICE, Guarded
+from support.users import ALICE, ALICES_KEY, NOBODY, SHARED, WITH_ALICE, MachineWithAuth
 
 from food.core.state import access, callers, transaction
 from food.core.state.access import Ranges
@@ -19,7 +19,7 @@ APP = [b"app/", b"app0"]
 
 @pytest.fixture
 def machine():
-    made = Guarded()
+    made = MachineWithAuth()
     for lease, keys in enumerate(([b"secret"], [b"app/leased"], [], [b"app/x", b"drop"]), 1):
         made("grant", lease, 60_000)
         made("txn", [], [["put", key, b"v", lease] for key in keys], [])

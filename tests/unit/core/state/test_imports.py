@@ -4,8 +4,8 @@ import msgpack
 import pytest
 from support.blank import blank
 from support.commands import command
-from support.imports import NONE, RAISED, Content, content, shown
-from support.users import ALICE, NOBODY, SHARED, WITH_ALICE, Guarded
+from support.imports import NONE, RAISED, Content, content, rows_and_leases
+from support.users import ALICE, NOBODY, SHARED, WITH_ALICE, MachineWithAuth
 
 from food.core.environment import Environment
 from food.core.memory_budget import LARGE
@@ -19,7 +19,7 @@ from food.core.state.machine import State
 from food.core.state.rows import StateBuilder
 
 SOME, OTHER = content(1), content(2)
-TABLE = Guarded().state.access.packed
+TABLE = MachineWithAuth().state.access.packed
 ALL = [b"", None]
 
 
@@ -104,7 +104,7 @@ def copy_of(state):
 
 def test_imported_keys_keep_their_metadata_and_later_writes_continue_from_it(node):
     node.run(SOME.commands())
-    assert shown(node.state) == shown(copy_of(node.state)) == (SOME.rows, SOME.leases)
+    assert rows_and_leases(node.state) == rows_and_leases(copy_of(node.state)) == (SOME.rows, SOME.leases)
     assert node.read("rows", *ALL, 99, False, 0).value == (SOME.rows, None, RAISED)
     assert node.read("rows", *ALL, 99, False, RAISED - 1).status == "compacted"
     key, _, _, created, version, _ = SOME.rows[0]
@@ -150,8 +150,8 @@ def test_write_retried_during_an_import_gets_its_first_result(node):
 
 def test_import_commands_are_idempotent(halfway):
     assert halfway.write(*SOME.begin(revision=3)).value == 7
-    halfway.run([*SOME.pieces(3), SOME.end()])
-    assert shown(halfway.state) == (SOME.rows, SOME.leases) and halfway.state.revision == RAISED
+    halfway.run([*SOME.chunks(3), SOME.end()])
+    assert rows_and_leases(halfway.state) == (SOME.rows, SOME.leases) and halfway.state.revision == RAISED
     assert {reason(halfway.write(*one)) for one in SOME.commands()} == {"imported"}
     halfway.write("put", b"k", b"")
     assert "was imported before" in halfway.write(*SOME.begin()).value["text"]
@@ -160,7 +160,7 @@ def test_import_commands_are_idempotent(halfway):
 
 def test_a_snapshot_for_another_node_shows_the_import_as_it_was(halfway):
     view, before = halfway.state.open_view(), {**halfway.state.rows}
-    halfway.run([*SOME.pieces(), ("import_give_up",)])
+    halfway.run([*SOME.chunks(), ("import_give_up",)])
     assert {key: row for key, row in view.rows() if row} == before
 
 
@@ -180,12 +180,12 @@ def test_abort_leaves_the_store_as_it_was(node, monkeypatch):
     assert {reason(node.write(*one)) for one in SOME.commands()} == {"giving_up"}
     assert node.read("count", *ALL) == imports.IMPORT_IN_PROGRESS
     assert [node.write("import_give_up").value for _ in range(2)] == [4, 0]
-    assert shown(copy_of(node.state)) == ([], {}) and (node.state.bytes, node.state.revision) == (0, 3)
+    assert rows_and_leases(copy_of(node.state)) == ([], {}) and (node.state.bytes, node.state.revision) == (0, 3)
     assert not node.state.access.table.is_customized
     node.run([("put", b"k", b"again")])
     assert node.answers.pop("e").value[2] == [[b"k", b"again", 4, 4, 1, 0]]
     node.run([("del", b"k"), *OTHER.commands()])
-    assert shown(node.state) == (OTHER.rows, OTHER.leases)
+    assert rows_and_leases(node.state) == (OTHER.rows, OTHER.leases)
 
 
 def test_watch_from_before_the_import_is_reported_compacted_everywhere(node):
@@ -209,9 +209,9 @@ def test_imported_lease_starts_its_ttl_when_the_import_ends(node):
     node.wait(5_000)
     node.run([brief.end()])
     node.wait(900)
-    assert shown(node.state) == (brief.rows, brief.leases)
+    assert rows_and_leases(node.state) == (brief.rows, brief.leases)
     node.wait(500)
-    assert shown(node.state) == ([row for row in brief.rows if not row[5]], {})
+    assert rows_and_leases(node.state) == ([row for row in brief.rows if not row[5]], {})
 
 
 def test_expiry_of_a_former_lease_does_not_revoke_an_imported_one(node):
@@ -221,7 +221,7 @@ def test_expiry_of_a_former_lease_does_not_revoke_an_imported_one(node):
         node.replica.propose(one, command(*one))
     node.now += 5_000
     node.wait(200)
-    assert shown(node.state) == (SOME.rows, SOME.leases)
+    assert rows_and_leases(node.state) == (SOME.rows, SOME.leases)
 
 
 # --- Refusals ---
@@ -284,7 +284,7 @@ def test_invalid_command_changes_nothing(node, bad, monkeypatch):
     node.run([("import_begin", "a", 2, 1, 4, 9, b"")])
     before = node.state.numbers
     assert node.write(*bad).status in ("bad_request", "too_large", "no_lease")
-    assert node.state.numbers == before and shown(node.state) == ([], {})
+    assert node.state.numbers == before and rows_and_leases(node.state) == ([], {})
 
 
 @pytest.mark.parametrize("record", [[3, 0, "", 0, 0, 0, 0, b""], [1, -1, "", 0, 0, 0, 0, b""], 1])
@@ -297,7 +297,7 @@ def test_a_damaged_record_is_refused(record):
 
 
 def test_users_take_effect_at_the_end_and_the_importer_gets_its_result(node):
-    guarded = SOME._replace(users=Guarded([*WITH_ALICE, ("revoke_role", "shared", "root")]).state.access.packed)
+    guarded = SOME._replace(users=MachineWithAuth([*WITH_ALICE, ("revoke_role", "shared", "root")]).state.access.packed)
     node.run(guarded.commands()[:-1], by=SHARED)
     assert (
         node.write("auth", "add_role", ["lost"]) == imports.IMPORT_IN_PROGRESS and not node.state.access.table.enabled
@@ -333,9 +333,9 @@ def test_negative_lease_id_is_distinct_from_its_absolute_value(node):
     assert node.write("txn", [["lease", "<", -4, b"below"]], [], []).value[1]
     assert node.write("txn", [["version", "<", -4, b"below"]], [], []).status == "bad_request"
     assert node.read("leases").value == [-5, 5] and node.read("renew", -5).value == 6_000
-    assert shown(copy_of(node.state)) == shown(node.state)
+    assert rows_and_leases(copy_of(node.state)) == rows_and_leases(node.state)
     node.run([("revoke", 5)])
-    assert shown(copy_of(node.state)) == ([[b"below", b"", 2, 2, 1, -5]], {-5: 6_000})
+    assert rows_and_leases(copy_of(node.state)) == ([[b"below", b"", 2, 2, 1, -5]], {-5: 6_000})
     node.run([("revoke", -5)])
     assert node.state.hash == 0 and not node.state.pack_records()
 

@@ -4,7 +4,7 @@ import random
 
 import pytest
 from support.commands import Machine
-from support.users import Guarded
+from support.users import MachineWithAuth
 
 from food.core.state import key_hash
 from food.core.state.access import ONLY_ROOT, query_requirements
@@ -35,7 +35,7 @@ def test_an_older_revision_has_the_hash_that_it_had(monkeypatch):
 
 
 def test_leases_and_users_do_not_affect_the_hash():
-    machine = Guarded()
+    machine = MachineWithAuth()
     assert machine.state.query("hash", []).value == (1, 0, 0)
     machine("put", b"k", b"v")
     before = machine.state.query("hash", [])

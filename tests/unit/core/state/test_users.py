@@ -3,7 +3,7 @@
 import msgpack
 import pytest
 from support.commands import Machine, command
-from support.users import ALICE, ALICES_KEY, WITH_ALICE, Guarded
+from support.users import ALICE, ALICES_KEY, WITH_ALICE, MachineWithAuth
 
 from food.core.state import users
 from food.core.state.commands import InvalidCommand, NeedsVersion
@@ -14,7 +14,7 @@ from food.core.state.users import READ, WRITE, Table
 
 @pytest.fixture
 def machine():
-    return Guarded()
+    return MachineWithAuth()
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_a_refused_change_changes_nothing(machine, change, reason):
 
 
 def test_authentication_cannot_be_enabled_without_root():
-    machine = Guarded([])
+    machine = MachineWithAuth([])
     assert machine.auth("enable").value["reason"] == "no_root_user"
     machine.auth("add_user", "root", b"")
     assert machine.auth("enable").value["reason"] == "no_root_role"
@@ -105,7 +105,7 @@ def test_the_table_is_bounded(machine, monkeypatch):
 
 
 def test_a_loaded_table_voids_all_logins(machine):
-    other = Guarded([("load", machine.state.access.packed)])
+    other = MachineWithAuth([("load", machine.state.access.packed)])
     assert other.state.query("auth", ["login", "alice"]).value == (True, (b"hash", other.state.applied))
     assert other.state.query("auth", ["login", "bob"]).value == (True, None)
     assert other.by(ALICE, "put", b"app/k", b"").status == 0 and other.by(ALICE, "put", b"k", b"").status == "denied"
@@ -132,7 +132,7 @@ def test_a_malformed_table_is_refused(table):
 def test_permissions_survive_a_restart_and_a_snapshot(machine, way):
     """etcd has had bugs in both: permissions were not loaded at startup, and differed after a snapshot."""
     session = machine.by(ALICE, "open").value
-    state, draft, again = machine.state, StateBuilder(), Guarded([])
+    state, draft, again = machine.state, StateBuilder(), MachineWithAuth([])
     draft.records = dict(state.take_changes().records) if way == "a start" else dict(state.open_view().items())
     again.state.restore(state.applied, state.numbers, draft)
     assert again.table == machine.table and again.state.sessions[session].owner == ALICES_KEY

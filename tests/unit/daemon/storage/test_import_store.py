@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from support.blank import blank
 from support.commands import command
-from support.imports import content, shown
+from support.imports import content, rows_and_leases
 from support.long import size
 from support.stores import MEMBERS, ONE, bootstrap_entry
 
@@ -47,7 +47,7 @@ class World:
         [(index, result)] = self.leader.advance(len(self.log))
         self.leader.take_ready(self.now)
         assert result.status == 0, result
-        self.served[index] = shown(self.leader.state) if served is True else served
+        self.served[index] = rows_and_leases(self.leader.state) if served is True else served
         self.dice.choice(self.disturbances)()
         return result.value
 
@@ -84,7 +84,7 @@ class World:
         if save := self.follower.take_ready(self.now).save:
             self.store.save(save)
         refusal = self.follower.check_read_access(b"", "count", [b"", None])
-        assert (None if refusal else shown(self.follower.state)) == self.served[self.follower.commit]
+        assert (None if refusal else rows_and_leases(self.follower.state)) == self.served[self.follower.commit]
 
     def one_import(self):
         """Run one import, or abort it partway.
@@ -137,7 +137,7 @@ def test_a_store_serves_all_of_an_import_or_nothing(tmp_path, seed):
         world.empty()
         world.one_import()
     world.restart()
-    assert world.salvaged(tmp_path / "scratch") == shown(world.leader.state)[0]
+    assert world.salvaged(tmp_path / "scratch") == rows_and_leases(world.leader.state)[0]
 
 
 def test_a_sweep_does_not_bring_back_a_former_row_with_the_same_revision(tmp_path):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from support.http2_wire import turns
+from support.http2_wire import run_ready_tasks
 from support.state_daemons import served
 
 from food.core.state import commands
@@ -37,7 +37,7 @@ class Asked:
             return asyncio.create_task(self.gets.get(key, stale))
 
     async def results(self, tasks):
-        await turns()
+        await run_ready_tasks()
         self.go.set()
         found = await asyncio.gather(*tasks, return_exceptions=True)
         return [one.args if isinstance(one, BaseException) else [row[1] for row in one[0]] for one in found]
@@ -64,7 +64,7 @@ async def test_call_never_joins_query_already_sent(services, state):
     asked = Asked(state)
     await state.write("put", b"k", b"old")
     early = [asked.begin(b"k"), asked.begin(b"k")]
-    await turns()
+    await run_ready_tasks()
     await state.write("put", b"k", b"new")
     assert await asked.results([*early, asked.begin(b"k")]) == [[b"old"], [b"old"], [b"new"]]
 
@@ -113,11 +113,11 @@ async def test_legacy_daemon_gets_one_query_per_key(services, state):
 async def test_cancelled_calls_count_against_in_flight_limit(services, state):
     asked = Asked(state)
     tasks = [asked.begin(b"k") for _ in range(gets.IN_FLIGHT_MAX)]
-    await turns()
+    await run_ready_tasks()
     for task in tasks:
         task.cancel()
-    await turns()
+    await run_ready_tasks()
     assert not asked.gets.start(b"k", False, b"", print)
     asked.go.set()
-    await turns()
+    await run_ready_tasks()
     assert await asked.sizes(b"a", b"b") == [2]

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from support.http2_wire import Wire, turns
+from support.http2_wire import Wire, run_ready_tasks
 from support.state_daemons import served
 
 from food.gateway.api import Api
@@ -32,7 +32,7 @@ async def test_hundreds_of_gets_on_one_connection_run_concurrently(services, sta
     state.read = lambda op, *args, stale: sizes.append(len(args)) or read(op, *args)
     for stream in range(1, 1_000, 2):
         wire.call(stream, RANGE, KEY)
-    await turns()
+    await run_ready_tasks()
     assert sizes == [128, 128, 128, 116] and answered(wire) == ["0"] * 500
 
 
@@ -43,12 +43,12 @@ async def test_a_client_that_does_not_read_holds_few_values_and_gets_all_later(s
     wire.socket_bytes = 100_000
     for stream in range(1, 2_000, 2):
         wire.call(stream, RANGE, KEY)
-    await turns()
+    await run_ready_tasks()
     assert len(wire.sent) < FLUSH_BYTES + 25 * gets.VALUE_BYTES_MAX
     wire.socket_bytes, statuses = 2**31, []
     wire.connection.paused(False)
     while len(statuses) < 1_000:
-        await turns()
+        await run_ready_tasks()
         statuses += answered(wire)
     assert statuses == ["0"] * 1_000
 

@@ -6,7 +6,18 @@ from random import Random
 
 import pytest
 from hpack import Encoder
-from support.http2_wire import ECHO, UNARY, Socket, Waiter, Wire, api_of, grpc_fields, prefixed, running, turns
+from support.http2_wire import (
+    ECHO,
+    UNARY,
+    Socket,
+    Waiter,
+    Wire,
+    api_of,
+    grpc_fields,
+    prefixed,
+    run_ready_tasks,
+    running,
+)
 from support.virtual_time import until
 
 from food.gateway.transport import http2, http2_streams
@@ -195,7 +206,7 @@ async def test_stream_error_resets_only_that_stream_and_executes_nothing(code, d
     waiter = Waiter()
     wire = Wire(put=waiter.method, good=UNARY)
     wire.connection.receive(data)
-    await turns()
+    await run_ready_tasks()
     assert wire.take() == [(RST_STREAM, 1, NUMBER.pack(code))] and not waiter.begun
     wire.call(3, "/good", b"\n\1a")
     assert (await wire.answer())["grpc-status"] == "0"
@@ -258,7 +269,7 @@ async def test_headers_too_large_after_decompression_get_431():
 async def test_a_window_may_become_negative():
     wire = Wire(window=3, put=UNARY)
     wire.call(1, "/put", b"\n\1a")
-    await turns()
+    await run_ready_tasks()
     assert wire.take()[-1] == (DATA, 1, bytes(3))
     wire.connection.receive(setting(4, 1) + frame(WINDOW_UPDATE, 0, 1, NUMBER.pack(3)))
     assert wire.take() == [(SETTINGS, 0, b""), (DATA, 1, bytes(1))]

@@ -6,7 +6,19 @@ import asyncio
 import gzip
 
 import pytest
-from support.http2_wire import ECHO, EVENTS, PUT, UNARY, Waiter, Wire, echo, grpc_fields, prefixed, running, turns
+from support.http2_wire import (
+    ECHO,
+    EVENTS,
+    PUT,
+    UNARY,
+    Waiter,
+    Wire,
+    echo,
+    grpc_fields,
+    prefixed,
+    run_ready_tasks,
+    running,
+)
 from support.virtual_time import VirtualLoop, now, until
 
 from food.gateway.api import Method
@@ -123,7 +135,7 @@ async def end_at_their_deadlines():
             for kind, stream, found in wire.take():
                 if kind == HEADERS and "grpc-status" in found:
                     ended[stream] = found["grpc-status"], round(now(), 1)
-    await turns()
+    await run_ready_tasks()
     assert ended == {3: ("4", 0.3), 5: ("4", 0.0)} and waiter.cancelled == 2
 
 
@@ -133,11 +145,11 @@ async def test_a_deadline_ends_a_call_whose_request_or_answer_is_stuck():
     wire.connection.receive(wire.headers(1, "/put", ("grpc-timeout", "1m")) + frame(DATA, 0, 1, b"\0"))
     assert (await wire.answer())["grpc-status"] == "4"
     wire.call(3, "/put", KEY, ("grpc-timeout", "1H"))
-    await turns()
+    await run_ready_tasks()
     wire.take()
     wire.connection._streams.open[3].deadline = 1
     wire.connection._grpc._end_expired_calls()
-    await turns()
+    await run_ready_tasks()
     assert wire.take() == [(RST_STREAM, 3, NUMBER.pack(CANCEL))]
 
 

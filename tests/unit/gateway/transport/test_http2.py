@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from typing import Any
 
 import pytest
-from support.http2_wire import EVENTS, PUT, UNARY, Wire, echo, running, turns
+from support.http2_wire import EVENTS, PUT, UNARY, Wire, echo, run_ready_tasks, running
 from support.virtual_time import until
 from support.waiting import HANG_TIMEOUT_S
 
@@ -31,7 +31,7 @@ async def large(request: Message) -> Message:
 async def test_answers_a_call() -> None:
     wire = Wire(put=UNARY)
     wire.call(1, "/put", encode(PUT, {"key": b"a", "value": b"12345"}))
-    await turns()
+    await run_ready_tasks()
     begin, data, end, *_ = wire.take()
     assert begin[2] == {":status": "200", "content-type": "application/grpc"}
     assert data == (frames.DATA, 1, b"\0\0\0\0\4\x0a\2\x18\5")
@@ -45,7 +45,7 @@ async def test_indexed_headers_are_routed_correctly() -> None:
     paths = ["/put", "/put", "/put", "/lost", "/put", "/put", "/lost", "/lost", "/put", "/new", "/put", "/lost"]
     for number, path in enumerate(paths):
         wire.call(2 * number + 1, path, encode(PUT, {"key": b"a"}))
-    await turns()
+    await run_ready_tasks()
     trailers = [(stream, payload) for kind, stream, payload in wire.take() if kind == frames.HEADERS]
     statuses = {stream: payload["grpc-status"] for stream, payload in trailers if "grpc-status" in payload}
     assert [statuses[2 * number + 1] for number in range(len(paths))] == ["0" if p == "/put" else "12" for p in paths]
@@ -56,7 +56,7 @@ async def test_etcd_errors_become_grpc_statuses() -> None:
     wire = Wire(put=UNARY)
     wire.call(1, "/put")
     wire.call(3, "/elsewhere")
-    await turns()
+    await run_ready_tasks()
     (_, three, missing), (_, one, refused) = (found for found in wire.take() if found[0] == frames.HEADERS)
     assert (one, refused["grpc-status"], refused["grpc-message"]) == (1, "3", "etcdserver: key is not provided")
     assert (three, missing["grpc-status"]) == (3, "12")
@@ -66,7 +66,7 @@ async def test_etcd_errors_become_grpc_statuses() -> None:
 async def test_sending_respects_client_window() -> None:
     wire = Wire(window=20_000, large=Method(PUT, SCHEMAS["PutResponse"], unary=large))
     wire.call(1, "/large")
-    await turns()
+    await run_ready_tasks()
     first = [payload for kind, _, payload in wire.take() if kind == frames.DATA]
     assert sum(map(len, first)) == 20_000 and max(map(len, first)) <= frames.FRAME_BYTES_MAX
     wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 1, frames.NUMBER.pack(100_000)))
@@ -84,7 +84,7 @@ async def test_large_response_takes_linear_time() -> None:
     wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(2**30)))
     began = time.process_time()
     wire.call(1, "/larger")
-    await turns()
+    await run_ready_tasks()
     assert len(wire.sent) > 20_000_000 and time.process_time() - began < 0.5
 
 
@@ -124,7 +124,7 @@ async def test_a_small_answer_overtakes_a_large_one() -> None:
     wire = Wire(window=100_000, put=UNARY, large=Method(PUT, SCHEMAS["PutResponse"], unary=large))
     for stream, path in ((1, "/large"), (3, "/large"), (5, "/put")):
         wire.call(stream, path, encode(PUT, {"key": b"a"}))
-        await turns()
+        await run_ready_tasks()
     wire.take()  # after the first response, the connection window fits only a part of the second
     wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(100_000)))
     streams = [stream for kind, stream, _ in wire.take() if kind == frames.DATA]
@@ -148,7 +148,7 @@ async def test_window_is_not_replenished_until_requests_are_consumed() -> None:
         wire.connection.receive(data)
     assert (frames.WINDOW_UPDATE, 1) not in [found[:2] for found in wire.take()]
     taken.set()
-    await turns()
+    await run_ready_tasks()
     assert (frames.WINDOW_UPDATE, 1) in [found[:2] for found in wire.take()]
 
 
@@ -165,7 +165,7 @@ async def test_half_sent_messages_take_bounded_memory_and_hinder_nobody() -> Non
             wire.connection.receive(wire.headers(stream, path))
             for piece in pieces:
                 wire.connection.receive(frame(frames.DATA, 0, stream, piece))
-        await turns()
+        await run_ready_tasks()
     kept, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert kept < 6_000_000
@@ -174,7 +174,7 @@ async def test_half_sent_messages_take_bounded_memory_and_hinder_nobody() -> Non
         assert [number for number, _ in refused] == [*range(1, 37, 2)]
         assert {found["grpc-message"] for _, found in refused} == {"etcdserver: too many requests"}
         wire.call(41, "/put", encode(PUT, {"key": b"a"}))
-        await turns()
+        await run_ready_tasks()
         assert wire.take()[-1] == (frames.HEADERS, 41, {"grpc-status": "0"})
         wire.connection.lost()
     assert not shared.bytes
@@ -184,7 +184,7 @@ async def test_half_sent_messages_take_bounded_memory_and_hinder_nobody() -> Non
 async def test_an_error_in_the_middle_of_a_stream_comes_as_trailers() -> None:
     wire = Wire(echo=Method(PUT, EVENTS, streaming=echo))
     wire.connection.receive(wire.headers(1, "/echo") + frame(frames.DATA, 0, 1, bytes(5)))
-    await turns()
+    await run_ready_tasks()
     assert wire.take()[0][2][":status"] == "200"
     wire.connection.receive(frame(frames.DATA, 0, 1, b"\1\0\0\0\0"))  # compressed
     assert [*wire.take()[0][2]] == ["grpc-status", "grpc-message"]
@@ -199,10 +199,10 @@ async def test_a_stream_goes_both_ways() -> None:
         data = b"\0" + len(message).to_bytes(4, "big") + message
         for byte in data:  # a message may be split at any byte
             wire.connection.receive(frame(frames.DATA, 0, 1, bytes([byte])))
-        await turns()
+        await run_ready_tasks()
         assert wire.take()[-1] == (frames.DATA, 1, b"\0\0\0\0\2\x10" + bytes([number]))
     wire.connection.receive(frame(frames.DATA, frames.END_STREAM, 1))
-    await turns()
+    await run_ready_tasks()
     assert wire.take() == [(frames.HEADERS, 1, {"grpc-status": "0"})]
 
 
@@ -217,7 +217,7 @@ async def test_streams_wait_for_the_socket_however_large_the_window_is() -> None
     wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(2**30)))
     wire.connection.receive(b"".join(wire.headers(stream, "/endless") for stream in range(1, 21, 2)))
     for _ in range(3):
-        await turns()
+        await run_ready_tasks()
         assert wire.socket_bytes < len(wire.sent) < 2 * http2_streams.FLUSH_BYTES
         wire.take()
         wire.connection.paused(False)
@@ -239,7 +239,7 @@ def test_calls_wait_while_their_client_does_not_read_large_answers(window: int) 
         for stream in range(1, 81, 2):
             wire.call(stream, "/get")
         for _ in range(10):
-            await turns()
+            await run_ready_tasks()
         assert 0 < len(calls) <= answers_module.BYTES_MAX >> 20
         wire.connection.receive(frame(frames.RST_STREAM, 0, 79, bytes(4)))
         wire.socket_bytes = 2**31
@@ -247,7 +247,7 @@ def test_calls_wait_while_their_client_does_not_read_large_answers(window: int) 
         settings = frames.SETTING.pack(frames.SETTING_WINDOW, 2**31 - 1)
         wire.connection.receive(frame(frames.SETTINGS, 0, 0, settings))
         for _ in range(10):
-            await turns()
+            await run_ready_tasks()
         assert [payload for _, _, payload in wire.take()].count({"grpc-status": "0"}) == 39
         assert wire.connection._streams.response_memory["RangeResponse"].bytes == 0
 
@@ -269,10 +269,10 @@ async def test_disconnect_or_reset_cancels_calls() -> None:
         ended.clear()
         wire = Wire(wait=Method(PUT, EVENTS, streaming=wait))
         wire.connection.receive(wire.headers(1, "/wait"))
-        await turns()
+        await run_ready_tasks()
         if reset:
             wire.connection.receive(frame(frames.RST_STREAM, 0, 1, bytes(4)))
         else:
             wire.connection.lost()
-        await turns()
+        await run_ready_tasks()
         assert ended.is_set()

@@ -9,7 +9,19 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from support.http2_wire import ECHO, PUT, UNARY, Socket, Waiter, Wire, api_of, grpc_fields, prefixed, running, turns
+from support.http2_wire import (
+    ECHO,
+    PUT,
+    UNARY,
+    Socket,
+    Waiter,
+    Wire,
+    api_of,
+    grpc_fields,
+    prefixed,
+    run_ready_tasks,
+    running,
+)
 from support.state_daemons import StateDaemons
 from support.virtual_time import until
 
@@ -137,7 +149,7 @@ async def test_json_waits_while_its_client_does_not_read_large_answers():
     for stream in range(1, 81, 2):
         wire.send(stream, grpc_fields("/v3/get")[:3], b"")
     for _ in range(10):
-        await turns()
+        await run_ready_tasks()
     assert 0 < len(calls) <= answers_module.BYTES_MAX >> 20
 
 
@@ -146,7 +158,7 @@ async def test_a_refused_body_is_not_executed_while_the_refusal_waits():
     waiter = Waiter()
     wire = Wire(window=0, put=waiter.method)
     wire.send(1, grpc_fields("/v3/put")[:3], bytes(BODY_BYTES_MAX + 20_000))
-    await turns()
+    await run_ready_tasks()
     assert [found[":status"] for kind, _, found in wire.take() if kind == HEADERS] == ["413"] and not waiter.begun
     wire.connection.receive(frame(WINDOW_UPDATE, 0, 1, b"\0\0\1\0"))
     assert wire.take() == [(DATA, 1, b"the body exceeds the limit of 6291456 bytes\n")]
@@ -212,7 +224,7 @@ async def test_grpcs_health_service_follows_the_daemon():
     assert (await wire.answer(":status"))["body"] == prefixed(b"\x08\1")
     for number, (status, told) in enumerate([(good, b""), (parse(None), b"\x08\2"), (good, b"\x08\1")]):
         await report(api, state, status)
-        await turns()
+        await run_ready_tasks()
         assert wire.take() == ([(DATA, 5, prefixed(told))] if told else [])
         wire.call(7 + 2 * number, CHECK)
         assert (await wire.answer())["body"] == prefixed(told or b"\x08\1")
@@ -261,7 +273,7 @@ async def statuses(data, piece):
     socket = connected(api_of({"put": UNARY}))
     for at in range(0, len(data), piece):
         socket.connection.receive(data[at : at + piece])
-    await turns()
+    await run_ready_tasks()
     return [int(answer[:3]) for answer in socket.sent.split(b"HTTP/1.1 ")[1:]], socket.closed
 
 
@@ -290,6 +302,6 @@ async def test_the_chunks_of_a_body_are_limited(monkeypatch):
 async def test_http_1_0_gets_a_stream_without_chunks():
     socket = connected(api_of({"echo": ECHO}))
     socket.connection.receive(b'POST /v3/echo HTTP/1.0\r\nContent-Length: 11\r\n\r\n{"lease":1}')
-    await turns()
+    await run_ready_tasks()
     assert socket.closed and socket.sent.endswith(b'Connection: close\r\n\r\n{"result":{"watch_id":"1"}}\n')
     assert b"chunked" not in socket.sent

@@ -111,20 +111,20 @@ class World:
         if by := self.r.choice([0, 10, LOST_REVISIONS, LOST_REVISIONS]):
             self.cluster.write("raise", self.cluster.model.revision + by)
         else:
-            self.cluster.name_anew()
+            self.cluster.change_identity()
 
     def harm_member(self):
         member = self.r.choice(self.members)
-        if trouble := self.r.choice(["", "", "cut off", "frozen"]):
-            member.trouble = trouble
+        if fault := self.r.choice(["", "", "cut off", "frozen"]):
+            member.fault = fault
         else:
             member.stop()
 
     def heal_member(self):
-        self.heal(self.r.choice([member for member in self.members if not member.is_well] or self.members))
+        self.heal(self.r.choice([member for member in self.members if not member.is_healthy] or self.members))
 
     def heal(self, member, damage=0.4):
-        if member.is_well:
+        if member.is_healthy:
             return
         by_snapshot = self.r.random() < 0.3
         self.seen["snapshots"] += by_snapshot
