@@ -32,40 +32,40 @@ from food.foodctl.backups.save import check
 PORT = 19_970
 WRITTEN_KEYS = 1_000  # the clients overwrite these repeatedly
 SETTLE_S = 1.5  # the daemons keep saving for a second after a step
-POLL_S, PATIENCE_S = 0.1, 900.0
-PIECE_KEYS = 1_000
+POLL_S, STEP_TIMEOUT_S = 0.1, 900.0
+CHUNK_KEYS = 1_000
 
 
 def make_backup(path: Path, keys: int, value_bytes: int) -> None:
     with open(path, "wb") as file:
         writer = Writer(file, BackupHeader(keys, keys, datetime.now(UTC).isoformat(timespec="seconds")))
-        for first in range(0, keys, PIECE_KEYS):
-            numbers = range(first, min(keys, first + PIECE_KEYS))
+        for first in range(0, keys, CHUNK_KEYS):
+            numbers = range(first, min(keys, first + CHUNK_KEYS))
             writer.add([(b"bulk/%012d" % number, value_of(number, value_bytes), number + 1) for number in numbers])
         writer.finish()
 
 
 def steps(cluster: Cluster, keys: int, value_bytes: int) -> Iterator[tuple[str, Callable[[], None]]]:
     """Yield (name, function) for each step. Check a step only when the next is requested, so that is not timed."""
-    given, saved, wiped = cluster.directory / "given", cluster.directory / "saved", cluster["n3"]
+    source_file, backup_file, wiped = cluster.directory / "given", cluster.directory / "saved", cluster["n3"]
 
-    def foodctl(*words: str | Path) -> None:
-        argv = [sys.executable, "-m", "food.foodctl", "--endpoints", ",".join(cluster.endpoints), *words]
-        subprocess.run(argv, cwd=ROOT, check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE_S)
+    def foodctl(*arguments: str | Path) -> None:
+        argv = [sys.executable, "-m", "food.foodctl", "--endpoints", ",".join(cluster.endpoints), *arguments]
+        subprocess.run(argv, cwd=ROOT, check=True, stdout=subprocess.DEVNULL, timeout=STEP_TIMEOUT_S)
 
     def catch_up() -> None:
-        revision, deadline = report(cluster["n1"])["revision"], time.monotonic() + PATIENCE_S
+        revision, deadline = report(cluster["n1"])["revision"], time.monotonic() + STEP_TIMEOUT_S
         wiped.start()
         while report(wiped).get("revision", 0) < revision:
             assert wiped.alive and time.monotonic() < deadline, f"n3 does not catch up: {wiped.exiting}"
             time.sleep(POLL_S)
 
-    make_backup(given, keys, value_bytes)
-    yield "restore", lambda: foodctl("restore", "--missing", given)
+    make_backup(source_file, keys, value_bytes)
+    yield "restore", lambda: foodctl("restore", "--missing", source_file)
     with client(cluster) as reader:
         assert reader.count("bulk/") == keys
-    yield "backup", lambda: foodctl("backup", saved)
-    with open(saved, "rb") as file:
+    yield "backup", lambda: foodctl("backup", backup_file)
+    with open(backup_file, "rb") as file:
         assert check(file, "the backup").keys >= keys
     wiped.kill()
     shutil.rmtree(wiped.data_dir)
@@ -75,10 +75,10 @@ def steps(cluster: Cluster, keys: int, value_bytes: int) -> Iterator[tuple[str, 
 
 def measure(keys: int, options: argparse.Namespace) -> dict[str, float]:
     """Run all steps, print a line for each, and return their durations in seconds."""
-    took = {}
+    durations_s = {}
     with Cluster(3, PORT, log_level="error") as cluster:
         cluster.promote("n1", 60)
-        eventually("the log's version does not rise", lambda: report(cluster["n1"]).get("revision"))
+        eventually("the log version is raised", lambda: report(cluster["n1"]).get("revision"))
         writers = (
             Writers(cluster, options.clients, puts(1 << 40, WRITTEN_KEYS, 100), options.rate)
             if options.clients
@@ -92,40 +92,41 @@ def measure(keys: int, options: argparse.Namespace) -> dict[str, float]:
                 began = time.monotonic()
                 step()
                 ended = time.monotonic()
-                took[name] = ended - began
-                print(f"{keys:>11,} keys  {name:<9}{took[name]:7.2f} s{felt(writers, quiet, began, ended)}", flush=True)
+                durations_s[name] = ended - began
+                impact = describe_impact(writers, quiet, began, ended)
+                print(f"{keys:>11,} keys  {name:<9}{durations_s[name]:7.2f} s{impact}", flush=True)
         finally:
             if writers:
-                writers.end()
+                writers.stop()
         assert not (writers and writers.errors), writers.errors[:3]
-        wait_for_same_state(cluster, within_s=PATIENCE_S)
-    return took
+        wait_for_same_state(cluster, within_s=STEP_TIMEOUT_S)
+    return durations_s
 
 
-def felt(writers: Writers | None, quiet: float, began: float, ended: float) -> str:
+def describe_impact(writers: Writers | None, quiet: float, began: float, ended: float) -> str:
     if writers is None:
         return ""
     before, during = writers.sorted_s(quiet, began), writers.sorted_s(began, ended)
-    usual, p99 = percentile_ms(before, 0.99), percentile_ms(during, 0.99)
+    baseline_p99, p99 = percentile_ms(before, 0.99), percentile_ms(during, 0.99)
     rates = f"{len(before) / (began - quiet):,.0f} -> {len(during) / (ended - began):,.0f} writes/s"
     medians = f"p50 {percentile_ms(before, 0.5):.1f} -> {percentile_ms(during, 0.5):.1f} ms"
     worst = f"worst {during[-1] * 1000:.0f} ms"
-    return f"   p99 {usual:.1f} -> {p99:.1f} ms (x {p99 / usual:.2f})   {medians}   {worst}   {rates}"
+    return f"   p99 {baseline_p99:.1f} -> {p99:.1f} ms (x {p99 / baseline_p99:.2f})   {medians}   {worst}   {rates}"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--keys", default="100000,1000000", help="the sizes (default: 100000,1000000)")
+    parser.add_argument("--keys", default="100000,1000000", help="store sizes, in keys (default: 100000,1000000)")
     parser.add_argument("--value-bytes", type=int, default=100)
-    parser.add_argument("--clients", type=int, default=32, help="each with one write under way (default: 32)")
-    parser.add_argument("--rate", type=float, default=0, help="writes a second of all clients; 0: as many as they can")
-    parser.add_argument("--quiet-s", type=float, default=4.0, help="measured before each step (default: 4)")
+    parser.add_argument("--clients", type=int, default=32, help="each with one write in flight (default: 32)")
+    parser.add_argument("--rate", type=float, default=0, help="total writes per second; 0: unlimited")
+    parser.add_argument("--quiet-s", type=float, default=4.0, help="baseline seconds before each step (default: 4)")
     options = parser.parse_args()
     sizes = [*map(int, options.keys.split(","))]
     first, *others = [measure(keys, options) for keys in sizes]
-    for keys, took in zip(sizes[1:], others, strict=True):
-        ratios = ", ".join(f"{name} x {took[name] / first[name]:.1f}" for name in took)
-        print(f"{keys:,} keys beside {sizes[0]:,}: {ratios}")
+    for keys, durations_s in zip(sizes[1:], others, strict=True):
+        ratios = ", ".join(f"{name} x {durations_s[name] / first[name]:.1f}" for name in durations_s)
+        print(f"{keys:,} keys compared with {sizes[0]:,}: {ratios}")
 
 
 if __name__ == "__main__":

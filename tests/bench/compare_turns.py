@@ -19,13 +19,13 @@ import tempfile
 from pathlib import Path
 
 WRITES = (64, 500)  # per loop iteration
-A_ROUND = 1_000  # writes
+WRITES_PER_ROUND = 1_000  # writes
 ROUNDS = 150
 
 
-def measure(given: Path) -> None:
+def measure(spec: Path) -> None:
     """Read a batch size from each input line, run a round, and print the CPU time of the primary and a backup."""
-    checkout, _, users = str(given).partition(":")
+    checkout, _, users = str(spec).partition(":")
     bench = runpy.run_path(str(Path(checkout) / "tests/bench/turn_cost.py"))
     gc.freeze()
     gc.set_threshold(*bench["GC_THRESHOLD"])
@@ -38,8 +38,8 @@ def measure(given: Path) -> None:
         for line in sys.stdin:
             for node in trio.nodes.values():
                 node.spent_s = 0.0
-            trio.write(A_ROUND // int(line), int(line), 1_000, done)
-            done += A_ROUND
+            trio.write(WRITES_PER_ROUND // int(line), int(line), 1_000, done)
+            done += WRITES_PER_ROUND
             print(*[trio.nodes[node].spent_s for node in ("n1", "n2")], flush=True)
 
 
@@ -72,7 +72,7 @@ def main() -> None:
                 found.append((primary / spent[0][0], backup / spent[0][1]))
         for checkout, found in zip(checkouts, ratios, strict=True):
             primary, backup = (statistics.median(values) for values in zip(*found, strict=True))
-            print(f"{writes} writes a turn, {checkout.name}: primary x {primary:.2f}, backup x {backup:.2f}")
+            print(f"{writes} writes per iteration, {checkout.name}: primary x {primary:.2f}, backup x {backup:.2f}")
     for version in versions:
         assert version.stdin
         version.stdin.close()

@@ -3,7 +3,7 @@
 Usage: etcd_writer.py HOST PORT
 
 etcd drops a write that was forwarded to a lost leader, and reports that only after 7 s. This client retries sooner,
-so that the gap shows how long etcd was unavailable, and not how patient the client was.
+so that the gap shows how long etcd was unavailable, and not how long the client's timeout is.
 """
 
 import http.client

@@ -35,7 +35,7 @@ from bench.go_headers import GoHeaders
 
 from food.foodctl.bench import BenchResult
 
-ANSWER_TIMEOUT_S = 10.0
+RESPONSE_TIMEOUT_S = 10.0
 RECEIVE_BYTES = 65536
 FILES_SPARE = 64
 
@@ -57,20 +57,20 @@ class Refused(Exception):
 class Request(NamedTuple):
     """A request that a client repeats.
 
-    `frames` yields the bytes for each repetition. `answered` returns whether the bytes received so far are a complete
-    response, and raises Refused for a wrong one.
+    `frames` yields the bytes for each repetition. `is_complete` returns whether the bytes received so far are a
+    complete response, and raises Refused for a wrong one.
     """
 
     frames: Iterator[bytes]
-    answered: Callable[[bytes], bool]
+    is_complete: Callable[[bytes], bool]
 
 
 # --- The protocols. Each takes a client's new connection, its key and its value, and returns its write and its read ---
 
 
-def _holds(body: bytes | None, expected: bytes) -> bool:
+def _check_body(body: bytes | None, expected: bytes) -> bool:
     if body is not None and expected not in body:
-        raise Refused(f"answered {body[:200]!r}")
+        raise Refused(f"unexpected response {body[:200]!r}")
     return body is not None
 
 
@@ -84,8 +84,8 @@ def grpc(connection: socket.socket, key: bytes, value: bytes) -> tuple[Request, 
     puts = _calls(b"/etcdserverpb.KV/Put", _field(1, key) + _field(2, value), streams, headers)
     gets = _calls(b"/etcdserverpb.KV/Range", _field(1, key), streams, headers)
     return (
-        Request(puts, lambda data: answer_by_grpc(data) is not None),
-        Request(gets, lambda data: _holds(answer_by_grpc(data), value)),
+        Request(puts, lambda data: parse_grpc_response(data) is not None),
+        Request(gets, lambda data: _check_body(parse_grpc_response(data), value)),
     )
 
 
@@ -107,7 +107,7 @@ def _http2(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
 
 
-def answer_by_grpc(data: bytes) -> bytes | None:
+def parse_grpc_response(data: bytes) -> bytes | None:
     """Return the response message, or None until the stream has ended. Raise Refused if there is no message."""
     at, message, ended = 0, b"", False
     while at + 9 <= len(data):
@@ -119,7 +119,7 @@ def answer_by_grpc(data: bytes) -> bytes | None:
     if not ended or at != len(data):
         return None
     if not message:
-        raise Refused(f"answered {data[:200]!r}")
+        raise Refused(f"unexpected response {data[:200]!r}")
     return message
 
 
@@ -131,7 +131,7 @@ def food(connection: socket.socket, key: bytes, value: bytes) -> tuple[Request, 
     found = PACK(value)
     return (
         Request(writes, lambda data: _food_result(data) is not None),
-        Request(repeat(read), lambda data: _holds(_food_result(data), found)),
+        Request(repeat(read), lambda data: _check_body(_food_result(data), found)),
     )
 
 
@@ -149,10 +149,10 @@ def _open_session(connection: socket.socket) -> int:
 
 def _read_frame(stream: BinaryIO) -> bytes:
     """Read one short ZMTP frame."""
-    head = stream.read(2)
-    if len(head) < 2:
+    header = stream.read(2)
+    if len(header) < 2:
         raise Refused("the connection was closed before a session was open")
-    return head + stream.read(head[1])
+    return header + stream.read(header[1])
 
 
 def _food_write(*command: object) -> bytes:
@@ -172,7 +172,7 @@ def _food_result(data: bytes) -> bytes | None:
     if len(data) < body or len(data) != body + int.from_bytes(data[1:body]):
         return None
     if not data.startswith(FOOD_DONE, body):
-        raise Refused(f"answered {data[:200]!r}")
+        raise Refused(f"unexpected response {data[:200]!r}")
     return data[body + len(FOOD_DONE) :]
 
 
@@ -208,7 +208,7 @@ class Load:
         for number in range(clients):
             host, _, port = endpoints[number % len(endpoints)].rpartition(":")
             address = (host, int(port))
-            connection = self.connections.enter_context(socket.create_connection(address, ANSWER_TIMEOUT_S))
+            connection = self.connections.enter_context(socket.create_connection(address, RESPONSE_TIMEOUT_S))
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             write, read = PROTOCOLS[protocol](connection, f"bench/{run}/{number}".encode(), value)
             connection.setblocking(False)
@@ -219,37 +219,37 @@ class Load:
         for client in self.clients.values():
             client.socket.send(next(client.write.frames))
         self._collect(first=True)
-        took = array("d")
+        latencies_s = array("d")
         started, cpu = time.monotonic(), time.process_time()
         for client in self.clients.values():
             client.begun = started
             client.socket.send(next(client.request.frames))
-        now = self._measure(started + seconds, took)
+        now = self._measure(started + seconds, latencies_s)
         cpu = time.process_time() - cpu
-        figures = BenchResult.of(
-            len(self.clients), "reads" if self.reads else "writes", now - started, took, cpu, 0, ()
+        result = BenchResult.of(
+            len(self.clients), "reads" if self.reads else "writes", now - started, latencies_s, cpu, 0, ()
         )
         self._collect(first=False)
-        return figures
+        return result
 
-    def _measure(self, end: float, took: array[float]) -> float:
+    def _measure(self, end: float, latencies_s: array[float]) -> float:
         """Send each client's next request as soon as its response arrives, until `end`. Return the finish time."""
         clients, poll, monotonic = self.clients, self.epoll.poll, time.monotonic
-        now, heard = monotonic(), monotonic()
+        now, last_response = monotonic(), monotonic()
         while now < end:
-            ready = poll(ANSWER_TIMEOUT_S)
+            ready = poll(RESPONSE_TIMEOUT_S)
             now = monotonic()
             if not ready:
-                raise Refused(f"no answer to any of {len(clients)} clients for {now - heard:.0f} s")
-            heard = now
+                raise Refused(f"no response to any of {len(clients)} clients for {now - last_response:.0f} s")
+            last_response = now
             for fd, _ in ready:
                 client = clients[fd]
                 data = client.socket.recv(RECEIVE_BYTES)
                 if client.received or not data:
-                    data = self._joined(client, data)
-                if client.request.answered(data):
+                    data = self._append_received(client, data)
+                if client.request.is_complete(data):
                     now = monotonic()
-                    took.append(now - client.begun)
+                    latencies_s.append(now - client.begun)
                     client.begun, client.received = now, b""
                     client.socket.send(next(client.request.frames))
                 else:
@@ -259,18 +259,20 @@ class Load:
     def _collect(self, first: bool) -> None:
         """Receive one response for each client, without sending another request."""
         waiting = set(self.clients)
-        deadline = time.monotonic() + ANSWER_TIMEOUT_S
+        deadline = time.monotonic() + RESPONSE_TIMEOUT_S
         while waiting:
             for fd, _ in self.epoll.poll(0.1):
                 client = self.clients[fd]
-                client.received = self._joined(client, client.socket.recv(RECEIVE_BYTES))
-                if (client.write if first else client.request).answered(client.received):
+                client.received = self._append_received(client, client.socket.recv(RECEIVE_BYTES))
+                if (client.write if first else client.request).is_complete(client.received):
                     client.received = b""
                     waiting.discard(fd)
             if waiting and time.monotonic() > deadline:
-                raise Refused(f"{len(waiting)} of {len(self.clients)} clients had no answer in {ANSWER_TIMEOUT_S:g} s")
+                raise Refused(
+                    f"{len(waiting)} of {len(self.clients)} clients had no response in {RESPONSE_TIMEOUT_S:g} s"
+                )
 
-    def _joined(self, client: Client, data: bytes) -> bytes:
+    def _append_received(self, client: Client, data: bytes) -> bytes:
         if not data:
             raise Refused("the connection was closed")
         return client.received + data
@@ -286,7 +288,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--reads", action="store_true")
     options = parser.parse_args(argv)
     counts = [int(count) for count in options.clients.split(",")]
-    _allow_files(max(counts) + FILES_SPARE)
+    _raise_file_limit(max(counts) + FILES_SPARE)
     results = []
     for clients in counts:
         endpoints = options.endpoints.split(",")
@@ -301,7 +303,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     return 0
 
 
-def _allow_files(count: int) -> None:
+def _raise_file_limit(count: int) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != resource.RLIM_INFINITY and soft < count:
         resource.setrlimit(resource.RLIMIT_NOFILE, (count, hard))

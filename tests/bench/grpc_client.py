@@ -1,6 +1,6 @@
 """A minimal gRPC and protobuf client, with which the benchmarks call both etcd and food's gateway.
 
-It shares no code with the gateway, and decodes no more of an answer than it is asked to, so it takes little of the
+It shares no code with the gateway, and decodes no more of a response than necessary, so it takes little of the
 processors that it shares with the servers.
 """
 
@@ -18,12 +18,12 @@ from bench.systems import BenchError
 
 PUT, RANGE, TXN = (f"/etcdserverpb.KV/{name}" for name in ("Put", "Range", "Txn"))
 WATCH = "/etcdserverpb.Watch/Watch"
-ANSWER_TIMEOUT_S = 60.0
+RESPONSE_TIMEOUT_S = 60.0
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 END_STREAM = ACK = 1
 END_HEADERS = INITIAL_WINDOW_SIZE = 4
-HEAD_BYTES, FRAME_BYTES_MAX, DEFAULT_WINDOW = 9, 16_384, 65_535
+FRAME_HEADER_BYTES, FRAME_BYTES_MAX, DEFAULT_WINDOW = 9, 16_384, 65_535
 WINDOW = 1 << 30  # our receive window: larger than any single response
 
 
@@ -72,7 +72,7 @@ class Connection:
 
     def __init__(self, endpoint: str):
         host, _, port = endpoint.rpartition(":")
-        self.socket = socket.create_connection((host, int(port)), ANSWER_TIMEOUT_S)
+        self.socket = socket.create_connection((host, int(port)), RESPONSE_TIMEOUT_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._endpoint = endpoint
         self._encoder, self._decoder = hpack.Encoder(), hpack.Decoder()
@@ -90,20 +90,20 @@ class Connection:
         self.socket.close()
 
     def call(self, path: str, request: bytes) -> bytes:
-        (answer,) = self.calls(path, [request])
-        return answer
+        (response,) = self.calls(path, [request])
+        return response
 
     def calls(self, path: str, requests: Iterable[bytes], at_once: int = 1) -> list[bytes]:
         """Make the calls, up to `at_once` at a time. Return the responses in the order of their arrival."""
         requests, sent = iter(requests), 0
-        answers: list[bytes] = []
+        responses: list[bytes] = []
         while True:
-            for request in itertools.islice(requests, at_once - sent + len(answers)):
+            for request in itertools.islice(requests, at_once - sent + len(responses)):
                 self.send(self.open(path), request)
                 sent += 1
-            if sent == len(answers):
-                return answers
-            answers += self.receive()
+            if sent == len(responses):
+                return responses
+            responses += self.receive()
 
     def open(self, path: str) -> int:
         stream = next(self._streams)
@@ -125,29 +125,29 @@ class Connection:
             raise BenchError(f"{self._endpoint} closed the connection")
         data, at = self._rest + more, 0
         messages: list[bytes] = []
-        while len(data) >= (end := at + HEAD_BYTES + int.from_bytes(data[at : at + 3])):
+        while len(data) >= (end := at + FRAME_HEADER_BYTES + int.from_bytes(data[at : at + 3])):
             kind, flags, stream = struct.unpack_from(">BBL", data, at + 3)
-            payload, at = data[at + HEAD_BYTES : end], end
+            payload, at = data[at + FRAME_HEADER_BYTES : end], end
             if kind == DATA:
-                messages += self._take_data(stream, payload)
+                messages += self._on_data(stream, payload)
             else:
-                self._take_control(kind, flags, stream, payload)
+                self._on_control_frame(kind, flags, stream, payload)
         self._rest = data[at:]
         return messages
 
-    def _take_data(self, stream: int, payload: bytes) -> list[bytes]:
+    def _on_data(self, stream: int, payload: bytes) -> list[bytes]:
         self._unconfirmed += len(payload)
         if self._unconfirmed > WINDOW // 4:
             self._frame(WINDOW_UPDATE, 0, 0, self._unconfirmed.to_bytes(4))
             self._unconfirmed = 0
-        kept, messages = self._received[stream], []
-        kept += payload
-        while len(kept) >= (size := 5 + int.from_bytes(kept[1:5])):
-            messages.append(bytes(kept[5:size]))
-            del kept[:size]
+        buffer, messages = self._received[stream], []
+        buffer += payload
+        while len(buffer) >= (size := 5 + int.from_bytes(buffer[1:5])):
+            messages.append(bytes(buffer[5:size]))
+            del buffer[:size]
         return messages
 
-    def _take_control(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+    def _on_control_frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         if kind == HEADERS:
             headers = dict(self._decoder.decode(payload))
             if flags & END_STREAM:

@@ -35,7 +35,7 @@ START_S = 240.0
 SETTLE_S = 10.0  # the controllers keep creating their initial objects after the awaited one
 VALUE_BYTES = 2_000
 PAGE = 500
-BAR = 2.0
+TARGET_RATIO = 2.0
 
 Pids = dict[str, int]  # a store's processes, by name
 Times = dict[str, dict[str, float]]  # processor seconds, by phase and process
@@ -133,7 +133,7 @@ class Run:
     def assert_running(self) -> None:
         for name, process in self._processes.items():
             if process.poll() is not None:
-                raise BenchError(f"{name} has ended: {(self._directory / f'{name}.log').read_text()[-1000:]}")
+                raise BenchError(f"{name} has exited: {(self._directory / f'{name}.log').read_text()[-1000:]}")
 
     def _await(self, path: str) -> None:
         deadline = time.monotonic() + START_S
@@ -144,7 +144,7 @@ class Run:
             time.sleep(0.5)
 
 
-def processor_s(pid: int) -> float:
+def cpu_time_s(pid: int) -> float:
     """Return a process's CPU time, from the clock of clock_getcpuclockid(3). /proc counts in steps of 10 ms."""
     return time.clock_gettime(~pid << 3 | 2)
 
@@ -157,10 +157,10 @@ def measure(store: str, args: argparse.Namespace, directory: Path, programs: Pat
         pids = run.food() if store == "food" else run.etcd()
         for phase, work in run.phases():
             print(f"{store}: {phase}; processes: {pids}", file=sys.stderr, flush=True)
-            before = {name: processor_s(pid) for name, pid in pids.items()}
+            before = {name: cpu_time_s(pid) for name, pid in pids.items()}
             work()
             run.assert_running()
-            times[phase] = {name: round(processor_s(pid) - before[name], 3) for name, pid in pids.items()}
+            times[phase] = {name: round(cpu_time_s(pid) - before[name], 3) for name, pid in pids.items()}
     return times
 
 
@@ -174,25 +174,30 @@ def table(found: dict[str, Times], args: argparse.Namespace) -> Iterator[str]:
         sums = {store: sum(times[phase].values()) for store, times in found.items()}
         parts = [f"{name} {seconds:.2f} s" for times in found.values() for name, seconds in times[phase].items()]
         ratio = f"; food / etcd {sums['food'] / sums['etcd']:.2f}" if len(sums) == 2 else ""
-        yield f"{title}: {', '.join(parts)}{ratio}{f' (bar: {BAR:g})' if ratio and phase != 'start' else ''}"
+        target = f" (target: {TARGET_RATIO:g})" if ratio and phase != "start" else ""
+        yield f"{title}: {', '.join(parts)}{ratio}{target}"
 
 
 def etcd_version() -> str:
-    said = ""
+    reported = ""
     with contextlib.suppress(OSError):
-        said = subprocess.check_output(["etcd", "--version"], text=True).splitlines()[0].split()[-1]
-    if not said.startswith("3.5."):
-        raise BenchError(f"PATH has {f'etcd {said}' if said else 'no etcd'}: put etcd 3.5 first, or use --only food")
-    return said
+        reported = subprocess.check_output(["etcd", "--version"], text=True).splitlines()[0].split()[-1]
+    if not reported.startswith("3.5."):
+        raise BenchError(
+            f"PATH has {f'etcd {reported}' if reported else 'no etcd'}: put etcd 3.5 first, or use --only food"
+        )
+    return reported
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--idle", type=float, default=30, metavar="SECONDS", help="how long (default: 30)")
-    parser.add_argument("--objects", type=int, default=5_000, help="how many are created (default: 5000)")
-    parser.add_argument("--clients", type=int, default=8, help="that create them at the same time (default: 8)")
+    parser.add_argument(
+        "--idle", type=float, default=30, metavar="SECONDS", help="length of the idle phase (default: 30)"
+    )
+    parser.add_argument("--objects", type=int, default=5_000, help="objects to create (default: 5000)")
+    parser.add_argument("--clients", type=int, default=8, help="concurrent clients that create them (default: 8)")
     parser.add_argument("--only", choices=("food", "etcd"), help="measure one store")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures there, too")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results to this file")
     args = parser.parse_args()
     stores = [args.only] if args.only else ["food", "etcd"]
     try:

@@ -1,6 +1,6 @@
 """Measures large requests and maintenance by gRPC, identically for food and etcd. A part of tests/bench/figures.
 
-Every answer is checked, because a server that leaves something out would be measured as fast.
+Every response is checked, because a server that leaves something out would be measured as fast.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from bench.grpc_client import ANSWER_TIMEOUT_S, PUT, RANGE, TXN, WATCH, Connection, decode, encode
+from bench.grpc_client import PUT, RANGE, RESPONSE_TIMEOUT_S, TXN, WATCH, Connection, decode, encode
 from bench.maintenance import Maintained, MaintainedEtcd, MaintainedFood
 from bench.systems import BenchError
 
@@ -26,7 +26,7 @@ PUTS_PER_TXN, PAGE_KEYS = 100, 500
 PAGES, WRITES = 10, 50  # in one round
 WATCH_CONNECTIONS, WATCH_STREAMS = 10, 10  # the streams are those of one connection
 SETTLE_S = 1.5  # both systems keep saving for up to a second after the last write
-PATIENCE_S, POLL_S = 240.0, 0.05
+CATCH_UP_TIMEOUT_S, POLL_S = 240.0, 0.05
 NOISE = random.Random(1).randbytes(LARGE_VALUE_BYTES).hex().encode()
 
 # Field numbers of etcd's rpc.proto.
@@ -44,15 +44,15 @@ class Plan:
     rounds: int
 
 
-def measure(plan: Plan, directory: Path, tell: Callable[[str], object]) -> dict[str, Any]:
+def measure(plan: Plan, directory: Path, log: Callable[[str], object]) -> dict[str, Any]:
     """Run all steps for both systems. In the result, `samples` has a value per round, by system and step."""
     samples: dict[str, dict[str, list[float]]] = {}
     for name, kind in SYSTEMS.items():
         found = samples[name] = {}
         with tempfile.TemporaryDirectory(dir=directory) as own:
-            for step, figure in steps(kind, plan, Path(own)):
-                found.setdefault(step, []).append(round(figure, 3))
-                tell(f"{name:<5} {step:<18} {figure:10.2f}")
+            for step, sample in steps(kind, plan, Path(own)):
+                found.setdefault(step, []).append(round(sample, 3))
+                log(f"{name:<5} {step:<18} {sample:10.2f}")
     return {"plan": asdict(plan), "samples": samples}
 
 
@@ -69,7 +69,7 @@ def steps(kind: type[Maintained], plan: Plan, directory: Path) -> Iterator[tuple
             yield "backup_s", time.monotonic() - began
         for _ in rounds:
             system.kill_follower()
-            yield "start_s", store.follower_back_s()
+            yield "start_s", store.restart_follower_s()
         time.sleep(SETTLE_S)
         with store.watching([(b"/watched/", b"/watched0")] * plan.prefix_watches) as watchers:
             keys = [b"/watched/key"] * WRITES
@@ -85,7 +85,7 @@ def steps(kind: type[Maintained], plan: Plan, directory: Path) -> Iterator[tuple
         yield "restore_s", time.monotonic() - began
         system.kill_follower()
         store.fill(plan.keys, MISSED_VALUE_BYTES)
-        yield "catch_up_s", store.follower_back_s()
+        yield "catch_up_s", store.restart_follower_s()
 
 
 class Store:
@@ -116,10 +116,10 @@ class Store:
         return sum(int(line.split()[1]) for line in itertools.chain(*lines) if line.startswith("VmRSS:")) / 1024
 
     def range_ms(self, keys: int) -> float:
-        before = self._processor_ms()
-        answer = self._grpc.call(RANGE, _range(0, keys))
-        spent = self._processor_ms() - before
-        _expect("keys in the range", len(decode(answer).get(KVS, ())), keys)
+        before = self._cpu_time_ms()
+        response = self._grpc.call(RANGE, _range(0, keys))
+        spent = self._cpu_time_ms() - before
+        _expect("keys in the range", len(decode(response).get(KVS, ())), keys)
         return spent
 
     def page_ms(self, keys: int) -> float:
@@ -129,23 +129,23 @@ class Store:
         time.sleep(SETTLE_S)
         firsts = [keys * (2 * number + 1) // (2 * PAGES) for number in range(PAGES)]
         requests = [_range(first, keys, (LIMIT, PAGE_KEYS), (AT_REVISION, revision)) for first in firsts]
-        before = self._processor_ms()
-        answers = self._grpc.calls(RANGE, requests)
-        spent = self._processor_ms() - before
-        for first, page in zip(firsts, map(decode, answers), strict=True):
+        before = self._cpu_time_ms()
+        responses = self._grpc.calls(RANGE, requests)
+        spent = self._cpu_time_ms() - before
+        for first, page in zip(firsts, map(decode, responses), strict=True):
             _expect("keys in a page", len(page.get(KVS, ())), min(PAGE_KEYS, keys - first))
             _expect("as a page's count", page.get(COUNT, [0])[0], keys - first)
         return spent / PAGES
 
     def large_put_ms(self) -> float:
         requests = [self._put(b"/large/%d" % number, LARGE_VALUE_BYTES) for number in range(WRITES)]
-        before = self._processor_ms()
+        before = self._cpu_time_ms()
         self._grpc.calls(PUT, requests)
         # Include the delayed saving of the puts, and subtract what the servers use in an equally long idle period.
         time.sleep(SETTLE_S)
-        saved = self._processor_ms()
+        saved = self._cpu_time_ms()
         time.sleep(SETTLE_S)
-        return (saved - before - (self._processor_ms() - saved)) / WRITES
+        return (saved - before - (self._cpu_time_ms() - saved)) / WRITES
 
     @contextlib.contextmanager
     def watching(self, ranges: list[tuple[bytes, bytes]]) -> Iterator[list[Connection]]:
@@ -168,22 +168,22 @@ class Store:
     def write_ms(self, keys: list[bytes], watchers: list[Connection], events_each: int) -> float:
         """Return the CPU time per write. Each write waits until the watchers have all events of the previous one."""
         by_socket = {watcher.socket: watcher for watcher in watchers}
-        before = self._processor_ms()
+        before = self._cpu_time_ms()
         for key in keys:
             self._grpc.call(PUT, self._put(key, VALUE_BYTES))
             events = 0
-            while events < events_each and (ready := select.select([*by_socket], [], [], ANSWER_TIMEOUT_S)[0]):
+            while events < events_each and (ready := select.select([*by_socket], [], [], RESPONSE_TIMEOUT_S)[0]):
                 events += sum(_fields(by_socket[socket].receive(), EVENTS) for socket in ready)
             _expect("events of a write", events, events_each)
-        return (self._processor_ms() - before) / len(keys)
+        return (self._cpu_time_ms() - before) / len(keys)
 
-    def follower_back_s(self) -> float:
+    def restart_follower_s(self) -> float:
         """Start the follower. Return the seconds until it has every write and its client port responds."""
         revision, began = self._revision(), time.monotonic()
         self._system.start_follower()
         while not self._system.follower_serves(revision):
-            if time.monotonic() - began > PATIENCE_S:
-                raise BenchError(f"{self._system.name}: a member has not caught up after {PATIENCE_S:g} s")
+            if time.monotonic() - began > CATCH_UP_TIMEOUT_S:
+                raise BenchError(f"{self._system.name}: a member has not caught up after {CATCH_UP_TIMEOUT_S:g} s")
             time.sleep(POLL_S)
         return time.monotonic() - began
 
@@ -195,7 +195,7 @@ class Store:
         found: int = decode(decode(self._grpc.call(RANGE, encode((KEY, b"none"))))[HEADER][0])[REVISION][0]
         return found
 
-    def _processor_ms(self) -> float:
+    def _cpu_time_ms(self) -> float:
         """Return the servers' total CPU time. Use each process's own clock, because /proc rounds to 10 ms."""
         return sum(time.clock_gettime(~pid << 3 | 2) for pid in self._system.pids()) * 1000
 

@@ -13,7 +13,7 @@ from bench.systems import ROOT, SIZE, BenchError, EtcdGrpc, GatewayGrpc
 from support.daemons import report
 from support.gateways import Gateway
 
-TOOL_TIMEOUT_S = 300.0
+COMMAND_TIMEOUT_S = 300.0
 
 
 class MaintainedFood(GatewayGrpc):
@@ -47,8 +47,8 @@ class MaintainedFood(GatewayGrpc):
     def follower_serves(self, revision: int) -> bool:
         return report(self._cluster["n3"]).get("revision", 0) >= revision and self._opened["n3"].ready()
 
-    def _foodctl(self, *words: str) -> None:
-        _tool(sys.executable, "-m", "food.foodctl", "--endpoints", ",".join(self._cluster.endpoints), *words)
+    def _foodctl(self, *arguments: str) -> None:
+        _run_command(sys.executable, "-m", "food.foodctl", "--endpoints", ",".join(self._cluster.endpoints), *arguments)
 
 
 class MaintainedEtcd(EtcdGrpc):
@@ -60,7 +60,7 @@ class MaintainedEtcd(EtcdGrpc):
     def _start(self) -> None:
         if self._backup_file:
             for number in range(SIZE):
-                _tool("etcdutl", "snapshot", "restore", str(self._backup_file), *self._identity(number))
+                _run_command("etcdutl", "snapshot", "restore", str(self._backup_file), *self._identity(number))
         super()._start()
         self._leader = self.addresses.index(self._target().rpartition(":")[0])
         self._follower = (self._leader + 1) % SIZE
@@ -76,7 +76,7 @@ class MaintainedEtcd(EtcdGrpc):
         return [self._members[number].pid for number in ([self._leader] if only_leader else range(SIZE))]
 
     def backup(self, path: Path) -> None:
-        _tool("etcdctl", "--endpoints", self.leader(), "snapshot", "save", str(path))
+        _run_command("etcdctl", "--endpoints", self.leader(), "snapshot", "save", str(path))
 
     def kill_follower(self) -> None:
         self._members[self._follower].kill()
@@ -92,7 +92,7 @@ class MaintainedEtcd(EtcdGrpc):
 Maintained = MaintainedFood | MaintainedEtcd
 
 
-def _tool(*argv: str) -> None:
-    done = subprocess.run(argv, capture_output=True, text=True, check=False, cwd=ROOT, timeout=TOOL_TIMEOUT_S)
+def _run_command(*argv: str) -> None:
+    done = subprocess.run(argv, capture_output=True, text=True, check=False, cwd=ROOT, timeout=COMMAND_TIMEOUT_S)
     if done.returncode != 0:
-        raise BenchError(f"{' '.join(argv)} ended with {done.returncode}: {done.stderr.strip()[-500:]}")
+        raise BenchError(f"{' '.join(argv)} exited with {done.returncode}: {done.stderr.strip()[-500:]}")

@@ -26,7 +26,7 @@ ON_LOOPBACK = ("small", "large")
 RECOMMENDED = (*tables.SETUPS, tables.ETCD_PAUSES)
 PARTS = (*IN_LAB, *ON_LOOPBACK, *RECOMMENDED)
 NEED_ETCD = (*ON_LOOPBACK, tables.ETCD_PAUSES)
-POWER_LOSSES, FLOOR_POWER_LOSSES, ROUNDS = 6, 4, 5  # of the recommended setups; a round has a move and a kill
+POWER_LOSSES, BASELINE_POWER_LOSSES, ROUNDS = 6, 4, 5  # of the recommended setups; a round has a move and a kill
 COMPARED_ROUNDS = 7
 RESULT, ERROR = "result.json", "error.txt"
 
@@ -65,10 +65,10 @@ def _recommended(part: str, short: bool, directory: Path) -> dict[str, Any]:
     from bench import recommended  # imported late, because it needs pyzmq
 
     setup = part.removeprefix("recommended-")
-    losses, floor_losses, rounds = (1, 1, 1) if short else (POWER_LOSSES, FLOOR_POWER_LOSSES, ROUNDS)
+    losses, baseline_losses, rounds = (1, 1, 1) if short else (POWER_LOSSES, BASELINE_POWER_LOSSES, ROUNDS)
     if setup == "quorum-device":  # it takes no part in a move or a kill
         rounds = 0
-    result = recommended.measure(recommended.Plan(setup, losses, floor_losses, rounds), directory)
+    result = recommended.measure(recommended.Plan(setup, losses, baseline_losses, rounds), directory)
     del result["plan"]["checkout"]  # the result is committed, and a local path means nothing elsewhere
     return result
 

@@ -20,7 +20,7 @@ from lab import Lab, baselines, layout
 from lab.clone import RESOURCE
 from support.history import write_gap_ms
 
-FLOOR = "floor"  # the clone whose agent does nothing
+BASELINE_RESOURCE = "floor"  # the clone whose agent does nothing
 TOKEN_COEFFICIENT_MS = 650  # Corosync's default for each node above two; the lab sets it to 0
 WRITERS, READERS, RATE = 2, 1, 100
 QUIET_S = 0.5  # before an event, so that the tools that waited for the cluster have exited
@@ -36,7 +36,7 @@ Samples = dict[str, list[int]]  # milliseconds, by event
 class Plan:
     setup: str  # one of recipes.SETUPS
     power_losses: int
-    floor_power_losses: int  # with 0, Pacemaker alone is not measured at all
+    floor_power_losses: int  # of the baseline, Pacemaker alone; with 0, it is not measured at all
     rounds: int  # of a move and a kill, with and without the tuning
     checkout: str = str(layout.REPOSITORY)  # whose food is installed
 
@@ -196,43 +196,45 @@ class Run(Cluster):
     def pacemaker_alone(self) -> None:
         """Stop food, and repeat the events with an agent that does nothing."""
         self.operator("pcs", "resource", "disable", self.clone)
-        baselines.create(self.lab, FLOOR)
-        self.operator("pcs", "resource", "meta", FLOOR, "priority=1")  # for the fencing delay, if there is one
+        baselines.create(self.lab, BASELINE_RESOURCE)
+        self.operator("pcs", "resource", "meta", BASELINE_RESOURCE, "priority=1")  # for any fencing delay
         for _ in range(self.plan.rounds):
-            self._floor_move()
-            self._floor_kill()
+            self._baseline_move()
+            self._baseline_kill()
         for number in range(self.plan.floor_power_losses):
-            self._floor_power_loss(number)
+            self._baseline_power_loss(number)
         self.log(f"Pacemaker alone: {self.pacemaker_ms} ms")
 
-    def _floor_move(self) -> None:
-        old, command = self._wait_floor_idle(), ["crm_resource", "--resource", f"{FLOOR}-clone"]
-        floor = self._time_floor(lambda: self.lab.run(old, [*command, "--ban", "--promoted", "--node", old]))
-        self.pacemaker_ms.setdefault("move", []).append(floor.actions_ms)
+    def _baseline_move(self) -> None:
+        old, command = self._wait_baseline_idle(), ["crm_resource", "--resource", f"{BASELINE_RESOURCE}-clone"]
+        baseline = self._time_baseline(lambda: self.lab.run(old, [*command, "--ban", "--promoted", "--node", old]))
+        self.pacemaker_ms.setdefault("move", []).append(baseline.actions_ms)
         self.lab.run(old, [*command, "--clear"])
 
-    def _floor_kill(self) -> None:
-        old = self._wait_floor_idle()
-        argv = ["attrd_updater", "--name", f"master-{FLOOR}", "--delete", "--node", old]
-        self.pacemaker_ms.setdefault("kill", []).append(self._time_floor(lambda: self.lab.run(old, argv)).ms)
+    def _baseline_kill(self) -> None:
+        old = self._wait_baseline_idle()
+        argv = ["attrd_updater", "--name", f"master-{BASELINE_RESOURCE}", "--delete", "--node", old]
+        self.pacemaker_ms.setdefault("kill", []).append(self._time_baseline(lambda: self.lab.run(old, argv)).ms)
 
-    def _floor_power_loss(self, number: int) -> None:
+    def _baseline_power_loss(self, number: int) -> None:
         victim = self.hosts[number % len(self.hosts)]
-        self._wait_floor_idle()
-        recipes.move_role(self.lab, FLOOR, victim)
-        if self._wait_floor_idle() != victim:
-            raise BenchError(f"the promoted role of {FLOOR} did not stay on {victim}")
+        self._wait_baseline_idle()
+        recipes.move_role(self.lab, BASELINE_RESOURCE, victim)
+        if self._wait_baseline_idle() != victim:
+            raise BenchError(f"the promoted role of {BASELINE_RESOURCE} did not stay on {victim}")
         self._wait_for_phase(victim, (number + 0.5) / self.plan.floor_power_losses)
-        self.pacemaker_ms.setdefault("power_off", []).append(self._time_floor(lambda: self.lab.kill(victim)).ms)
+        self.pacemaker_ms.setdefault("power_off", []).append(self._time_baseline(lambda: self.lab.kill(victim)).ms)
         self._boot(victim)
 
-    def _wait_floor_idle(self) -> str:
+    def _wait_baseline_idle(self) -> str:
         time.sleep(QUIET_S)  # during the transition delay, Pacemaker still looks idle
-        self.wait(lambda: self.idle() and baselines.promoted_node(self.lab, FLOOR), f"an idle {FLOOR}")
-        return baselines.promoted_node(self.lab, FLOOR) or ""
+        self.wait(
+            lambda: self.idle() and baselines.promoted_node(self.lab, BASELINE_RESOURCE), f"an idle {BASELINE_RESOURCE}"
+        )
+        return baselines.promoted_node(self.lab, BASELINE_RESOURCE) or ""
 
-    def _time_floor(self, trigger: Callable[[], object]) -> baselines.Baseline:
-        return baselines.time_promotion(self.lab, FLOOR, self.hosts, trigger)
+    def _time_baseline(self, trigger: Callable[[], object]) -> baselines.Baseline:
+        return baselines.time_promotion(self.lab, BASELINE_RESOURCE, self.hosts, trigger)
 
     # --- The quorum device ---
 

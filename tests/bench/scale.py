@@ -3,10 +3,10 @@
 
 tests/bench/scale.py [start|memory …] [--keys N] [--value-bytes N] [--clients N]
 
-start     kill and start a daemon that holds --keys keys of --value-bytes: how long until it answers
+start     kill and start a daemon that holds --keys keys of --value-bytes: how long until it responds
 memory    write --keys keys through the primary: resident memory of each daemon
 
-Every stage bounds its time by --patience-s. "still" is the longest time that a daemon had no heartbeat; its
+Every stage bounds its time by --patience-s. "stall" is the longest time that a daemon had no heartbeat; its
 watchdog waits 1,500 ms.
 """
 
@@ -39,27 +39,27 @@ from food.core.state.rows import StateBuilder, StateMetadata
 from food.daemon.storage.store import Store
 from food.foodctl.client_pool import ClientPool, PooledClient
 
-WRITE_PATIENCE_S = 30.0
-PIECE_ROWS = 2_000
-SHOWN_EVERY_S = 5.0
+WRITE_TIMEOUT_S = 30.0
+CHUNK_ROWS = 2_000
+PROGRESS_INTERVAL_S = 5.0
 
 
-class Stillness:
+class StallTracker:
     """Tracks the longest stall of a daemon: the time between two heartbeats of its loop."""
 
     def __init__(self, node: Node):
         self.longest_ms = 0.0
         self._last: float | None = None
-        node.on_packet = self._packet
+        node.on_packet = self._on_packet
 
-    def _packet(self, packet: dict[str, Any]) -> None:
+    def _on_packet(self, packet: dict[str, Any]) -> None:
         if "beat" in packet:
             now = time.monotonic()
             if self._last is not None:
                 self.longest_ms = max(self.longest_ms, (now - self._last) * 1000)
             self._last = now
 
-    def again(self) -> None:
+    def reset(self) -> None:
         self.longest_ms, self._last = 0.0, None
 
 
@@ -71,9 +71,9 @@ class Writers:
         self._requests = requests
         self._pause_s = clients / rate if rate else 0.0
         self._due: list[tuple[float, PooledClient]] = []
-        self._ended = False
-        self._working = 0
-        self.at, self.took = array("d"), array("d")
+        self._stopping = False
+        self._in_flight = 0
+        self.at, self.latencies_s = array("d"), array("d")
         self.errors: list[str] = []
         self._clients = [self._pool.add(self._done) for _ in range(clients)]
         self._thread = threading.Thread(target=self._run, daemon=True)
@@ -83,48 +83,48 @@ class Writers:
         now = time.monotonic()
         for number, client in enumerate(self._clients):
             self._due.append((now + self._pause_s * number / len(self._clients), client))
-        while self._working or (self._due and not self._ended):
+        while self._in_flight or (self._due and not self._stopping):
             now = time.monotonic()
-            while self._due and self._due[0][0] <= now and not self._ended:
+            while self._due and self._due[0][0] <= now and not self._stopping:
                 self._submit(self._due.pop(0)[1], now)
             self._pool.run_once(0.001 if self._pause_s else 0.1)
         self._pool.close()
 
     def _submit(self, client: PooledClient, now: float) -> None:
-        request = None if self._ended else next(self._requests, None)
+        request = None if self._stopping else next(self._requests, None)
         if request:
-            self._working += 1
-            client.submit(request, now, WRITE_PATIENCE_S)
+            self._in_flight += 1
+            client.submit(request, now, WRITE_TIMEOUT_S)
 
     def _done(self, client: PooledClient, outcome: Outcome, now: float) -> None:
-        self._working -= 1
+        self._in_flight -= 1
         if outcome.error:
             self.errors.append(str(outcome.error))
         self.at.append(now)
-        self.took.append(now - client.requester.started)
+        self.latencies_s.append(now - client.requester.started)
         if self._pause_s:
             self._due.append((max(now, client.requester.started + self._pause_s), client))
             self._due.sort(key=lambda item: item[0])
         else:
             self._submit(client, now)
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Stop issuing writes, and wait for those in flight."""
-        self._ended = True
+        self._stopping = True
         self.join()
 
-    def join(self, tell: Callable[[int], None] = lambda done: None) -> None:
+    def join(self, on_progress: Callable[[int], None] = lambda done: None) -> None:
         while self._thread.is_alive():
-            self._thread.join(SHOWN_EVERY_S)
-            tell(len(self.at))
+            self._thread.join(PROGRESS_INTERVAL_S)
+            on_progress(len(self.at))
 
     def sorted_s(self, begin: float, end: float) -> list[float]:
         """Return the sorted latencies of the writes that finished between `begin` and `end`."""
-        return sorted(t for at, t in zip(self.at, self.took, strict=False) if begin <= at < end)
+        return sorted(t for at, t in zip(self.at, self.latencies_s, strict=False) if begin <= at < end)
 
 
-def percentile_ms(took: Sequence[float], part: float) -> float:
-    return took[math.ceil(len(took) * part) - 1] * 1000
+def percentile_ms(latencies_s: Sequence[float], part: float) -> float:
+    return latencies_s[math.ceil(len(latencies_s) * part) - 1] * 1000
 
 
 def puts(count: int, keys: int, value_bytes: int, first: int = 0) -> Iterator[Request]:
@@ -151,12 +151,12 @@ def memory(cluster: Cluster) -> str:
     return "   ".join(f"{node.name} {rss_mib(node):,} MiB" for node in cluster if node.alive)
 
 
-def answer(node: Node) -> dict[str, Any]:
+def node_status(node: Node) -> dict[str, Any]:
     with Client([node.endpoint]) as client:
         return client.status().answers.get(node.endpoint) or {}
 
 
-def say(text: str) -> None:
+def log(text: str) -> None:
     print(f"{time.strftime('%H:%M:%S')}  {text}", flush=True)
 
 
@@ -172,29 +172,29 @@ def fill_disks(cluster: Cluster, keys: int, value_bytes: int, nodes: Sequence[st
             at = Position(found.log.last.epoch, found.log.last.index + keys)
             commit = found.commit
             store.save(Save(staged=[StagedChunk(at, 0, [], [])], commit=commit))
-            draft, numbers, piece = StateBuilder(), iter(range(keys)), 0
-            while stride := list(islice(numbers, PIECE_ROWS)):
-                piece += 1
-                rows = [(key_of(number), value_of(number, value_bytes), number + 1) for number in stride]
+            builder, numbers, chunk_number = StateBuilder(), iter(range(keys)), 0
+            while batch := list(islice(numbers, CHUNK_ROWS)):
+                chunk_number += 1
+                rows = [(key_of(number), value_of(number, value_bytes), number + 1) for number in batch]
                 for row in rows:
-                    draft.add(*row)
-                store.save(Save(staged=[StagedChunk(at, piece, [], rows)], commit=commit))
+                    builder.add(*row)
+                store.save(Save(staged=[StagedChunk(at, chunk_number, [], rows)], commit=commit))
                 store.checkpoint_if_due()
             store.save(
-                Save(snapshot=SnapshotHeader(at, members, StateMetadata(keys, draft.hash), 0, keys), commit=at.index)
+                Save(snapshot=SnapshotHeader(at, members, StateMetadata(keys, builder.hash), 0, keys), commit=at.index)
             )
-    say(f"{keys:,} keys of {value_bytes:,} bytes on {len(nodes)} disks in {time.monotonic() - began:.0f} s")
+    log(f"{keys:,} keys of {value_bytes:,} bytes on {len(nodes)} disks in {time.monotonic() - began:.0f} s")
 
 
 class Scale:
     def __init__(self, options: argparse.Namespace, cluster: Cluster):
         self.options, self.cluster = options, cluster
-        self.still = {node.name: Stillness(node) for node in cluster}
+        self.stalls = {node.name: StallTracker(node) for node in cluster}
         cluster.promote("n1")
-        eventually("the backups do not follow", lambda: all(answer(node).get("commit") for node in cluster))
+        eventually("the backup nodes replicate", lambda: all(node_status(node).get("commit") for node in cluster))
 
-    def _stills(self) -> str:
-        return "still: " + ", ".join(f"{name} {still.longest_ms:.0f} ms" for name, still in self.still.items())
+    def _describe_stalls(self) -> str:
+        return "stall: " + ", ".join(f"{name} {stall.longest_ms:.0f} ms" for name, stall in self.stalls.items())
 
     def _stop(self, *names: str) -> None:
         for name in names:
@@ -202,21 +202,19 @@ class Scale:
 
     def _start(self, *names: str) -> None:
         for name in names:
-            self.still[name].again()
+            self.stalls[name].reset()
             self.cluster[name].start()
         for name in names:
-            eventually(
-                f"{name} does not come up", lambda name=name: self._up(self.cluster[name]), self.options.patience_s
-            )
+            eventually(f"{name} is up", lambda name=name: self._is_up(self.cluster[name]), self.options.patience_s)
 
-    def _up(self, node: Node) -> bool:
-        assert node.alive, f"{node.name} ended: {node.exiting}"
+    def _is_up(self, node: Node) -> bool:
+        assert node.alive, f"{node.name} exited: {node.exiting}"
         try:
             return bool(node.request("monitor", timeout_ms=500))
         except TimeoutError:
             return False
 
-    def filled(self, *names: str) -> None:
+    def restart_with_data(self, *names: str) -> None:
         self._stop("n1", "n2", "n3")
         fill_disks(self.cluster, self.options.keys, self.options.value_bytes, names)
         self._start(*names)
@@ -225,34 +223,34 @@ class Scale:
     # --- Stages ---
 
     def start(self) -> None:
-        self.filled("n1", "n2", "n3")
+        self.restart_with_data("n1", "n2", "n3")
         for _ in range(3):
             self._stop("n3")
             began = time.monotonic()
             self._start("n3")
-            say(f"start: {time.monotonic() - began:.1f} s until it answers")
-        say(f"memory after a start: {memory(self.cluster)}")
-        say(self._stills())
+            log(f"start: {time.monotonic() - began:.1f} s until it responds")
+        log(f"memory after a start: {memory(self.cluster)}")
+        log(self._describe_stalls())
 
     def memory(self) -> None:
         options = self.options
-        say(f"memory at first: {memory(self.cluster)}")
+        log(f"memory at first: {memory(self.cluster)}")
         self._write(options.keys, options.keys, options.value_bytes)
-        say(f"memory with {options.keys:,} keys of {options.value_bytes} bytes: {memory(self.cluster)}")
+        log(f"memory with {options.keys:,} keys of {options.value_bytes} bytes: {memory(self.cluster)}")
         self._write(options.keys, options.keys, options.value_bytes)
-        say(f"memory when each was written again: {memory(self.cluster)}")
+        log(f"memory when each was written again: {memory(self.cluster)}")
 
     def _write(self, count: int, keys: int, value_bytes: int) -> None:
-        began, shown = time.monotonic(), 0
+        began, reported = time.monotonic(), 0
         writers = Writers(self.cluster, self.options.clients, puts(count, keys, value_bytes))
 
-        def tell(done: int) -> None:
-            nonlocal shown
-            if done - shown >= count / 20 or done == count:
-                shown = done
-                say(f"{done:,} writes, {done / (time.monotonic() - began):.0f}/s: {memory(self.cluster)}")
+        def on_progress(done: int) -> None:
+            nonlocal reported
+            if done - reported >= count / 20 or done == count:
+                reported = done
+                log(f"{done:,} writes, {done / (time.monotonic() - began):.0f}/s: {memory(self.cluster)}")
 
-        writers.join(tell)
+        writers.join(on_progress)
         assert not writers.errors, writers.errors[:3]
 
 
@@ -268,7 +266,7 @@ def main() -> None:
     parser.add_argument("--patience-s", type=float, default=600)
     options = parser.parse_args()
     for stage in options.stages or STAGES:
-        say(f"{stage}:")
+        log(f"{stage}:")
         with Cluster(3, log_level="warning") as cluster:
             getattr(Scale(options, cluster), stage)()
 

@@ -30,7 +30,7 @@ from support.daemons import Cluster
 from support.gateways import Gateway
 from support.waiting import eventually
 
-HEAD = struct.Struct(">LBL")  # length and type, flags, stream
+FRAME_HEADER = struct.Struct(">LBL")  # length and type, flags, stream
 PATHS = {kind: b"/etcdserverpb.KV/" + name for kind, name in (("get", b"Range"), ("put", b"Put"), ("update", b"Txn"))}
 STAGES = (("get", 64, 100), ("get", 500, 100), ("put", 64, 100), ("put", 500, 100), ("update", 64, 2_048))
 TLS_PORT = 23_795
@@ -57,76 +57,87 @@ class Load:
         self._connection, self._value = connection, os.urandom(value_bytes)
         self._keys = [os.urandom(8).hex().encode() for _ in range(calls)]
         self._headers, self._stream, self._window, self._rest = GoHeaders(), -1, 65_535, b""
-        self._answers = dict.fromkeys(self._keys, b"")  # the last one for each key
+        self._responses = dict.fromkeys(self._keys, b"")  # the last one for each key
         self._plain = {("get", key): encode((1, key)) for key in self._keys}
         self._plain |= {("put", key): encode((1, key), (2, self._value)) for key in self._keys}
         self._branches = {
             key: encode((2, encode((2, self._plain["put", key]))), (3, encode((1, self._plain["get", key]))))
             for key in self._keys
         }
-        connection.sendall(PREFACE + HEAD.pack(SETTINGS, 0, 0) + HEAD.pack(4 << 8 | WINDOW_UPDATE, 0, 0))
+        connection.sendall(
+            PREFACE + FRAME_HEADER.pack(SETTINGS, 0, 0) + FRAME_HEADER.pack(4 << 8 | WINDOW_UPDATE, 0, 0)
+        )
         connection.sendall(WINDOW.to_bytes(4))
 
     def _request(self, kind, key):
         if kind != "update":
             return self._plain[kind, key]
-        compare = b"\x10\x02\x1a%c%b\x30%b" % (len(key), key, _revision(self._answers[key]))
+        compare = b"\x10\x02\x1a%c%b\x30%b" % (len(key), key, _revision(self._responses[key]))
         return b"\x0a%c%b%b" % (len(compare), compare, self._branches[key])
 
     def run(self, kind, seconds):
         """Run calls of this kind for `seconds`, and return the calls per second."""
-        due, under_way, out, done, began = [*self._keys], {}, [], 0, time.monotonic()
-        while due or under_way:
+        due, in_flight, out, done, began = [*self._keys], {}, [], 0, time.monotonic()
+        while due or in_flight:
             while due and self._window > len(self._value) + 200:
                 key, block, self._stream = due.pop(), self._headers.block(PATHS[kind]), self._stream + 2
-                request, under_way[self._stream] = self._request(kind, key), key
-                self._answers[key], self._window = b"", self._window - len(request) - 5
-                out += HEAD.pack(len(block) << 8 | HEADERS, 4, self._stream), block
-                out += HEAD.pack(len(request) + 5 << 8, 1, self._stream), b"\0", len(request).to_bytes(4), request
+                request, in_flight[self._stream] = self._request(kind, key), key
+                self._responses[key], self._window = b"", self._window - len(request) - 5
+                out += FRAME_HEADER.pack(len(block) << 8 | HEADERS, 4, self._stream), block
+                out += (
+                    FRAME_HEADER.pack(len(request) + 5 << 8, 1, self._stream),
+                    b"\0",
+                    len(request).to_bytes(4),
+                    request,
+                )
             self._connection.sendall(b"".join(out))
             out.clear()
-            ended = [*self._receive(under_way, out)]
-            for key in ended:
-                self._check(kind, self._answers[key])
-            done += len(ended)
-            due += ended if time.monotonic() - began < seconds else ()
+            completed = [*self._receive(in_flight, out)]
+            for key in completed:
+                self._check(kind, self._responses[key])
+            done += len(completed)
+            due += completed if time.monotonic() - began < seconds else ()
         return done / (time.monotonic() - began)
 
-    def _receive(self, under_way, out):
+    def _receive(self, in_flight, out):
         """Receive data, and yield the keys whose calls have completed."""
         if not (more := self._connection.recv(1 << 18)):
             raise systems.BenchError("the server has closed the connection")
         data, at = self._rest + more, 0
-        while len(data) - at >= HEAD.size:
-            first, flags, stream = HEAD.unpack_from(data, at)
-            kind, end = first & 0xFF, at + HEAD.size + (first >> 8)
+        while len(data) - at >= FRAME_HEADER.size:
+            first, flags, stream = FRAME_HEADER.unpack_from(data, at)
+            kind, end = first & 0xFF, at + FRAME_HEADER.size + (first >> 8)
             if end > len(data):
                 break
-            payload, at = data[at + HEAD.size : end], end
+            payload, at = data[at + FRAME_HEADER.size : end], end
             if kind == DATA:
-                self._answers[under_way[stream]] += payload
+                self._responses[in_flight[stream]] += payload
             elif kind == HEADERS and flags & 1:
-                yield under_way.pop(stream)
+                yield in_flight.pop(stream)
             elif kind == WINDOW_UPDATE and not stream:
                 self._window += int.from_bytes(payload)
             elif kind in (PING, SETTINGS) and not flags:
-                out.append(HEAD.pack(8 << 8 | PING, 1, 0) + payload if kind == PING else HEAD.pack(SETTINGS, 1, 0))
+                out.append(
+                    FRAME_HEADER.pack(8 << 8 | PING, 1, 0) + payload
+                    if kind == PING
+                    else FRAME_HEADER.pack(SETTINGS, 1, 0)
+                )
         self._rest = data[at:]
 
-    def _check(self, kind, answer):
+    def _check(self, kind, response):
         expected = {"get": self._value, "put": b"", "update": b"\x10\x01"}[kind]
-        if not answer or expected not in answer[7 + answer[6] :][: 2 if kind == "update" else None]:
-            raise systems.BenchError(f"a {kind} was answered with {answer[:100]!r}")
+        if not response or expected not in response[7 + response[6] :][: 2 if kind == "update" else None]:
+            raise systems.BenchError(f"unexpected response to a {kind}: {response[:100]!r}")
 
 
-def _revision(answer):
+def _revision(response):
     """Return a response's revision as a varint: field 3 of the header, which follows gRPC's prefix."""
     at = 7
     while True:
-        tag, begin = answer[at], at + 1
-        at = next(end for end in range(begin, begin + 10) if answer[end] < 0x80) + 1
+        tag, begin = response[at], at + 1
+        at = next(end for end in range(begin, begin + 10) if response[end] < 0x80) + 1
         if tag == 0x18:
-            return answer[begin:at]
+            return response[begin:at]
 
 
 class Etcd(systems.EtcdGrpc):
@@ -149,9 +160,9 @@ class Etcd(systems.EtcdGrpc):
 def etcd(setup, directory):
     """Start an etcd cluster. Yield the address, the port, and the directory of the certificates."""
     systems.SIZE = setup.members
-    with Etcd(directory) as it:
-        address = it.addresses[it.addresses.index(it._target().partition(":")[0]) - (not setup.at_primary)]
-        yield address, TLS_PORT if setup.tls else it.port + 2, it.directory / address
+    with Etcd(directory) as system:
+        address = system.addresses[system.addresses.index(system._target().partition(":")[0]) - (not setup.at_primary)]
+        yield address, TLS_PORT if setup.tls else system.port + 2, system.directory / address
 
 
 @contextlib.contextmanager
@@ -167,7 +178,7 @@ def food(setup, directory):
 
 
 def connect(address, port, files, tls):
-    connection = eventually("it listens", lambda: _try(address, port))
+    connection = eventually("it listens", lambda: _try_connect(address, port))
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if not tls:
         return connection
@@ -177,7 +188,7 @@ def connect(address, port, files, tls):
     return context.wrap_socket(connection, server_hostname=address)
 
 
-def _try(address, port):
+def _try_connect(address, port):
     with contextlib.suppress(ConnectionRefusedError):
         return socket.create_connection((address, port), 60)
     return None

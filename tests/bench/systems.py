@@ -24,8 +24,8 @@ ROOT = Path(__file__).resolve().parents[2]
 GENERATOR = Path(__file__).with_name("generator.py")
 SIZE = 3
 START_TIMEOUT_S = 20.0
-END_TIMEOUT_S = 10.0
-ASK_TIMEOUT_S = 2.0
+EXIT_TIMEOUT_S = 10.0
+STATUS_TIMEOUT_S = 2.0
 POLL_S = 0.02
 PORTS = range(20_000, 30_000, 10)  # below the kernel's ephemeral ports
 PORTS_TRIED_MAX = 50
@@ -53,12 +53,12 @@ class System:
         try:
             self._start()
         except BaseException:
-            self._end()
+            self._stop()
             raise
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self._end()
+        self._stop()
 
     def load(self, clients: int, seconds: float, reads: bool) -> list[str]:
         options = ["--clients", str(clients), "--seconds", f"{seconds:g}", *["--reads"][: int(reads)]]
@@ -82,18 +82,18 @@ class System:
         while not ready():
             for server in self._servers:
                 if server.poll() is not None:
-                    raise BenchError(f"a server of {self.name} ended with {server.returncode}: {self._last_words()}")
+                    raise BenchError(f"a server of {self.name} exited with {server.returncode}: {self._log_tails()}")
             if time.monotonic() > deadline:
-                raise BenchError(f"{self.name} does not serve after {START_TIMEOUT_S:g} s: {self._last_words()}")
+                raise BenchError(f"{self.name} does not serve after {START_TIMEOUT_S:g} s: {self._log_tails()}")
             time.sleep(POLL_S)
 
-    def _last_words(self) -> str:
+    def _log_tails(self) -> str:
         return " | ".join(log.read_text(errors="replace")[-500:].strip() for log in self.directory.glob("*.log"))
 
-    def _end(self) -> None:
+    def _stop(self) -> None:
         for server in self._servers:
             server.kill()
-            server.wait(END_TIMEOUT_S)
+            server.wait(EXIT_TIMEOUT_S)
         self._servers.clear()
 
 
@@ -116,7 +116,7 @@ class Plaintext(System):
     def _target(self) -> str:
         return self._cluster["n1"].endpoint
 
-    def _end(self) -> None:
+    def _stop(self) -> None:
         if hasattr(self, "_cluster"):
             self._cluster.__exit__(None, None, None)
 
@@ -149,10 +149,10 @@ class GatewayGrpc(Plaintext):
     def _target(self) -> str:
         return self._opened["n1"].endpoint
 
-    def _end(self) -> None:
+    def _stop(self) -> None:
         if hasattr(self, "_gateways"):
             self._gateways.close()
-        super()._end()
+        super()._stop()
 
 
 class EtcdGrpc(System):
@@ -163,7 +163,7 @@ class EtcdGrpc(System):
 
     @classmethod
     def version(cls) -> str:
-        return _said(["etcd", "--version"]).splitlines()[0].removeprefix("etcd Version: ")
+        return _output(["etcd", "--version"]).splitlines()[0].removeprefix("etcd Version: ")
 
     def _start(self) -> None:
         for number in range(SIZE):
@@ -200,8 +200,8 @@ class EtcdGrpc(System):
     def _status(self, address: str) -> dict[str, Any]:
         request = urllib.request.Request(f"http://{address}:{self.port}/v3/maintenance/status", data=b"{}")
         try:
-            with urllib.request.urlopen(request, timeout=ASK_TIMEOUT_S) as answer:
-                found: dict[str, Any] = json.load(answer)
+            with urllib.request.urlopen(request, timeout=STATUS_TIMEOUT_S) as response:
+                found: dict[str, Any] = json.load(response)
                 return found
         except (urllib.error.URLError, OSError):
             return {}
@@ -218,8 +218,8 @@ def free_ports(addresses: Sequence[str], count: int = 3) -> int:
                 for number in range(port, port + count):
                     stack.enter_context(socket.socket()).bind((address, number))
             return port
-    raise BenchError(f"no {count} free ports in a row among {PORTS_TRIED_MAX} places tried")
+    raise BenchError(f"no {count} free ports in a row among {PORTS_TRIED_MAX} port ranges tried")
 
 
-def _said(argv: Sequence[str]) -> str:
+def _output(argv: Sequence[str]) -> str:
     return subprocess.run(argv, capture_output=True, text=True, check=True, cwd=ROOT, timeout=30).stdout.strip()

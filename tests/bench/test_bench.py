@@ -39,11 +39,11 @@ def test_grpc_response_needs_a_message_and_the_end_of_the_stream() -> None:
         return len(payload).to_bytes(3) + bytes([kind, flags, 0, 0, 0, 1]) + payload
 
     head, data, end = frame(1, 4, b"200"), frame(0, 0, b"value"), frame(1, 5, b"status")
-    assert generator.answer_by_grpc(head + data + end) == b"value"
-    assert generator.answer_by_grpc(head + data) is None
-    assert generator.answer_by_grpc(head + data + end + end[:5]) is None
+    assert generator.parse_grpc_response(head + data + end) == b"value"
+    assert generator.parse_grpc_response(head + data) is None
+    assert generator.parse_grpc_response(head + data + end + end[:5]) is None
     with pytest.raises(Refused):
-        generator.answer_by_grpc(end)
+        generator.parse_grpc_response(end)
 
 
 @contextlib.contextmanager

@@ -51,7 +51,7 @@ class Plan:
     directory: Path
 
 
-def measure(plan: Plan, tell: Callable[[str], object]) -> list[Row]:
+def measure(plan: Plan, log: Callable[[str], object]) -> list[Row]:
     rows = []
     for number in range(plan.rounds):
         for name in rotated(plan.systems, number):
@@ -60,14 +60,14 @@ def measure(plan: Plan, tell: Callable[[str], object]) -> list[Row]:
                     for clients in plan.clients:
                         row = stage(running, number, kind, clients, plan.seconds)
                         rows.append(row)
-                        tell(f"round {number + 1} of {plan.rounds}  {line(row)}")
+                        log(f"round {number + 1} of {plan.rounds}  {line(row)}")
     return rows
 
 
-def rotated(those: Sequence[Any], by: int) -> Sequence[Any]:
+def rotated(items: Sequence[Any], by: int) -> Sequence[Any]:
     """Rotate a sequence by `by` places, so that no system is always measured first."""
-    by %= len(those)
-    return [*those[by:], *those[:by]]
+    by %= len(items)
+    return [*items[by:], *items[:by]]
 
 
 @contextlib.contextmanager
@@ -75,9 +75,9 @@ def system(name: str, parent: Path) -> Iterator[System]:
     """Start a system in a temporary directory, and yield it."""
     with (
         tempfile.TemporaryDirectory(prefix="food-bench-", dir=parent) as directory,
-        SYSTEMS[name](Path(directory)) as it,
+        SYSTEMS[name](Path(directory)) as running,
     ):
-        yield it
+        yield running
 
 
 def stage(running: System, number: int, kind: str, clients: int, seconds: float) -> Row:

@@ -35,7 +35,7 @@ from food.daemon.storage.store import Store
 from food.daemon.ticks import TICK_MS
 from food.shared.codec import pack, unpack
 
-TURNS = {1: 4_000, 64: 200, 500: 40}  # iterations per round, by writes per iteration
+ITERATIONS = {1: 4_000, 64: 200, 500: 40}  # iterations per round, by writes per iteration
 ROUNDS = 5
 FILL = 5_000  # writes per iteration while the keys are created
 NODES = ("n1", "n2", "n3")
@@ -51,13 +51,13 @@ class Node:
         self.replica = Replica(ReplicaState(self.store.recovered, name, environment), 0)
         self.published: list[bytes] = []
         self.sent: list[tuple[str, bytes]] = []
-        self.answered = 0
+        self.reply_count = 0
         self.session = 0
         self.spent_s = 0.0
         self.next_ms = 0
         self.caller = ROOT
 
-    def turn(self, frames: list[bytes], requests: list[bytes], now_ms: int) -> None:
+    def iterate(self, frames: list[bytes], requests: list[bytes], now_ms: int) -> None:
         began = time.process_time()
         for frame in frames:
             envelope = decode(frame)
@@ -85,11 +85,11 @@ class Node:
     def send(self, node: str, message: Message) -> None:
         self.sent.append((node, self._frame(message)))
 
-    def reply(self, whose: object, result: Result) -> None:
+    def reply(self, request: object, result: Result) -> None:
         assert result.status == 0, result
-        pack([whose, *result])
+        pack([request, *result])
         self.session = result.value
-        self.answered += 1
+        self.reply_count += 1
 
     def log_line(self, *line: str) -> None:
         """Ignore the line. Released versions, which this script also measures, pass no severity."""
@@ -120,7 +120,7 @@ class Trio:
 
     def deliver(self, requests: list[bytes] | None = None) -> None:
         """Run loop iterations on all nodes until every request has its reply."""
-        wanted = self.primary.answered + len(requests or ())
+        wanted = self.primary.reply_count + len(requests or ())
         self.now_ms += 1
         while True:
             inboxes: dict[str, list[bytes]] = {name: [] for name in NODES}
@@ -132,30 +132,30 @@ class Trio:
                     inboxes[other].append(frame)
                 node.published, node.sent = [], []
             for name, node in self.nodes.items():
-                asked = requests or [] if node is self.primary else []
-                if inboxes[name] or asked or requests is None:
-                    node.turn(inboxes[name], asked, self.now_ms)
+                own_requests = requests or [] if node is self.primary else []
+                if inboxes[name] or own_requests or requests is None:
+                    node.iterate(inboxes[name], own_requests, self.now_ms)
             requests = requests and []
-            if self.primary.answered >= wanted:
+            if self.primary.reply_count >= wanted:
                 return
 
-    def write(self, turns: int, writes: int, keys: int, first: int = 0) -> None:
-        """Run `turns` batches of `writes` puts. Each has a new number, and consecutive ones go to distant keys."""
-        for turn in range(turns):
-            numbers = range(first + turn * writes, first + (turn + 1) * writes)
+    def write(self, iterations: int, writes: int, keys: int, first: int = 0) -> None:
+        """Run `iterations` batches of `writes` puts. Each has a new number; consecutive ones go to distant keys."""
+        for batch in range(iterations):
+            numbers = range(first + batch * writes, first + (batch + 1) * writes)
             bodies = [pack([0, 0, 0, "put", b"%08d" % (number * 7919 % keys), bytes(100)]) for number in numbers]
             self.deliver([pack([number, "w", body]) for number, body in zip(numbers, bodies, strict=True)])
 
 
 def measure(trio: Trio, keys: int) -> dict[int, tuple[float, float]]:
     found: dict[int, tuple[float, float]] = {}
-    for writes, turns in TURNS.items():
+    for writes, iterations in ITERATIONS.items():
         costs: list[tuple[float, float]] = []
         for number in range(ROUNDS):
             for node in trio.nodes.values():
                 node.spent_s = 0.0
-            trio.write(turns, writes, keys, number * turns * writes)
-            each = 1e6 / turns / writes
+            trio.write(iterations, writes, keys, number * iterations * writes)
+            each = 1e6 / iterations / writes
             backups = trio.nodes["n2"].spent_s + trio.nodes["n3"].spent_s
             costs.append((trio.primary.spent_s * each, backups * each / 2))
         found[writes] = (statistics.median(c[0] for c in costs), statistics.median(c[1] for c in costs))
@@ -177,7 +177,9 @@ def main() -> None:
             profile.disable()
             profile.dump_stats(sys.argv[2])
         for writes, (primary, backup) in found.items():
-            print(f"{keys} keys, {writes} writes a turn: primary {primary:.1f} us a write, backup {backup:.1f}")
+            print(
+                f"{keys} keys, {writes} writes per iteration: primary {primary:.1f} us per write, backup {backup:.1f}"
+            )
 
 
 if __name__ == "__main__":

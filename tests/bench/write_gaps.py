@@ -12,7 +12,7 @@ from bench.systems import BenchError
 from lab import Lab, baselines, demo
 from lab.clone import COMMAND_S
 
-FLOOR = "floor"  # the resource with the agent that does nothing
+BASELINE_RESOURCE = "floor"  # the resource with the agent that does nothing
 
 
 @dataclass(frozen=True)
@@ -27,13 +27,15 @@ def measure(plan: Plan, directory: Path) -> dict[str, Any]:
     """Run the events. `food_ms` and `pacemaker_ms` in the result hold the samples by event, and `picture` is SVG."""
     with Lab(f"figures{os.getpid()}", plan.nodes, token_ms=plan.token_ms, install=True) as lab:
         run = demo.Demo(lab, directory, plan.watch_s)
-        baselines.create(lab, FLOOR)
+        baselines.create(lab, BASELINE_RESOURCE)
         pacemaker_ms = {}
         for name, times in Counter(plan.events).items():
-            if floor := baselines.BASELINES.get(name):
-                pacemaker_ms[name] = [demo.pacemaker_share_ms(name, floor(lab, FLOOR)) for _ in range(times)]
+            if measure_baseline := baselines.BASELINES.get(name):
+                pacemaker_ms[name] = [
+                    demo.pacemaker_share_ms(name, measure_baseline(lab, BASELINE_RESOURCE)) for _ in range(times)
+                ]
                 run.log(f"Pacemaker alone, {name}: {pacemaker_ms[name]} ms")
-        lab.run(lab.nodes[0], ["pcs", "resource", "delete", FLOOR], timeout_s=COMMAND_S)
+        lab.run(lab.nodes[0], ["pcs", "resource", "delete", BASELINE_RESOURCE], timeout_s=COMMAND_S)
         run.create("etcd_port=2379")
         with run.load():
             for name in plan.events:

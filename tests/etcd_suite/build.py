@@ -58,12 +58,12 @@ def unpack(cache):
     shutil.rmtree(debs)
 
 
-def tests_of(cache):
+def tests_directory(cache):
     return cache / "root/usr/share/gocode/src/go.etcd.io/etcd/tests/integration"
 
 
 def build(cache):
-    tests, (goroot,) = tests_of(cache), (cache / "root/usr/lib").glob("go-1.*")
+    tests, (goroot,) = tests_directory(cache), (cache / "root/usr/lib").glob("go-1.*")
     gopath = tests.parents[4]
     environment = os.environ | {"GOROOT": str(goroot), "GOPATH": str(gopath), "GOCACHE": str(cache / "go")}
     environment |= {"GO111MODULE": "off", "CGO_ENABLED": "0", "GOTOOLCHAIN": "local", "GOFLAGS": "", "GOGC": "400"}

@@ -263,14 +263,14 @@ func (c *cluster) Launch(t TB) {
 	if progress == 0 {
 		progress = v3rpc.GetProgressReportInterval() // some tests set it in their own process
 	}
-	wishes := map[string]interface{}{"size": config.Size, "progress_ms": progress.Milliseconds(),
+	settings := map[string]interface{}{"size": config.Size, "progress_ms": progress.Milliseconds(),
 		"quota": config.QuotaBackendBytes, "txn_ops": config.MaxTxnOps, "request_bytes": config.MaxRequestBytes,
 		"token": config.AuthToken, "token_s": config.AuthTokenTTL}
 	scheme := "http://"
 	if tls := config.ClientTLS; tls != nil {
-		scheme, wishes["cert"], wishes["key"], wishes["ca"] = "https://", tls.CertFile, tls.KeyFile, tls.TrustedCAFile
+		scheme, settings["cert"], settings["key"], settings["ca"] = "https://", tls.CertFile, tls.KeyFile, tls.TrustedCAFile
 	}
-	c.servers = outside.Start(wishes)
+	c.servers = outside.Start(settings)
 	for index, address := range c.servers.Addresses {
 		m := &member{timing: timing{electionTicks}, Name: fmt.Sprint("m", index), index: index, cluster: c}
 		m.grpcURL, m.ClientTLSInfo = scheme+address+":2379", config.ClientTLS

@@ -24,7 +24,7 @@ from types import SimpleNamespace
 from support import daemons
 
 NET = 0x40000000  # CLONE_NEWNET
-PORT, PEER_PORT, PAGES_PORT = 2379, 2380, 2381
+PORT, PEER_PORT, METRICS_PORT = 2379, 2380, 2381
 START_S = 110
 libc = ctypes.CDLL(None, use_errno=True)
 direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -40,14 +40,14 @@ class Network:
         pid = os.getpid()
         prefix, hub = f"10.{pid >> 8 & 255}.{pid & 255}", f"hub{pid}"
         self.addresses = [f"{prefix}.{n + 1}" for n in range(size)]
-        self.home, self.spaces = self._own(), []
+        self.home, self.namespaces = self._own(), []
         for _ in range(size):
             assert libc.unshare(NET) == 0
-            self.spaces.append(self._own())
+            self.namespaces.append(self._own())
             assert libc.setns(self.home, NET) == 0
         lines = [f"link add {hub} type bridge", f"address add {prefix}.254/24 dev {hub}", f"link set {hub} up"]
-        for n, space in enumerate(self.spaces):
-            lines += [f"link add v{pid}x{n} type veth peer name e0 netns /proc/{pid}/fd/{space}"]
+        for n, namespace in enumerate(self.namespaces):
+            lines += [f"link add v{pid}x{n} type veth peer name e0 netns /proc/{pid}/fd/{namespace}"]
             lines += [f"link set v{pid}x{n} master {hub} up"]
         ip(*lines)
         for n, address in enumerate(self.addresses):
@@ -59,7 +59,7 @@ class Network:
 
     @contextlib.contextmanager
     def inside(self, n):
-        assert libc.setns(self.spaces[n], NET) == 0
+        assert libc.setns(self.namespaces[n], NET) == 0
         try:
             yield
         finally:
@@ -72,13 +72,13 @@ class Network:
 
 
 class Servers:
-    def __init__(self, wishes, directory):
-        self.wishes, self.directory, self.size = wishes, directory, wishes["size"]
+    def __init__(self, config, directory):
+        self.config, self.directory, self.size = config, directory, config["size"]
         self.network = Network(self.size)
         self.running = set()
 
     def is_ready(self, n):
-        url = f"http://{self.network.addresses[n]}:{PAGES_PORT}/health?exclude=NOSPACE"
+        url = f"http://{self.network.addresses[n]}:{METRICS_PORT}/health?exclude=NOSPACE"
         with contextlib.suppress(OSError), direct.open(url, timeout=10):
             return True
         return False
@@ -89,7 +89,7 @@ class Servers:
         for n in members if 2 * len(self.running) > self.size else ():
             while not self.is_ready(n):
                 if time.monotonic() > end:
-                    raise TimeoutError(f"member {n} does not get ready")
+                    raise TimeoutError(f"member {n} did not become ready")
                 time.sleep(0.05 + (time.monotonic() + START_S - end) / 10)
 
 
@@ -99,8 +99,8 @@ class Etcd(Servers):
         self.processes = {}
 
     def start(self, n):
-        wishes, addresses = self.wishes, self.network.addresses
-        client = f"{'https' if wishes.get('cert') else 'http'}://{addresses[n]}:{PORT}"
+        config, addresses = self.config, self.network.addresses
+        client = f"{'https' if config.get('cert') else 'http'}://{addresses[n]}:{PORT}"
         peers = [f"http://{address}:{PEER_PORT}" for address in addresses]
         flags = {
             "name": f"m{n}",
@@ -110,22 +110,22 @@ class Etcd(Servers):
             "listen-peer-urls": peers[n],
             "initial-advertise-peer-urls": peers[n],
             "initial-cluster": ",".join(f"m{i}={peer}" for i, peer in enumerate(peers)),
-            "listen-metrics-urls": f"http://{addresses[n]}:{PAGES_PORT}",
+            "listen-metrics-urls": f"http://{addresses[n]}:{METRICS_PORT}",
             "heartbeat-interval": 30,
-            "election-timeout": wishes.get("election_ms") or (300 if self.size == 1 else 600),
+            "election-timeout": config.get("election_ms") or (300 if self.size == 1 else 600),
             "bcrypt-cost": 4,
             "log-level": "error",
             "grpc-keepalive-min-time": "1ms",
-            "experimental-watch-progress-notify-interval": f"{wishes['progress_ms']}ms",
-            "quota-backend-bytes": wishes.get("quota"),
-            "max-txn-ops": wishes.get("txn_ops"),
-            "max-request-bytes": wishes.get("request_bytes"),
-            "auth-token": wishes.get("token"),
-            "auth-token-ttl": wishes.get("token_s"),
-            "cert-file": wishes.get("cert"),
-            "key-file": wishes.get("key"),
-            "trusted-ca-file": wishes.get("ca"),
-            "client-cert-auth": wishes.get("ca") and "true",
+            "experimental-watch-progress-notify-interval": f"{config['progress_ms']}ms",
+            "quota-backend-bytes": config.get("quota"),
+            "max-txn-ops": config.get("txn_ops"),
+            "max-request-bytes": config.get("request_bytes"),
+            "auth-token": config.get("token"),
+            "auth-token-ttl": config.get("token_s"),
+            "cert-file": config.get("cert"),
+            "key-file": config.get("key"),
+            "trusted-ca-file": config.get("ca"),
+            "client-cert-auth": config.get("ca") and "true",
         }
         argv = [os.environ["ETCD"], *(f"--{name}={value}" for name, value in flags.items() if value)]
         self.processes[n] = subprocess.Popen(argv, stdin=subprocess.DEVNULL, start_new_session=True)
@@ -141,10 +141,10 @@ class Forked:
     The modules are already imported. Importing them for each process would take most of the suite's time.
     """
 
-    turn = threading.Lock()  # no fork while another thread is inside ZeroMQ
+    fork_lock = threading.Lock()  # no fork while another thread is inside ZeroMQ
 
     def __init__(self, argv, env, **_):
-        with self.turn:
+        with self.fork_lock:
             self.pid, self.status = os.fork(), None
         if not self.pid:
             try:
@@ -198,7 +198,7 @@ class Food(Servers):
         primary = process = None
         while True:
             time.sleep(0.1)
-            with contextlib.suppress(TimeoutError), Forked.turn:
+            with contextlib.suppress(TimeoutError), Forked.fork_lock:
                 if primary and (primary.process is not process or not primary.alive):
                     primary = None
                 ready = [node for node in self.nodes if node.alive and node.score is not None]
@@ -212,15 +212,15 @@ class Food(Servers):
                         primary = best
 
     def start(self, n):
-        node, wishes = self.nodes[n], self.wishes
+        node, config = self.nodes[n], self.config
         node.start()
-        if wishes.get("quota"):
-            node.send(settings=node.settings | {"quota_mib": math.ceil(wishes["quota"] / 2**20)})
+        if config.get("quota"):
+            node.send(settings=node.settings | {"quota_mib": math.ceil(config["quota"] / 2**20)})
         known = [f"{node.run_dir}/client.sock", *(other.endpoint for other in self.nodes if other is not node)]
         argv = [sys.executable, "-P", "-m", "food.gateway", f"--daemons={','.join(known)}", f"--port={PORT}"]
-        argv += [f"--addresses={node.address}", f"--metrics-port={PAGES_PORT}", "--tls12"]
-        argv += [f"--progress-s={max(1, wishes['progress_ms'] // 1000)}"]
-        argv += [f"--{name}={wishes[name]}" for name in ("cert", "key", "ca") if wishes.get(name)] or ["--plaintext"]
+        argv += [f"--addresses={node.address}", f"--metrics-port={METRICS_PORT}", "--tls12"]
+        argv += [f"--progress-s={max(1, config['progress_ms'] // 1000)}"]
+        argv += [f"--{name}={config[name]}" for name in ("cert", "key", "ca") if config.get(name)] or ["--plaintext"]
         self.gateways[n] = Forked(argv, {"FOOD_KEY_FILE": str(self.cluster.key_file)})
 
     def stop(self, n):
@@ -230,9 +230,9 @@ class Food(Servers):
 
 
 def serve(server, connection):
-    orders, answers = connection.makefile("r"), connection.makefile("w")
-    wishes = json.loads(orders.readline())
-    servers = {"food": Food, "etcd": Etcd}[server](wishes, tempfile.mkdtemp())
+    commands, replies = connection.makefile("r"), connection.makefile("w")
+    config = json.loads(commands.readline())
+    servers = {"food": Food, "etcd": Etcd}[server](config, tempfile.mkdtemp())
 
     def start(*members):
         for n in members:
@@ -251,8 +251,8 @@ def serve(server, connection):
             stop(n)
 
     start(*range(servers.size))
-    print(json.dumps(servers.network.addresses), file=answers, flush=True)
-    for line in orders:
+    print(json.dumps(servers.network.addresses), file=replies, flush=True)
+    for line in commands:
         command, *args = json.loads(line)
         {"start": start, "stop": stop, "link": servers.network.link, "end": end}[command](*args)
-        print("[]", file=answers, flush=True)
+        print("[]", file=replies, flush=True)

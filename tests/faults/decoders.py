@@ -97,7 +97,7 @@ IN_MEMORY = "/dev/shm" if os.path.isdir("/dev/shm") else None  # for the files o
 TEXT_MAX = 1_000  # characters in the text of a refusal
 SQLITE_MAX = 2**63
 NOW_MS = 1_000_000
-WORLDS_MAX = 30  # simulated until every kind of message has been sent
+SIMULATIONS_MAX = 30  # simulated until every kind of message has been sent
 ALL = [Member(f"n{number}", store) for number, store in enumerate("abc", 1)]
 LIST = MemberList(1, "c", tuple(ALL))
 EPOCH = Epoch(2, "b")
@@ -125,7 +125,7 @@ def decoder(*seeds: bytes, more: Callable[[], list[bytes]] = list) -> Callable[[
 
 def refused(error: Exception | str) -> bool:
     text = str(error)
-    assert text, "a refusal says why"
+    assert text, "a refusal needs a message"
     assert len(text) <= TEXT_MAX, f"a refusal of {len(text)} characters"
     return False
 
@@ -159,10 +159,10 @@ def codec_(data: bytes) -> bool:
     except codec.InvalidFrame as error:
         return refused(error)
     try:
-        again = codec.pack(value)
+        encoded = codec.pack(value)
     except codec.InvalidFrame as error:
         return refused(error)  # it is nested too deeply to be packed
-    assert codec.pack(codec.unpack(again, len(again))) == again
+    assert codec.pack(codec.unpack(encoded, len(encoded))) == encoded
     return True
 
 
@@ -184,13 +184,15 @@ class Recording(Simulation):
 def recorded() -> list[bytes]:
     sent: Counter[type] = Counter()
     frames: list[bytes] = []
-    for seed in range(OLD_LOGS, OLD_LOGS + WORLDS_MAX):
-        sim = Recording(seed, sent)
-        sim.run()
-        frames += sim.frames
+    for seed in range(OLD_LOGS, OLD_LOGS + SIMULATIONS_MAX):
+        simulation = Recording(seed, sent)
+        simulation.run()
+        frames += simulation.frames
         if len(sent) == len(Message.__args__):
             return frames
-    raise AssertionError(f"only {', '.join(kind.__name__ for kind in sent)} were sent in {WORLDS_MAX} worlds")
+    raise AssertionError(
+        f"only {', '.join(kind.__name__ for kind in sent)} were sent in {SIMULATIONS_MAX} simulation runs"
+    )
 
 
 @decoder(more=recorded)
@@ -292,8 +294,8 @@ def session(data: bytes) -> bool:
 def _local() -> ReplicaState:
     local = ReplicaState(blank(ALL[0]), "incarnation", Environment(tuple(one.node for one in ALL), 1_500))
     local.promise_epoch(Epoch(1, "b"))
-    founding = Entry(1, Epoch(1, "b"), Kind.MEMBERS, pack_members(LIST))
-    local.append([founding, Entry(2, Epoch(1, "b"), Kind.COMMAND, pack([0, 0, 0, "put", b"k", b"v"]))])
+    bootstrap = Entry(1, Epoch(1, "b"), Kind.MEMBERS, pack_members(LIST))
+    local.append([bootstrap, Entry(2, Epoch(1, "b"), Kind.COMMAND, pack([0, 0, 0, "put", b"k", b"v"]))])
     local.advance(1)
     local.take_ready(NOW_MS)
     return local
@@ -317,8 +319,8 @@ def snapshot(data: bytes) -> bool:
     local = _local()
     fetcher = Fetcher(local, EPOCH, ALL[1], NOW_MS)
     chunks = parts(data)
-    for number, piece in enumerate(chunks):
-        chunk = Chunk(EPOCH, Position(EPOCH, 9), number, number == len(chunks) - 1, piece)
+    for number, chunk_data in enumerate(chunks):
+        chunk = Chunk(EPOCH, Position(EPOCH, 9), number, number == len(chunks) - 1, chunk_data)
         try:
             if fetcher.on_chunk(chunk, NOW_MS):
                 break
@@ -330,7 +332,7 @@ def snapshot(data: bytes) -> bool:
     if local.commit != 9:
         return False
     assert ready.save and ready.save.snapshot
-    numbers = [n for piece in ready.save.staged for row in [*piece.rows, *piece.records] for n in row]
+    numbers = [n for chunk_data in ready.save.staged for row in [*chunk_data.rows, *chunk_data.records] for n in row]
     assert all(-SQLITE_MAX <= number < SQLITE_MAX for number in numbers if type(number) is int), "it cannot be saved"
     for index, (one, known) in enumerate(list(local.state.sessions.items()), 10):
         codec.pack([1, *local.state.apply(index, pack([one, known.seq + 1, 0, "put", b"k", b"v"]))])
@@ -344,7 +346,7 @@ def peers(data: bytes) -> bool:
 
     A failed assertion is allowed: it stops the daemon when a peer's messages contradict committed data.
     """
-    shell = _Shell()
+    shell = _FakeShell()
     for frame in parts(data):
         before = sum(shell.dropped.counts.values())
         try:
@@ -360,7 +362,7 @@ def peers(data: bytes) -> bool:
     return not shell.dropped.counts
 
 
-class _Shell:
+class _FakeShell:
     """A fake daemon shell without sockets, disk or guardian, which records its replies."""
 
     def __init__(self) -> None:
@@ -368,7 +370,7 @@ class _Shell:
         replica = Replica(local, NOW_MS)
         replica.peers.poll(NOW_MS)
         for one in ALL[1:]:
-            said = PollReply(
+            output = PollReply(
                 local.incarnation,
                 1,
                 local.promise,
@@ -384,9 +386,9 @@ class _Shell:
                 one.store,
                 None,
             )
-            replica.peers.on_poll_reply(one, said._replace(nodes=local.nodes))
+            replica.peers.on_poll_reply(one, output._replace(nodes=local.nodes))
         local.take_ready(NOW_MS)
-        self.answers: list[tuple[Any, Any]] = []
+        self.sent_replies: list[tuple[Any, Any]] = []
         self.daemon = Daemon.__new__(Daemon)
         self.dropped = DroppedFrames()
         self.socket: Any = object()
@@ -406,7 +408,7 @@ class _Shell:
             _ticks=TickScheduler(replica, NOW_MS),
         )
         self.requests = ClientRequests(replica, transport, SimpleNamespace(saves=Latency()), self.dropped)
-        vars(self.requests).update(reply=lambda request, result: self.answers.append((request, result)))
+        vars(self.requests).update(reply=lambda request, result: self.sent_replies.append((request, result)))
 
 
 def _requests() -> list[bytes]:
@@ -430,12 +432,12 @@ def _requests() -> list[bytes]:
 @decoder(more=_requests)
 def clients(data: bytes) -> bool:
     """Send a client request to a backup node, which must reply exactly once, immediately or after the iteration."""
-    shell = _Shell()
+    shell = _FakeShell()
     shell.requests.handle(shell.socket, [b"route", data], NOW_MS)
     shell.daemon.replica.watches.send_due_replies(NOW_MS + WAIT_MS, NOW_MS + WAIT_MS)
-    answers = shell.answers + shell.daemon.replica.local.outbox.ready.replies
-    assert len(answers) == 1, f"{len(answers)} answers"
-    request, result = answers[0]
+    sent_replies = shell.sent_replies + shell.daemon.replica.local.outbox.ready.replies
+    assert len(sent_replies) == 1, f"{len(sent_replies)} replies"
+    request, result = sent_replies[0]
     assert request[:2] == (shell.socket, [b"route"])
     codec.pack([request[2], *result])
     if shell.dropped.counts:
@@ -444,7 +446,7 @@ def clients(data: bytes) -> bool:
     return True
 
 
-class _NoPipe:
+class _FakePipe:
     """A fake guardian pipe that never confirms a request."""
 
     def request(self, **what: Any) -> int:
@@ -454,14 +456,14 @@ class _NoPipe:
     def send(self, **what: Any) -> None:
         json.dumps(what)
 
-    def is_pending(self, order: int) -> bool:
+    def is_pending(self, request_id: int) -> bool:
         return False
 
-    def error(self, order: int) -> str:
+    def error(self, request_id: int) -> str:
         return ""
 
 
-def _orders() -> list[bytes]:
+def _agent_requests() -> list[bytes]:
     actions: list[dict[str, Any]] = [
         {"action": action} for action in ("monitor", "promote", "demote", "release", "status")
     ]
@@ -471,27 +473,27 @@ def _orders() -> list[bytes]:
     return [pack({"v": 1, "timeout_ms": 5_000, **action}) for action in actions]
 
 
-@decoder(more=_orders)
+@decoder(more=_agent_requests)
 def control(data: bytes) -> bool:
     """Send an agent request, which must get exactly one reply by the time it times out."""
     lines: list[str] = []
-    pipe: Any = _NoPipe()
+    pipe: Any = _FakePipe()
     replica = Replica(_local(), NOW_MS)
     external = len(data) % 2 == 0
 
     def log(level: str, line: str) -> None:
         lines.append(line)
 
-    orders = GuardianClient(replica, pipe, "food", log, NOW_MS, external=external)
-    own = AgentRequests(replica, pipe, orders, log, external=external)
+    guardian_client = GuardianClient(replica, pipe, "food", log, NOW_MS, external=external)
+    own = AgentRequests(replica, pipe, guardian_client, log, external=external)
     replies: list[bytes] = []
     own.handle(data, replies.append, NOW_MS)
     for now_ms in (NOW_MS + 20, NOW_MS + 700_000):
         replica.tick(now_ms)
         replica.ready(now_ms)
-        orders.send_changes(now_ms, acting=own.busy)
+        guardian_client.send_changes(now_ms, acting=own.busy)
         own.reply_to_finished(now_ms)
-    assert len(replies) == 1, f"{len(replies)} answers"
+    assert len(replies) == 1, f"{len(replies)} replies"
     found = codec.unpack(replies[0], codec.FRAME_BYTES_MAX)
     for line in (*lines, found["reason"] or "none"):
         refused(line)
@@ -506,7 +508,7 @@ def _run_dir() -> tempfile.TemporaryDirectory[str]:
     return tempfile.TemporaryDirectory(prefix="food-fuzz-", dir=IN_MEMORY)
 
 
-class _OneGuardian:
+class _GuardianHarness:
     """A guardian that spawns no processes, and only lists the CLI commands that it would run."""
 
     def __init__(self) -> None:
@@ -561,11 +563,11 @@ def _packets() -> list[bytes]:
 @decoder(more=_packets)
 def guardian(data: bytes) -> bool:
     """Feed daemon packets to the guardian, which must execute each one or log that it is invalid."""
-    one = _OneGuardian()
+    one = _GuardianHarness()
     one.read([part[:65_000] for part in parts(data)])
     for argv in one.jobs():
-        for word in argv:
-            assert b"\0" not in os.fsencode(word), f"cannot be run: {argv}"
+        for argument in argv:
+            assert b"\0" not in os.fsencode(argument), f"cannot be run: {argv}"
     assert len(one.guardian.files.attributes) <= ATTRIBUTES_MAX, "the number of names has no bound"
     one.guardian.files.write_attribute_names()
     assert all(isinstance(line, str) for line in one.lines)
@@ -604,18 +606,18 @@ def pacemaker_(data: bytes) -> bool:
 )
 def arguments(data: bytes) -> bool:
     try:
-        words = shlex.split(text(data))
+        argv = shlex.split(text(data))
     except ValueError:
         return False
     try:
-        raw, _ = settings.parse_arguments(words)
-        settled = settings.resolve_parameters(raw, {})
+        raw, _ = settings.parse_arguments(argv)
+        resolved = settings.resolve_parameters(raw, {})
     except settings.InvalidParameter as error:
         assert str(error)
         return False
     for name in ("port", "watchdog_ms", "isolation_ms"):
-        assert not raw.get(name) or settled[name] == int(raw[name]), f"{name} is not what was said"
-    assert settings.resolve_parameters({k: v for k, v in settled.items() if v is not None}, {}) == settled
+        assert not raw.get(name) or resolved[name] == int(raw[name]), f"{name} differs from the given value"
+    assert settings.resolve_parameters({k: v for k, v in resolved.items() if v is not None}, {}) == resolved
     return True
 
 
@@ -683,13 +685,13 @@ def _checksummed(data: bytes) -> bytes:
     found = bytearray(data)
     if len(found) < 32:
         return data
-    order = ">" if found[3] & 1 else "<"
+    request_id = ">" if found[3] & 1 else "<"
     page = struct.unpack_from(">I", found, 8)[0]
 
     def add(sums: tuple[int, int], begin: int, end: int) -> tuple[int, int]:
         first, second = sums
         for at in range(begin, end - 7, 8):
-            one, other = struct.unpack_from(f"{order}2I", found, at)
+            one, other = struct.unpack_from(f"{request_id}2I", found, at)
             first = (first + one + second) % 2**32
             second = (second + other + first) % 2**32
         return first, second
@@ -706,9 +708,13 @@ def _checksummed(data: bytes) -> bytes:
 
 
 def _wals() -> list[bytes]:
-    head = struct.pack(">8I", 0x377F0683, 3007000, 512, 0, 7, 9, 0, 0)
+    header = struct.pack(">8I", 0x377F0683, 3007000, 512, 0, 7, 9, 0, 0)
     frames = b"".join(struct.pack(">6I", n, n % 2, 0, 0, 0, 0) + bytes([n]) * 512 for n in (1, 2, 3))
-    return [b"\1" + head + frames, b"\0" + _checksummed(head + frames), b"\1" + head[:3] + b"\x82" + head[4:] + frames]
+    return [
+        b"\1" + header + frames,
+        b"\0" + _checksummed(header + frames),
+        b"\1" + header[:3] + b"\x82" + header[4:] + frames,
+    ]
 
 
 @decoder(more=_wals)
@@ -767,17 +773,17 @@ def _disk() -> _Disk:
 def store(data: bytes) -> bool:
     """Fuzz the contents of all rows, with valid checksums. The store must open, or be refused with a reason."""
     disk = _disk()
-    place = disk.directory / "copy"
-    shutil.rmtree(place, ignore_errors=True)
-    place.mkdir()
-    shutil.copy(disk.directory / "food.db", place)
-    with closing(sqlite3.connect(place / "food.db", isolation_level=None)) as db:
+    directory = disk.directory / "copy"
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir()
+    shutil.copy(disk.directory / "food.db", directory)
+    with closing(sqlite3.connect(directory / "food.db", isolation_level=None)) as db:
         db.execute("PRAGMA synchronous=OFF")
         for (table, column, key, _), changed in zip(disk.rows, parts(data), strict=False):
             statement = f"UPDATE {table} SET {column} = ?, sum = ? WHERE {COLUMNS[table][0]} = ?"
             db.execute(statement, (changed, checksum(key, changed), key))
     try:
-        with closing(Store(place, "n1")) as found:
+        with closing(Store(directory, "n1")) as found:
             recovered = found.recovered
     except StoreBroken as error:
         assert str(error)
@@ -790,9 +796,9 @@ def store(data: bytes) -> bool:
 
 
 def _replies() -> list[bytes]:
-    shell = _Shell()
+    shell = _FakeShell()
     shell.requests.handle(shell.socket, [b"", pack([7, "i", None])], NOW_MS)
-    info = shell.answers[0][1].value
+    info = shell.sent_replies[0][1].value
     probe = (1 << 62) | 1
     primary = {**info, "role": "primary", "epoch": [3, "a"], "revision": 7}
     frames = [[probe, 0, info], [probe, 0, primary], [1, 0, 7], [1, "not_primary", {"text": "no", "primary": "h:1"}]]
@@ -827,8 +833,8 @@ def replies(data: bytes) -> bool:
     infos = directory.replies_since(0.0)
     leader = next(iter(infos), None)
     status = Status(leader, {**dict.fromkeys(directory.endpoints), **infos})
-    shown = describe(status)
-    assert not any(c != "\n" and not c.isprintable() for c in shown), "control characters for the terminal"
+    description = describe(status)
+    assert not any(c != "\n" and not c.isprintable() for c in description), "control characters for the terminal"
     view = member.MembershipView.of(parse(infos.get(leader or "", {})))
     for op in ("add", "remove", "replace"):
         for node in {"n2", *view.voting, *view.learners}:
@@ -873,15 +879,15 @@ def _context() -> zmq.Context[zmq.Socket[bytes]]:
 )
 def foodctl(data: bytes) -> bool:
     try:
-        words = shlex.split(text(data))
+        argv = shlex.split(text(data))
     except ValueError:
         return False
-    said = StringIO()
+    output = StringIO()
     try:
-        with redirect_stderr(said):
-            options = foodctl_parser().parse_args([word for word in words if word not in ("-h", "--help")])
+        with redirect_stderr(output):
+            options = foodctl_parser().parse_args([argument for argument in argv if argument not in ("-h", "--help")])
     except SystemExit as error:
-        assert error.code == 2 and said.getvalue()
+        assert error.code == 2 and output.getvalue()
         return False
     assert callable(options.run)
     return True
@@ -933,7 +939,7 @@ def etcd_snapshot(data: bytes) -> bool:
 # --- The gateway for clients of etcd ---
 
 
-class _Client:
+class _FakeTransport:
     """A fake transport for a gateway connection, which records what the gateway sends."""
 
     def __init__(self) -> None:
@@ -969,13 +975,13 @@ METHODS = {
 }
 
 
-def _exchange(kind: type[Http1 | Http2], data: bytes) -> _Client:
+def _exchange(kind: type[Http1 | Http2], data: bytes) -> _FakeTransport:
     """Send `data` to a gateway connection in two chunks, and return the transport with the response."""
     raised: list[dict[str, Any]] = []  # exceptions in tasks that nobody awaits
 
-    async def run() -> _Client:
+    async def run() -> _FakeTransport:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: raised.append(context))
-        client = _Client()
+        client = _FakeTransport()
         identity = SimpleNamespace(status=parse(None))
         calls = {"by_json_path": METHODS, "begin_call": lambda token, name: None}
         calls["by_path"] = {f"/{name}": method for name, method in METHODS.items()}
@@ -1070,14 +1076,14 @@ def _etcd_requests() -> list[bytes]:
 @decoder(more=_etcd_requests)
 def protobuf(data: bytes) -> bool:
     """Fuzz protobuf decoding. An accepted message must survive an encode and decode round trip."""
-    taken = False
+    is_accepted = False
     for schema in REQUESTS:
         try:
             message = messages.decode(schema, data)
         except InvalidMessage as error:
             refused(error)
             continue
-        again = messages.encode(schema, message)
-        assert messages.encode(schema, messages.decode(schema, again)) == again
-        taken = True
-    return taken
+        encoded = messages.encode(schema, message)
+        assert messages.encode(schema, messages.decode(schema, encoded)) == encoded
+        is_accepted = True
+    return is_accepted

@@ -44,7 +44,7 @@ class Point(NamedTuple):
     where: str = ""  # only calls whose arguments match this pattern
     side: str = "before"
     mode: str = "die"
-    words: str = ""  # text that a log or an exit reason must contain
+    expected_text: str = ""  # text that a log or an exit reason must contain
     at: int = 1  # which call
 
     @property
@@ -68,8 +68,8 @@ STORE, DAEMON, TRANSPORT = (
 )
 DATABASE, SEGMENTS = "food.daemon.storage.database:Database.", "food.daemon.storage.segments:Segments."
 STAGING = "food.daemon.storage.staging:Staging."
-GUARDIAN, TOOL = "food.guardian.guardian:Guardian.", "food.guardian.cli_runner:CliProcess.__init__"
-TOOL_ENDED, CHILD = "food.guardian.reconciler:Reconciler.on_job_done", "food.guardian.daemon_process:DaemonProcess."
+GUARDIAN, CLI_START = "food.guardian.guardian:Guardian.", "food.guardian.cli_runner:CliProcess.__init__"
+CLI_DONE, CHILD = "food.guardian.reconciler:Reconciler.on_job_done", "food.guardian.daemon_process:DaemonProcess."
 ADOPTION, LINK = "food.guardian.adoption:Adoption.", "food.guardian.daemon_link:DaemonLink."
 RUN_DIR, PIPE = "food.guardian.run_directory:RunDirectory.", "food.daemon.guardian_pipe:GuardianPipe."
 IO, BUSY, FULL = "sqlite SQLITE_IOERR", "sqlite SQLITE_BUSY", "sqlite SQLITE_FULL"
@@ -157,28 +157,30 @@ POINTS = [
         ("fork", "food.guardian.daemon_process:start_daemon", "start"),
         ("attribute-names", RUN_DIR + "write_attribute_names", "start"),
         ("detach", GUARDIAN + "detach", "start"),
-        ("node-list", TOOL, "start", "corosync-cmapctl"),
+        ("node-list", CLI_START, "start", "corosync-cmapctl"),
         ("greet", CHILD + "send", "start", "'hello'"),
-        ("first-score", TOOL, "start", "crm_master.*'-v'"),
-        ("attribute", TOOL, "start", "attrd_updater.*'-U'"),
-        ("score", TOOL, "promote", "crm_master.*'1000'"),
-        ("score-written", TOOL_ENDED, "promote", "set_score 1000"),
-        ("lower-score", TOOL_ENDED, "demote", "set_score"),
+        ("first-score", CLI_START, "start", "crm_master.*'-v'"),
+        ("attribute", CLI_START, "start", "attrd_updater.*'-U'"),
+        ("score", CLI_START, "promote", "crm_master.*'1000'"),
+        ("score-written", CLI_DONE, "promote", "set_score 1000"),
+        ("lower-score", CLI_DONE, "demote", "set_score"),
         ("reload", GUARDIAN + "reload", "reload"),
         ("death", GUARDIAN + "daemon_died", "kill the primary's daemon"),
         ("moving", RUN_DIR + "write_moving", "kill the primary's daemon"),
         ("reason", "os:rename", "kill the primary's daemon", "reason.new"),
-        ("delete-score", TOOL, "kill the primary's daemon", "crm_master.*'-D'"),
-        ("score-deleted", TOOL_ENDED, "kill the primary's daemon", "delete_score"),
-        ("report", TOOL, "kill a backup's daemon", "crm_resource.*'--fail'"),
+        ("delete-score", CLI_START, "kill the primary's daemon", "crm_master.*'-D'"),
+        ("score-deleted", CLI_DONE, "kill the primary's daemon", "delete_score"),
+        ("report", CLI_START, "kill a backup's daemon", "crm_resource.*'--fail'"),
         ("terminate", CHILD + "signal", "stop"),
-        ("stop-score", TOOL, "stop", "crm_master.*'-D'"),
+        ("stop-score", CLI_START, "stop", "crm_master.*'-D'"),
         ("last-file", RUN_DIR + "remove", "stop", "'attributes'"),
-        ("clear", TOOL, "stop without guardian", "crm_master.*'-D'"),
+        ("clear", CLI_START, "stop without guardian", "crm_master.*'-D'"),
         ("cleared", RUN_DIR + "remove", "stop without guardian", "'attributes'"),
         ("take-over", GUARDIAN + "inherit", "kill the guardian"),
     ),
-    Point("guardian", "exec", "os:execve", "start", words="killed by signal 9"),  # the child that becomes the daemon
+    Point(
+        "guardian", "exec", "os:execve", "start", expected_text="killed by signal 9"
+    ),  # the child that becomes the daemon
     Point("guardian", "forked", "signal:set_wakeup_fd", "start", where=r"^\(-1,", mode="parent"),
     # --- The agent, and an operator's command ---
     *_sides(
@@ -268,7 +270,7 @@ POINTS = [
         "the daemon exited",
     ),
     Point("guardian", "spawn", "os:posix_spawnp", "promote", "crm_master", "before", "os EAGAIN"),
-    Point("guardian", "pipe", TOOL, "promote", "crm_master", "before", "os EMFILE", "; retrying"),
+    Point("guardian", "pipe", CLI_START, "promote", "crm_master", "before", "os EMFILE", "; retrying"),
     Point("guardian", "note", RUN_DIR + "write_attribute_names", "start", "", "before", "os ENOSPC", "No space", 2),
     Point("guardian", "hear", LINK + "read", "reload", "", "before", "os EIO", "the guardian failed"),
     Point("guardian", "daemon-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "daemon.lock cannot", 3),
@@ -283,11 +285,11 @@ EXTERNAL = [
         "guardian",
         ("adopt", "os:rename", "adopt", "adopting"),
         ("adopted-names", RUN_DIR + "write_attribute_names", "adopt"),
-        ("release-score", TOOL, "release", "crm_master.*'-D'"),
+        ("release-score", CLI_START, "release", "crm_master.*'-D'"),
         ("released", ADOPTION + "release", "release"),
         ("forget", RUN_DIR + "remove", "release", "'adopted'"),
         ("succeed", ADOPTION + "clear_predecessor", "succeed"),
-        ("succeed-score", TOOL, "succeed", "crm_master.*'-D'"),
+        ("succeed-score", CLI_START, "succeed", "crm_master.*'-D'"),
     ),
     *_sides(
         "agent", ("adopt", "agent:request", "adopt", "'adopt'"), ("release", "agent:request", "release", "'release'")
@@ -300,7 +302,7 @@ STEPS = [
     Point("daemon", "half-snapshot", STORE + "save", "", r"staged=\[StagedChunk.*snapshot=None", "after"),
 ]
 BY_NAME = {point.name: point for point in POINTS + EXTERNAL + STEPS}
-assert len(BY_NAME) == len(POINTS + EXTERNAL + STEPS), "two points of one name"
+assert len(BY_NAME) == len(POINTS + EXTERNAL + STEPS), "duplicate failpoint names"
 
 _passes: Counter[str] = Counter()
 
@@ -336,10 +338,10 @@ def _reach(process: str, target: str, side: str, arguments: tuple[object, ...]) 
         _rename(f"{ARMED}.new", ARMED)
     else:
         _rename(ARMED, HIT)
-    return _happen(point.mode)
+    return _trigger(point.mode)
 
 
-def _happen(mode: str) -> bool:
+def _trigger(mode: str) -> bool:
     if mode == "all":
         for lock in Path(DIRECTORY).parent.glob("*/run/food/guardian.lock"):
             if (pid := int(lock.read_text())) != os.getppid():  # ours last, since that also kills this process

@@ -33,7 +33,7 @@ INPUT_BYTES_MAX = 64 * 1024
 SLOW_S = 3.0  # CPU time for one input, including tracing
 MEMORY_BYTES = 1024**3  # in addition to the use at the start
 SHRINK_S = 10.0
-SHOW_EVERY_S = 10.0
+PROGRESS_INTERVAL_S = 10.0
 FINDINGS_MAX = 20  # per decoder; fuzzing it stops after that
 
 Arc = tuple[int, int, int]
@@ -46,7 +46,7 @@ LEAVES: tuple[Any, ...] = (None, True, False, "", "a", "ä\0\x1b[m", b"", b"\0\x
 # Nesting as deep as msgpack reads and Python's recursion allows; arrays and maps that announce more than they contain.
 INSERTS = (
     *(opening * levels for opening in (b"\x91", b"[") for levels in (3, 500, 1_000, 1_015, 20_000)),
-    *(head * 1_000 for head in (b"\xdd\x00\x00\xff\xff", b"\xdf\x00\x00\xff\xff", b"\xdd\x7f\xff\xff\xff")),
+    *(header * 1_000 for header in (b"\xdd\x00\x00\xff\xff", b"\xdf\x00\x00\xff\xff", b"\xdd\x7f\xff\xff\xff")),
     b"\x80" * 1_000,
     b"9" * 5_000,
     b" " * 300,
@@ -148,7 +148,7 @@ class Tracer:
         self._new = False
         self._codes: dict[Any, bool] = {}
 
-    def new_ways(self, decoder: Decoder, data: bytes) -> tuple[bool, Exception | None]:
+    def trace(self, decoder: Decoder, data: bytes) -> tuple[bool, Exception | None]:
         """Run the decoder, and return whether it took a new path, and the exception it raised, if any."""
         self._new = False
         raised: Exception | None = None
@@ -216,7 +216,7 @@ def within(seconds: float) -> Iterator[None]:
 # --- Findings ---
 
 
-def place_of(error: BaseException) -> str:
+def error_location(error: BaseException) -> str:
     """Identify a finding by its exception type and the last line of food in its traceback."""
     frames = [f for f in traceback.extract_tb(error.__traceback__) if f.filename.startswith(str(ROOT))]
     ours = [f for f in frames if f.filename.startswith(FOOD)]
@@ -225,23 +225,23 @@ def place_of(error: BaseException) -> str:
 
 
 def outcome(decoder: Decoder, data: bytes) -> str:
-    """Run the decoder, and return "taken", "refused" or the location of a finding."""
+    """Run the decoder, and return "accepted", "refused" or the location of a finding."""
     try:
         with within(SLOW_S):
-            return "taken" if decoder.run(data) else "refused"
+            return "accepted" if decoder.run(data) else "refused"
     except Exception as error:
-        return place_of(error)
+        return error_location(error)
 
 
-def shrunk(decoder: Decoder, data: bytes, place: str) -> bytes:
-    """Minimize the input by removing parts of it, as long as it still raises at `place`."""
-    ends = time.monotonic() + SHRINK_S
+def shrunk(decoder: Decoder, data: bytes, location: str) -> bytes:
+    """Minimize the input by removing parts of it, as long as it still raises at `location`."""
+    deadline = time.monotonic() + SHRINK_S
     size = len(data) // 2
-    while size and time.monotonic() < ends:
+    while size and time.monotonic() < deadline:
         at = 0
-        while at < len(data) and time.monotonic() < ends:
+        while at < len(data) and time.monotonic() < deadline:
             fewer = data[:at] + data[at + size :]
-            if outcome(decoder, fewer) == place:
+            if outcome(decoder, fewer) == location:
                 data = fewer
             else:
                 at += size
@@ -259,14 +259,14 @@ class Fuzzer:
         self._inputs = 0
 
     def run(self, seconds: float) -> None:
-        began, shown = time.monotonic(), 0.0
+        began, reported_s = time.monotonic(), 0.0
         with limited():
-            for data in [*self.decoder.seeds(), *self._kept()]:
-                self.look(data)
+            for data in [*self.decoder.seeds(), *self._earlier_findings()]:
+                self.try_input(data)
             while (elapsed := time.monotonic() - began) < seconds and len(self.findings) < FINDINGS_MAX:
-                self.look(mutated(self._rng, self._choice(), self._choice()))
-                if elapsed - shown >= SHOW_EVERY_S:
-                    shown = elapsed
+                self.try_input(mutated(self._rng, self._choice(), self._choice()))
+                if elapsed - reported_s >= PROGRESS_INTERVAL_S:
+                    reported_s = elapsed
                     print(f"  {self.decoder.name}, {elapsed:.0f} s: {self.summary(elapsed)}", flush=True)
         print(f"{self.decoder.name}: {self.summary(time.monotonic() - began)}", flush=True)
 
@@ -276,16 +276,16 @@ class Fuzzer:
             return b""
         return self.corpus[max(self._rng.randrange(len(self.corpus)), self._rng.randrange(len(self.corpus)))]
 
-    def _kept(self) -> list[bytes]:
+    def _earlier_findings(self) -> list[bytes]:
         """Load the inputs of earlier findings, which may still trigger bugs."""
         return [path.read_bytes() for path in sorted(self.directory.glob(f"{self.decoder.name}-*"))]
 
-    def look(self, data: bytes) -> None:
+    def try_input(self, data: bytes) -> None:
         self._inputs += 1
         raised: Exception | None
         try:
             with within(SLOW_S):
-                new, raised = self._tracer.new_ways(self.decoder, data)
+                new, raised = self._tracer.trace(self.decoder, data)
         except TooSlow as error:
             new, raised = False, error
         if raised is not None:
@@ -294,16 +294,16 @@ class Fuzzer:
             self.corpus.append(data)
 
     def _found(self, data: bytes, error: Exception) -> None:
-        place = place_of(error)
-        if place in self.findings:
+        location = error_location(error)
+        if location in self.findings:
             return
-        small = shrunk(self.decoder, data, place)
+        small = shrunk(self.decoder, data, location)
         self.directory.mkdir(parents=True, exist_ok=True)
         path = self.directory / f"{self.decoder.name}-{hashlib.sha256(small).hexdigest()[:12]}"
         path.write_bytes(small)
-        self.findings[place] = path
+        self.findings[location] = path
         print(
-            f"  FOUND {place}: {str(error)[:200]!r}\n    tests/faults/fuzz {self.decoder.name} --replay {path}",
+            f"  FOUND {location}: {str(error)[:200]!r}\n    tests/faults/fuzz {self.decoder.name} --replay {path}",
             flush=True,
         )
 
@@ -321,17 +321,17 @@ def replay(decoder: Decoder, path: Path) -> int:
     data = path.read_bytes()
     print(f"{decoder.name}, {len(data)} bytes: {data[:200]!r}")
     with limited(), within(SLOW_S):
-        print("taken" if decoder.run(data) else "refused")
+        print("accepted" if decoder.run(data) else "refused")
     return 0
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("target", choices=[*DECODERS, "all"], help="which decoder")
-    parser.add_argument("--minutes", type=float, default=1.0, metavar="M", help="for each (default: 1)")
-    parser.add_argument("--seed", type=int, default=time.time_ns() % 2**32, metavar="N", help="of the random changes")
+    parser.add_argument("--minutes", type=float, default=1.0, metavar="M", help="duration per decoder (default: 1)")
+    parser.add_argument("--seed", type=int, default=time.time_ns() % 2**32, metavar="N", help="random seed")
     parser.add_argument(
-        "--findings", type=Path, default=Path("fuzz-findings"), metavar="DIR", help="where they are kept"
+        "--findings", type=Path, default=Path("fuzz-findings"), metavar="DIR", help="where to save failing inputs"
     )
     parser.add_argument("--replay", type=Path, metavar="FILE", help="run this input once")
     options = parser.parse_args(argv)

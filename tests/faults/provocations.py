@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 LAUNCHER = ROOT / "tests/faults/failpoints.py"
 KILLED = -signal.SIGKILL  # exit status if the agent itself is killed
-LET_GO_S = 0.4  # after this, a donor no longer retains its log for a disconnected reader
+DONOR_RELEASE_S = 0.4  # after this, a donor no longer retains its log for a disconnected reader
 LOOK_S = 0.05  # between two steps of a member command
-BIG = 100_000  # bytes: after some values of this size, a node that is down needs a snapshot
+LARGE_VALUE_BYTES = 100_000  # bytes: after some values of this size, a node that is down needs a snapshot
 
 Provoked = tuple["Node", Callable[[], None] | None]
 Provocation = Callable[["Clone", Point, int], Provoked]
@@ -164,9 +164,9 @@ def _force_log_truncation(clone: Clone, point: Point, at: int) -> Provoked:
     assert clone.primary
     node = clone.primary
     arm(node.directory, (BY_NAME["daemon-lose-append-before-skip"], 1), (BY_NAME["daemon-commit-after-die"], 1))
-    eventually("a tail that nobody has", lambda: node.hit)
+    eventually("an unreplicated log tail", lambda: node.hit)
     node("demote")
-    clone.lead(without=node)
+    clone.promote_best(without=node)
     clone.stop(node)
     return _started(node, point, at)
 
@@ -203,7 +203,7 @@ def _change_members_at_backup(clone: Clone, point: Point, at: int) -> Provoked:
 def _reload(clone: Clone, point: Point, at: int) -> Provoked:
     node = clone.backups[0]
     arm(node.directory, (point, at))
-    value = str(5000 + clone._turns % 7)
+    value = str(5000 + clone._rotation % 7)
     node("reload-agent", OCF_RESKEY_isolation_ms=value)
     return node, None
 
@@ -240,7 +240,7 @@ def _kill_the_guardian(clone: Clone, point: Point, at: int) -> Provoked:
     assert clone.primary
     guardian = clone.primary.pid(locks.GUARDIAN_LOCK)
     assert guardian
-    eventually("a successor", clone.primary.crash_reporters)
+    eventually("a crash reporter", clone.primary.crash_reporters)
     arm(clone.primary.directory, (point, at))
     os.kill(guardian, signal.SIGKILL)
     return clone.primary, None
@@ -276,30 +276,30 @@ def _force_snapshot(clone: Clone, node: Node) -> None:
     with clone.client() as client:
         for number in range(8):
             if number == 6:
-                time.sleep(LET_GO_S)
-            client.put(b"big %d" % number, os.urandom(BIG))
+                time.sleep(DONOR_RELEASE_S)
+            client.put(b"big %d" % number, os.urandom(LARGE_VALUE_BYTES))
 
 
-def _members_changed(clone: Clone, hurt: Node | None, point: Point, at: int) -> Provoked:
+def _members_changed(clone: Clone, victim: Node | None, point: Point, at: int) -> Provoked:
     """Remove a backup node from the membership, and return a callback that adds it again."""
-    leaver, stayer = clone.backups
-    hurt = hurt or stayer
-    argv = [sys.executable, "-Es", str(LAUNCHER), "foodctl", "member", "remove", leaver.name, "--force"]
+    removed, remaining = clone.backups
+    victim = victim or remaining
+    argv = [sys.executable, "-Es", str(LAUNCHER), "foodctl", "member", "remove", removed.name, "--force"]
     argv += ["--endpoints", ",".join(node.endpoint for node in clone), "--key-file", str(clone.key_file)]
     argv += ["--timeout", "20"]
     if point.process == "foodctl":
-        environment = {**os.environ, "FOOD_FAILPOINTS": str(hurt.directory)}
+        environment = {**os.environ, "FOOD_FAILPOINTS": str(victim.directory)}
     else:
         environment = dict(os.environ)
-    arm(hurt.directory, (point, at))
+    arm(victim.directory, (point, at))
     command = subprocess.Popen(argv, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     clone.commands.append(command)
-    eventually("the point, or the command's end", lambda: hurt.hit or command.poll() is not None)
+    eventually("the failpoint, or the command's exit", lambda: victim.hit or command.poll() is not None)
 
     def restore() -> None:
         command.wait(HANG_TIMEOUT_S)
         with clone.client() as client:
             for op in ("remove", "add") if point.process == "foodctl" else ("add",):
-                _change(client, op, leaver)
+                _change(client, op, removed)
 
-    return hurt, restore
+    return victim, restore

@@ -42,12 +42,12 @@ def test_changed_inputs_are_accepted_or_refused_as_promised(decoder: Decoder) ->
         suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
     )
     @given(st.integers(0, 2**64))
-    def look(seed: int) -> None:
+    def try_input(seed: int) -> None:
         rng = random.Random(seed)
         seeds = decoder.seeds()
         decoder.run(mutated(rng, rng.choice(seeds), rng.choice(seeds)))
 
-    look()
+    try_input()
 
 
 @EACH
@@ -136,7 +136,7 @@ def test_the_fuzzer_finds_a_bug_and_keeps_a_small_input(tmp_path: Path) -> None:
     fuzzer.corpus = decoder.seeds()
     with limited():
         for _ in range(100_000):
-            fuzzer.look(mutated(fuzzer._rng, fuzzer._choice(), fuzzer._choice()))
+            fuzzer.try_input(mutated(fuzzer._rng, fuzzer._choice(), fuzzer._choice()))
             if fuzzer.findings:
                 break
     ((place, path),) = fuzzer.findings.items()
@@ -156,10 +156,10 @@ def test_an_endless_loop_is_a_finding() -> None:
 
 def test_the_fuzzer_keeps_inputs_that_take_a_new_path(tmp_path: Path) -> None:
     fuzzer = Fuzzer(DECODERS["members"], random.Random(1), tmp_path)
-    fuzzer.look(b"")
-    fuzzer.look(b"")
+    fuzzer.try_input(b"")
+    fuzzer.try_input(b"")
     assert fuzzer.corpus == [b""]
-    fuzzer.look(DECODERS["members"].seeds()[0])
+    fuzzer.try_input(DECODERS["members"].seeds()[0])
     assert len(fuzzer.corpus) == 2
 
 

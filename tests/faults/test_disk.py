@@ -53,14 +53,14 @@ def test_the_store_survives_every_fault(shim: Path) -> None:
     broken = [f"{one.check}, {one.violation}" for one in outcomes if one.violation]
     assert not broken, "\n".join(["tests/faults/disk-faults --seeds 1 --from SEED shows it", *broken])
 
-    def total(check: str, words: str) -> int:
+    def total(check: str, text: str) -> int:
         return sum(
-            count for one in outcomes if one.check == check for name, count in one.counts.items() if words in name
+            count for one in outcomes if one.check == check for name, count in one.counts.items() if text in name
         )
 
     # Guard against checks that had too little to do.
     assert total("power_losses", "disks") >= size(300, 1_000, 1_000)
-    assert total("one_fault_per_call", "faults") >= 150 and total("one_fault_per_call", "ended") >= 100
+    assert total("one_fault_per_call", "faults") >= 150 and total("one_fault_per_call", "failed runs") >= 100
     assert total("flipped_bits", "refused") >= 3
 
 

@@ -98,7 +98,7 @@ class Patroni:
         return {one["name"]: one["role"] for one in members if one["state"] in ("running", "streaming")}
 
     def switch_over(self, to):
-        status, text = self._api._ask("POST", "/switchover", json.dumps({"leader": self.name, "candidate": to}))
+        status, text = self._api._request("POST", "/switchover", json.dumps({"leader": self.name, "candidate": to}))
         assert status in (200, 503), text  # 503: it has not seen the end in time
 
 

@@ -108,7 +108,7 @@ class AgentNode:
     def take_role(self, role: str) -> None:
         """Make the fake daemon report a role, and wait until the guardian has replied to a request sent after it."""
         self.send_from_daemon({"role": role}, {"order": 1, "attributes": {}})
-        eventually("the guardian's answer", lambda: '"done":1,' in (self.run_dir / "heard").read_text())
+        eventually("the guardian's reply", lambda: '"done":1,' in (self.run_dir / "heard").read_text())
 
     def agent_requests(self, action: str) -> list[bytes]:
         frames = [bytes.fromhex(line) for line in (self.run_dir / "asked").read_text().splitlines()]
@@ -124,16 +124,16 @@ class AgentNode:
         """
         pid = self.pid(lock)
         assert pid
-        self._end(pid, lock, number)
+        self._send_signal(pid, lock, number)
 
-    def _end(self, pid: int, lock: str, number: int) -> None:
+    def _send_signal(self, pid: int, lock: str, number: int) -> None:
         with contextlib.suppress(ProcessLookupError):  # a crash reporter may be exiting by itself
             if number == signal.SIGKILL and os.getpgid(pid) == pid:
                 os.killpg(pid, number)
             else:
                 os.kill(pid, number)
         if number == signal.SIGKILL:
-            eventually("it is dead", lambda: self.pid(lock) is None)
+            eventually("the process has exited", lambda: self.pid(lock) is None)
 
     def crash_reporters(self) -> set[int]:
         """Return the PIDs of the guardian's crash reporters."""
@@ -149,4 +149,4 @@ class AgentNode:
     def close(self) -> None:
         for lock in (locks.GUARDIAN_LOCK, locks.DAEMON_LOCK):
             if pid := self.pid(lock):
-                self._end(pid, lock, signal.SIGKILL)
+                self._send_signal(pid, lock, signal.SIGKILL)

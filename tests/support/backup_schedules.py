@@ -94,7 +94,7 @@ class Result(NamedTuple):
 class Command:
     """foodctl in a forked process, which saves the interpreter's start."""
 
-    def __init__(self, *words, stdin=None, stdout=None):
+    def __init__(self, *arguments, stdin=None, stdout=None):
         self.output = tempfile.TemporaryFile(dir=SCRATCH)  # noqa: SIM115  # `poll` closes it
         self.result = None
         self.pid = os.fork()
@@ -107,7 +107,7 @@ class Command:
                 if stdin is not None:
                     os.dup2(stdin, 0)
                     sys.stdin = open(0)  # noqa: SIM115  # the inherited object has cached whether it is seekable
-                code = foodctl([*map(str, ("--timeout", HANG_TIMEOUT_S, *words))])
+                code = foodctl([*map(str, ("--timeout", HANG_TIMEOUT_S, *arguments))])
             except SystemExit as error:
                 code = error.code
             except BaseException:  # the forked child must never return into pytest
@@ -180,16 +180,18 @@ class Node:
         return [command.result for command in commands]
 
     def require_alarm(self, is_expected, why):
-        """Compare the clone's note with the expectation, and then wait until `foodctl check` agrees with it."""
-        note = read_backup_status(f"/etc/food/{self.clone}.backup-note")
-        require(note, "no alarm" if is_expected else "no note", why)
-        require((note[1] <= time.time()) == is_expected, "no alarm" if is_expected else "false alarm", f"{why}; {note}")
+        """Compare the clone's status file with the expectation, and then wait until `foodctl check` agrees with it."""
+        record = read_backup_status(f"/etc/food/{self.clone}.backup-note")
+        require(record, "no alarm" if is_expected else "no status file", why)
+        require(
+            (record[1] <= time.time()) == is_expected, "no alarm" if is_expected else "false alarm", f"{why}; {record}"
+        )
 
         def agrees():
             code, text = Command("--id", self.clone, "check").wait()
-            return (code == 1 and note[0] in text) if is_expected else "scheduled backup" not in text
+            return (code == 1 and record[0] in text) if is_expected else "scheduled backup" not in text
 
-        eventually(f"foodctl check agrees with {note}", agrees)
+        eventually(f"foodctl check agrees with {record}", agrees)
 
 
 class Schedule:
@@ -205,8 +207,8 @@ class Schedule:
         self.directory = {"share": SHARE, "below share": SHARE / "food", "link": LINK}.get(place, self.local)
         self.settings = Path(f"/etc/default/food-backup@{node.clone}")
         self.address = ["--id", node.clone]
-        ways = [self.address, ["--endpoints", f"/run/food/{node.clone}/client.sock"]]
-        self.address = self.random.choice(ways + [[]] * 2 * (len(node.clones) == 1))
+        addresses = [self.address, ["--endpoints", f"/run/food/{node.clone}/client.sock"]]
+        self.address = self.random.choice(addresses + [[]] * 2 * (len(node.clones) == 1))
         self.history.append(f"{place}, keep {self.keep}, {self.address}")
         self.has_run = False
 
@@ -227,9 +229,9 @@ class Schedule:
             path.unlink(missing_ok=True)
 
     def start(self, *, address=None, keep=None, hours=26, directory=None):
-        words = ["backup", "--keep", self.keep if keep is None else keep, "--overdue-h", hours]
+        arguments = ["backup", "--keep", self.keep if keep is None else keep, "--overdue-h", hours]
         where = self.directory if directory is None else directory
-        return Command(*(self.address if address is None else address), *words, where)
+        return Command(*(self.address if address is None else address), *arguments, where)
 
     def files(self):
         return {*self.directory.glob("*.backup")}
@@ -357,19 +359,21 @@ class Schedule:
     def one_off(self):
         """Write another large file to the store's disk, which is nearly full."""
         self.squeeze_store()
-        file, words = self.local / "one-off", ["--id", self.node.clone]
+        file, arguments = self.local / "one-off", ["--id", self.node.clone]
         kind = self.random.choice(("file", "redirect", "etcd", "etcd redirect", "pipe"))
         self.history.append(kind)
         if kind == "pipe":  # a restore copies it to TMPDIR, before it finds that the cluster is not empty
-            Command(*words, "backup", SCRATCH / "piped").wait()
+            Command(*arguments, "backup", SCRATCH / "piped").wait()
             with subprocess.Popen(["cat", SCRATCH / "piped"], stdout=subprocess.PIPE) as cat:
-                self.node.run(Command(*words, "restore", "-", stdin=cat.stdout.fileno()))
+                self.node.run(Command(*arguments, "restore", "-", stdin=cat.stdout.fileno()))
             (SCRATCH / "piped").unlink()
         else:
-            words += ["backup", "--format", "etcd" if "etcd" in kind else "food"]
+            arguments += ["backup", "--format", "etcd" if "etcd" in kind else "food"]
             for number in range(4):  # enough of them to fill the disk
                 path = f"{file}{number}"
-                self.node.run(Command(*words, "-", stdout=path) if "redirect" in kind else Command(*words, path))
+                self.node.run(
+                    Command(*arguments, "-", stdout=path) if "redirect" in kind else Command(*arguments, path)
+                )
         for path in (STORE_DISK / "filler", *self.local.glob("one-off*")):
             path.unlink()
 

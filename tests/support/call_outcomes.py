@@ -79,7 +79,7 @@ ENDINGS = "complete", "deadline", "reset stream", "goaway", "protocol error", "c
 
 
 class Call(NamedTuple):
-    method: str  # or the path of a page
+    method: str  # or the path of an HTTP endpoint
     request: Message
     protocol: str
     body: str

@@ -44,11 +44,11 @@ class Watch:
         self.key, self.end = r.choice(SPANS)
         self.prev_kv, self.fragment = r.random() < 0.5, r.random() < 0.5
         self.hide = r.choice(["", "", "", "put", "delete"])
-        self.goes_by_header = r.random() < 0.5  # whether it resumes from the header's revision: libraries differ
+        self.resumes_from_header = r.random() < 0.5  # whether it resumes from the header's revision: libraries differ
         self.resume = start
 
     def request(self, number):
-        self.next, self.asked_at, self.parts, self.created = self.resume, now(), [], False
+        self.next, self.requested_at, self.parts, self.created = self.resume, now(), [], False
         filters = {"": [], "put": [0], "delete": [1]}[self.hide]
         fields = {"key": self.key, "range_end": self.end, "start_revision": self.next, "watch_id": number}
         return fields | {
@@ -60,8 +60,8 @@ class Watch:
 
     def due(self, upto):
         """Return the events that etcd would send up to this revision."""
-        told = self.cluster.model.watch(self.key, self.end, self.next, self.prev_kv, self.hide)
-        return [event for events in told for event in events if event[0].mod_revision <= upto]
+        received = self.cluster.model.watch(self.key, self.end, self.next, self.prev_kv, self.hide)
+        return [event for events in received for event in events if event[0].mod_revision <= upto]
 
     def on_created(self, revision):
         self.next = self.resume = self.next or revision + 1
@@ -76,21 +76,25 @@ class Watch:
         require(self.next - 1 <= revision <= self.cluster.model.revision, "a wrong revision", revision, self.next)
         for start, end in self.cluster.jumps:
             if start < self.began_after < end - LOST_REVISIONS // 2:  # as far as another history can have come
-                require(revision < end, "a watch from another history goes on", self.began_after, revision)
-        due, told = self.due(revision), [(row_of(event["kv"]), row_of(event["prev_kv"])) for event in events]
-        require([row for row, _ in told] == [row for row, _ in due], "a gap, or a wrong event", told, due)
-        for event, (row, previous), (_, expected) in zip(events, told, due, strict=True):
+                require(revision < end, "a watch from another history continues", self.began_after, revision)
+        due, received = self.due(revision), [(row_of(event["kv"]), row_of(event["prev_kv"])) for event in events]
+        require([row for row, _ in received] == [row for row, _ in due], "a gap, or a wrong event", received, due)
+        for event, (row, previous), (_, expected) in zip(events, received, due, strict=True):
             require(event["type"] == (not row.version), "a wrong type", event)
             may_lack = previous is None and row.mod_revision <= self.cluster.forgotten
             require(previous == expected or may_lack, "a wrong previous value", row, previous, expected)
         self.next = revision + 1
-        self.resume = told[-1][0].mod_revision + 1 if told and not self.goes_by_header else self.next
+        self.resume = received[-1][0].mod_revision + 1 if received and not self.resumes_from_header else self.next
         return None
 
     def on_compacted(self):
         after = self.next - 1
         for member in self.cluster.members.values():
-            if member.is_healthy and member.healthy_since < self.asked_at and member.local.state.recent.since <= after:
+            if (
+                member.is_healthy
+                and member.healthy_since < self.requested_at
+                and member.local.state.recent.since <= after
+            ):
                 skipped = any(start < after < end - 1 for start, end in self.cluster.jumps)
                 require(skipped or self._has_huge_revision(), "compacted, but a member has it all", member.name, after)
 
@@ -147,13 +151,13 @@ class Client:
             async with aclosing(stream):
                 async for response in stream:
                     data = response.protobuf() if hasattr(response, "protobuf") else encode(RESPONSE, response)
-                    self._take(decode(RESPONSE, data))
+                    self._on_response(decode(RESPONSE, data))
                     if now() < self.reads_from:
                         await asyncio.sleep(self.reads_from - now())
         except EtcdError as error:
             require(error.args == STOPPED, "a stream ends with an error after which clients give up", error)
 
-    def _take(self, response):
+    def _on_response(self, response):
         number = response["watch_id"]
         watch = self.watches.get(number)
         if number == -1:

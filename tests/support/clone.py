@@ -40,9 +40,9 @@ from food.shared.encryption_keys import KeyUnusable, derive
 PORT = 18_700
 NODES = ("n1", "n2", "n3")
 KILLING = ("die", "both", "parent")
-ENDS_S = 0.3  # time for a daemon to exit after a failed call. A slower one answers no monitor meanwhile
+EXIT_WAIT_S = 0.3  # time for a daemon to exit after a failed call. A slower one answers no monitor meanwhile
 RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
-LOG_SHOWN = 3_000  # characters of each node's log, in the message of a failure
+LOG_TAIL_CHARS = 3_000  # characters of each node's log, in the message of a failure
 
 
 def enable_failpoints(node: AgentNode) -> list[str]:
@@ -57,14 +57,14 @@ def enable_failpoints(node: AgentNode) -> list[str]:
 class Node(RealNode):
     """A node whose agent, guardian and daemon have failpoints. All nodes share the fake Pacemaker CLI tools."""
 
-    def __init__(self, directory: Path, name: str, address: str, tools: FakeCli):
+    def __init__(self, directory: Path, name: str, address: str, cli: FakeCli):
         directory.mkdir()
         super().__init__(directory, address)
-        self.name, self.address, self.cli = name, address, tools
+        self.name, self.address, self.cli = name, address, cli
         self.endpoint = f"{address}:{PORT + 2}"
         self.program = enable_failpoints(self)
         self.environment |= {
-            **tools.environment(),
+            **cli.environment(),
             "OCF_RESKEY_daemon": str(LAUNCHER),
             "OCF_RESKEY_port": str(PORT),
             "OCF_RESKEY_watchdog_ms": "5000",  # a busy machine must not fail the test
@@ -73,7 +73,7 @@ class Node(RealNode):
         }
 
     @property
-    def lives(self) -> bool:
+    def is_running(self) -> bool:
         return bool(self.pid(locks.GUARDIAN_LOCK) and self.pid(locks.DAEMON_LOCK))
 
     @property
@@ -99,7 +99,7 @@ def _command(pid: int) -> str:
     return ""
 
 
-class Out:
+class HistoryFile:
     """A load's history file, which also counts the acknowledged writes."""
 
     def __init__(self, path: Path):
@@ -116,7 +116,7 @@ class Load:
     """The writers and readers of tests/support/load.py, in a thread."""
 
     def __init__(self, clone: Clone, name: str, shared: bool):
-        self.out = Out(clone.directory / f"{name}.jsonl")
+        self.out = HistoryFile(clone.directory / f"{name}.jsonl")
         argv = ["--endpoints", ",".join(node.endpoint for node in clone), "--key-file", str(clone.key_file)]
         argv += [
             "--seconds",
@@ -134,7 +134,7 @@ class Load:
         ]
         options = _parser().parse_args([*argv, *(["--shared"] if shared else [])])
         self._writers = Writers(options, cast("TextIO", self.out))
-        self.complete = self._given_up = False
+        self.complete = self._aborted = False
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
@@ -142,20 +142,20 @@ class Load:
         try:
             self.complete = self._writers.run()
         except (FoodError, KeyUnusable, ValueError):
-            assert self._given_up
+            assert self._aborted
 
-    def end(self) -> Report:
+    def stop_and_check(self) -> Report:
         self._writers.stop = True
         self._thread.join(2 * HANG_TIMEOUT_S)
-        assert self.complete, "the load came to no end"
+        assert self.complete, "the load did not finish"
         self.out.close()
         self.history, final = read_history(self.out.path)
         assert final
         return Report(**check(self.history, final))
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Abort the load without checking it, because its cluster is being torn down."""
-        self._given_up = self._writers.stop = True
+        self._aborted = self._writers.stop = True
         self.out.close()
 
     def check_again(self, client: Client) -> Report:
@@ -194,32 +194,32 @@ class Clone:
         self.directory = Path(self._temporary.name)
         self.key_file = self.directory / "client-key"
         self.key_file.touch(0o600)
-        tools = FakeCli(self.directory / "tools")
+        cli = FakeCli(self.directory / "tools")
         self.nodes = {
-            name: Node(self.directory / name, name, f"127.0.4.{number}", tools) for number, name in enumerate(NODES, 1)
+            name: Node(self.directory / name, name, f"127.0.4.{number}", cli) for number, name in enumerate(NODES, 1)
         }
         lines = ["nodelist.local_node_pos (u32) = 0"]
         for number, node in enumerate(self):
             lines += [f"nodelist.node.{number}.name (str) = {node.name}"]
             lines += [f"nodelist.node.{number}.ring0_addr (str) = {node.address}"]
-        (tools.directory / "nodelist").write_text("\n".join(lines) + "\n")
+        (cli.directory / "nodelist").write_text("\n".join(lines) + "\n")
         self.primary: Node | None = None
         self.loads: list[Load] = []
         self.commands: list[subprocess.Popen[bytes]] = []
         self.tally = Tally()
         self.broken = False
-        self._turns = 0
+        self._rotation = 0
         self.change_secret()
 
     def __enter__(self) -> Self:
         for node in self:
             self.start(node)
-        self.lead()
+        self.promote_best()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         for load in self.loads:
-            load.give_up()
+            load.abort()
         for command in self.commands:
             command.kill()
             command.wait()
@@ -255,12 +255,12 @@ class Clone:
         eventually(f"no processes left on {node.name} after its stop", lambda: not node.own_processes())
         assert node.score is None, f"{node.name} has a score after its stop"
 
-    def lead(self, without: Node | None = None) -> Node:
+    def promote_best(self, without: Node | None = None) -> Node:
         """Promote the node with the best score, as Pacemaker does."""
 
         def promoted() -> Node | None:
-            able = [node for node in self if node is not without and node.lives and (node.score or -1) >= 0]
-            best = max(able, key=lambda node: node.score or 0, default=None)
+            eligible = [node for node in self if node is not without and node.is_running and (node.score or -1) >= 0]
+            best = max(eligible, key=lambda node: node.score or 0, default=None)
             if best is None or best("promote") == 0:
                 return best
             # For example it did not know yet that it is no member any more. Pacemaker restarts it.
@@ -274,32 +274,32 @@ class Clone:
         self.tally.promotions += 1
         return best
 
-    def recover(self, hurt: Node, needed: bool) -> None:
+    def recover(self, victim: Node, needed: bool) -> None:
         """Recover a node as Pacemaker does after a failure: demote, promote another node, stop, start.
 
         If the node is `needed` for a majority, the promotion comes after the restart.
         """
-        leaderless = self.primary in (hurt, None)
+        leaderless = self.primary in (victim, None)
         if leaderless:
-            hurt("demote")
+            victim("demote")
             self.primary = None
             if not needed:
-                self.lead(without=hurt)
-        self.stop(hurt)
-        self.start(hurt)
+                self.promote_best(without=victim)
+        self.stop(victim)
+        self.start(victim)
         if leaderless and needed:
-            self.lead()
+            self.promote_best()
 
     def _recover_all(self) -> None:
         """Restart all nodes, the old primary last: the others must already have every write that it acknowledged."""
         late, self.primary = self.primary, None
         for node in self:
-            eventually(f"{node.name} is gone", lambda n=node: not n.lives)
+            eventually(f"{node.name} has exited", lambda n=node: not n.is_running)
             self.stop(node)
         for node in self:
             if node is not late:
                 self.start(node)
-        self.lead()
+        self.promote_best()
         if late:
             self.start(late)
 
@@ -308,9 +308,9 @@ class Clone:
     @property
     def backups(self) -> list[Node]:
         """The backup nodes, in alternating order on each access."""
-        self._turns += 1
+        self._rotation += 1
         found = [node for node in self if node is not self.primary]
-        return found if self._turns % 2 else found[::-1]
+        return found if self._rotation % 2 else found[::-1]
 
     def run(self, point: Point, later: int = 0) -> None:
         """Trigger the failpoint, delayed by `later` extra passes; then recover what died, and check everything."""
@@ -324,7 +324,10 @@ class Clone:
     def _describe(self) -> str:
         lines = [f"primary: {self.primary and self.primary.name}"]
         for node in self:
-            lines += [f"{node.name}: lives: {node.lives}, score {node.score}; {node.errors}", node.log[-LOG_SHOWN:]]
+            lines += [
+                f"{node.name}: running: {node.is_running}, score {node.score}; {node.errors}",
+                node.log[-LOG_TAIL_CHARS:],
+            ]
         return "\n".join(lines)
 
     def _run(self, point: Point, later: int) -> None:
@@ -333,65 +336,65 @@ class Clone:
         self.loads.append(load)
         eventually("the load begins", lambda: load.out.acknowledged)
         before = {node.name: len(node.log) for node in self}
-        hurt, afterwards = provoke(self, point, point.at + later)
-        eventually(f"{point.name} is passed", lambda: hurt.hit)
-        self._check_words(hurt, point, before[hurt.name])
+        victim, afterwards = provoke(self, point, point.at + later)
+        eventually(f"{point.name} is passed", lambda: victim.hit)
+        self._check_error_text(victim, point, before[victim.name])
         for node in self:
-            assert node is hurt or point.mode == "all" or node.lives, f"{node.name} died, too"
+            assert node is victim or point.mode == "all" or node.is_running, f"{node.name} died, too"
         if point.mode == "all":
             self._recover_all()
-        elif "retrying the start" in hurt.log[before[hurt.name] :] and hurt.lives:
+        elif "retrying the start" in victim.log[before[victim.name] :] and victim.is_running:
             pass  # the agent's second try has succeeded
-        elif self._needs_recovery(hurt, point):
-            self.recover(hurt, needed=point.provoke == "change members")
+        elif self._needs_recovery(victim, point):
+            self.recover(victim, needed=point.provoke == "change members")
         if afterwards:
             afterwards()
-        self._judge(load)
+        self._check_load(load)
         self.tally.points += 1
 
-    def _check_words(self, hurt: Node, point: Point, log_from: int) -> None:
+    def _check_error_text(self, victim: Node, point: Point, log_from: int) -> None:
         """Wait until the log or the interrupted action reports the failure."""
-        said = hurt.errors
+        error_text = victim.errors
         eventually(
-            f"{hurt.name} says {point.words!r}",
-            lambda: re.search(point.words, said + hurt.log[log_from:]),
+            f"{victim.name} reports {point.expected_text!r}",
+            lambda: re.search(point.expected_text, error_text + victim.log[log_from:]),
         )
 
-    def _needs_recovery(self, hurt: Node, point: Point) -> bool:
+    def _needs_recovery(self, victim: Node, point: Point) -> bool:
         """Return whether Pacemaker would see a failure: a killed action or a failing monitor."""
         if point.process in ("agent", "foodctl"):
             return point.process == "agent"
         if point.mode in KILLING:
-            eventually(f"{hurt.name} is not whole any more", lambda: not hurt.lives)
+            eventually(f"{victim.name} has lost a process", lambda: not victim.is_running)
             return True
-        return self._failed(hurt, point)
+        return self._failed(victim, point)
 
-    def _failed(self, hurt: Node, point: Point) -> bool:
+    def _failed(self, victim: Node, point: Point) -> bool:
         """Return whether the node is unhealthy after an injected error; if so, assert that it gave a reason."""
-        said = point.words or hurt.reason
-        time.sleep(ENDS_S)
-        status = hurt("monitor", **RECURRING)
-        if hurt.lives and status == (8 if hurt is self.primary else 0):
+        error_text = point.expected_text or victim.reason
+        time.sleep(EXIT_WAIT_S)
+        status = victim("monitor", **RECURRING)
+        if victim.is_running and status == (8 if victim is self.primary else 0):
             return False
-        assert said or hurt.reason, f"{hurt.name}: monitor says {status}, and no reason"
+        assert error_text or victim.reason, f"{victim.name}: monitor returned {status} without a reason"
         return True
 
-    def _judge(self, load: Load) -> None:
+    def _check_load(self, load: Load) -> None:
         size = load.out.acknowledged
-        eventually("writes go on", lambda: load.out.acknowledged > size)
-        report = load.end()
+        eventually("writes continue", lambda: load.out.acknowledged > size)
+        report = load.stop_and_check()
         assert report.clean, report.problems
         assert report.acknowledged, "nothing was written"
         self.tally.acknowledged += report.acknowledged
         self.tally.reads += report.reads
-        self.level()
+        self.wait_converged()
 
-    def level(self) -> None:
+    def wait_converged(self) -> None:
         """Wait until all nodes have the same state, the right scores, and no orphan processes."""
         with self.client() as client:
             eventually("equal states", lambda: len(_states(client)) == 1)
         eventually("scores", lambda: all((node.score == 1000) == (node is self.primary) for node in self))
-        eventually("every backup may lead", lambda: all(node.score is not None for node in self))
+        eventually("every node has a score", lambda: all(node.score is not None for node in self))
         for node in self:
             pids = {node.pid(locks.GUARDIAN_LOCK), node.pid(locks.DAEMON_LOCK)}
             eventually(f"no orphan on {node.name}", lambda n=node, p=pids: n.own_processes() == p | n.crash_reporters())
@@ -402,7 +405,7 @@ class Clone:
             for load in self.loads:
                 report = load.check_again(client)
                 assert report.clean, report.problems
-        self.level()
+        self.wait_converged()
         assert self.primary
         assert self.primary("demote") == 0
         for node in self:
@@ -412,5 +415,5 @@ class Clone:
 
 def _states(client: Client) -> set[object]:
     """Return the distinct states of all nodes; each node that does not reply counts as a separate state."""
-    answers = client.status().answers
-    return {(answer["applied"], answer["self"]["state_hash"]) if answer else at for at, answer in answers.items()}
+    statuses = client.status().answers
+    return {(status["applied"], status["self"]["state_hash"]) if status else at for at, status in statuses.items()}

@@ -35,7 +35,7 @@ from food.shared.codec import pack, unpack
 from food.shared.curve import client_keys, encrypt_connection
 from food.shared.encryption_keys import ClientKeys, derive
 
-SLICE_MS = 100  # how often to check that a daemon is still alive while waiting for its reply
+LIVENESS_POLL_MS = 100  # how often to check that a daemon is still alive while waiting for its reply
 
 
 # The peer check fields that older versions do not know.
@@ -67,7 +67,7 @@ class Node:
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        self._close_pipe()  # of a daemon that ended by itself
+        self._close_pipe()  # of a daemon that exited by itself
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         lock = os.open(self.run_dir / "daemon.lock", os.O_RDWR | os.O_CREAT, 0o600)
         program = self.program or self.cluster.program
@@ -92,7 +92,7 @@ class Node:
             "nodes": self.cluster.addresses,
             "keys": self.cluster.keys.packet() if self.cluster.keys else None,
             "complaints": [],
-            "refused": [],  # what the older food of test_older_version.py calls them
+            "refused": [],  # their name in the version that test_older_version.py runs
         }
         ours.send(json.dumps({"hello": hello}).encode())
         self._pipe, self.score, self.exiting, self.store_attribute = ours, None, None, ""
@@ -113,8 +113,8 @@ class Node:
                         self.store_attribute = packet["attributes"].get("food-store", self.store_attribute)
                     pipe.send(json.dumps({"done": packet["order"], "error": None}).encode())
                     if "look" in packet:
-                        look = self.cluster[packet["look"]].peer_check_result() | self.newer_peer_check_fields
-                        pipe.send(json.dumps({"look": look}).encode())
+                        peer_check = self.cluster[packet["look"]].peer_check_result() | self.newer_peer_check_fields
+                        pipe.send(json.dumps({"look": peer_check}).encode())
                 if "reload" in packet:  # a real guardian checks them first
                     for name, value in packet["reload"].items():
                         if value is not None:
@@ -140,18 +140,18 @@ class Node:
             req.setsockopt(zmq.LINGER, 0)
             req.connect(f"ipc://{self.run_dir}/control.sock")
             req.send(pack({"v": 1, "action": action, "timeout_ms": timeout_ms, **more}))
-            if not self.answers(req, timeout_ms + HANG_TIMEOUT_MS):
-                raise TimeoutError(f"{self.name} did not answer {action}")
+            if not self.wait_for_reply(req, timeout_ms + HANG_TIMEOUT_MS):
+                raise TimeoutError(f"{self.name} did not reply to {action}")
             found: dict[str, Any] = unpack(req.recv(), 1 << 20)
             return found
 
-    def answers(self, socket: zmq.Socket[bytes], within_ms: int) -> bool:
+    def wait_for_reply(self, socket: zmq.Socket[bytes], within_ms: int) -> bool:
         """Return whether a message arrives in time. Stop waiting if the daemon has exited."""
-        for _ in range(0, within_ms, SLICE_MS):
-            lived = self.alive
-            if socket.poll(SLICE_MS):
+        for _ in range(0, within_ms, LIVENESS_POLL_MS):
+            was_alive = self.alive
+            if socket.poll(LIVENESS_POLL_MS):
                 return True
-            if not lived:
+            if not was_alive:
                 break
         return False
 
@@ -251,8 +251,8 @@ class Cluster:
     def promote(self, name: str, within_s: float = HANG_TIMEOUT_S) -> None:
         """Wait for the node to have a score, as Pacemaker would, then promote it."""
         eventually(f"a score for {name}", lambda: self[name].score is not None, within_s)
-        answer = self[name].request("promote")
-        assert answer["rc"] == 0, answer
+        reply = self[name].request("promote")
+        assert reply["rc"] == 0, reply
 
 
 @contextlib.contextmanager
@@ -264,8 +264,8 @@ def client(cluster: Cluster, *names: str, timeout_s: float = HANG_TIMEOUT_S) -> 
 
 def report(node: Node) -> dict[str, Any]:
     """Return the node's status, or {} if it does not reply."""
-    answer = query_node(node, [1, "i", None])
-    return answer[2] if answer else {}
+    reply = query_node(node, [1, "i", None])
+    return reply[2] if reply else {}
 
 
 def query_node(node: Node, request: list[Any], within_ms: int = HANG_TIMEOUT_MS) -> Any:
@@ -274,7 +274,7 @@ def query_node(node: Node, request: list[Any], within_ms: int = HANG_TIMEOUT_MS)
         dealer.setsockopt(zmq.LINGER, 0)
         node.cluster.connect(dealer, f"tcp://{node.endpoint}")
         dealer.send(pack(request))
-        return unpack(dealer.recv(), 1 << 22) if node.answers(dealer, within_ms) else None
+        return unpack(dealer.recv(), 1 << 22) if node.wait_for_reply(dealer, within_ms) else None
 
 
 def promote_best(cluster: Cluster, within_s: float = HANG_TIMEOUT_S) -> Node:
@@ -303,7 +303,7 @@ def wait_for_same_state(cluster: Cluster, *names: str, within_s: float = HANG_TI
         states = {(one["applied"], one["self"]["state_hash"]) for one in found if one}
         return len(states) == 1 and all(found)
 
-    eventually(f"{names or list(cluster.nodes)} are level", same, within_s)
+    eventually(f"{names or list(cluster.nodes)} have the same state", same, within_s)
 
 
 def recovered(node: Node) -> Recovered:

@@ -17,7 +17,7 @@ from food.gateway.backend.identity import Identity
 
 
 async def compare(daemons: Daemons, seed: int, operations: int, use_fast_path: bool) -> tuple[Counter[str], Gateway]:
-    r, seen, told = Random(seed), Counter[str](), list[Any]()
+    r, seen, received = Random(seed), Counter[str](), list[Any]()
     expected = list[Any]()
     model = Etcd(compacted=0, keeps_last_deletions=True, strict=True)
     identity = Identity(daemons)
@@ -27,30 +27,30 @@ async def compare(daemons: Daemons, seed: int, operations: int, use_fast_path: b
     everything = {"key": plain(b"\0"), "range_end": plain(TO_END), "prev_kv": True}
     tasks = [
         asyncio.create_task(services.watches.run()),
-        asyncio.create_task(gateway.watch(told, created, **everything)),
+        asyncio.create_task(gateway.watch(received, created, **everything)),
     ]
     await created.wait()
     for _ in range(operations):
         name, arguments = some_step(r, model)
         if name == "compact":  # compaction would cancel a watch that lags behind
-            await caught_up(told, expected)
-        before, answers = model.revision, []
+            await caught_up(received, expected)
+        before, responses = model.revision, []
         for side in (model, gateway):
             try:
                 found = getattr(side, name)(*arguments)
-                answers.append(await found if side is gateway else found)
+                responses.append(await found if side is gateway else found)
             except EtcdError as error:
-                answers.append(error.args)
-        assert answers[0] == answers[1], (name, arguments)
-        seen[answers[0][1] if type(answers[0]) is tuple else name] += 1
+                responses.append(error.args)
+        assert responses[0] == responses[1], (name, arguments)
+        seen[responses[0][1] if type(responses[0]) is tuple else name] += 1
         if model.revision > before:
             expected += [event for one in model.watch(b"\0", TO_END, model.revision, True) for event in one]
-    await caught_up(told, expected)
-    assert told == expected
+    await caught_up(received, expected)
+    assert received == expected
     for task in tasks:
         task.cancel()
     return seen, gateway
 
 
-async def caught_up(told: list[Any], expected: list[Any]) -> None:
-    await until(lambda: len(told) >= len(expected))
+async def caught_up(received: list[Any], expected: list[Any]) -> None:
+    await until(lambda: len(received) >= len(expected))

@@ -106,12 +106,12 @@ Event = tuple[Row, Row | None]  # a watch event: the change and, with prev_kv, t
 
 
 class Result(NamedTuple):
-    revision: int  # the one in the answer's header
+    revision: int  # the one in the response header
     rows: tuple[Row, ...] = ()  # range: what was found; put and delete with prev_kv: what was there before
     total: int = 0  # range: keys in the range; delete: keys deleted
     more: bool = False
     succeeded: bool = False  # txn: which branch ran
-    results: tuple[Result, ...] = ()  # txn: its answers
+    results: tuple[Result, ...] = ()  # txn: its responses
 
 
 class Chosen(NamedTuple):  # a transaction whose compares are decided: the branch that runs
@@ -249,7 +249,7 @@ class Etcd:
         return all(COMPARE[c.result](getattr(row, c.target), c.operand) for row in rows or [Row(c.key)])
 
     def _run(self, step: Step) -> Result:
-        if isinstance(step, Chosen):  # Trap: a nested answer has no revision
+        if isinstance(step, Chosen):  # Trap: a nested response has no revision
             return Result(0, succeeded=step.succeeded, results=tuple(self._run(inner) for inner in step.ops))
         if isinstance(step, Range):
             return self._range(step)
@@ -319,14 +319,16 @@ class Etcd:
         start = start_revision or self.revision + 1
         if start < self.compacted:
             raise WatchCancelled("", self.compacted)
-        told: dict[int, list[Event]] = {}
+        by_revision: dict[int, list[Event]] = {}
         for row in self.log:
             hidden = ("put" if row.version else "delete") in hide
             if row.mod_revision >= start and selects(key, range_end, row.key) and not hidden:
                 before = row.mod_revision - 1  # Trap: prev_kv is the row at that revision; if compacted, it is missing
                 wanted = prev_kv and row.create_revision != row.mod_revision
-                told.setdefault(row.mod_revision, []).append((row, self.row(row.key, before) if wanted else None))
-        return list(told.values())
+                by_revision.setdefault(row.mod_revision, []).append(
+                    (row, self.row(row.key, before) if wanted else None)
+                )
+        return list(by_revision.values())
 
     def grant(self, lease: int, ttl: int, now: float) -> int:
         """Grant a lease, and return its actual TTL. (For ID 0, etcd picks an ID; here the caller does.)"""

@@ -38,7 +38,7 @@ def written(op: Op) -> Message:
     if isinstance(op, Txn):
         branches = {"success": op.success, "failure": op.failure}
         ops = {name: [{FIELDS[type(inner)]: written(inner)} for inner in found] for name, found in branches.items()}
-        return {"compare": [*map(written_compare, op.compare)], **ops}
+        return {"compare": [*map(compare_to_json, op.compare)], **ops}
     body = {name: plain(getattr(op, name)) for name in op._fields}
     if isinstance(op, Range):
         body["sort_order"] = body.pop("order").upper()
@@ -46,7 +46,7 @@ def written(op: Op) -> Message:
     return body
 
 
-def written_compare(c: Compare) -> Message:
+def compare_to_json(c: Compare) -> Message:
     what = {"target": TARGETS.get(c.target, c.target.upper()), "result": RESULTS[c.result], c.target: plain(c.operand)}
     return {"key": plain(c.key), "range_end": plain(c.range_end), **what}
 
@@ -56,15 +56,19 @@ def read_row(kv: dict[str, str]) -> Row:
     return Row(b64decode(kv["key"]), created, changed, version, b64decode(kv.get("value", "")), lease)
 
 
-def read(answer: Message) -> Result:
-    rows = answer.get("kvs") or answer.get("prev_kvs") or ([answer["prev_kv"]] if "prev_kv" in answer else [])
+def read(response_message: Message) -> Result:
+    rows = (
+        response_message.get("kvs")
+        or response_message.get("prev_kvs")
+        or ([response_message["prev_kv"]] if "prev_kv" in response_message else [])
+    )
     return Result(
-        revision=int(answer["header"].get("revision", 0)),
+        revision=int(response_message["header"].get("revision", 0)),
         rows=tuple(map(read_row, rows)),
-        total=int(answer.get("count") or answer.get("deleted") or 0),
-        more=answer.get("more", False),
-        succeeded=answer.get("succeeded", False),
-        results=tuple(read(inner) for response in answer.get("responses", ()) for inner in response.values()),
+        total=int(response_message.get("count") or response_message.get("deleted") or 0),
+        more=response_message.get("more", False),
+        succeeded=response_message.get("succeeded", False),
+        results=tuple(read(inner) for response in response_message.get("responses", ()) for inner in response.values()),
     )
 
 
@@ -106,20 +110,20 @@ class Gateway:
     async def revoke(self, lease: int) -> None:
         await self.call("lease/revoke", ID=lease)
 
-    async def watch(self, told: list[Any], created: asyncio.Event, **fields: Any) -> None:
+    async def watch(self, received: list[Any], created: asyncio.Event, **fields: Any) -> None:
         method = self._api.by_json_path["watch"]
         assert method.streaming
         async for response in method.streaming(only(from_json(method.request, {"create_request": fields}))):
             created.set()
             events = to_json(method.response, response).get("events", ())
-            told += [(read_row(e["kv"]), read_row(e["prev_kv"]) if "prev_kv" in e else None) for e in events]
+            received += [(read_row(e["kv"]), read_row(e["prev_kv"]) if "prev_kv" in e else None) for e in events]
 
 
 async def via_fast_path(method, request):
-    answer = asyncio.get_running_loop().create_future()
+    response_message = asyncio.get_running_loop().create_future()
     with suppress(errors.EtcdError):  # the regular path reports the error
-        if method.fast_path(request, CALLER.get().credential, answer.set_result):
-            return await answer
+        if method.fast_path(request, CALLER.get().credential, response_message.set_result):
+            return await response_message
     return None
 
 

@@ -31,7 +31,7 @@ def sample(name: str, directory: Path) -> tuple[Path, dict[str, Any]]:
     return path, json.loads(_files()[f"{name}.json"])
 
 
-def expected_rows(said: dict[str, Any]) -> list[tuple[bytes, bytes, int, int, int, int]]:
+def expected_rows(contents: dict[str, Any]) -> list[tuple[bytes, bytes, int, int, int, int]]:
     """Return (key, value, revision, created, version, lease) for each row, in key order."""
 
     def data(row: dict[str, Any], name: str) -> bytes:
@@ -39,5 +39,5 @@ def expected_rows(said: dict[str, Any]) -> list[tuple[bytes, bytes, int, int, in
 
     return [
         (data(row, "key"), data(row, "value"), row["revision"], row["created"], row["version"], row["lease"])
-        for row in said["rows"]
+        for row in contents["rows"]
     ]

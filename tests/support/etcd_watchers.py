@@ -47,7 +47,7 @@ class Watchers:
             self._start(argv, stdout=out, stderr=subprocess.STDOUT).wait()
         return path.read_text()
 
-    def _told(self, name):
+    def _output(self, name):
         for other, process in self._processes.items():
             assert process.poll() is None, (other, (self._directory / f"{other}.err").read_text()[-1000:])
         return (self._directory / f"{name}.out").read_text().split()
@@ -59,12 +59,14 @@ class Watchers:
         assert self._etcdctl(self._endpoints, "put", new, "x").endswith("OK\n")
         assert self._etcdctl(self._endpoints, "del", old).endswith("1\n")
         self._busy += ["PUT", new, "x", "DELETE", old]
-        eventually("the events", lambda: self._told("busy") == self._busy, WAIT_S)
+        eventually("the events", lambda: self._output("busy") == self._busy, WAIT_S)
         mirrored = MIRROR, "get", "--prefix", "busy/"
-        eventually("the mirror", lambda: self._told("busy") and self._etcdctl(*mirrored).split() == [new, "x"], WAIT_S)
+        eventually(
+            "the mirror", lambda: self._output("busy") and self._etcdctl(*mirrored).split() == [new, "x"], WAIT_S
+        )
         time.sleep(FLUSH_S)
 
     def check_idle(self):
         """Check that the idle watcher still works. With no events so far, it always resumed from its first revision."""
         assert self._etcdctl(self._endpoints, "put", "idle/key", "x").endswith("OK\n")
-        eventually("the idle watcher's event", lambda: self._told("idle") == ["PUT", "idle/key", "x"], WAIT_S)
+        eventually("the idle watcher's event", lambda: self._output("idle") == ["PUT", "idle/key", "x"], WAIT_S)

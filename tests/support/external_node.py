@@ -89,13 +89,15 @@ class ExternalNode(AgentNode):
             self.unit("stop", "food@food")
         self.unit.kill()
         if guardian := self.pid(locks.GUARDIAN_LOCK):
-            with contextlib.suppress(ProcessLookupError):  # it may end by itself at this moment
+            with contextlib.suppress(ProcessLookupError):  # it may exit by itself at this moment
                 if number == signal.SIGKILL:
                     os.kill(guardian, signal.SIGSTOP)  # or it would start another crash reporter
                     for reporter in self.crash_reporters():
                         os.kill(reporter, number)
                 os.kill(guardian, number)
-        eventually("the end", lambda: not self.pid(locks.GUARDIAN_LOCK) and not self.pid(locks.DAEMON_LOCK))
+        eventually(
+            "the processes have exited", lambda: not self.pid(locks.GUARDIAN_LOCK) and not self.pid(locks.DAEMON_LOCK)
+        )
         self.unit.close()
         self.unit = None
 

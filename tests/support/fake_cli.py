@@ -94,10 +94,10 @@ class FakeCli:
         (self.directory / "score.n2").write_text("100\n")
         return {"voters": ["n2"], "needed": 1, "away": []}
 
-    def calls(self, *words: str) -> list[str]:
-        """Return the recorded calls that contain all of these words."""
+    def calls(self, *substrings: str) -> list[str]:
+        """Return the recorded calls that contain all of these substrings."""
         lines = (self.directory / "calls").read_text().splitlines()
-        return [line for line in lines if all(word in line for word in words)]
+        return [line for line in lines if all(substring in line for substring in substrings)]
 
     @property
     def score(self) -> str | None:

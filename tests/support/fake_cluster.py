@@ -34,7 +34,7 @@ class FakeCluster:
 
     def __init__(self, nodes: int = 3, endpoints: Sequence[str] = ()):
         self.state = State()
-        self.exports = Exports("the stand-in")
+        self.exports = Exports("the fake cluster")
         self.index = 0
         self.epoch = 1
         self.primary: int | None = 0
@@ -59,7 +59,7 @@ class FakeCluster:
             else:
                 self.endpoints.append(f"127.0.0.1:{socket.bind_to_random_port('tcp://127.0.0.1')}")
             self._sockets.append(socket)
-        self._ending = threading.Event()
+        self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._serve, daemon=True)
 
     def __enter__(self) -> Self:
@@ -67,7 +67,7 @@ class FakeCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._ending.set()
+        self._stopping.set()
         self._thread.join()
         self._context.destroy(linger=0)
 
@@ -79,7 +79,7 @@ class FakeCluster:
         poller = zmq.Poller()
         for socket in self._sockets:
             poller.register(socket, zmq.POLLIN)
-        while not self._ending.is_set():
+        while not self._stopping.is_set():
             events = dict(poller.poll(5))
             for node, socket in enumerate(self._sockets):
                 if socket in events and node not in self.stopped:

@@ -2,7 +2,7 @@
 
 The guardian starts it because the parameter `daemon` names it. These files are in its run directory:
 say      from the test: JSON packets for the guardian, one a line, sent as soon as they are appended
-last     from the test: packets to send when it is asked to end
+last     from the test: packets to send when it is asked to terminate
 replies  from the test: a JSON object with the reply to each action of the agent
 loading  from the test: while it is there, the daemon does not come up
 heard    for the test: the guardian's packets
@@ -19,7 +19,7 @@ import time
 from pathlib import Path
 from typing import Any, TextIO
 
-BEAT_S = 0.05
+HEARTBEAT_S = 0.05
 
 
 def main() -> None:
@@ -27,12 +27,12 @@ def main() -> None:
     pipe = socket.socket(fileno=int(arguments["--guardian-fd"]))
     last = Path("/dev/null")
 
-    def end(*_: object) -> None:
+    def on_sigterm(*_: object) -> None:
         for line in last.read_text().splitlines() if last.exists() else []:
             pipe.send(line.encode())
         sys.exit(0)
 
-    signal.signal(signal.SIGTERM, end)
+    signal.signal(signal.SIGTERM, on_sigterm)
     if os.environ.get("FAKE_DAEMON") == "dies":
         sys.exit("the disk is made of cheese")
     hello = pipe.recv(65536)
@@ -41,7 +41,7 @@ def main() -> None:
     run_dir = Path(json.loads(hello)["hello"]["settings"]["run_dir"])
     last = run_dir / "last"
     while (run_dir / "loading").exists():
-        time.sleep(BEAT_S)
+        time.sleep(HEARTBEAT_S)
     heard, asked = (run_dir / "heard").open("ab", 0), (run_dir / "asked").open("a", 1)
     heard.write(hello + b"\n")
     control = None
@@ -53,25 +53,25 @@ def main() -> None:
         control.setsockopt(zmq.LINGER, 0)
         control.bind(f"ipc://{run_dir}/control.sock")
         inputs.append(control.getsockopt(zmq.FD))
-    said, beats = 0, 0
+    sent_count, beats = 0, 0
     while True:
         beats += 1
         pipe.send(json.dumps({"beat": beats}).encode())
         lines = (run_dir / "say").read_text().split("\n")[:-1] if (run_dir / "say").exists() else []
-        for line in lines[said:]:
+        for line in lines[sent_count:]:
             pipe.send(line.encode())
-        said = len(lines)
-        ready, _, _ = select.select(inputs, [], [], BEAT_S)
+        sent_count = len(lines)
+        ready, _, _ = select.select(inputs, [], [], HEARTBEAT_S)
         if pipe in ready:
             packet = pipe.recv(65536)
             if not packet:
                 return
             heard.write(packet + b"\n")
         if control is not None:
-            answer(control, asked, run_dir)
+            reply_to_agent(control, asked, run_dir)
 
 
-def answer(control: Any, asked: TextIO, run_dir: Path) -> None:
+def reply_to_agent(control: Any, asked: TextIO, run_dir: Path) -> None:
     import msgpack
     import zmq
 

@@ -38,14 +38,14 @@ class Endpoint:
         return False
 
     def get(self, path: str) -> tuple[int, Any]:
-        return self._ask("GET", path, None)
+        return self._request("GET", path, None)
 
     def call(self, path: str, **fields: Any) -> Any:
         """Call the JSON API, encoding bytes as base64, and return the response even if it is an error."""
         body = {name: b64encode(value).decode() if type(value) is bytes else value for name, value in fields.items()}
-        return self._ask("POST", f"/v3/{path}", json.dumps(body))[1]
+        return self._request("POST", f"/v3/{path}", json.dumps(body))[1]
 
-    def _ask(self, verb: str, path: str, body: str | None) -> tuple[int, Any]:
+    def _request(self, verb: str, path: str, body: str | None) -> tuple[int, Any]:
         connection = http.client.HTTPConnection(self.endpoint, timeout=HANG_TIMEOUT_S)
         try:
             connection.request(verb, path, body)
@@ -130,11 +130,11 @@ class Follower:
             start = {"start_revision": self._after + 1} if self._after else {}
             with contextlib.suppress(OSError, http.client.HTTPException):
                 for response in gateway.watch(**self._keys, **start):
-                    self._take(response.get("result", {}))  # or an error, after which the stream ends
+                    self._on_result(response.get("result", {}))  # or an error, after which the stream ends
             self.ended = self.ended or self._after > 0  # a stream that never began does not count
             time.sleep(RETRY_S)
 
-    def _take(self, result: Any) -> None:
+    def _on_result(self, result: Any) -> None:
         for event in result.get("events", ()):
             self._after = int(event["kv"]["mod_revision"])
             self.revisions.append(self._after)

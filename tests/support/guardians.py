@@ -26,7 +26,7 @@ class Guardians:
         self.jobs: list[tuple[float, str, str]] = []  # when, on which node, which
         self.killed: dict[str, float] = {}
         self._stalls: dict[str, float] = {}  # by node: when its daemon's pause ends
-        self._tools: list[tuple[float, str, Job]] = []
+        self._running_jobs: list[tuple[float, str, Job]] = []
         self._writes: list[tuple[float, str, int | None]] = []
         self.of = {name: Reconciler(0.0, watchdog_ms, Instance("food", name)) for name in self.names}
         members = self.names[: voters or nodes]
@@ -45,36 +45,36 @@ class Guardians:
             self.now += STEP_S
             while self._writes and self._writes[0][0] <= self.now:
                 _, name, self.scores[name] = self._writes.pop(0)
-            for tool in [tool for tool in self._tools if tool[0] <= self.now]:
-                self._tools.remove(tool)
-                self._end(*tool[1:])
+            for entry in [entry for entry in self._running_jobs if entry[0] <= self.now]:
+                self._running_jobs.remove(entry)
+                self._finish_job(*entry[1:])
             for name, reconciler in self.of.items():
-                self._turn(name, reconciler)
+                self._iterate(name, reconciler)
         return self
 
-    def logged(self, name: str, words: str) -> int:
-        return sum(words in text for _, text in self.of[name].outbox.lines)
+    def logged(self, name: str, substring: str) -> int:
+        return sum(substring in text for _, text in self.of[name].outbox.lines)
 
     def ran(self, kind: str) -> list[tuple[float, str, str]]:
         return [job for job in self.jobs if job[2].startswith(kind)]
 
-    def _turn(self, name: str, reconciler: Reconciler) -> None:
+    def _iterate(self, name: str, reconciler: Reconciler) -> None:
         if name not in self.killed and self.now >= self._stalls.get(name, 0.0):
             reconciler.watchdog.on_heartbeat(self.now)
         if reconciler.must_kill(self.now):
             self.killed[name] = self.now
         while job := reconciler.next_job(self.now):
             self.jobs.append((self.now, name, repr(job)[4:-1]))
-            self._tools.append((self.now + (3.0 if job.kind in self.hanging else self.cli_s), name, job))
+            self._running_jobs.append((self.now + (3.0 if job.kind in self.hanging else self.cli_s), name, job))
 
-    def _end(self, name: str, job: Job) -> None:
+    def _finish_job(self, name: str, job: Job) -> None:
         if {job.kind, f"{job.kind} {job.name}"} & (self.failing | self.hanging):
             self.of[name].on_job_done(job, 1, "", "tool: broken", self.now)
             return
-        found = self._carry_out(name, job)
+        found = self._execute(name, job)
         self.of[name].on_job_done(job, EXIT_NO_SUCH if found is None else 0, f"{found}\n", "", self.now)
 
-    def _carry_out(self, name: str, job: Job) -> object:
+    def _execute(self, name: str, job: Job) -> object:
         match job.kind:
             case "list_nodes":
                 line = "nodelist.node.{0}.name (str) = {1}\nnodelist.node.{0}.ring0_addr (str) = 10.0.0.{0}\n"

@@ -273,7 +273,7 @@ def _check_counter(report: Report, chain: list[Write], reads: list[Read], row: t
             newer = write.revision > write.expected
             text = f"{write.key}: compare found revision {write.revision}, expected {write.expected}"
             report.problem("duplicated" if newer else "lost", text)
-            # Each value is written once, so if it was seen, this write took effect in spite of the answer.
+            # Each value is written once, so if it was seen, this write took effect in spite of the reply.
             applied += write.value in seen
         elif write.value in seen:
             applied += 1
@@ -289,13 +289,13 @@ def _check_counter(report: Report, chain: list[Write], reads: list[Read], row: t
             name = "duplicated" if revision > last.revision else "lost"
             report.problem(name, f"{key} is at revision {revision}, acknowledged at {last.revision}")
         return applied
-    later = {write.value for write in chain if write.start >= last.end}  # the loop above has judged these
+    later = {write.value for write in chain if write.start >= last.end}  # the loop above has checked these
     if value in later:
         return applied
     order = [write.value for write in acked]
-    gone = order[order.index(value) + 1 :] if value in order else order[-1:]
-    for lost in gone:
-        report.problem("lost", f"{key} holds {value!r}: {lost!r} was acknowledged and is gone")
+    missing = order[order.index(value) + 1 :] if value in order else order[-1:]
+    for lost in missing:
+        report.problem("lost", f"{key} holds {value!r}: {lost!r} was acknowledged and is missing")
     return applied
 
 
@@ -368,8 +368,8 @@ def _check_span(report: Report, applied: int, touched: list[Touch], span: tuple[
     """
     changes = span[1] - span[0] - 1
     applied += sum(touch.outcome == "ack" for touch in touched)
-    doubtful = sum(touch.outcome == "unknown" for touch in touched)
-    extra = changes - applied - doubtful - report.duplicated
+    unknown = sum(touch.outcome == "unknown" for touch in touched)
+    extra = changes - applied - unknown - report.duplicated
     if extra > 0:
         report.problem("duplicated", f"{changes} revisions for {applied} changes")
         report.duplicated += extra - 1

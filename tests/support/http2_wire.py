@@ -32,9 +32,9 @@ def prefixed(message, compressed=0):
 def api_of(methods, shared=None):
     """Return a fake API that serves each method at /NAME for gRPC, and at /v3/NAME for JSON."""
     by_path = {f"/{name}": method for name, method in methods.items()}
-    unfinished = shared or RequestBuffers()
+    request_buffers = shared or RequestBuffers()
     return SimpleNamespace(
-        by_path=by_path, by_json_path=methods, request_buffers=unfinished, begin_call=lambda *_: None
+        by_path=by_path, by_json_path=methods, request_buffers=request_buffers, begin_call=lambda *_: None
     )
 
 
@@ -138,7 +138,7 @@ class Waiter:
     def __init__(self):
         self.begun = self.cancelled = 0
         self.method = Method(PUT, SCHEMAS["PutResponse"], unary=self._wait)
-        self.stream = Method(PUT, EVENTS, streaming=self._answer_once)
+        self.stream = Method(PUT, EVENTS, streaming=self._respond_once)
 
     async def _wait(self, request):
         self.begun += 1
@@ -147,7 +147,7 @@ class Waiter:
         finally:
             self.cancelled += 1
 
-    async def _answer_once(self, requests):
+    async def _respond_once(self, requests):
         yield {"created": True}
         await self._wait(None)
 

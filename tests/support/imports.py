@@ -51,12 +51,12 @@ class Content(NamedTuple):
 
 def content(seed, keys=20, value_bytes=50, ttl_ms=3_600_000):
     """Return random content. Across seeds, each key has the same revision but a different value."""
-    dice = Random(seed)
+    rng = Random(seed)
     leases = dict.fromkeys((5, -5, -7, 2**63 - 1, -(2**63)), ttl_ms)
     rows = [
-        [b"k/%06d" % n, dice.randbytes(value_bytes), n + 2, dice.randint(1, n + 2), dice.randint(1, 9), lease]
+        [b"k/%06d" % n, rng.randbytes(value_bytes), n + 2, rng.randint(1, n + 2), rng.randint(1, 9), lease]
         for n in range(keys)
-        for lease in dice.choices([0, *leases], [20, 1, 1, 1, 1, 1])
+        for lease in rng.choices([0, *leases], [20, 1, 1, 1, 1, 1])
     ]
     return Content(f"content {seed}", rows, leases)
 

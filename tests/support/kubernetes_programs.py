@@ -46,4 +46,4 @@ def _download() -> dict[str, Path]:
     done = subprocess.run([*argv, *PACKAGES], capture_output=True, text=True, check=False)
     if found := _find(DOWNLOADS / "env/bin"):
         return found
-    raise Missing(f"micromamba did not get Kubernetes: {remedy}. It said: {(done.stdout + done.stderr).strip()}")
+    raise Missing(f"micromamba did not get Kubernetes: {remedy}. Its output: {(done.stdout + done.stderr).strip()}")

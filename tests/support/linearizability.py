@@ -185,12 +185,12 @@ def _narrow(steps: list[Step]) -> Mismatch | None:
     synthetic read is added in that interval.
     """
     owner: dict[int, Step] = {}
-    told: dict[int, Step] = {}  # by revision: the first that returned and knew of it
+    observed: dict[int, Step] = {}  # by revision: the first that returned and knew of it
     transactions = _transactions(steps)
     for step in steps:
         if step.revision is None or step.revision <= 0:
             continue
-        known = told.setdefault(step.revision, step)
+        known = observed.setdefault(step.revision, step)
         if known.key != step.key and not any(
             {known.key, step.key} <= keys for at in (step.revision, None) for keys in transactions.get(at, ())
         ):
@@ -198,8 +198,8 @@ def _narrow(steps: list[Step]) -> Mismatch | None:
         if step.change and (other := owner.setdefault(step.revision, step)).source is not step.source:
             return Mismatch(step, f"revision {step.revision} belongs to two changes", (other,))
         if step.returned < known.returned:
-            told[step.revision] = step
-    revisions = sorted(told)
+            observed[step.revision] = step
+    revisions = sorted(observed)
     last: Step | None = None
     begun: dict[int, float] = {}
     for revision in revisions:
@@ -207,20 +207,20 @@ def _narrow(steps: list[Step]) -> Mismatch | None:
         if change and (last is None or change.invoked > last.invoked):
             last = change
         begun[revision] = last.invoked if last else -inf
-        if last and told[revision].returned < last.invoked:
+        if last and observed[revision].returned < last.invoked:
             why = f"revision {revision} was known before the change to revision {last.revision} began"
-            return Mismatch(told[revision], why, (last,))
+            return Mismatch(observed[revision], why, (last,))
     first = inf
     until: dict[int, float] = {}
     for revision in reversed(revisions):
-        first = until[revision] = min(first, told[revision].returned)
+        first = until[revision] = min(first, observed[revision].returned)
     for step in steps:
         if step.revision is not None and step.revision > 0:
             step.invoked = max(step.invoked, begun[step.revision])
             if step.change:
                 step.returned = min(step.returned, until[step.revision])
     for revision in [revision for revision in revisions if revision not in owner]:
-        seen = told[revision]
+        seen = observed[revision]
         synthetic_read = Step(
             -revision, seen.source, seen.key, False, revision, ANY, None, begun[revision], until[revision]
         )
@@ -237,12 +237,12 @@ class Search:
     def __init__(self, steps: Sequence[Step]) -> None:
         self.steps = steps
         self.owner = {s.revision: s for s in steps if s.change and s.revision is not None}
-        told = {s.revision for s in steps if s.revision and s.revision > 0}
-        told |= {s.needs for s in steps if s.needs and s.needs > 0 and s.revision is not None}
+        observed = {s.revision for s in steps if s.revision and s.revision > 0}
+        observed |= {s.needs for s in steps if s.needs and s.needs > 0 and s.revision is not None}
         # A revision that only a compare of unknown outcome expects may or may not have existed.
-        guessed = {s.needs for s in steps if s.needs and s.needs > 0} - told
-        self.revisions: list[int] = sorted(told | guessed)
-        self.told = told
+        guessed = {s.needs for s in steps if s.needs and s.needs > 0} - observed
+        self.revisions: list[int] = sorted(observed | guessed)
+        self.observed = observed
         self.values = {s.revision: s.value for s in steps if not s.change and s.value is not ANY}
         self.values |= {revision: s.value for revision, s in self.owner.items()}
         self._known: dict[int, Step] = {}  # changes invoked and not returned, by revision
@@ -272,7 +272,7 @@ class Search:
             if not found:
                 return step
             self._forget(step)
-            frontier = _least(found) if len(found) > 1 else found
+            frontier = _drop_dominated(found) if len(found) > 1 else found
         return None
 
     def _invoke(self, step: Step) -> None:
@@ -330,7 +330,7 @@ class Search:
                     for u in self._waiting(c, ANY):
                         if u.allows(0):
                             yield self._settled(at + 1, now, change.value, done, c.used | {u.number})
-            if revision in self.told:
+            if revision in self.observed:
                 break
         if c.revision != 0:
             for u in self._waiting(c, None):
@@ -372,7 +372,7 @@ class Search:
                 yield Configuration(passed, revision, value, done, frozenset())
 
 
-def _least(found: set[Configuration]) -> set[Configuration]:
+def _drop_dominated(found: set[Configuration]) -> set[Configuration]:
     """Drop each configuration that equals another one except for using more writes of unknown outcome."""
     groups: dict[tuple[Any, ...], list[Configuration]] = defaultdict(list)
     for c in found:
@@ -412,10 +412,10 @@ def _window(steps: Sequence[Step], end: Step) -> list[Step]:
         back *= 2
     first = max(0, len(times) - back)
     since = times[max(first, bisect_left(times, True, first, key=possible) - 1)]
-    return _thinned(_between(steps, since, end), steps, since)
+    return _without_needless_reads(_between(steps, since, end), steps, since)
 
 
-def _thinned(window: list[Step], steps: Sequence[Step], since: float) -> list[Step]:
+def _without_needless_reads(window: list[Step], steps: Sequence[Step], since: float) -> list[Step]:
     """Remove the reads that the violation does not need, trying large groups first and then smaller ones."""
     reads = [s for s in window if not s.change]
     size, tries = len(reads), 0
@@ -431,10 +431,10 @@ def _thinned(window: list[Step], steps: Sequence[Step], since: float) -> list[St
 
 def _describe(mismatch: Mismatch, window: Iterable[Step]) -> str:
     ops = sorted({id(step.source): step.source for step in window}.values(), key=lambda op: op.invoked)
-    told = [f"key {mismatch.step.key!r}: {mismatch.why}", *map(str, ops[-SHOWN_MAX:])]
+    observed = [f"key {mismatch.step.key!r}: {mismatch.why}", *map(str, ops[-SHOWN_MAX:])]
     if len(ops) > SHOWN_MAX:
-        told.insert(1, f"({len(ops) - SHOWN_MAX} operations before these belong to it)")
-    return "\n    ".join(told)
+        observed.insert(1, f"({len(ops) - SHOWN_MAX} operations before these belong to it)")
+    return "\n    ".join(observed)
 
 
 def check(history: Iterable[Sequence[Any]], *, whole: bool = False) -> str | None:
@@ -443,7 +443,7 @@ def check(history: Iterable[Sequence[Any]], *, whole: bool = False) -> str | Non
     Set `whole` if the history holds every change ever made to the store: each revision must then be accounted for.
     """
     steps = [step for number, op in enumerate(history) for step in _steps(number, Op(*op))]
-    if mismatch := _narrow(steps) or (_counted(steps) if whole else None):
+    if mismatch := _narrow(steps) or (_check_revision_count(steps) if whole else None):
         return _describe(mismatch, [mismatch.step, *mismatch.others])
     keys: dict[Any, list[Step]] = defaultdict(list)
     for step in steps:
@@ -455,12 +455,12 @@ def check(history: Iterable[Sequence[Any]], *, whole: bool = False) -> str | Non
     return None
 
 
-def _counted(steps: Sequence[Step]) -> Mismatch | None:
+def _check_revision_count(steps: Sequence[Step]) -> Mismatch | None:
     """Return a Mismatch if there are more revisions than known changes plus changes of unknown outcome."""
-    told = [step for step in steps if step.revision and step.revision > 0]
-    known = {step.revision for step in told if step.change}
+    observed = [step for step in steps if step.revision and step.revision > 0]
+    known = {step.revision for step in observed if step.change}
     unknown = {id(step.source) for step in steps if step.change and step.revision is None}
-    last = max(told, key=lambda step: step.revision or 0, default=None)
+    last = max(observed, key=lambda step: step.revision or 0, default=None)
     if last and last.revision and last.revision - len(known) > len(unknown):
         why = f"{last.revision} changes were made: {len(known)} known, {len(unknown)} of unknown outcome"
         return Mismatch(last, why + ": something was done twice")
@@ -477,7 +477,7 @@ def read(path: Path) -> list[tuple[Any, ...]]:
             return [_plain(row) for row in msgpack.Unpacker(file)]
     rows = [json.loads(line) for line in path.read_text(encoding="utf-8").splitlines(keepends=True) if line[-1] == "\n"]
     if rows and rows[0] and rows[0][0] in ("w", "r", "x", "state", "end") and len(rows[0]) != 7:
-        return list(_of_load(rows))
+        return list(_from_load_records(rows))
     return [_plain(row) for row in rows]
 
 
@@ -485,7 +485,7 @@ def _plain(row: list[Any]) -> tuple[Any, ...]:
     return tuple(tuple(field) if isinstance(field, list) else field for field in row)
 
 
-def _of_load(rows: Iterable[list[Any]]) -> Iterator[tuple[Any, ...]]:
+def _from_load_records(rows: Iterable[list[Any]]) -> Iterator[tuple[Any, ...]]:
     """Convert the records of tests/support/load.py to operations. The final state counts as reads after the end."""
     keys: dict[str, tuple[str | None, int]] = {}
     end, final = 0.0, False
@@ -508,9 +508,11 @@ def _of_load(rows: Iterable[list[Any]]) -> Iterator[tuple[Any, ...]]:
                 yield client, "txn", None, writes, revision if known else None, start, returned if known else None
             case ["x", client, op, key, value, expected, outcome, revision, start, returned]:
                 argument = {"cas": (expected, value), "put": value}.get(op)
-                told = (value, revision) if op == "get" else ("compare", revision) if outcome == "compare" else revision
+                observed = (
+                    (value, revision) if op == "get" else ("compare", revision) if outcome == "compare" else revision
+                )
                 known, end = outcome != "unknown", max(end, returned)
-                yield client, op, key, argument, told if known else None, start, returned if known else None
+                yield client, op, key, argument, observed if known else None, start, returned if known else None
             case ["state", key, value, revision]:
                 keys[key] = (value, revision)
             case ["end", _]:

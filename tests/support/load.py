@@ -95,11 +95,11 @@ class Writer:
         self.turn = 0
         self.revision: int | None = 0
         self.next_start = 0.0
-        self.step = "idle"  # or "write"; after an unknown outcome "close" (the session), then "look" (read the counter)
+        self.step = "idle"  # or "write"; after an unknown outcome "close" (the session), then "read" (read the counter)
         # The request in flight: key, value, start, expected revision, whether it is for the counter.
         self.current: tuple[str, str, float, int | None, bool] = ("", "", 0.0, None, False)
 
-    def go(self, now: float) -> None:
+    def send_next(self, now: float) -> None:
         self.next_start = max(now, self.next_start + self.load.pause_s)
         if self.revision is None:
             self._fence(now)
@@ -131,7 +131,7 @@ class Writer:
             self._read_counter(now)
 
     def _read_counter(self, now: float) -> None:
-        self.step = "look"
+        self.step = "read"
         self.current = (self.counter, "", now, None, True)
         self.client.submit(Request("r", "get", (self.counter.encode(),)), now, self.load.timeout_s)
 
@@ -140,7 +140,7 @@ class Writer:
         if step == "close":
             if not outcome.error:
                 self._read_counter(now)
-        elif step == "look":
+        elif step == "read":
             if not outcome.error:
                 value, self.revision = _row(outcome.value)
                 read = Read(self.name, self.counter, value, self.current[2], now, "ack", self.revision)
@@ -153,18 +153,18 @@ class Writer:
         error = outcome.error
         revision = 0
         if error is None:
-            word, revision = "ack", outcome.value
+            status, revision = "ack", outcome.value
             if counter:
                 self.revision = revision
         elif isinstance(error, CompareFailed):
-            word, revision = "compare", error.revision
+            status, revision = "compare", error.revision
             self.revision = None
         elif error.executed:
-            word = "unknown"
+            status = "unknown"
             self.revision = None
         else:
-            word = "failed"
-        self.load.record("w", Write(self.name, key, value, start, now, word, revision, expected, counter))
+            status = "failed"
+        self.load.record("w", Write(self.name, key, value, start, now, status, revision, expected, counter))
 
 
 class Reader:
@@ -179,7 +179,7 @@ class Reader:
         self.key = ""
         self.idle = True
 
-    def go(self, now: float) -> None:
+    def send_next(self, now: float) -> None:
         self.next_start = max(now, self.next_start + self.load.pause_s)
         self.key = random.choice(self.counters)
         self.idle = False
@@ -188,8 +188,8 @@ class Reader:
     def _done(self, client: PooledClient, outcome: Outcome, now: float) -> None:
         self.idle = True
         value, revision = (None, 0) if outcome.error else _row(outcome.value)
-        word = "failed" if outcome.error else "ack"
-        self.load.record("r", Read(self.name, self.key, value, client.requester.started, now, word, revision))
+        status = "failed" if outcome.error else "ack"
+        self.load.record("r", Read(self.name, self.key, value, client.requester.started, now, status, revision))
 
 
 class Contender:
@@ -208,7 +208,7 @@ class Contender:
         # The request in flight: operation, key, value, expected revision, start.
         self.current: tuple[str, str, str | None, int, float] = ("", "", None, 0, 0.0)
 
-    def go(self, now: float) -> None:
+    def send_next(self, now: float) -> None:
         self.next_start = max(now, self.next_start + self.load.contender_pause_s)
         self.turn += 1
         key = random.choice(self.keys)
@@ -241,7 +241,7 @@ class Contender:
     def _done(self, client: PooledClient, outcome: Outcome, now: float) -> None:
         self.idle = True
         op, key, value, expected, start = self.current
-        error, word, revision = outcome.error, "ack", 0
+        error, status, revision = outcome.error, "ack", 0
         if error is None and op == "get":
             value, revision = self.seen[key] = _row(outcome.value)
         elif op == "close":
@@ -249,12 +249,12 @@ class Contender:
         elif error is None:
             revision = outcome.value[0] if op == "txn" else outcome.value
         elif isinstance(error, CompareFailed):
-            word, revision = "compare", error.revision
+            status, revision = "compare", error.revision
         elif op != "get" and error.executed:
-            word = "unknown"
+            status = "unknown"
         else:
             return
-        self.load.record("x", Touch(self.name, op, key, value, expected, word, revision, start, now))
+        self.load.record("x", Touch(self.name, op, key, value, expected, status, revision, start, now))
 
 
 class Load:
@@ -292,7 +292,7 @@ class Load:
                 first = self._mark(client, "first", time.monotonic() + self.options.seconds)
             if first:
                 self._work(time.monotonic() + self.options.seconds)
-            self._settle()
+            self._drain()
         finally:
             self.pool.close()
         with Client(self.endpoints, timeout_s=FINAL_S, key_file=self.key_file) as client:
@@ -319,20 +319,20 @@ class Load:
         while now < deadline and not self.stop:
             for actor in self.actors:
                 if actor.idle and now >= actor.next_start:
-                    actor.go(now)
-            self._round(min((actor.next_start for actor in self.actors if actor.idle), default=deadline) - now)
+                    actor.send_next(now)
+            self._poll(min((actor.next_start for actor in self.actors if actor.idle), default=deadline) - now)
             now = time.monotonic()
 
-    def _settle(self) -> None:
+    def _drain(self) -> None:
         """Wait for the last replies, then close all sessions, so that no write can take effect any more."""
         deadline = time.monotonic() + DRAIN_S
         while not all(actor.idle for actor in self.actors) and time.monotonic() < deadline:
-            self._round(0.01)
+            self._poll(0.01)
         for actor in self.changing:
-            actor.client.requester.deadline = 0.0  # ends a request that has no answer yet
-        self._round(0)
+            actor.client.requester.deadline = 0.0  # ends a request that has no reply yet
+        self._poll(0)
         time.sleep(0.02)
-        self._round(0)
+        self._poll(0)
         deadline = time.monotonic() + FINAL_S
         while time.monotonic() < deadline:
             open_sessions = False
@@ -344,9 +344,9 @@ class Load:
                     open_sessions = True
             if not open_sessions:
                 return
-            self._round(0.01)
+            self._poll(0.01)
 
-    def _round(self, wait_s: float) -> None:
+    def _poll(self, wait_s: float) -> None:
         self.pool.run_once(max(0.0, wait_s))
         now = time.monotonic()
         if now - self._flushed >= FLUSH_EVERY_S:
@@ -402,7 +402,7 @@ def _row(row: Any) -> tuple[str | None, int]:
 def main(argv: Sequence[str] | None = None) -> int:
     options = _parser().parse_args(argv)
     if options.check:
-        return _judge(options.check)
+        return _check_files(options.check)
     if not options.endpoints or not options.out:
         print("load: --endpoints and --out are needed", file=sys.stderr)
         return 2
@@ -417,10 +417,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, stop)
         complete = load.run()
-    return _judge([options.out]) if complete else 3
+    return _check_files([options.out]) if complete else 3
 
 
-def _judge(paths: Sequence[str]) -> int:
+def _check_files(paths: Sequence[str]) -> int:
     """Print the report for one load, or for several concurrent ones, and return the exit code."""
     found = [read_history(path) for path in paths]
     final = Final()
@@ -438,19 +438,19 @@ def _judge(paths: Sequence[str]) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--endpoints", metavar="HOST:PORT,…")
-    parser.add_argument("--key-file", metavar="FILE", help="of `foodctl client-key`; default: FOOD_KEY_FILE")
+    parser.add_argument("--key-file", metavar="FILE", help="a file from `foodctl client-key`; default: FOOD_KEY_FILE")
     parser.add_argument("--seconds", type=float, default=60.0)
     parser.add_argument("--writers", type=int, default=4)
     parser.add_argument("--readers", type=int, default=2)
-    parser.add_argument("--rate", type=float, default=200.0, help="of each writer and reader, a second; 0: no limit")
+    parser.add_argument("--rate", type=float, default=200.0, help="requests per second per client; 0: no limit")
     parser.add_argument("--contenders", type=int, default=0, help="clients that share a few keys")
-    parser.add_argument("--contender-rate", type=float, default=2.0, help="of each contender, a second")
+    parser.add_argument("--contender-rate", type=float, default=2.0, help="requests per second per contender")
     parser.add_argument("--keys", type=int, default=32, help="how many the contenders share")
-    parser.add_argument("--timeout", type=float, default=120.0, help="until a write is given up as unknown, seconds")
-    parser.add_argument("--name", default="load", help="begins all keys; two loads at once need two names")
+    parser.add_argument("--timeout", type=float, default=120.0, help="seconds until a write's outcome is unknown")
+    parser.add_argument("--name", default="load", help="key prefix; concurrent loads need different names")
     parser.add_argument("--shared", action="store_true", help="others write to the store, too: do not count revisions")
     parser.add_argument(
-        "--read-counters", type=_named_count, metavar="NAME:WRITERS", help="read those of another load instead"
+        "--read-counters", type=_named_count, metavar="NAME:WRITERS", help="read the counters of another load"
     )
     parser.add_argument("--out", metavar="FILE")
     parser.add_argument("--check", nargs="+", metavar="FILE", help="only check histories written before")

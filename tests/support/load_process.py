@@ -58,14 +58,14 @@ class Load:
     def wait_for_progress(self, writes: int = 50) -> None:
         """Wait until this many more writes, and some reads, are acknowledged."""
         wanted = self._done() + writes
-        eventually("the load goes on", lambda: self._done() >= wanted)
+        eventually("the load makes progress", lambda: self._done() >= wanted)
 
     def stop_and_check(self) -> None:
         """Wait for further progress, stop the load, and assert that its history is clean."""
         self.wait_for_progress()
         self.process.send_signal(signal.SIGTERM)
         output, _ = self.process.communicate(timeout=2 * HANG_TIMEOUT_S)
-        assert self.process.returncode in (0, 1), f"load.py ended with {self.process.returncode}"
+        assert self.process.returncode in (0, 1), f"load.py exited with {self.process.returncode}"
         found = json.loads(output)
         faults = ("lost", "duplicated", "stale_reads", "phantom", "out_of_order")
         assert not any(found[name] for name in faults), found["problems"]

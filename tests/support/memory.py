@@ -10,7 +10,7 @@ MIB = 1024 * 1024
 
 def mib(pid: int, field: str = "VmRSS") -> float:
     found = re.search(rf"{field}:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())
-    assert found, f"process {pid} has ended"
+    assert found, f"process {pid} has exited"
     return int(found[1]) / 1024
 
 

@@ -28,7 +28,7 @@ class Outages(StateDaemons):
     def __init__(self, members):
         super().__init__()
         self.members, self.kind, self.began = members, "", 0.0
-        self.executes_next = False  # the next write was sent just before the outage, and only its answer is late
+        self.executes_next = False  # the next write was sent just before the outage, and only its reply is late
         self._up, self._down = asyncio.Event(), asyncio.Event()
         self._up.set()
 
@@ -59,13 +59,13 @@ class Outages(StateDaemons):
             return await super().write(op, *args)
         self.executes_next = False
         try:
-            answer = await super().write(op, *args)
+            reply = await super().write(op, *args)
         finally:
-            patient = (
+            retries_forever = (
                 hasattr(daemons, "RETRY_UNTIL_KNOWN") and daemons.RETRY_UNTIL_KNOWN.get()
             )  # releases run here, too
-            await self._served_within(None if patient else daemons.TIMEOUT_S, EtcdError(*TIMED_OUT))
-        return [*answer[:2], None] if op == "txn" and len(pack(answer[2])) > RESULT_BYTES_MAX else answer
+            await self._served_within(None if retries_forever else daemons.TIMEOUT_S, EtcdError(*TIMED_OUT))
+        return [*reply[:2], None] if op == "txn" and len(pack(reply[2])) > RESULT_BYTES_MAX else reply
 
     async def read(self, op, *args, stale=False):
         if not stale:
@@ -76,13 +76,16 @@ class Outages(StateDaemons):
         while True:
             silent_s = max(0, self.began + ISOLATION_S - now())
             await self._served_within(silent_s + timeout_s, Unavailable("no primary answered"))
-            asked, down = asyncio.create_task(super().watch(*args, timeout_s=0)), asyncio.create_task(self._down.wait())
+            watch_task, down = (
+                asyncio.create_task(super().watch(*args, timeout_s=0)),
+                asyncio.create_task(self._down.wait()),
+            )
             try:
-                await asyncio.wait([asked, down], return_when=asyncio.FIRST_COMPLETED)
-                if asked.done():
-                    return asked.result()
+                await asyncio.wait([watch_task, down], return_when=asyncio.FIRST_COMPLETED)
+                if watch_task.done():
+                    return watch_task.result()
             finally:
-                asked.cancel()
+                watch_task.cancel()
                 down.cancel()
 
     async def status(self):

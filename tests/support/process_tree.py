@@ -17,7 +17,7 @@ def descendants(top: int) -> dict[int, float]:
     children: dict[int, list[int]] = defaultdict(list)
     used_s = {}
     for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
-        with contextlib.suppress(OSError, IndexError):  # it has just ended
+        with contextlib.suppress(OSError, IndexError):  # it has just exited
             columns = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
             children[int(columns[PARENT])].append(pid)
             used_s[pid] = sum(map(int, columns[TIMES])) / TICKS_S

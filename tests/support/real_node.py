@@ -45,9 +45,9 @@ class RealNode(AgentNode):
     def report(self) -> dict[str, Any]:
         """Return the daemon's status, as a client receives it."""
         with self.client() as client:
-            (answer,) = client.status().answers.values()
-        assert answer
-        return answer
+            (status,) = client.status().answers.values()
+        assert status
+        return status
 
     @property
     def log(self) -> str:
@@ -66,7 +66,7 @@ class RealNode(AgentNode):
         found = []
         for entry in Path("/proc").iterdir():
             if entry.name.isdigit() and int(entry.name) != os.getpid():
-                with contextlib.suppress(OSError):  # it has ended meanwhile
+                with contextlib.suppress(OSError):  # it has exited meanwhile
                     if mark in (entry / "environ").read_bytes().split(b"\0"):
                         found.append(int(entry.name))
         return found

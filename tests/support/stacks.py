@@ -150,9 +150,9 @@ def curl(route, directory, verb, path, body, headers, version="--http1.1"):
     argv += ["--data-binary", "@-"] if body is not None else []
     (directory / "body").write_bytes(b"")
     url = route.url(route.http2 if "http2" in version else route.http1, path)
-    said = run(*argv, url, input=body, cwd=directory, check=False).stdout.decode()
-    status = [0, *map(int, re.findall(r"^HTTP/\S+ (\d+)", said, re.M))][-1]
-    found = {name.lower(): value for name, value in re.findall(r"^([\w-]+): (.*?)\r", said, re.M)}
+    output = run(*argv, url, input=body, cwd=directory, check=False).stdout.decode()
+    status = [0, *map(int, re.findall(r"^HTTP/\S+ (\d+)", output, re.M))][-1]
+    found = {name.lower(): value for name, value in re.findall(r"^([\w-]+): (.*?)\r", output, re.M)}
     return status, found, b"" if verb == "HEAD" else (directory / "body").read_bytes()
 
 
@@ -169,8 +169,8 @@ def nghttp(route, directory, verb, path, body, headers):
         (directory / "sent").write_bytes(body)
         argv += ["-d", "sent"]
     if "grpc" in headers.get("content-type", ""):  # only its log has the trailers
-        said = run(*argv, "-vn", route.url(route.http2, path), cwd=directory, check=False).stdout.decode()
-        found = dict(re.findall(r"recv \(stream_id=\d+\) (\S+): (.*)", said))
+        output = run(*argv, "-vn", route.url(route.http2, path), cwd=directory, check=False).stdout.decode()
+        found = dict(re.findall(r"recv \(stream_id=\d+\) (\S+): (.*)", output))
         return int(found.get(":status", 0)), found, b""
     got = run(*argv, "--har=har", route.url(route.http2, path), cwd=directory, check=False).stdout
     entries = json.loads((directory / "har").read_text())["log"]["entries"]

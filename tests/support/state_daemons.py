@@ -36,7 +36,7 @@ class StateDaemons:
         self.leases = LeaseClock(self.state.leases)
         members, environment = SimpleNamespace(cluster=CLUSTER), SimpleNamespace(isolation_ms=1_000)
         local = SimpleNamespace(log=SimpleNamespace(members=members), state=self.state, environment=environment)
-        local.outbox = SimpleNamespace(reply=self._answer)
+        local.outbox = SimpleNamespace(reply=self._reply)
         local.check_read_access = lambda *_: None  # nobody makes users here
         local.budget = LARGE
         self._watches = Watches(cast(Any, local))
@@ -55,7 +55,7 @@ class StateDaemons:
         except InvalidCommand as error:
             raise refusal(error.code, error.fields) from None
         result = self._value(self.state.apply(self.state.applied + 1, command))
-        self._turn()
+        self._send_watch_replies()
         return result
 
     async def read(self, op: str, *args: Any, stale: bool = False) -> Any:
@@ -96,10 +96,10 @@ class StateDaemons:
         return []
 
     async def watch(self, *args: Any, timeout_s: float) -> tuple[int, Any]:
-        answer: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
-        self._watches.add(answer, [*args], now_ms())
-        self._turn()
-        status, value = await answer
+        reply: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        self._watches.add(reply, [*args], now_ms())
+        self._send_watch_replies()
+        status, value = await reply
         if status != 0:
             raise error_from_reply(status, value["text"], value, "here")
         return value[1], value[2]
@@ -109,12 +109,12 @@ class StateDaemons:
             await asyncio.sleep(TICK_S)
             for lease in self.leases.tick(now_ms()):
                 await self.write("revoke", lease)
-            self._turn()
+            self._send_watch_replies()
 
-    def _turn(self) -> None:
+    def _send_watch_replies(self) -> None:
         self._watches.send_due_replies(now_ms(), now_ms())
 
-    def _answer(self, request: asyncio.Future[Result], result: Result) -> None:
+    def _reply(self, request: asyncio.Future[Result], result: Result) -> None:
         if not request.done():
             request.set_result(result)
 

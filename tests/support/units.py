@@ -18,7 +18,7 @@ from support.waiting import HANG_TIMEOUT_S, eventually
 PROGRAM = "/lib/systemd/systemd"
 TARGETS = ("basic.target", "shutdown.target", "exit.target", "systemd-exit.service")
 CGROUPS = ("/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd")  # not all may exist
-ANSWERS = ("show", "--property=Version")  # a socket alone shows nothing: a killed manager leaves its own behind
+READY_PROBE = ("show", "--property=Version")  # a socket alone shows nothing: a killed manager leaves its own behind
 # /run/systemd/system says that systemd has booted the machine: without it no manager starts.
 BOOT = f"""
 mkdir -p /run/systemd "$XDG_RUNTIME_DIR" && cd "$XDG_RUNTIME_DIR" || exit
@@ -68,15 +68,15 @@ class Manager:
         self.environment = {**os.environ, **lives_in(str(self.directory))}
         with (self.directory / "log").open("w") as log:
             self.process = subprocess.Popen(boot(self.directory.name), env=self.environment, stdout=log, stderr=log)
-        eventually("systemd", lambda: self._systemctl(*ANSWERS).stdout)
+        eventually("systemd", lambda: self._systemctl(*READY_PROBE).stdout)
 
-    def _systemctl(self, *words: str) -> subprocess.CompletedProcess[str]:
-        argv = ["systemctl", "--user", *words]
+    def _systemctl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        argv = ["systemctl", "--user", *arguments]
         return subprocess.run(argv, env=self.environment, capture_output=True, text=True, timeout=2 * HANG_TIMEOUT_S)
 
-    def __call__(self, *words: str) -> None:
-        done = self._systemctl(*words)
-        assert done.returncode == 0, f"{words}: {done.stderr}{(self.directory / 'log').read_text()}"
+    def __call__(self, *arguments: str) -> None:
+        done = self._systemctl(*arguments)
+        assert done.returncode == 0, f"{arguments}: {done.stderr}{(self.directory / 'log').read_text()}"
 
     def kill(self) -> None:
         """Kill the manager, so that nothing is restarted, as in a power failure."""

@@ -65,7 +65,7 @@ class Cluster:
         results = self.leader.advance(len(self.log))
         for member in self.members.values():
             lag_s = self.r.choice([0, 0.002, 0.002, 0.05, 0.3])
-            asyncio.get_running_loop().call_later(lag_s, member.turn, len(self.log))
+            asyncio.get_running_loop().call_later(lag_s, member.iterate, len(self.log))
         return results[0][1] if results else None
 
     def write(self, op, *args):
@@ -119,13 +119,13 @@ class Member:
         self.fault, self.healthy_since = "", now()
         leader = self.cluster.leader
         if by_snapshot and leader.commit > self.local.commit:
-            source = SnapshotSender(leader.log.last, leader.log.members, leader.state.open_view())
-            assembly = SnapshotReceiver(source.at, source.chunk(EPOCH, 0).data)
-            self.local.stage(assembly.begin())
-            while not source.finished:
-                self.local.stage(assembly.add(source.chunk(EPOCH, assembly.next)))
-            self.local.install(assembly.snapshot, assembly.finish())
-        self.turn(leader.commit)
+            sender = SnapshotSender(leader.log.last, leader.log.members, leader.state.open_view())
+            receiver = SnapshotReceiver(sender.at, sender.chunk(EPOCH, 0).data)
+            self.local.stage(receiver.begin())
+            while not sender.finished:
+                self.local.stage(receiver.add(sender.chunk(EPOCH, receiver.next)))
+            self.local.install(receiver.snapshot, receiver.finish())
+        self.iterate(leader.commit)
 
     def stop(self):
         """Stop the member as if it were killed: unflushed changes are replayed at the next start."""
@@ -141,9 +141,9 @@ class Member:
     async def _tick(self):
         while True:
             await asyncio.sleep(ROUND_S)
-            self.turn()
+            self.iterate()
 
-    def turn(self, commit=0):
+    def iterate(self, commit=0):
         local = self.local
         if not self.store or self.fault == "frozen":
             return
@@ -169,7 +169,7 @@ class Member:
             reply(NOT_FOLLOWING)
         else:
             self.watches.add(reply, body, now_ms())
-            self.turn()
+            self.iterate()
 
 
 class Channels:
@@ -217,7 +217,7 @@ class Channels:
         if request.kind == "w":
             status, value = self._cluster.write(request.op, *request.args)
         else:
-            primary.turn(len(self._cluster.log))
+            primary.iterate(len(self._cluster.log))
             status, value = primary.local.query(request.op, [*request.args])
         await asyncio.sleep(self._delay_s())
         if status:

@@ -23,9 +23,9 @@ def copy_source(target):
 
 def build(directory):
     """Build and return (sdist, wheel, build output). The wheel is built from the sdist, which tests that too."""
-    said = run(sys.executable, "-m", "build", "--outdir", directory, copy_source(directory / "source"))
+    output = run(sys.executable, "-m", "build", "--outdir", directory, copy_source(directory / "source"))
     shutil.rmtree(directory / "source")
-    return next(directory.glob("*.tar.gz")), next(directory.glob("*.whl")), said
+    return next(directory.glob("*.tar.gz")), next(directory.glob("*.whl")), output
 
 
 def git_url(directory):

@@ -84,7 +84,7 @@ class DiskCheck:
         for number in range(runs):
             self._fill(tree)
             result = self._run(Random(rng.random()), begin, NONE)
-            self._expect(not result.error, f"run {number} ended without a fault: {result.error}")
+            self._expect(not result.error, f"run {number} failed although no fault was injected: {result.error}")
             disk = RecordedDisk(self._root, tree)
             tree, begin = self._check_power_losses(disk, result, rng, f"seed {self.seed}, run {number}")
 
@@ -96,10 +96,11 @@ class DiskCheck:
             first = self._run(Random(rng.random()), BLANK, NONE)
         tree = read_tree(self._root)
         self._fill(tree)
-        with patch.object(workload, "SET_ASIDE_FIRST", 1.0), patch.object(workload, "STEPS_MAX", 3):
+        with patch.object(workload, "QUARANTINE_FIRST", 1.0), patch.object(workload, "STEPS_MAX", 3):
             second = self._run(Random(rng.random()), first.saved[-1], NONE)
         self._expect(
-            not first.error and not second.error, f"a run ended without a fault: {first.error or second.error}"
+            not first.error and not second.error,
+            f"a run failed although no fault was injected: {first.error or second.error}",
         )
         self._check_power_losses(RecordedDisk(self._root, tree), second, rng, f"seed {self.seed}")
 
@@ -137,7 +138,7 @@ class DiskCheck:
             seed = rng.random()
             self._fill(tree)
             result = self._run(Random(seed), begin, NONE)
-            self._expect(not result.error, f"run {run_number} ended without a fault: {result.error}")
+            self._expect(not result.error, f"run {run_number} failed although no fault was injected: {result.error}")
             next_tree, next_begin = read_tree(self._root), result.saved[-1]
             for number in range(1, result.calls + 1) if run_number in runs else ():
                 for fault in faults or [FAULTS[(number + self.seed) % len(FAULTS)]]:
@@ -153,8 +154,8 @@ class DiskCheck:
         if result.calls < fault.at:
             return  # the run has fewer calls of these kinds
         self.counts["faults"] += 1
-        self.counts["ended"] += bool(result.error)
-        self._expect(not result.corrupt, f"{what}: a store that is whole was refused: {result.error}")
+        self.counts["failed runs"] += bool(result.error)
+        self._expect(not result.corrupt, f"{what}: an intact store was refused: {result.error}")
         if result.error:
             named = str(self._root) in result.error and any(remedy in result.error for remedy in REMEDIES)
             self._expect(named, f"{what}: no file or no remedy is named: {result.error}")
@@ -177,7 +178,7 @@ class DiskCheck:
         disk.end_process()
         forgot = any(call.op == "f" for call in read(self._recording))
         result = self._run(Random(rng.random()), begin, NONE)
-        self._expect(not result.error, f"{what}: the next run ended without a fault: {result.error}")
+        self._expect(not result.error, f"{what}: the next run failed although no fault was injected: {result.error}")
         for number, (call, window) in enumerate(self._play(disk)):
             # Check every call while the store opens after a failed sync; otherwise a few, mostly early ones.
             if (forgot and not window.returned) or rng.random() < DISKS_OF_NEXT_RUN / (number + 10):
@@ -196,7 +197,7 @@ class DiskCheck:
         rng = Random(self.seed)
         self._fill(Tree())
         result = self._run(Random(rng.random()), BLANK, NONE)
-        self._expect(not result.error, f"a run ended without a fault: {result.error}")
+        self._expect(not result.error, f"a run failed although no fault was injected: {result.error}")
         tree = read_tree(self._root)
         for _ in range(count):
             self._check_flip(tree, result.saved, rng)
@@ -223,7 +224,7 @@ class DiskCheck:
             self._fill(flipped)
             result = self._run(Random(rng.random()), begin, NONE)
             noticed = result.corrupt or not result.error
-            self._expect(noticed, f"{what}: a later run ended without calling the store corrupt: {result.error}")
+            self._expect(noticed, f"{what}: a later run failed without reporting corruption: {result.error}")
             self._check_after_run(result, region, what)
 
     def _check_after_run(self, result: Run, region: str, what: str) -> None:
@@ -259,7 +260,7 @@ class DiskCheck:
             finally:
                 os._exit(status)
         _, status = os.waitpid(pid, 0)
-        self._expect(not status, "a run ended by a crash, see above")
+        self._expect(not status, "a run crashed, see above")
         found: Run = pickle.loads(self._result.read_bytes())
         return found
 
@@ -296,7 +297,7 @@ class DiskCheck:
 
     def _match(self, found: Contents, allowed: list[Contents], what: str) -> Contents:
         """Return the newest of the allowed contents that matches `found`, or raise Violation."""
-        fitting = [contents for contents in reversed(allowed) if contents.fits(found)]
+        fitting = [contents for contents in reversed(allowed) if contents.matches(found)]
         expected = [contents.brief for contents in allowed]
         self._expect(bool(fitting), f"{what}: a start found {found.brief}, not {expected}")
         return fitting[0]
@@ -328,7 +329,7 @@ def random_offset(content: bytearray, rng: Random) -> int:
 
 def region_of(name: str, content: bytearray, at: int) -> str:
     if name == "food.db":
-        return "the database's header" if at < 100 else "a page's head" if at % PAGE_BYTES < 60 else "a page"
+        return "the database's header" if at < 100 else "a page header" if at % PAGE_BYTES < 60 else "a page"
     if at < 32:
         return "the write-ahead log's header"
     frames = [
@@ -336,5 +337,5 @@ def region_of(name: str, content: bytearray, at: int) -> str:
     ]
     commits = [at for at in frames if content[at + 4 : at + 8] != bytes(4)]
     if not commits or at >= commits[-1] + PAGE_BYTES + 24:
-        return "behind the write-ahead log's end"
+        return "beyond the end of the write-ahead log"
     return LAST_TRANSACTION if len(commits) < 2 or at >= commits[-2] + PAGE_BYTES + 24 else "a frame"

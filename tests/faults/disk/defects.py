@@ -87,7 +87,7 @@ DEFECTS: dict[str, tuple[str, Patches]] = {
 
 
 @contextmanager
-def planted(name: str | None) -> Iterator[None]:
+def injected(name: str | None) -> Iterator[None]:
     with ExitStack() as stack:
         for (where, attribute), replacement in DEFECTS[name][1].items() if name else ():
             stack.enter_context(patch.object(where, attribute, replacement))

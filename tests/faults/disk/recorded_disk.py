@@ -54,24 +54,24 @@ class File:
     def __init__(self, content: bytes = b"") -> None:
         self.local, self.visible = bytearray(content), bytearray(content)
         self.pending: list[Change] = []
-        self._forgotten: set[int] = set()  # pages that are in the kernel's memory only, since a sync failed
+        self._unwritten_pages: set[int] = set()  # pages that are in the kernel's memory only, since a sync failed
 
     def change(self, change: Change) -> None:
         change.apply(self.visible)
-        if change.data is not None and self._forgotten:
-            change = self._with_forgotten(change)
+        if change.data is not None and self._unwritten_pages:
+            change = self._with_unwritten_pages(change)
         self.pending.append(change)
 
-    def _with_forgotten(self, change: Change) -> Change:
+    def _with_unwritten_pages(self, change: Change) -> Change:
         """Extend a write to cover whole pages where a failed sync had left them unwritten."""
         assert change.data is not None
         begin, end = change.offset, change.offset + len(change.data)
         first, last = begin // PAGE_BYTES, (end - 1) // PAGE_BYTES
-        if first in self._forgotten:
+        if first in self._unwritten_pages:
             begin = first * PAGE_BYTES
-        if last in self._forgotten:
+        if last in self._unwritten_pages:
             end = min(len(self.visible), (last + 1) * PAGE_BYTES)
-        self._forgotten.difference_update(range(first, last + 1))
+        self._unwritten_pages.difference_update(range(first, last + 1))
         return Change(begin, bytes(self.visible[begin:end]))
 
     def sync(self) -> None:
@@ -87,16 +87,16 @@ class File:
         for change in self.pending:
             if change.data is not None:
                 end = change.offset + len(change.data)
-                self._forgotten.update(range(change.offset // PAGE_BYTES, (end - 1) // PAGE_BYTES + 1))
+                self._unwritten_pages.update(range(change.offset // PAGE_BYTES, (end - 1) // PAGE_BYTES + 1))
         self.pending = [change for change in self.pending if change.data is None]
 
     def after_power_loss(self, survivors: str, rng: Random) -> bytes:
         content = bytearray(self.local)
         part_bytes = {"some sectors": SECTOR_BYTES, "some pages": PAGE_BYTES}.get(survivors)
-        likely = rng.choice((0.1, 0.5, 0.9))
+        probability = rng.choice((0.1, 0.5, 0.9))
         for change in self.pending if survivors != "none" else ():
             for part in change.parts(part_bytes) if part_bytes else (change,):
-                if survivors == "all" or rng.random() < likely:
+                if survivors == "all" or rng.random() < probability:
                     part.apply(content)
         return bytes(content)
 
@@ -193,9 +193,9 @@ class RecordedDisk:
     def after_power_loss(self, survivors: str, rng: Random) -> Tree:
         """Return one disk image that a power loss may leave now. `survivors` selects which unsynced changes persist."""
         names = dict(self._local)
-        likely = {"none": 0.0, "all": 1.0}.get(survivors, rng.choice((0.1, 0.5, 0.9)))
+        probability = {"none": 0.0, "all": 1.0}.get(survivors, rng.choice((0.1, 0.5, 0.9)))
         for change in self._pending:
-            if rng.random() < likely:
+            if rng.random() < probability:
                 change.apply(names)
         return _reachable({path: file.after_power_loss(survivors, rng) for path, file in names.items()})
 

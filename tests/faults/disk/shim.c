@@ -24,8 +24,8 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-/* Kinds of calls: LOOK opens a file or reads its attributes; NAME creates, moves or removes one. */
-enum { LOOK = 1, READ = 2, NAME = 4, WRITE = 8, SYNC = 16 };
+/* Kinds of calls: STAT opens a file or reads its attributes; NAME creates, moves or removes one. */
+enum { STAT = 1, READ = 2, NAME = 4, WRITE = 8, SYNC = 16 };
 enum { SHORT = -1, HANG = -2 };  /* faults that are no errno: half of a write is done; the call waits */
 enum { FILES_MAX = 65536, HANG_POLL_US = 10000 };
 
@@ -133,7 +133,7 @@ static int opened(int fd, const char *path, int flags) {
         va_end(more);                                                           \
         REAL(name);                                                             \
         if (!is_below_root(path)) return real(__VA_ARGS__, flags, mode);        \
-        FAIL_IF_DUE(flags & O_CREAT ? NAME : LOOK, -1);                         \
+        FAIL_IF_DUE(flags & O_CREAT ? NAME : STAT, -1);                         \
         return opened(real(__VA_ARGS__, flags, mode), path, flags);             \
     }
 
@@ -182,23 +182,23 @@ int mkdir(const char *path, mode_t mode) {
     return done;
 }
 
-/* --- Looking --- */
+/* --- Reading --- */
 
-#define LOOK_AT(name, type)                             \
+#define WRAP_STAT(name, type)                             \
     int name(const char *path, type *found) {           \
         REAL(name);                                     \
-        if (is_below_root(path)) FAIL_IF_DUE(LOOK, -1); \
+        if (is_below_root(path)) FAIL_IF_DUE(STAT, -1); \
         return real(path, found);                       \
     }
 
-LOOK_AT(stat, struct stat)
-LOOK_AT(stat64, struct stat64)
-LOOK_AT(lstat64, struct stat64)
-LOOK_AT(statvfs64, struct statvfs64)
+WRAP_STAT(stat, struct stat)
+WRAP_STAT(stat64, struct stat64)
+WRAP_STAT(lstat64, struct stat64)
+WRAP_STAT(statvfs64, struct statvfs64)
 
 int fstat64(int fd, struct stat64 *found) {
     REAL(fstat64);
-    if (is_watched(fd)) FAIL_IF_DUE(LOOK, -1);
+    if (is_watched(fd)) FAIL_IF_DUE(STAT, -1);
     return real(fd, found);
 }
 

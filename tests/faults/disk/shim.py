@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 SOURCE = Path(__file__).with_name("shim.c")
-HEAD = struct.Struct("<IIqQ")
+RECORD_HEADER = struct.Struct("<IIqQ")
 NO_FAULT = 0
 SHORT, HANG = -1, -2  # faults that are not an errno
-LOOK, READ, NAME, WRITE, SYNC = 1, 2, 4, 8, 16  # kinds of calls
-ALL = LOOK | READ | NAME | WRITE | SYNC
+STAT, READ, NAME, WRITE, SYNC = 1, 2, 4, 8, 16  # kinds of calls
+ALL = STAT | READ | NAME | WRITE | SYNC
 CHANGING = NAME | WRITE | SYNC  # what a full disk refuses
 FULL, FAILING = errno.ENOSPC, errno.EIO
 
@@ -84,7 +84,7 @@ class Shim:
 def read(recording: Path) -> Iterator[Call]:
     data, at = recording.read_bytes(), 0
     while at < len(data):
-        op, fd, offset, size = HEAD.unpack_from(data, at)
-        at += HEAD.size
+        op, fd, offset, size = RECORD_HEADER.unpack_from(data, at)
+        at += RECORD_HEADER.size
         yield Call(chr(op), fd, offset, data[at : at + size])
         at += size

@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 from faults.disk.checks import DiskCheck, Violation
-from faults.disk.defects import planted
+from faults.disk.defects import injected
 from faults.disk.shim import Shim
 
 MEMORY = Path("/dev/shm")  # the recording says what is synced, so no real disk is needed
@@ -22,7 +22,7 @@ def main() -> int:
         directory = Path(tempfile.mkdtemp(prefix="food-disk-", dir=MEMORY if MEMORY.is_dir() else None))
         check, violation = DiskCheck(int(line), directory, shim), ""
         try:
-            with planted(defect):
+            with injected(defect):
                 getattr(check, check_name)()
         except Violation as error:
             violation = str(error)

@@ -25,11 +25,11 @@ class Outcome(NamedTuple):
 def run(shim: Path, check: str, seed: int, defect: str | None = None) -> Outcome:
     argv = [sys.executable, "-m", "faults.disk.worker", check, *([defect] if defect else [])]
     environment = {**os.environ, "LD_PRELOAD": str(shim), "PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}"}
-    ended = subprocess.run(argv, input=f"{seed}\n", env=environment, capture_output=True, text=True, check=False)
-    if ended.returncode or not ended.stdout:
-        return Outcome(check, seed, f"the check itself failed: {ended.stderr[-2000:]}", Counter())
-    found = json.loads(ended.stdout)
-    violation = found["violation"] and f"{found['violation']} {ended.stderr[-2000:]}"
+    result = subprocess.run(argv, input=f"{seed}\n", env=environment, capture_output=True, text=True, check=False)
+    if result.returncode or not result.stdout:
+        return Outcome(check, seed, f"the check itself failed: {result.stderr[-2000:]}", Counter())
+    found = json.loads(result.stdout)
+    violation = found["violation"] and f"{found['violation']} {result.stderr[-2000:]}"
     return Outcome(check, seed, violation, Counter(found["counts"]))
 
 

@@ -33,8 +33,8 @@ from food.daemon.storage.store import Store, quarantine
 
 NODE = "n1"
 STEPS_MAX = 14
-SET_ASIDE_FIRST = 0.15  # fraction of runs that first quarantine the store, as a start does after damage
-ENDINGS = ("closed", "set aside", "killed", "killed")
+QUARANTINE_FIRST = 0.15  # fraction of runs that first quarantine the store, as a start does after damage
+ENDINGS = ("closed", "quarantined", "killed", "killed")
 STAMP = "20300101-000000"
 SAVE_BEGAN, SAVE_RETURNED = "B", "R"  # marks in the recording: save n may be durable; save n must be durable
 
@@ -59,7 +59,7 @@ class Contents(NamedTuple):
         last = self.entries[-1].index if self.entries else self.base.index
         return f"start {self.starts}, promise {self.promise.number}, log to {last}, commit {self.commit}"
 
-    def fits(self, found: Contents) -> bool:
+    def matches(self, found: Contents) -> bool:
         return self._replace(member=found.member if self.member is None else self.member) == found
 
 
@@ -142,7 +142,7 @@ class Workload:
 
     def run(self) -> None:
         """Open the store, run random steps, and end in a random way. Raise StoreBroken if the disk fails."""
-        if self._rng.random() < SET_ASIDE_FIRST:
+        if self._rng.random() < QUARANTINE_FIRST:
             self._quarantine()
         self._open()
         for _ in range(self._rng.randint(3, STEPS_MAX)):
@@ -150,7 +150,7 @@ class Workload:
         match self._rng.choice(ENDINGS):
             case "closed":
                 self._close()
-            case "set aside":
+            case "quarantined":
                 self._close()
                 self._quarantine()
                 self._open()
@@ -164,7 +164,7 @@ class Workload:
         self._store = Store(self._directory, NODE)
         found = self._store.recovered
         contents = recovered_contents(found)
-        assert self.saved[-2].fits(contents), f"a start found {contents}, not {self.saved[-2]}"
+        assert self.saved[-2].matches(contents), f"a start found {contents}, not {self.saved[-2]}"
         if self._rng.random() < 0.3:
             self._store._db.execute("PRAGMA cache_size=8")  # transactions spill before they commit
         self._disk.member = found.member
@@ -254,28 +254,28 @@ class Workload:
         if not local.log.members:
             return
         donor, at = self._donor()
-        source = SnapshotSender(at, local.log.members, donor.open_view())
-        header = source.chunk(at.epoch, 0)
+        sender = SnapshotSender(at, local.log.members, donor.open_view())
+        header = sender.chunk(at.epoch, 0)
         assert header
-        assembly = SnapshotReceiver(at, header.data)
-        local.stage(assembly.begin())
+        receiver = SnapshotReceiver(at, header.data)
+        local.stage(receiver.begin())
         yield
-        while not source.finished and local.commit < at.index:
-            chunk = source.chunk(at.epoch, assembly.next)
+        while not sender.finished and local.commit < at.index:
+            chunk = sender.chunk(at.epoch, receiver.next)
             assert chunk
-            local.stage(assembly.add(chunk))
+            local.stage(receiver.add(chunk))
             yield
         if local.commit < at.index:  # else the log has caught up meanwhile
-            local.install(assembly.snapshot, assembly.finish())
+            local.install(receiver.snapshot, receiver.finish())
 
     def _donor(self) -> tuple[State, Position]:
         """Return a state ahead of ours, and its position within or beyond our log. Later log entries are kept."""
         local, state = self._local, State()
-        draft = StateBuilder()
+        builder = StateBuilder()
         for key, row in local.state.rows.items():
-            draft.add(key, *row.stored)
-        draft.records = local.state.pack_records()
-        state.restore(local.state.applied, local.state.numbers, draft)
+            builder.add(key, *row.stored)
+        builder.records = local.state.pack_records()
+        state.restore(local.state.applied, local.state.numbers, builder)
         if local.commit < local.log.last.index and self._rng.random() < 0.5:
             at = local.log.position(self._rng.randint(local.commit + 1, local.log.last.index))
             entries = [local.log.entry(index) for index in range(local.commit + 1, at.index + 1)]
