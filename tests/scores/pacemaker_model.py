@@ -24,12 +24,12 @@ from food.guardian.run_directory import RunDirectory
 from food.shared.codec import pack, unpack
 from food.shared.encryption_keys import INSECURE
 
-TURN_MS = 50
+ITERATION_MS = 50
 QUIET_MS = 5_000  # longer than any delay before food reports something to Pacemaker
 ROUNDS_MAX = 200
 TRANSITIONS_MAX = 8  # per event: a cluster that needs this many is flapping
 DETECTED_MS = 2_000
-LOOK_MS = 200  # about what Pacemaker needs for a transition
+TRANSITION_MS = 200  # about what Pacemaker needs for a transition
 ACTION_MS = 5_000
 INTERVALS_MS = {True: 10_000, False: 11_000}  # of the two monitors, by whether promoted
 NOT_RUNNING = 7
@@ -47,7 +47,7 @@ class Links(ScriptedSimulation):
             super().carry(source, target, message, published)
 
 
-class Nowhere(RunDirectory):
+class NullRunDirectory(RunDirectory):
     def write_reason(self, text: str) -> None:
         pass
 
@@ -55,7 +55,7 @@ class Nowhere(RunDirectory):
         pass
 
 
-class Deciding(Guardian):
+class FakeGuardian(Guardian):
     """A guardian that writes no files and runs no CLI tools. The simulation supplies the time."""
 
     def __init__(self, name: str, nodes: list[str], now_s: float):
@@ -63,7 +63,7 @@ class Deciding(Guardian):
         super().__init__(parameters, foreground=True)
         self.reconciler = Reconciler(now_s, 1_500, self.instance)
         self.reconciler.nodes.addresses = dict.fromkeys(nodes, "10.0.0.1")
-        self.files = Nowhere("")
+        self.files = NullRunDirectory("")
         self.link = self.new_link()
 
 
@@ -76,29 +76,29 @@ class Instance:
 
     def __init__(self, model: PacemakerModel, name: str):
         self.model, self.name = model, name
-        self.guardian = Deciding(name, model.sim.names, model.now_s)
+        self.guardian = FakeGuardian(name, model.sim.names, model.now_s)
         self.reconciler = self.guardian.reconciler
-        self._orders = 0
+        self._last_request = 0
         self._open: set[int] = set()
         replica = model.sim.node(name).running
         pipe = cast(Any, self)
-        self.orders = GuardianClient(replica, pipe, RESOURCE, _ignore, model.sim.now, external=False)
-        self.agent_requests = AgentRequests(replica, pipe, self.orders, _ignore)
+        self.guardian_client = GuardianClient(replica, pipe, RESOURCE, _ignore, model.sim.now, external=False)
+        self.agent_requests = AgentRequests(replica, pipe, self.guardian_client, _ignore)
 
     # The GuardianPipe interface that AgentRequests uses
 
     def request(self, **fields: Any) -> int:
-        self._orders += 1
-        self._open.add(self._orders)
-        self.guardian.link.handle_request({"order": self._orders, **fields}, self.model.now_s)
-        return self._orders
+        self._last_request += 1
+        self._open.add(self._last_request)
+        self.guardian.link.handle_request({"order": self._last_request, **fields}, self.model.now_s)
+        return self._last_request
 
     def send(self, **fields: Any) -> None:
         if "role" in fields:
             self.reconciler.role_changed(fields["role"], self.model.now_s)
 
-    def is_pending(self, order: int) -> bool:
-        return order in self._open
+    def is_pending(self, number: int) -> bool:
+        return number in self._open
 
     # What the guardian does
 
@@ -119,10 +119,10 @@ class Instance:
                 continue
             status, output = self.model.scheduler.run(reconciler.command(job))
             reconciler.on_job_done(job, status, output, "", now)
-        for order, _ in reconciler.outbox.replies:
-            self._open.discard(order)
-        for look in reconciler.outbox.peer_checks:
-            self.orders.on_peer_check(look, self.model.sim.now)
+        for number, _ in reconciler.outbox.replies:
+            self._open.discard(number)
+        for check in reconciler.outbox.peer_checks:
+            self.guardian_client.on_peer_check(check, self.model.sim.now)
         reconciler.outbox.clear()
 
 
@@ -133,7 +133,7 @@ class PacemakerModel:
         self.sim.cluster.runs_peer_checks = False  # the guardians' peer checks read the saved CIB
         self.scheduler = Scheduler(size, scratch)
         assert self.scheduler.nodes == self.sim.names
-        self.held = {"n1"}  # the nodes that Pacemaker considers promoted
+        self.promoted_nodes = {"n1"}  # the nodes that Pacemaker considers promoted
         self.attributes: dict[tuple[str, str], str] = {}  # by node and name: those that no score depends on
         self.fencings: list[tuple[str, int]] = []  # which node, and when
         self.instances = {name: Instance(self, name) for name in self.sim.names}
@@ -169,20 +169,20 @@ class PacemakerModel:
     def run(self, ms: int) -> None:
         """Advance time for daemons and guardians, while Pacemaker does nothing."""
         sim = self.sim
-        for _ in range(0, ms, TURN_MS):
-            sim.tick(ms=TURN_MS)
+        for _ in range(0, ms, ITERATION_MS):
+            sim.tick(ms=ITERATION_MS)
             sim.flow()
             for instance in self.instances.values():
-                self._look_at(instance)
+                self._step_instance(instance)
 
-    def _look_at(self, instance: Instance) -> None:
+    def _step_instance(self, instance: Instance) -> None:
         node, reconciler = self.sim.node(instance.name), instance.reconciler
         if reconciler.daemon_alive and node.up and instance.agent_requests.replica is not node.running:
             node.crash()  # the simulated member restarted at once with an empty store; a real daemon exits
             reconciler.daemon_died("this store must not be used any more", self.now_s)
         elif reconciler.daemon_alive and node.up:
             reconciler.watchdog.on_heartbeat(self.now_s)
-            instance.orders.send_changes(self.sim.now, acting=instance.agent_requests.busy)
+            instance.guardian_client.send_changes(self.sim.now, acting=instance.agent_requests.busy)
             instance.agent_requests.reply_to_finished(self.sim.now)
         instance.jobs()
 
@@ -210,16 +210,16 @@ class PacemakerModel:
 
     def power_off(self, node: str) -> None:
         """Power off a node. Pacemaker learns of it only after the time that Corosync and fencing need."""
-        self._gone(node)
+        self._remove_instance(node)
         self.run(DETECTED_MS)
-        self.scheduler.fails(node)
+        self.scheduler.fail_node(node)
         self.scheduler.set_score(node, None)  # a node's transient attributes go with it
-        self.held.discard(node)
+        self.promoted_nodes.discard(node)
 
     def power_on(self, node: str) -> None:
-        self.scheduler.returns(node)
+        self.scheduler.restore_node(node)
 
-    def _gone(self, node: str) -> None:
+    def _remove_instance(self, node: str) -> None:
         self.attributes = {key: value for key, value in self.attributes.items() if key[0] != node}
         self.sim.node(node).crash()
         self.instances.pop(node, None)
@@ -228,18 +228,18 @@ class PacemakerModel:
 
     def settle(self) -> list[str]:
         """Run until food and Pacemaker are both idle, and return Pacemaker's transitions as text."""
-        quiet_ms, looked, monitored = 0, b"", False
+        quiet_ms, planned_state, monitored = 0, b"", False
         first = len(self.transitions)
         for _ in range(ROUNDS_MAX):
             state = self.scheduler.fingerprint()
-            plan = self.scheduler.plan() if state != looked else None
-            looked = self.scheduler.fingerprint()
+            plan = self.scheduler.plan() if state != planned_state else None
+            planned_state = self.scheduler.fingerprint()
             if len(self.transitions) - first >= TRANSITIONS_MAX:
                 break
             if plan and plan.steps:
                 self.transitions.append(str(plan))
                 for step in plan.steps:
-                    self._carry_out(*step.split(" "))
+                    self._execute(*step.split(" "))
                 self.monitor({step.split(" ")[1] for step in plan.steps})  # begins at once, in the new role
                 quiet_ms, monitored = 0, False
             elif quiet_ms >= QUIET_MS and not monitored:
@@ -247,15 +247,15 @@ class PacemakerModel:
                 quiet_ms, monitored = 0, True
             elif quiet_ms >= QUIET_MS:
                 return self.transitions[first:]
-            self.run(LOOK_MS)
-            quiet_ms += LOOK_MS
-        raise AssertionError(f"it does not come to rest: {self.transitions[first:]}")
+            self.run(TRANSITION_MS)
+            quiet_ms += TRANSITION_MS
+        raise AssertionError(f"the cluster does not become stable: {self.transitions[first:]}")
 
     def monitor(self, names: Iterable[str]) -> None:
         """Run the recurring monitor on each of these nodes."""
         for name in sorted(self.instances.keys() & names):
             instance = self.instances[name]
-            promoted = name in self.held
+            promoted = name in self.promoted_nodes
             code = self._code(instance)
             if code != (OCF_RUNNING_PROMOTED if promoted else OCF_SUCCESS):
                 self.scheduler.result(name, "monitor", INTERVALS_MS[promoted], code)
@@ -266,9 +266,9 @@ class PacemakerModel:
             return OCF_RUNNING_PROMOTED if instance.reconciler.awaits_role_move() else NOT_RUNNING
         return instance.agent_requests.monitor(self.sim.now)[0]
 
-    def _carry_out(self, action: str, node: str) -> None:
+    def _execute(self, action: str, node: str) -> None:
         if action == "fence":
-            self._gone(node)
+            self._remove_instance(node)
             self.fencings.append((node, self.sim.now))
         elif action == "start":
             self.sim.start(node)
@@ -284,36 +284,36 @@ class PacemakerModel:
             self.instances[node].reconciler.stop(self.now_s)
             self.sim.node(node).crash()
             self.instances[node].reconciler.daemon_died("", self.now_s)
-            self.run(TURN_MS)
-            self._gone(node)
-        self.held.discard(node)
+            self.run(ITERATION_MS)
+            self._remove_instance(node)
+        self.promoted_nodes.discard(node)
 
     def _change_role(self, action: str, node: str) -> None:
         instance = self.instances.get(node)
         if instance is None:
             return  # stopped; Pacemaker believes that it runs
-        (self.held.add if action == "promote" else self.held.discard)(node)
+        (self.promoted_nodes.add if action == "promote" else self.promoted_nodes.discard)(node)
         if not self.sim.node(node).up:
             if action == "promote":
                 self.scheduler.result(node, "promote", 0, NOT_RUNNING)
             else:
                 instance.reconciler.role_moved(self.now_s)
             return
-        answers: list[bytes] = []
+        replies: list[bytes] = []
         instance.agent_requests.handle(
-            pack({"v": 1, "action": action, "timeout_ms": ACTION_MS}), answers.append, self.sim.now
+            pack({"v": 1, "action": action, "timeout_ms": ACTION_MS}), replies.append, self.sim.now
         )
-        for _ in range(0, ACTION_MS, TURN_MS):
-            if answers:
+        for _ in range(0, ACTION_MS, ITERATION_MS):
+            if replies:
                 break
-            self.run(TURN_MS)
-        code = self._answered(answers)
+            self.run(ITERATION_MS)
+        code = self._exit_status(replies)
         if code:
             self.scheduler.result(node, action, 0, code)
 
     @staticmethod
-    def _answered(answers: list[bytes]) -> int:
-        assert answers, "an action must be answered in its time"
-        code = unpack(answers[0], 1 << 16)["rc"]
+    def _exit_status(replies: list[bytes]) -> int:
+        assert replies, "the daemon must reply to an action within its timeout"
+        code = unpack(replies[0], 1 << 16)["rc"]
         assert isinstance(code, int)
         return code

@@ -18,7 +18,7 @@ SCORE = f"master-{RESOURCE}"
 NO_SUCH = 105  # the CLI tools' exit status for a missing attribute
 LIMIT_S = 120.0  # crm_simulate takes a tenth of a second, but far longer on a busy machine
 DEGRADED = (190, 191)
-SHOWN = ("promote", "demote", "start", "stop")  # the actions on food's instances that a Plan lists
+LISTED_ACTIONS = ("promote", "demote", "start", "stop")  # the actions on food's instances that a Plan lists
 
 
 class Plan(NamedTuple):
@@ -60,7 +60,7 @@ class Scheduler:
             case ["crm_resource", "--fail", "--resource", "food", "--node", node]:
                 self.result(node, "asyncmon", 0, 1)
             case _:
-                raise AssertionError(f"a tool that the scheduler is not told of: {argv}")
+                raise AssertionError(f"this command is not simulated: {argv}")
         return 0, ""
 
     # --- The cluster's state ---
@@ -96,17 +96,17 @@ class Scheduler:
         found.set("rc-code", str(code))
         found.set("transition-magic", f"{status.partition(':')[0]}:{code};{key}")
 
-    def fails(self, node: str) -> None:
+    def fail_node(self, node: str) -> None:
         """Inject a failure of the node, as after a power loss."""
         self.injected += ["--node-fail", node]
 
-    def returns(self, node: str) -> None:
+    def restore_node(self, node: str) -> None:
         self.injected += ["--node-up", node]
 
     def standby(self, node: str, on: bool = True) -> None:
         self._set_permanent(node, "standby", "on" if on else None)
 
-    def forget_floors(self) -> None:
+    def remove_default_scores(self) -> None:
         """Remove all default scores, as pushing a configuration without them does."""
         for node in self.nodes:
             self._set_permanent(node, SCORE, None)
@@ -146,7 +146,7 @@ class Scheduler:
         operation = "ne" if others else "eq"
         ET.SubElement(rule, "expression", id=f"{name}-x", attribute="#uname", operation=operation, value=node)
 
-    def forget_preferences(self) -> None:
+    def remove_preferences(self) -> None:
         constraints = next(self.root.iter("constraints"))
         for element in list(constraints):
             constraints.remove(element)
@@ -183,7 +183,9 @@ class Scheduler:
         for action in found.iterfind("transition/*"):
             if action.tag == "fencing_action":
                 steps.append(f"fence {action.get('target')}")
-            elif action.tag == "rsc_action" and action.get("resource") == RESOURCE and action.get("op") in SHOWN:
+            elif (
+                action.tag == "rsc_action" and action.get("resource") == RESOURCE and action.get("op") in LISTED_ACTIONS
+            ):
                 steps.append(f"{action.get('op')} {action.get('node')}")
         status = found.find("revised_cluster_status")
         if status is None:

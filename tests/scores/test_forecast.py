@@ -95,33 +95,33 @@ def cluster_with(names: list[str], nodes: int, scratch: Path) -> Scheduler:
     return cluster
 
 
-def at_rest(cluster: Scheduler) -> tuple[tuple[str, ...], set[str]]:
+def run_until_stable(cluster: Scheduler) -> tuple[tuple[str, ...], set[str]]:
     """Run the scheduler until the cluster is stable. Return the promoted nodes, and the nodes where food runs."""
     for _ in range(TRANSITIONS_MAX):
         plan = cluster.plan()
         if not plan.steps:
-            status = tool(cluster, "crm_resource --resource food-clone --locate --quiet")
+            status = run_cli(cluster, "crm_resource --resource food-clone --locate --quiet")
             return plan.promoted, {*status.split()} & {*cluster.nodes}
-    raise AssertionError(f"it does not come to rest: {plan}")
+    raise AssertionError(f"the cluster does not become stable: {plan}")
 
 
-def tool(cluster: Scheduler, command: str) -> str:
+def run_cli(cluster: Scheduler, command: str) -> str:
     path = cluster._scratch / "changed.xml"
     ET.ElementTree(cluster.root).write(path)
     env = {**os.environ, "CIB_file": str(path)}
-    said = subprocess.run(command, shell=True, env=env, check=True, capture_output=True, text=True).stdout
+    output = subprocess.run(command, shell=True, env=env, check=True, capture_output=True, text=True).stdout
     cluster.root = ET.parse(path).getroot()
-    return said
+    return output
 
 
 def fails_over(cluster: Scheduler) -> bool:
     cluster = copy.deepcopy(cluster)
-    promoted, _ = at_rest(cluster)
+    promoted, _ = run_until_stable(cluster)
     for node, event in [(node, "node") for node in cluster.nodes] + [(node, "daemon") for node in promoted]:
         trial = copy.deepcopy(cluster)
         trial.set_score(node, None)
-        trial.fails(node) if event == "node" else trial.result(node, "monitor", 10_000, 7)
-        primaries, running = at_rest(trial)
+        trial.fail_node(node) if event == "node" else trial.result(node, "monitor", 10_000, 7)
+        primaries, running = run_until_stable(trial)
         if not {*primaries} - {node} or len(running - {node}) < len(cluster.nodes) - 1:
             return False
     return bool(promoted)
@@ -151,7 +151,7 @@ def test_the_remedy_lets_pacemaker_fail_over(name: str, tmp_path: Path) -> None:
     cluster = cluster_with([name], 2, tmp_path)
     [found] = dangers(cluster)
     if "--cleanup" not in found.command:  # which needs a running cluster
-        tool(cluster, found.command)
+        run_cli(cluster, found.command)
         assert dangers(cluster) == []
 
 

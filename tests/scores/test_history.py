@@ -13,7 +13,7 @@ DIED = 1_800_000_000
 
 
 @pytest.mark.parametrize(
-    ("entry", "operation", "status", "at", "news"),
+    ("entry", "operation", "status", "at", "unreported"),
     [
         ("last_0", "start", 0, DIED - 9, True),
         ("last_0", "stop", 193, DIED, False),
@@ -23,7 +23,9 @@ DIED = 1_800_000_000
         ("last_failure_0", "monitor", 8, DIED, True),
     ],
 )
-def test_death_is_reported_only_while_pacemaker_considers_food_healthy(entry, operation, status, at, news, tmp_path):
+def test_death_is_reported_only_while_pacemaker_considers_food_healthy(
+    entry, operation, status, at, unreported, tmp_path
+):
     cib = ET.parse(SAVED / "2.xml")
     history = cib.find(".//node_state[@uname='n2']//lrm_resource[@id='food']")
     history[:] = [one for one in history if one.get("id") != f"food_{entry}"]
@@ -32,4 +34,4 @@ def test_death_is_reported_only_while_pacemaker_considers_food_healthy(entry, op
     cib.write(tmp_path / "cib.xml")
     environment = {**os.environ, "CIB_file": str(tmp_path / "cib.xml")}
     done = subprocess.run(get_history(Instance("food", "n2"), DIED), env=environment, capture_output=True, check=False)
-    assert parse_history(done.returncode, "") == (True, news)
+    assert parse_history(done.returncode, "") == (True, unreported)

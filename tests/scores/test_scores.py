@@ -1,6 +1,6 @@
 """How Pacemaker reacts to food's scores and monitor codes, according to its real scheduler (crm_simulate).
 
-A scene is a list of events, each with the transitions that must follow until the cluster is stable. It therefore shows
+A scenario is a list of events, each with the transitions that must follow until the cluster is stable. It shows
 which node is promoted, and that nothing is restarted, fenced or moved unnecessarily.
 """
 
@@ -30,7 +30,7 @@ Event = Callable[[PacemakerModel], Any]
 NOTHING: tuple[str, ...] = ()
 
 
-class Scene(NamedTuple):
+class Scenario(NamedTuple):
     size: int
     events: tuple[tuple[Event, tuple[str, ...]], ...]
     scores: str  # the nodes' final scores, "-" for none
@@ -112,7 +112,7 @@ def cut_as_it_is_promoted(model: PacemakerModel) -> None:
     model.cut("n3")
 
 
-def dies_before_the_log_comes(model: PacemakerModel) -> None:
+def dies_while_backup_lags(model: PacemakerModel) -> None:
     """Kill the primary while n3 still has the score of a lagging backup."""
     model.sim.lagging = frozenset()
     model.kill("n1")
@@ -138,12 +138,12 @@ def all_scores_lost(model: PacemakerModel) -> None:
         model.scheduler.set_score(node, None)
 
 
-def forget_preferences(model: PacemakerModel) -> None:
-    model.scheduler.forget_preferences()
+def remove_preferences(model: PacemakerModel) -> None:
+    model.scheduler.remove_preferences()
 
 
-def forget_floors(model: PacemakerModel) -> None:
-    model.scheduler.forget_floors()
+def remove_default_scores(model: PacemakerModel) -> None:
+    model.scheduler.remove_default_scores()
 
 
 def a_minute_passes(model: PacemakerModel) -> None:
@@ -158,50 +158,50 @@ def disable(on: bool) -> Event:
     return lambda model: model.scheduler.disable(on)
 
 
-# --- Scenes ---
+# --- Scenarios ---
 
 N1, N2, N3 = "n1 1000, n2 100, n3 100", "n1 100, n2 1000, n3 100", "n1 100, n2 100, n3 1000"
 
-SCENES: dict[str, Scene] = {
-    "a backup lags": Scene(3, ((lag("n3"), NOTHING), (lag(), NOTHING)), N1),
-    "a backup that lags is not chosen": Scene(
+SCENARIOS: dict[str, Scenario] = {
+    "a backup lags": Scenario(3, ((lag("n3"), NOTHING), (lag(), NOTHING)), N1),
+    "a backup that lags is not chosen": Scenario(
         3,
-        ((lag("n3"), NOTHING), (dies_before_the_log_comes, ("demote n1, promote n2", "stop n1, start n1"))),
+        ((lag("n3"), NOTHING), (dies_while_backup_lags, ("demote n1, promote n2", "stop n1, start n1"))),
         N2,
     ),
-    "a backup is cut off": Scene(3, ((cut("n2"), NOTHING), (cut(), NOTHING)), N1),
-    "a backup that is cut off is not chosen": Scene(
+    "a backup is cut off": Scenario(3, ((cut("n2"), NOTHING), (cut(), NOTHING)), N1),
+    "a backup that is cut off is not chosen": Scenario(
         3, ((cut("n3"), NOTHING), (prefer("n1", "-INFINITY"), ("demote n1, promote n2",))), "n1 100, n2 1000, n3 -"
     ),
-    "the primary is cut off": Scene(3, ((cut("n1"), ("demote n1, promote n3",)), (cut(), NOTHING)), N3),
-    "everybody is cut off": Scene(3, ((cut("n1", "n3", "n2"), NOTHING), (cut(), NOTHING)), N1),
-    "the primary's daemon dies": Scene(3, ((kill("n1"), ("demote n1, promote n3", "stop n1, start n1")),), N3),
-    "a backup's daemon dies": Scene(3, ((kill("n3"), ("stop n3, start n3",)),), N1),
-    "a primary and a backup die": Scene(
+    "the primary is cut off": Scenario(3, ((cut("n1"), ("demote n1, promote n3",)), (cut(), NOTHING)), N3),
+    "everybody is cut off": Scenario(3, ((cut("n1", "n3", "n2"), NOTHING), (cut(), NOTHING)), N1),
+    "the primary's daemon dies": Scenario(3, ((kill("n1"), ("demote n1, promote n3", "stop n1, start n1")),), N3),
+    "a backup's daemon dies": Scenario(3, ((kill("n3"), ("stop n3, start n3",)),), N1),
+    "a primary and a backup die": Scenario(
         3, ((kill("n1", "n3"), ("demote n1, stop n3, start n3, promote n2", "stop n1, start n1")),), N2
     ),
-    "the primary's node loses its power": Scene(
+    "the primary's node loses its power": Scenario(
         3, ((power_off("n1"), ("fence n1, promote n3",)), (power_on("n1"), ("start n1",))), N3
     ),
-    "a backup's node loses its power": Scene(
+    "a backup's node loses its power": Scenario(
         3, ((power_off("n3"), ("fence n3",)), (power_on("n3"), ("start n3",))), N1
     ),
-    "the primary's node on standby": Scene(
+    "the primary's node on standby": Scenario(
         3, ((standby("n1"), ("demote n1, stop n1, promote n3",)),), "n1 -, n2 100, n3 1000"
     ),
-    "the primary's node on standby and back": Scene(
+    "the primary's node on standby and back": Scenario(
         3, ((standby("n1"), ("demote n1, stop n1, promote n3",)), (standby("n1", False), ("start n1",))), N3
     ),
-    "a backup's node on standby and back": Scene(
+    "a backup's node on standby and back": Scenario(
         3, ((standby("n3"), ("stop n3",)), (standby("n3", False), ("start n3",))), N1
     ),
-    "moved away, the ban lifted": Scene(
-        3, ((prefer("n1", "-INFINITY"), ("demote n1, promote n3",)), (forget_preferences, NOTHING)), N3
+    "moved away, the ban lifted": Scenario(
+        3, ((prefer("n1", "-INFINITY"), ("demote n1, promote n3",)), (remove_preferences, NOTHING)), N3
     ),
-    "moved to a node of choice, the preference lifted": Scene(
-        3, ((prefer("n2", "INFINITY"), ("demote n1, promote n2",)), (forget_preferences, NOTHING)), N2
+    "moved to a node of choice, the preference lifted": Scenario(
+        3, ((prefer("n2", "INFINITY"), ("demote n1, promote n2",)), (remove_preferences, NOTHING)), N2
     ),
-    "disabled and enabled": Scene(
+    "disabled and enabled": Scenario(
         3,
         (
             (disable(True), ("demote n1, stop n1, stop n3, stop n2",)),
@@ -209,7 +209,7 @@ SCENES: dict[str, Scene] = {
         ),
         N1,
     ),
-    "a promote fails: another node is promoted": Scene(
+    "a promote fails: another node is promoted": Scenario(
         3,
         (
             (
@@ -219,45 +219,45 @@ SCENES: dict[str, Scene] = {
         ),
         "n1 1000, n2 100, n3 -",
     ),
-    "deposed: the score goes at once": Scene(3, ((superseded, ("demote n1, promote n3",)),), N3),
-    "deposed, and preferred: the role leaves until the node may lead again": Scene(
+    "deposed: the score goes at once": Scenario(3, ((superseded, ("demote n1, promote n3",)),), N3),
+    "deposed, and preferred: the role leaves until the node may lead again": Scenario(
         3,
         ((prefer("n1", "INFINITY"), NOTHING), (superseded, ("demote n1, promote n3", "demote n3, promote n1"))),
         N1,
     ),
-    "deposed, and the role is pinned there because the floor is gone: reported": Scene(
+    "deposed, and the role is pinned there without a default score: reported": Scenario(
         3,
         (
             (prefer("n1", "INFINITY"), NOTHING),
-            (forget_floors, NOTHING),
+            (remove_default_scores, NOTHING),
             (superseded, ("demote n1, stop n1, start n1, promote n1",)),
         ),
         N1,
     ),
-    "a preferred learner is not promoted": Scene(
+    "a preferred learner is not promoted": Scenario(
         3, ((new_disk("n3"), ("stop n3, start n3",)), (prefer("n3", "INFINITY"), NOTHING)), "n1 1000, n2 100, n3 -"
     ),
-    "floors that a pushed configuration dropped come back": Scene(
+    "default scores that a pushed configuration dropped are restored": Scenario(
         3,
         (
             (new_disk("n3"), ("stop n3, start n3",)),
-            (forget_floors, NOTHING),
+            (remove_default_scores, NOTHING),
             (a_minute_passes, NOTHING),
             (prefer("n3", "INFINITY"), NOTHING),
         ),
         "n1 1000, n2 100, n3 -",
     ),
-    "monitor 9 of a primary": Scene(
+    "monitor 9 of a primary": Scenario(
         3, ((monitored("n1", 10_000, 9), ("demote n1, stop n1, start n1, promote n1",)),), N1
     ),
-    "monitor 1 of a primary": Scene(
+    "monitor 1 of a primary": Scenario(
         3, ((monitored("n1", 10_000, 1), ("demote n1, stop n1, start n1, promote n1",)),), N1
     ),
-    "monitor 7 of a backup": Scene(3, ((monitored("n3", 11_000, 7), ("stop n3, start n3",)),), N1),
-    "monitor 8 of a backup": Scene(3, ((monitored("n3", 11_000, 8), ("demote n3, stop n3, start n3",)),), N1),
-    "monitors 190 and 191: nobody is disturbed": Scene(3, ((degraded, NOTHING),), "n1 1000, n2 -, n3 100"),
-    "no space": Scene(3, ((no_space, NOTHING),), N1),
-    "a learner beside a primary that dies: one of two is no majority": Scene(
+    "monitor 7 of a backup": Scenario(3, ((monitored("n3", 11_000, 7), ("stop n3, start n3",)),), N1),
+    "monitor 8 of a backup": Scenario(3, ((monitored("n3", 11_000, 8), ("demote n3, stop n3, start n3",)),), N1),
+    "monitors 190 and 191: nobody is disturbed": Scenario(3, ((degraded, NOTHING),), "n1 1000, n2 -, n3 100"),
+    "no space": Scenario(3, ((no_space, NOTHING),), N1),
+    "a learner beside a primary that dies: one of two is no majority": Scenario(
         3,
         (
             (new_disk("n3"), ("stop n3, start n3",)),
@@ -268,18 +268,20 @@ SCENES: dict[str, Scene] = {
         ),
         "n1 1000, n2 100, n3 -",
     ),
-    "a learner is not chosen": Scene(
+    "a learner is not chosen": Scenario(
         3,
         ((new_disk("n3"), ("stop n3, start n3",)), (prefer("n1", "-INFINITY"), ("demote n1, promote n2",))),
         "n1 100, n2 1000, n3 -",
     ),
-    "a backup's state differs: set aside": Scene(3, ((flip("n3"), ("stop n3, start n3",)),), "n1 1000, n2 100, n3 -"),
-    "the primary's state differs: set aside": Scene(
+    "a backup's state differs: quarantined": Scenario(
+        3, ((flip("n3"), ("stop n3, start n3",)),), "n1 1000, n2 100, n3 -"
+    ),
+    "the primary's state differs: quarantined": Scenario(
         3, ((flip("n1"), ("demote n1, promote n3", "stop n1, start n1")),), "n1 -, n2 100, n3 1000"
     ),
-    "the score is lost": Scene(3, ((score_is("n1", None), ("demote n1, promote n3",)),), N3),
-    "all scores are lost": Scene(3, ((all_scores_lost, ("demote n1", "promote n3")),), N3),
-    "dies in maintenance": Scene(
+    "the score is lost": Scenario(3, ((score_is("n1", None), ("demote n1, promote n3",)),), N3),
+    "all scores are lost": Scenario(3, ((all_scores_lost, ("demote n1", "promote n3")),), N3),
+    "dies in maintenance": Scenario(
         3,
         (
             (maintenance(True), NOTHING),
@@ -288,19 +290,19 @@ SCENES: dict[str, Scene] = {
         ),
         N3,
     ),
-    "dies as its node goes on standby": Scene(
+    "dies as its node goes on standby": Scenario(
         3, ((dies_as_its_node_goes_on_standby, ("demote n1, stop n1, promote n3",)),), "n1 -, n2 100, n3 1000"
     ),
-    "some points from the others: a preferred primary": Scene(
+    "some points from the others: a preferred primary": Scenario(
         3,
         (
             (prefer("n2", -5, others=True), NOTHING),
             (kill("n1"), ("demote n1, promote n2", "stop n1, start n1")),
-            (forget_preferences, NOTHING),
+            (remove_preferences, NOTHING),
         ),
         N2,
     ),
-    "too many points from the others: none of them is ever promoted": Scene(
+    "too many points from the others: none of them is ever promoted": Scenario(
         3,
         (
             (prefer("n1", -101, others=True), NOTHING),
@@ -308,13 +310,13 @@ SCENES: dict[str, Scene] = {
         ),
         N1,
     ),
-    "two: a backup's node loses its power": Scene(
+    "two: a backup's node loses its power": Scenario(
         2, ((power_off("n2"), ("fence n2",)), (power_on("n2"), ("start n2",))), "n1 1000, n2 100"
     ),
-    "two: the primary's node loses its power": Scene(
+    "two: the primary's node loses its power": Scenario(
         2, ((power_off("n1"), ("fence n1, promote n2",)), (power_on("n1"), ("start n1",))), "n1 100, n2 1000"
     ),
-    "two: the preferred node loses its power, and gets the role back once it is a member": Scene(
+    "two: the preferred node loses its power, and gets the role back once it is a member": Scenario(
         2,
         (
             (prefer("n1", "INFINITY"), NOTHING),
@@ -323,7 +325,7 @@ SCENES: dict[str, Scene] = {
         ),
         "n1 1000, n2 100",
     ),
-    "two: the preferred primary's daemon dies": Scene(
+    "two: the preferred primary's daemon dies": Scenario(
         2,
         (
             (prefer("n1", "INFINITY"), NOTHING),
@@ -331,29 +333,29 @@ SCENES: dict[str, Scene] = {
         ),
         "n1 1000, n2 100",
     ),
-    "two: a backup's daemon dies": Scene(2, ((kill("n2"), ("stop n2, start n2",)),), "n1 1000, n2 100"),
-    "two: the primary's daemon dies": Scene(
+    "two: a backup's daemon dies": Scenario(2, ((kill("n2"), ("stop n2, start n2",)),), "n1 1000, n2 100"),
+    "two: the primary's daemon dies": Scenario(
         2, ((kill("n1"), ("demote n1, promote n2", "stop n1, start n1")),), "n1 100, n2 1000"
     ),
-    "two: cut": Scene(2, ((cut("n1"), NOTHING), (cut(), NOTHING)), "n1 1000, n2 100"),
-    "two: the states differ": Scene(2, ((flip("n2"), NOTHING),), "n1 1000, n2 -"),
+    "two: cut": Scenario(2, ((cut("n1"), NOTHING), (cut(), NOTHING)), "n1 1000, n2 100"),
+    "two: the states differ": Scenario(2, ((flip("n2"), NOTHING),), "n1 1000, n2 -"),
 }
 
 
-def play(scene: Scene, scratch: Path) -> None:
-    model = PacemakerModel(scene.size, scratch)
-    assert model.settle() == [], "the saved cluster is at rest"
-    for number, (event, expected) in enumerate(scene.events, 1):
+def play(scenario: Scenario, scratch: Path) -> None:
+    model = PacemakerModel(scenario.size, scratch)
+    assert model.settle() == [], "the saved cluster must be stable"
+    for number, (event, expected) in enumerate(scenario.events, 1):
         event(model)
         assert model.settle() == list(expected), f"event {number}"
     shown = {node: model.score(node) for node in model.sim.names}
-    assert ", ".join(f"{node} {'-' if score is None else score}" for node, score in shown.items()) == scene.scores
-    held = [node for node in model.sim.names if model.sim.node(node).up and model.sim.role(node) == "primary"]
-    assert model.held == set(held), "Pacemaker holds promoted who is primary, and nobody else"
+    assert ", ".join(f"{node} {'-' if score is None else score}" for node, score in shown.items()) == scenario.scores
+    promoted_nodes = [node for node in model.sim.names if model.sim.node(node).up and model.sim.role(node) == "primary"]
+    assert model.promoted_nodes == set(promoted_nodes), "Pacemaker must consider exactly the primaries promoted"
 
 
-# The plain test run plays one scene of each kind, and all scenes that a defect below needs.
-USUAL = {
+# The plain test run plays one scenario of each kind, and all scenarios that a defect below needs.
+PLAIN_RUN = {
     "a backup that lags is not chosen",
     "a backup that is cut off is not chosen",
     "the primary is cut off",
@@ -364,7 +366,7 @@ USUAL = {
     "a promote fails: another node is promoted",
     "deposed: the score goes at once",
     "a learner is not chosen",
-    "the primary's state differs: set aside",
+    "the primary's state differs: quarantined",
     "dies in maintenance",
     "dies as its node goes on standby",
     "two: a backup's node loses its power",
@@ -374,9 +376,11 @@ USUAL = {
 }
 
 
-@pytest.mark.parametrize("name", [name if name in USUAL else pytest.param(name, marks=only_long) for name in SCENES])
-def test_scene_causes_the_expected_transitions(name: str, tmp_path: Path) -> None:
-    play(SCENES[name], tmp_path)
+@pytest.mark.parametrize(
+    "name", [name if name in PLAIN_RUN else pytest.param(name, marks=only_long) for name in SCENARIOS]
+)
+def test_scenario_causes_the_expected_transitions(name: str, tmp_path: Path) -> None:
+    play(SCENARIOS[name], tmp_path)
 
 
 @only_long
@@ -389,7 +393,7 @@ def test_role_flaps_if_preferred_node_has_no_score_and_no_default_score(tmp_path
     model.scheduler.prefer("n3", 5)
     assert model.settle() == [], "a small one does no harm while there is a primary"
     model.scheduler.prefer("n3", 5_000)
-    with pytest.raises(AssertionError, match="does not come to rest"):
+    with pytest.raises(AssertionError, match="does not become stable"):
         model.settle()
     assert model.transitions[1:3] == ["demote n1, promote n3", "demote n3, stop n3, start n3, promote n1"]
 
@@ -402,7 +406,7 @@ def test_stall_mark_in_the_score_moves_no_role(tmp_path: Path) -> None:
         assert model.scheduler.plan() == ((), ("n1",))
 
 
-# --- Defects: each patches the product's code, and the scene listed with it must fail ---
+# --- Defects: each patches the product's code, and the scenario listed with it must fail ---
 
 Defect = Callable[[], Any]
 
@@ -422,7 +426,7 @@ def score_0_instead_of_deleted() -> Iterator[None]:
 
 
 @contextmanager
-def no_floor() -> Iterator[None]:
+def no_default_score() -> Iterator[None]:
     with patch.object(DefaultScoreController, "jobs", lambda self, now: ()):
         yield
 
@@ -447,11 +451,11 @@ def failure_injected_first() -> Iterator[None]:
 
 @contextmanager
 def stop_does_not_cancel_a_failure() -> Iterator[None]:
-    jobs, withdraw = Reconciler._due_jobs, Reconciler._clear
+    jobs, clear = Reconciler._due_jobs, Reconciler._clear
 
     def keeping(self: Reconciler, now: float, limit_s: float = 0.0) -> None:
         pending = self.failure_report.at
-        withdraw(self, now)
+        clear(self, now)
         self.failure_report.at = pending and 0.0
 
     def failing(self: Reconciler, now: float) -> Iterator[Job]:
@@ -474,11 +478,11 @@ def stop_leaves_its_score() -> Iterator[None]:
 
 
 @contextmanager
-def score_given_up_though_nobody_else_shows_one() -> Iterator[None]:
-    order = Reconciler.request_score
+def score_cleared_without_successor() -> Iterator[None]:
+    original = Reconciler.request_score
 
     def at_once(self: Reconciler, number: int, score: int | None, why: str, if_replaceable: bool, now: float) -> None:
-        order(self, number, score, why, False, now)
+        original(self, number, score, why, False, now)
 
     with patch.object(Reconciler, "request_score", at_once):
         yield
@@ -523,22 +527,22 @@ def cut_off_keeps_its_score() -> AbstractContextManager[None]:
 
 
 @contextmanager
-def a_primary_of_two_gives_its_role_to_who_is_gone() -> Iterator[None]:
+def primary_of_two_yields_to_dead_peer() -> Iterator[None]:
     with patch.object(replica, "quorum", SimpleNamespace(has_majority=quorum.has_majority, majority=lambda stores: 0)):
         yield
 
 
 @contextmanager
-def a_dead_primary_says_so_before_its_role_has_moved() -> Iterator[None]:
+def death_reported_before_role_moves() -> Iterator[None]:
     """Make the monitor return 7 immediately, which has the same effect as reporting the failure first."""
     with (
         patch.object(Reconciler, "awaits_role_move", lambda self: False),
-        patch.object(PacemakerModel, "settle", _impatient),
+        patch.object(PacemakerModel, "settle", _monitor_first),
     ):
         yield
 
 
-def _impatient(self: PacemakerModel) -> list[str]:
+def _monitor_first(self: PacemakerModel) -> list[str]:
     self.monitor(self.instances)
     return _settle(self)
 
@@ -547,24 +551,24 @@ _settle = PacemakerModel.settle
 
 DEFECTS: tuple[tuple[Defect, str], ...] = (
     (score_0_instead_of_deleted, "a learner is not chosen"),
-    (no_floor, "two: the preferred node loses its power, and gets the role back once it is a member"),
+    (no_default_score, "two: the preferred node loses its power, and gets the role back once it is a member"),
     (failure_injected_first, "the primary's daemon dies"),
     (stop_does_not_cancel_a_failure, "dies as its node goes on standby"),
     (stop_leaves_its_score, "the primary's node on standby"),
-    (score_given_up_though_nobody_else_shows_one, "everybody is cut off"),
+    (score_cleared_without_successor, "everybody is cut off"),
     (deposed_keeps_its_score, "deposed: the score goes at once"),
     (lagging_is_as_good_as_in_sync, "a backup that lags is not chosen"),
     (a_learner_has_a_score, "a learner is not chosen"),
     (cut_off_keeps_its_score, "a backup that is cut off is not chosen"),
-    (a_primary_of_two_gives_its_role_to_who_is_gone, "two: a backup's node loses its power"),
-    (a_dead_primary_says_so_before_its_role_has_moved, "the primary's daemon dies"),
+    (primary_of_two_yields_to_dead_peer, "two: a backup's node loses its power"),
+    (death_reported_before_role_moves, "the primary's daemon dies"),
 )
 
 
 @only_long
-@pytest.mark.parametrize(("defect", "scene"), DEFECTS, ids=[defect.__name__ for defect, _ in DEFECTS])
-def test_scene_detects_seeded_defect(defect: Defect, scene: str, tmp_path: Path) -> None:
-    assert scene in USUAL, "or the plain run would not notice"
+@pytest.mark.parametrize(("defect", "scenario"), DEFECTS, ids=[defect.__name__ for defect, _ in DEFECTS])
+def test_scenario_detects_seeded_defect(defect: Defect, scenario: str, tmp_path: Path) -> None:
+    assert scenario in PLAIN_RUN, "or the plain run would not notice"
     with defect(), pytest.raises(AssertionError) as caught:
-        play(SCENES[scene], tmp_path)
+        play(SCENARIOS[scenario], tmp_path)
     print(caught.value)

@@ -23,9 +23,9 @@ READ = [b"a", b"ab", b"b"]  # also read and written by the ordinary clients
 STEP_MS = 80
 TIMEOUT_MS = 1_300  # after this, the reply counts as lost
 TTL_MS = 1_000
-LEASES_END_WITHIN_TICKS = 60
-TOLD_WITHIN_TICKS = 120
-FIRST_USERS = (
+LEASES_EXPIRE_WITHIN_TICKS = 60
+EVENTS_WITHIN_TICKS = 120
+AUTH_SETUP = (
     ["add_user", ["root", b""]], ["grant_role", ["root", "root"]], ["add_role", ["r"]], ["add_user", ["app", b""]],
     ["grant_role", ["app", "r"]], ["enable", []],
 )  # fmt: skip
@@ -36,86 +36,86 @@ def has_users(seed: int) -> bool:
     return seed >= 100 and seed % 100 >= 50 and seed % 3 == 0
 
 
-class Asked:
+class ApplicationRequest:
     """A request from a simulated application."""
 
-    def __init__(self, who: Asker, kind: str, args: list[Any]) -> None:
-        self.who, self.kind, self.args = who, kind, args
+    def __init__(self, sender: Application, kind: str, args: list[Any]) -> None:
+        self.sender, self.kind, self.args = sender, kind, args
         self.since_ms = self.clock_ms = 0  # arrival time, by the simulation's clock and by the node's
         self.index = 0  # the node's commit index at arrival
 
 
-class Asker:
+class Application:
     def __init__(self, sim: Simulation, number: int) -> None:
         self.sim, self.number = sim, number
         self.rng = sim.applications.rng
-        self.waits_for: Asked | None = None
-        self.asked_ms = 0
+        self.pending: ApplicationRequest | None = None
+        self.sent_ms = 0
         self.user: str | None = None
         self.target = self.rng.choice(sim.names)
 
-    def ask(self, kind: str, args: list[Any]) -> None:
-        self.waits_for, self.asked_ms = Asked(self, kind, args), self.sim.now
+    def send(self, kind: str, args: list[Any]) -> None:
+        self.pending, self.sent_ms = ApplicationRequest(self, kind, args), self.sim.now
         node = self.sim.node(self.target)
         for delay in self.sim.network.delays("client", self.target):
-            self.sim.after(delay, node.take, Frame(self.waits_for, None, None, kind="application"))
+            self.sim.after(delay, node.take, Frame(self.pending, None, None, kind="application"))
 
     def step(self) -> None:
-        if self.waits_for and self.sim.now - self.asked_ms > TIMEOUT_MS:
-            self.waits_for, self.target = None, self.rng.choice(self.sim.names)
-        if self.waits_for is None:
-            self.go_on()
+        if self.pending and self.sim.now - self.sent_ms > TIMEOUT_MS:
+            self.pending, self.target = None, self.rng.choice(self.sim.names)
+        if self.pending is None:
+            self.send_next()
         self.sim.after(STEP_MS, self.step)
 
-    def go_on(self) -> None:
+    def send_next(self) -> None:
         raise NotImplementedError
 
-    def answered(self, asked: Asked, result: Result) -> None:
-        if asked is self.waits_for:
-            self.waits_for = None
+    def on_reply(self, request: ApplicationRequest, result: Result) -> None:
+        if request is self.pending:
+            self.pending = None
             if result.status in ("not_primary", "no_quorum", "busy"):
                 self.target = self.rng.choice(self.sim.names)
             else:
-                self.learn(asked, result)
+                self.on_result(request, result)
 
-    def learn(self, asked: Asked, result: Result) -> None:
+    def on_result(self, request: ApplicationRequest, result: Result) -> None:
         raise NotImplementedError
 
 
-class Watcher(Asker):
+class Watcher(Application):
     """A watcher that resumes at any node after the last revision it received. `Invariants` checks each reply."""
 
     def __init__(self, sim: Simulation, number: int) -> None:
         super().__init__(sim, number)
         self.keys = self.rng.choice(WATCHED)
         self.resume: tuple[str, int] | None = None
-        self.told = 0  # the latest revision that a watch reply advanced to, with or without events
+        self.received_revision = 0  # the latest revision that a watch reply advanced to, with or without events
 
-    def go_on(self) -> None:
+    def send_next(self) -> None:
         if self.rng.random() < 0.1:
             self.target = self.rng.choice(self.sim.names)
         if self.resume is None:
-            self.ask("begin", self.keys)
+            self.send("begin", self.keys)
         elif self.rng.random() < 0.2:
-            self.ask("rows", [self.keys[0], None, 100, False, max(1, self.resume[1] - self.rng.randrange(9))])
+            self.send("rows", [self.keys[0], None, 100, False, max(1, self.resume[1] - self.rng.randrange(9))])
         else:
-            self.ask("watch", [self.resume[0], *self.keys, self.resume[1]])
+            self.send("watch", [self.resume[0], *self.keys, self.resume[1]])
 
-    def learn(self, asked: Asked, result: Result) -> None:
-        if asked.kind != "rows":
+    def on_result(self, request: ApplicationRequest, result: Result) -> None:
+        if request.kind != "rows":
             self.resume = (result.value[0], result.value[1]) if result.status == 0 else None
-        if asked.kind == "watch" and self.resume and self.resume[1] > asked.args[-1]:
-            self.told = self.resume[1]
+        if request.kind == "watch" and self.resume and self.resume[1] > request.args[-1]:
+            self.received_revision = self.resume[1]
 
 
-class Holder(Asker):
+class LeaseHolder(Application):
     """A client that renews a lease with a key for a while, lets it expire, and takes a new one."""
 
     def __init__(self, sim: Simulation, number: int) -> None:
         super().__init__(sim, number)
         self.lease = 0
 
-    def go_on(self) -> None:
+    def send_next(self) -> None:
         primaries = [n.name for n in self.sim.nodes if n.replica and n.replica.primary]
         if primaries and self.rng.random() < 0.5:
             self.target = self.rng.choice(primaries)
@@ -123,45 +123,45 @@ class Holder(Asker):
             return
         if not self.lease:
             self.lease = self.sim.applications.new_lease()
-            self.ask("write", ["grant", self.lease, TTL_MS])
+            self.send("write", ["grant", self.lease, TTL_MS])
         elif self.rng.random() < 0.1:
-            self.ask("write", ["txn", [], [["put", b"l%d" % self.lease, b"%d" % self.sim.now, self.lease]], []])
+            self.send("write", ["txn", [], [["put", b"l%d" % self.lease, b"%d" % self.sim.now, self.lease]], []])
         elif self.rng.random() < 0.05:
             self.lease = 0
         else:
-            self.ask("renew", [self.lease])
+            self.send("renew", [self.lease])
 
-    def learn(self, asked: Asked, result: Result) -> None:
-        if asked.kind == "renew" and result.value == 0:
+    def on_result(self, request: ApplicationRequest, result: Result) -> None:
+        if request.kind == "renew" and result.value == 0:
             self.lease = 0
 
 
-class Administrator(Asker):
+class Administrator(Application):
     """A client that enables authentication, then grants and revokes permissions until the faults stop."""
 
     def __init__(self, sim: Simulation, number: int) -> None:
         super().__init__(sim, number)
-        self.left = [*FIRST_USERS]
+        self.setup_steps = [*AUTH_SETUP]
 
-    def go_on(self) -> None:
+    def send_next(self) -> None:
         if primaries := [n.name for n in self.sim.nodes if n.replica and n.replica.primary]:
             self.target = self.rng.choice(primaries)
         if not self.sim.chaos:
             if self.sim.invariants.model.users.enabled:
-                self.ask("write", ["auth", "disable", []])
-        elif self.left:
-            self.ask("write", ["auth", *self.left[0]])
+                self.send("write", ["auth", "disable", []])
+        elif self.setup_steps:
+            self.send("write", ["auth", *self.setup_steps[0]])
         elif self.rng.random() < 0.5:
-            self.ask("write", ["auth", "revoke", ["r", *self.rng.choice(GRANTED)]])
+            self.send("write", ["auth", "revoke", ["r", *self.rng.choice(GRANTED)]])
         elif self.rng.random() < 0.5:
-            self.ask("write", ["auth", "grant", ["r", *self.rng.choice(GRANTED), self.rng.randrange(3)]])
+            self.send("write", ["auth", "grant", ["r", *self.rng.choice(GRANTED), self.rng.randrange(3)]])
 
-    def learn(self, asked: Asked, result: Result) -> None:
+    def on_result(self, request: ApplicationRequest, result: Result) -> None:
         is_done = result.status == 0 or result.value.get("reason", "").endswith("_exists")
-        if is_done and self.left and asked.args[1:] == self.left[0]:
-            del self.left[0]
-            if not self.left:
-                self.sim.count("users turned on")
+        if is_done and self.setup_steps and request.args[1:] == self.setup_steps[0]:
+            del self.setup_steps[0]
+            if not self.setup_steps:
+                self.sim.count("authentication enabled")
 
 
 class Applications:
@@ -170,15 +170,15 @@ class Applications:
         self.rng = Random(seed)  # a separate generator, so that runs without applications are unaffected
         self._leases = 0
         self._has_users = has_users(seed)
-        self.all: list[Asker] = []
+        self.all: list[Application] = []
 
     def begin(self) -> None:
-        self.all = [Watcher(self.sim, 1), Watcher(self.sim, 2), Holder(self.sim, 3)]
+        self.all = [Watcher(self.sim, 1), Watcher(self.sim, 2), LeaseHolder(self.sim, 3)]
         if self._has_users:
             self.all[1].user = self.all[2].user = "app"
             self.all.append(Administrator(self.sim, 4))
-        for asker in self.all:
-            self.sim.after(self.rng.randrange(STEP_MS), asker.step)
+        for application in self.all:
+            self.sim.after(self.rng.randrange(STEP_MS), application.step)
 
     def new_lease(self) -> int:
         self._leases += 1
@@ -186,56 +186,58 @@ class Applications:
 
     def command(self) -> list[Any] | None:
         """Occasionally return a transaction, compaction or revoke for a client to send, from log version 2 on."""
-        watch, rng = self.sim.invariants, self.rng
-        if not self.all or watch.model.log_version < 2 or rng.random() < 0.7:
+        invariants, rng = self.sim.invariants, self.rng
+        if not self.all or invariants.model.log_version < 2 or rng.random() < 0.7:
             return None
         if rng.random() < 0.05:
-            return ["compact", max(1, watch.model.revision - rng.randrange(30))]
-        if rng.random() < 0.05 and watch.model.leases:
-            return ["revoke", rng.choice(sorted(watch.model.leases))]
+            return ["compact", max(1, invariants.model.revision - rng.randrange(30))]
+        if rng.random() < 0.05 and invariants.model.leases:
+            return ["revoke", rng.choice(sorted(invariants.model.leases))]
         one, other = rng.sample(KEYS, 2)
         value = b"%d" % self.sim.now
         compares = [["version", "=", rng.randrange(3), one]] if rng.random() < 0.5 else []
         then = [["put", key, value, 0] for key in (one, other, *rng.sample(READ, 2))] + [["get", one]]
         return ["txn", compares, then, [["del", b"t", b"u"], ["get", other]]]
 
-    def take(self, node: Node, asked: Asked, now_ms: int) -> None:
+    def take(self, node: Node, request: ApplicationRequest, now_ms: int) -> None:
         """Pass an application's request to the node's replica."""
         replica = node.running
-        asked.since_ms, asked.clock_ms = self.sim.now, now_ms
-        asked.index = replica.local.commit
-        caller = Caller.of(NODE, asked.who.user) if asked.who.user else ROOT
-        if asked.kind in ("begin", "watch"):
-            replica.watch(asked, asked.args, now_ms, caller)
-        elif asked.kind == "rows":
-            replica.read_stale(asked, "rows", asked.args, caller)
-        elif asked.kind == "renew":
-            replica.read(asked, "renew", asked.args, now_ms, caller)
+        request.since_ms, request.clock_ms = self.sim.now, now_ms
+        request.index = replica.local.commit
+        caller = Caller.of(NODE, request.sender.user) if request.sender.user else ROOT
+        if request.kind in ("begin", "watch"):
+            replica.watch(request, request.args, now_ms, caller)
+        elif request.kind == "rows":
+            replica.read_stale(request, "rows", request.args, caller)
+        elif request.kind == "renew":
+            replica.read(request, "renew", request.args, now_ms, caller)
         else:
-            node.propose(node, asked, msgpack.packb([0, 0, 0, *asked.args]), caller)
+            node.propose(node, request, msgpack.packb([0, 0, 0, *request.args]), caller)
 
-    def answered(self, node: Node, asked: Asked, result: Result) -> None:
+    def on_reply(self, node: Node, request: ApplicationRequest, result: Result) -> None:
         """Check a reply from `node`, then send it over the network, which may lose it."""
-        watch = self.sim.invariants
+        invariants = self.sim.invariants
         if result.status == "denied":
             self.sim.count("denied")
-        if asked.kind == "watch":
-            watch.on_events_answer(node, asked, result)
-        elif asked.kind == "rows":
-            watch.on_rows_answer(node, asked, result)
-        elif asked.kind == "renew":
-            watch.on_renewal_answer(node, asked, result)
+        if request.kind == "watch":
+            invariants.on_events_reply(node, request, result)
+        elif request.kind == "rows":
+            invariants.on_rows_reply(node, request, result)
+        elif request.kind == "renew":
+            invariants.on_renewal_reply(node, request, result)
         for delay in self.sim.network.delays(node.name, "client"):
-            self.sim.after(delay, asked.who.answered, asked, result)
+            self.sim.after(delay, request.sender.on_reply, request, result)
 
-    def told(self, revision: int) -> bool:
+    def watchers_reached(self, revision: int) -> bool:
         """Return whether every watcher has received all changes up to `revision`."""
-        return all(asker.told >= revision for asker in self.all if isinstance(asker, Watcher))
+        return all(
+            application.received_revision >= revision for application in self.all if isinstance(application, Watcher)
+        )
 
-    def left_leases(self) -> set[int]:
+    def abandoned_leases(self) -> set[int]:
         """Return the leases that no holder renews any more."""
         return self.sim.invariants.model.leases.keys() - {
-            asker.lease for asker in self.all if isinstance(asker, Holder)
+            application.lease for application in self.all if isinstance(application, LeaseHolder)
         }
 
 
@@ -250,20 +252,20 @@ class Versions:
             node.log_version = 1 + seed % 2 if older else self.sim.newest_log
 
     def begin(self) -> None:
-        late_ms = 0
+        delay_ms = 0
         for node in self.rng.sample(self.sim.nodes, len(self.sim.nodes)):
-            late_ms += self.rng.randrange(2_000)
+            delay_ms += self.rng.randrange(2_000)
             if node.log_version < self.sim.newest_log:
-                self.sim.after(late_ms, self.update, node)
+                self.sim.after(delay_ms, self.upgrade, node)
 
-    def update(self, node: Node) -> None:
+    def upgrade(self, node: Node) -> None:
         if node.log_version < self.sim.newest_log:
             node.log_version = self.sim.newest_log
-            self.sim.count("updated")
+            self.sim.count("upgraded")
             node.stop()
             self.sim.after(self.rng.randrange(4 * TICK_MS), node.start)
 
     def finish(self) -> None:
         """Upgrade the remaining nodes when the faults stop."""
         for node in self.sim.nodes:
-            self.update(node)
+            self.upgrade(node)

@@ -39,18 +39,20 @@ MISSED_MS = int(RESPONSIVE_MS / min(SPEEDS)) + TICK_MS
 class Budget:
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
-        self._gone = sim.invariants.gone
+        self._lost_stores = sim.invariants.lost_stores
 
     # --- Disks ---
 
     def may_lose(self, node: Node) -> bool:
-        return not self._returns(node) and self._affords(node.disk.member.store) and self.data_left(node)
+        return (
+            not self._may_rejoin(node) and self._tolerates_loss(node.disk.member.store) and self.has_data_without(node)
+        )
 
-    def _returns(self, node: Node) -> bool:
+    def _may_rejoin(self, node: Node) -> bool:
         """Return whether the node is away but responsive, so it could rejoin before anybody notices a lost disk."""
         members = self._sim.invariants.members
-        answers = node.up or self._sim.now - node.stopped_ms <= MISSED_MS
-        return members is not None and node.name in members.away and answers
+        responsive = node.up or self._sim.now - node.stopped_ms <= MISSED_MS
+        return members is not None and node.name in members.away and responsive
 
     def may_roll_back(self, node: Node) -> bool:
         """Return whether the disk may be rolled back to its image. All other nodes must know a later start."""
@@ -62,9 +64,9 @@ class Budget:
         alone = image.members is not None and len(image.members.members) == 1
         return self._sim.invariants.members is not None and not alone and self.may_lose(node)
 
-    def data_left(self, without: Node) -> bool:
+    def has_data_without(self, without: Node) -> bool:
         here = [node for node in self._sim.nodes if node.name in self._sim.corosync and node is not without]
-        return any(node.disk.last.index and node.disk.member.store not in self._gone for node in here)
+        return any(node.disk.last.index and node.disk.member.store not in self._lost_stores for node in here)
 
     # --- Members ---
 
@@ -73,44 +75,46 @@ class Budget:
         sim = self._sim
         if sim.away:
             return False
-        lately = any(sim.now - node.wiped_ms <= MISSED_MS for node in sim.nodes)
-        return not lately and not any(node.disk.member.store in self._gone for node in sim.nodes)
+        recently_wiped = any(sim.now - node.wiped_ms <= MISSED_MS for node in sim.nodes)
+        return not recently_wiped and not any(node.disk.member.store in self._lost_stores for node in sim.nodes)
 
     # --- When the faults stop ---
 
-    def stay_broken(self) -> list[Node]:
+    def choose_unavailable(self) -> list[Node]:
         """Choose the nodes, possibly none, that may stay unavailable after the other faults stop."""
         sim = self._sim
         if sim.invariants.members is None:
             return []
         away: list[Node] = []
-        most = len(sim.nodes) - majority(sim.names)
+        away_max = len(sim.nodes) - majority(sim.names)
         for node in sim.rng.sample(sim.nodes, len(sim.nodes)):
-            if len(away) < most and self._affords(node.disk.member.store, *(other.disk.member.store for other in away)):
+            if len(away) < away_max and self._tolerates_loss(
+                node.disk.member.store, *(other.disk.member.store for other in away)
+            ):
                 away.append(node)
         return away
 
     # --- The rule ---
 
-    def _affords(self, *stores: str) -> bool:
+    def _tolerates_loss(self, *stores: str) -> bool:
         """Return whether every membership that may take effect keeps a majority if these stores are lost too."""
-        gone = {*self._gone, *stores}
-        return all(_keeps(members, gone) for members in self._may_rule())
+        lost = {*self._lost_stores, *stores}
+        return all(_keeps_majority(members, lost) for members in self._possible_memberships())
 
     def _known_to_its_stores(self) -> bool:
         """Return whether the newest membership's stores have all saved its commit, as they need after a restart."""
-        watch = self._sim.invariants
-        assert watch.members is not None
-        disks = [node.disk for node in self._sim.nodes if node.disk.member in watch.members.members]
-        return all(disk.commit >= watch.members_index for disk in disks)
+        invariants = self._sim.invariants
+        assert invariants.members is not None
+        disks = [node.disk for node in self._sim.nodes if node.disk.member in invariants.members.members]
+        return all(disk.commit >= invariants.members_index for disk in disks)
 
-    def _may_rule(self) -> list[MemberList]:
-        watch = self._sim.invariants
-        newest = watch.members.number if watch.members else 0
+    def _possible_memberships(self) -> list[MemberList]:
+        invariants = self._sim.invariants
+        newest = invariants.members.number if invariants.members else 0
         if newest and not self._known_to_its_stores():
             newest -= 1
-        return [members for number, lists in watch.lists.items() if number >= newest for members in lists]
+        return [members for number, lists in invariants.lists.items() if number >= newest for members in lists]
 
 
-def _keeps(members: MemberList, gone: Collection[str]) -> bool:
-    return sum(store not in gone for store in members.stores) >= majority(members.stores)
+def _keeps_majority(members: MemberList, lost: Collection[str]) -> bool:
+    return sum(store not in lost for store in members.stores) >= majority(members.stores)

@@ -12,7 +12,7 @@ import msgpack
 
 from food.core.state.commands import MIN_LOG_VERSION
 from food.core.state.machine import Result
-from simulator.applications import Asked
+from simulator.applications import ApplicationRequest
 from simulator.invariants import Violation
 from simulator.model import Version
 from simulator.node import Frame, Node
@@ -27,16 +27,16 @@ QUIET_STEP_MS = 200
 UNKNOWN_MAX = 8  # after this many "unknown" replies to one write, its result counts as no longer stored
 
 
-class Habits(NamedTuple):
+class Behavior(NamedTuple):
     step_ms: int = 25
     pipeline: int = 4
     retry_ms: int = 250
     leaves: float = 0.0  # probability per step of switching to a new session
 
 
-USUAL = Habits()
+DEFAULT = Behavior()
 # The last three: a slow client, one that retries before a reply can arrive, and one that often changes sessions.
-HABITS = (USUAL, USUAL, Habits(300, 8, 1_500), Habits(25, 2, 15), Habits(25, 4, 250, 0.04))
+BEHAVIORS = (DEFAULT, DEFAULT, Behavior(300, 8, 1_500), Behavior(25, 2, 15), Behavior(25, 4, 250, 0.04))
 
 
 # One operation as its client saw it: (client, op, key, argument, result, invoked_at, returned_at).
@@ -78,7 +78,7 @@ class History:
         return [tuple(seen) for seen in self._seen if seen[1] != "get" or seen[6] is not None]
 
 
-def _learned(result: Result, op: str) -> Any:
+def _history_result(result: Result, op: str) -> Any:
     if op == "txn":
         revision, succeeded, _ = result.value
         return revision if succeeded else 0
@@ -91,7 +91,7 @@ class Operation(NamedTuple):
     seq: int  # 0 if a session is opened or closed
     read: int  # 0 for a write
     key: bytes
-    floor: Version | None = None  # the oldest version of the key that the read may return
+    min_version: Version | None = None  # the oldest version of the key that the read may return
     number: int = 0  # the read's number in the history
     kind: str = "get"
     since: int = 0  # the newest committed index when a range read began
@@ -106,11 +106,11 @@ class Write:
 
 
 class Client:
-    def __init__(self, clients: Clients, number: int, habits: Habits) -> None:
+    def __init__(self, clients: Clients, number: int, behavior: Behavior) -> None:
         self.clients = clients
         self.sim = clients.sim
         self.number = number
-        self.habits = habits
+        self.behavior = behavior
         self.session = 0
         self.seq = 0
         self.waiting: dict[int, Write] = {}  # by seq
@@ -124,34 +124,34 @@ class Client:
         self._awaits_read = False
 
     def step(self) -> None:
-        rng, habits = self.sim.rng, self.habits
+        rng, behavior = self.sim.rng, self.behavior
         if rng.random() < 0.3:
-            self._find()
-        if self.session and self.sim.chaos and rng.random() < habits.leaves:
+            self._guess_primary()
+        if self.session and self.sim.chaos and rng.random() < behavior.leaves:
             if rng.random() < 0.5:
                 self._send(Operation(self.number, 0, 0, 0, b""), [0, 0, 0, "close", self.session])
             self._leave()
         if not self.session:
             self._open()
         else:
-            self._write_on()
+            self._send_writes()
         if rng.random() < 0.4:
             self._read(rng.choice(KEYS))
         elif self._awaits_read and not self.sim.chaos:
-            self._find()  # otherwise a slow client would rarely try another node
+            self._guess_primary()  # otherwise a slow client would rarely try another node
             self._read(rng.choice(KEYS))
-        self.sim.after(habits.step_ms, self.step)
+        self.sim.after(behavior.step_ms, self.step)
 
     def _open(self) -> None:
         if self.sim.now - self._opened_ms >= RETRY_MS:
             if not self.sim.chaos:
-                self._find()
+                self._guess_primary()
             self._opened_ms = self.sim.now
             self._send(Operation(self.number, 0, 0, 0, b""), [0, 0, 0, "open"])
 
-    def _write_on(self) -> None:
-        rng, now, habits = self.sim.rng, self.sim.now, self.habits
-        while len(self.waiting) < habits.pipeline and rng.random() < 0.5:
+    def _send_writes(self) -> None:
+        rng, now, behavior = self.sim.rng, self.sim.now, self.behavior
+        while len(self.waiting) < behavior.pipeline and rng.random() < 0.5:
             self.seq += 1
             op = self._new()
             number = None
@@ -161,10 +161,11 @@ class Client:
             elif op[0] in ("put", "del", "cas"):
                 argument = op[2] if op[0] == "put" else tuple(op[2:]) or None
                 number = self.clients.history.invoked(self.number, op[0], op[1], argument)
-            self.waiting[self.seq] = Write(op, number, now - habits.retry_ms)
-        late = [seq for seq, write in self.waiting.items() if now - write.sent_ms >= habits.retry_ms]
+            self.waiting[self.seq] = Write(op, number, now - behavior.retry_ms)
+        late = [seq for seq, write in self.waiting.items() if now - write.sent_ms >= behavior.retry_ms]
         if late and not self.sim.chaos:
-            self._find()  # another node, as this one may stay down; during the faults a client may stay with it
+            # Another node, as this one may stay down; during the faults a client may stay with it.
+            self._guess_primary()
         for seq in late:
             self._write(seq, self.waiting[seq])
 
@@ -210,14 +211,14 @@ class Client:
             self.sim.after(delay, self._arrive, target, request, packed)
 
     def _arrive(self, target: Node, request: Operation, packed: bytes | None) -> None:
-        watch = self.sim.invariants
+        invariants = self.sim.invariants
         if request.read:
             # The read has begun by now, so it must see everything that is committed.
-            floor = watch.floor(request.key) if request.kind == "get" else None
-            request = request._replace(floor=floor, since=len(watch.ledger))
+            min_version = invariants.min_version(request.key) if request.kind == "get" else None
+            request = request._replace(min_version=min_version, since=len(invariants.ledger))
         target.take(Frame(request, packed, request.key if request.read else None, kind=request.kind))
 
-    def _find(self) -> None:
+    def _guess_primary(self) -> None:
         """Guess the primary, usually by picking a node that considers itself primary.
 
         After the faults stop, a client avoids a dead node, as a real one does when its connection is refused.
@@ -228,18 +229,18 @@ class Client:
         if primaries and not sim.chaos and not sim.node(self.target).up:
             self.target = primaries[0]
 
-    def answered(self, request: Operation, result: Result) -> None:
+    def on_reply(self, request: Operation, result: Result) -> None:
         if result.status in ("not_primary", "busy"):
-            self._find()
+            self._guess_primary()
         if request.read:
-            self._has_read(request, result)
+            self._on_read_reply(request, result)
         elif request.seq == 0:
             if result.status == 0 and result.value and not self.session and result.value not in self._former:
                 self.session, self.seq, self.waiting = result.value, 0, {}
         elif request.session == self.session and request.seq in self.waiting:
-            self._has_written(request.seq, self.waiting[request.seq], result)
+            self._on_write_reply(request.seq, self.waiting[request.seq], result)
 
-    def _has_read(self, request: Operation, result: Result) -> None:
+    def _on_read_reply(self, request: Operation, result: Result) -> None:
         if result.status != 0:
             return
         self.clients.reads += 1
@@ -250,15 +251,15 @@ class Client:
             if result.value:
                 self.revisions[request.key] = result.value[1]
 
-    def _has_written(self, seq: int, write: Write, result: Result) -> None:
+    def _on_write_reply(self, seq: int, write: Write, result: Result) -> None:
         match result.status:
             case 0 | "compare" | "no_lease" | "compacted":
                 del self.waiting[seq]
                 if write.number is not None:
-                    self.clients.history.returned(write.number, _learned(result, write.op[0]))
+                    self.clients.history.returned(write.number, _history_result(result, write.op[0]))
                 self.done += 1
             case "not_primary" | "busy" | "order" | "no_space":
-                write.sent_ms = min(write.sent_ms, self.sim.now - self.habits.retry_ms + 30)
+                write.sent_ms = min(write.sent_ms, self.sim.now - self.behavior.retry_ms + 30)
             case "session":  # it was evicted or closed
                 self.sim.count("session lost")
                 self._leave()
@@ -270,7 +271,7 @@ class Client:
             case "refused" if write.op[0] in MIN_LOG_VERSION:
                 pass  # from a former primary that missed the raise of the log version: retry as usual
             case other:
-                raise Violation(f"answer {other}: {result.value}")
+                raise Violation(f"unexpected reply {other}: {result.value}")
 
 
 class Clients:
@@ -281,32 +282,32 @@ class Clients:
         self._quiet = sim.profile.quiet > 0 and sim.rng.random() < sim.profile.quiet
         self.all = [self._new(number) for number in range(count)]
         for client in self.all:
-            sim.after(sim.rng.randrange(client.habits.step_ms), client.step)
+            sim.after(sim.rng.randrange(client.behavior.step_ms), client.step)
 
     def _new(self, number: int) -> Client:
-        habits = self.sim.rng.choice(HABITS)
-        return Client(self, number, habits._replace(step_ms=QUIET_STEP_MS) if self._quiet else habits)
+        behavior = self.sim.rng.choice(BEHAVIORS)
+        return Client(self, number, behavior._replace(step_ms=QUIET_STEP_MS) if self._quiet else behavior)
 
-    def answered(self, node: Node, request: object, result: Result) -> None:
+    def on_reply(self, node: Node, request: object, result: Result) -> None:
         """Check a reply from `node`, then send it over the network, which may lose it."""
         if isinstance(request, OperatorRequest):
-            self.sim.operators.answered(node, request, result)
+            self.sim.operators.on_reply(node, request, result)
             return
-        if isinstance(request, Asked):
-            self.sim.applications.answered(node, request, result)
+        if isinstance(request, ApplicationRequest):
+            self.sim.applications.on_reply(node, request, result)
             return
         assert isinstance(request, Operation)
-        watch = self.sim.invariants
+        invariants = self.sim.invariants
         if request.seq:
-            watch.on_write_answer(node, request.session, request.seq, result)
+            invariants.on_write_reply(node, request.session, request.seq, result)
         elif request.read and result.status == 0:
             if request.kind == "list":
-                watch.on_keys_answer(node, request.key, request.since, result.value)
+                invariants.on_keys_reply(node, request.key, request.since, result.value)
             elif request.kind == "stale":
-                watch.on_stale_answer(node, request.key, result.value)
+                invariants.on_stale_reply(node, request.key, result.value)
             else:
-                assert request.floor is not None
-                watch.on_read_answer(node, request.key, request.floor, result.value)
+                assert request.min_version is not None
+                invariants.on_read_reply(node, request.key, request.min_version, result.value)
         client = self.all[request.client]
         for delay in self.sim.network.delays(node.name, "client"):
-            self.sim.after(delay, client.answered, request, result)
+            self.sim.after(delay, client.on_reply, request, result)

@@ -11,13 +11,13 @@ SPEEDS = (0.5, 0.9, 1.0, 1.1, 2.0)
 
 class Clock:
     def __init__(self, zero_ms: int = 0) -> None:
-        self._shown_ms, self._since_ms = zero_ms, 0
+        self._base_ms, self._since_ms = zero_ms, 0
         self._speed = 1.0
 
-    def read(self, world_ms: int) -> int:
-        return self._shown_ms + int((world_ms - self._since_ms) * self._speed)
+    def read(self, sim_ms: int) -> int:
+        return self._base_ms + int((sim_ms - self._since_ms) * self._speed)
 
-    def change(self, world_ms: int, *, speed: float = 1.0, leap_ms: int = 0) -> None:
+    def change(self, sim_ms: int, *, speed: float = 1.0, leap_ms: int = 0) -> None:
         """Jump forward by `leap_ms`, then run at `speed`."""
-        self._shown_ms, self._since_ms = self.read(world_ms) + leap_ms, world_ms
+        self._base_ms, self._since_ms = self.read(sim_ms) + leap_ms, sim_ms
         self._speed = speed

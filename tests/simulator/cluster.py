@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 LATE_MS = 400  # the usual maximum delay until an update is written, and until it reaches an observer
 VERY_LATE_MS = 2_500
 LONG_AGO = 0  # every node was fenced once before the run began
-TOOL_MS = 30  # a peer check runs two CLI tools in sequence
-SLOW_TOOL_MS = 6_000  # the maximum; longer than the core waits before it repeats its request
+CLI_MS = 30  # a peer check runs two CLI tools in sequence
+SLOW_CLI_MS = 6_000  # the maximum; longer than the core waits before it repeats its request
 
 
 class Status(NamedTuple):
@@ -37,34 +37,34 @@ class Status(NamedTuple):
     operation: tuple[int, int] | None = (0, 1)
     former: ProcessId | None = None
 
-    def after(self, what: str, process: ProcessId | None, operation: tuple[int, int]) -> Status:
-        if what == "ended":  # its guardian reports the exit, next to the process ID
+    def after(self, event: str, process: ProcessId | None, operation: tuple[int, int]) -> Status:
+        if event == "ended":  # its guardian reports the exit, next to the process ID
             return self._replace(ended=True, former=process or self.former)
-        if what == "left":  # Pacemaker was stopped in maintenance mode, and food keeps running
+        if event == "left":  # Pacemaker was stopped in maintenance mode, and food keeps running
             return Status(stopped=False, left=True, operation=self.operation)
-        if what == "fenced":
+        if event == "fenced":
             return Status(stopped=False, off=True, left=True, operation=None)
         # After "started by hand", the last operation that Pacemaker knows of is still a stop.
-        return Status(process, stopped=what != "runs", operation=operation, former=self.former)
+        return Status(process, stopped=event != "runs", operation=operation, former=self.former)
 
 
-class Picture:
+class NodeView:
     """One observer's copy of one node's state."""
 
     def __init__(self) -> None:
         self.statuses = [Status()]  # every status so far: a saved CIB file may contain any of them
         self.pushed = 0, Status()  # until when a pushed old status is shown instead, and that status
         # Pending updates in order, with arrival times.
-        self.facts: list[tuple[int, str, ProcessId | None, tuple[int, int]]] = []
+        self.updates: list[tuple[int, str, ProcessId | None, tuple[int, int]]] = []
         self.fencings = [(0, LONG_AGO)]  # (arrival time, fencing number)
 
-    def add(self, arrives_ms: int, what: str, process: ProcessId | None, operation: tuple[int, int]) -> None:
-        earlier_ms = self.facts[-1][0] if self.facts else 0
-        self.facts.append((max(arrives_ms, earlier_ms), what, process, operation))
+    def add(self, arrives_ms: int, event: str, process: ProcessId | None, operation: tuple[int, int]) -> None:
+        earlier_ms = self.updates[-1][0] if self.updates else 0
+        self.updates.append((max(arrives_ms, earlier_ms), event, process, operation))
 
     def status(self, now_ms: int) -> Status:
-        while self.facts and self.facts[0][0] <= now_ms:
-            self.statuses.append(self.statuses[-1].after(*self.facts.pop(0)[1:]))
+        while self.updates and self.updates[0][0] <= now_ms:
+            self.statuses.append(self.statuses[-1].after(*self.updates.pop(0)[1:]))
         until_ms, old = self.pushed
         return old if now_ms < until_ms else self.statuses[-1]
 
@@ -76,10 +76,10 @@ class Cluster:
     def __init__(self, sim: Simulation, seed: int) -> None:
         self._sim = sim
         self._rng = Random(seed)  # a separate generator, so that the rest of the run is unaffected
-        self._pictures: dict[tuple[str, str], Picture] = {}  # by observer and node
+        self._views: dict[tuple[str, str], NodeView] = {}  # by observer and node
         self.runs_peer_checks = True  # False if the caller provides the results of peer checks itself
         self._fencings = 0
-        self._looking: dict[
+        self._running_checks: dict[
             str, Callable[[PeerCheck | None], None]
         ] = {}  # by observer: the callback that completes its running peer check
         self._running: dict[str, ProcessId] = {}  # by node: the process whose exit has not been reported yet
@@ -87,19 +87,19 @@ class Cluster:
         self._lost: set[str] = set()  # nodes that are not in Corosync
         self._joins: dict[str, int] = {}
         self._was_lost: set[tuple[str, ProcessId]] = set()  # processes whose node left Corosync while they were running
-        self.lies: list[FalseFencing] = []
+        self.false_reports: list[FalseFencing] = []
 
-    def _picture(self, observer: str, name: str) -> Picture:
-        return self._pictures.setdefault((observer, name), Picture())
+    def _view(self, observer: str, name: str) -> NodeView:
+        return self._views.setdefault((observer, name), NodeView())
 
-    def _others(self, name: str) -> list[Picture]:
-        return [self._picture(other, name) for other in self._sim.names if other != name]
+    def _others(self, name: str) -> list[NodeView]:
+        return [self._view(other, name) for other in self._sim.names if other != name]
 
-    def _tell(self, name: str, what: str, process: ProcessId | None = None) -> None:
+    def _publish(self, name: str, event: str, process: ProcessId | None = None) -> None:
         now_ms = self._sim.now
         self._calls[name] = self._calls.get(name, 0) + 1
-        for picture in self._others(name):
-            picture.add(now_ms + self._delay_ms(), what, process, (now_ms, self._calls[name]))
+        for view in self._others(name):
+            view.add(now_ms + self._delay_ms(), event, process, (now_ms, self._calls[name]))
 
     def _delay_ms(self) -> int:
         late = self._sim.chaos and self._rng.random() < 0.1
@@ -108,16 +108,16 @@ class Cluster:
     # --- Events ---
 
     def on_start(self, node: Node) -> None:
-        self.on_end(node.name, stopped=True)  # Pacemaker stops a dead instance before it restarts it
+        self.on_terminated(node.name, stopped=True)  # Pacemaker stops a dead instance before it restarts it
         self.join(node.name)
-        self._looking.pop(node.name, None)
+        self._running_checks.pop(node.name, None)
         process = ProcessId(node.disk.member.store, node.disk.starts)
         self._running[node.name] = process
-        self._sim.after(self._delay_ms(), self._name, node.name, process)
+        self._sim.after(self._delay_ms(), self._publish_process, node.name, process)
         for other in self._sim.names:  # its fencing history starts empty, and relearns the old events
-            picture = self._picture(node.name, other)
-            picture.fencings = [(self._sim.now + self._delay_ms(), which) for _, which in picture.fencings]
-            picture.pushed = 0, Status()
+            view = self._view(node.name, other)
+            view.fencings = [(self._sim.now + self._delay_ms(), which) for _, which in view.fencings]
+            view.pushed = 0, Status()
 
     def lose(self, name: str) -> None:
         """Remove a node from Corosync's membership."""
@@ -133,53 +133,53 @@ class Cluster:
     def start_pacemaker(self, name: str) -> None:
         """Start Pacemaker on a node, where it finds food already running."""
         if name in self._running:
-            self._name(name, self._running[name])
+            self._publish_process(name, self._running[name])
 
-    def _name(self, name: str, process: ProcessId) -> None:
+    def _publish_process(self, name: str, process: ProcessId) -> None:
         """Publish the process ID in a node attribute, as the guardian does."""
         if self._running.get(name) != process or not self._sim.node(name).up or self._sim.node(name).frozen:
             return
-        what = "started by hand" if self._sim.chaos and self._rng.random() < 0.05 else "runs"
+        event = "started by hand" if self._sim.chaos and self._rng.random() < 0.05 else "runs"
         self.join(name)
-        self._tell(name, what, process)
+        self._publish(name, event, process)
         if self._sim.chaos and self._rng.random() < 0.1:
-            self._sim.after(self._rng.randrange(2_000), self._maintain, name, process)
+            self._sim.after(self._rng.randrange(2_000), self._stop_in_maintenance, name, process)
 
     def stop_pacemaker(self, name: str) -> None:
-        self._maintain(name, self._running[name])
+        self._stop_in_maintenance(name, self._running[name])
 
-    def _maintain(self, name: str, process: ProcessId) -> None:
+    def _stop_in_maintenance(self, name: str, process: ProcessId) -> None:
         """Stop Pacemaker on a node for a while, in maintenance mode."""
         if self._running.get(name) != process or self._sim.node(name).frozen or not self._sim.chaos:
             return
         self._sim.count("Pacemaker stopped in maintenance")
-        self._tell(name, "left")
+        self._publish(name, "left")
         if self._rng.random() < 0.5:
             self.lose(name)
-        self._sim.after(self._rng.randrange(1_500), self._name, name, process)
+        self._sim.after(self._rng.randrange(1_500), self._publish_process, name, process)
 
     def on_crash(self, name: str) -> None:
         """Schedule Pacemaker's report that the node's process has exited."""
         if name in self._running:
-            self._sim.after(self._delay_ms(), self._end, name, self._running[name])
+            self._sim.after(self._delay_ms(), self._report_exit, name, self._running[name])
 
-    def _end(self, name: str, process: ProcessId) -> None:
+    def _report_exit(self, name: str, process: ProcessId) -> None:
         if self._running.get(name) == process:
             if self._rng.random() < 0.3:
-                self._tell(name, "ended", process if process.start % 2 else None)  # only a backup's proof stays
-                self._sim.after(self._delay_ms(), self._confirm, name, process)
+                self._publish(name, "ended", process if process.start % 2 else None)  # only a backup's proof stays
+                self._sim.after(self._delay_ms(), self._confirm_exit, name, process)
             else:
-                self._confirm(name, process)
+                self._confirm_exit(name, process)
 
-    def _confirm(self, name: str, process: ProcessId) -> None:
+    def _confirm_exit(self, name: str, process: ProcessId) -> None:
         if self._running.get(name) == process:
-            self.on_end(name, stopped=self._rng.random() < 0.5)
+            self.on_terminated(name, stopped=self._rng.random() < 0.5)
 
-    def on_end(self, name: str, stopped: bool) -> None:
+    def on_terminated(self, name: str, stopped: bool) -> None:
         if self._running.pop(name, None) is None:
             return
         if stopped:
-            self._tell(name, "stopped")
+            self._publish(name, "stopped")
             return
         self.lose(name)
         self._calls[name] = 0
@@ -190,74 +190,76 @@ class Cluster:
 
     def _report_fencing(self, name: str) -> int:
         self._fencings += 1
-        self._tell(name, "fenced")
-        for picture in self._others(name):
-            picture.fencings.append((self._sim.now + self._delay_ms(), self._fencings))
+        self._publish(name, "fenced")
+        for view in self._others(name):
+            view.fencings.append((self._sim.now + self._delay_ms(), self._fencings))
         return self._fencings
 
-    def lie(self, node: Node) -> FalseFencing:
+    def report_false_fencing(self, node: Node) -> FalseFencing:
         """Report the node as fenced although its process is still running."""
-        self.lies.append(FalseFencing(node, self._report_fencing(node.name)))
-        return self.lies[-1]
+        self.false_reports.append(FalseFencing(node, self._report_fencing(node.name)))
+        return self.false_reports[-1]
 
     def push_old_status(self, name: str, for_ms: int) -> None:
         """Show an old status for `for_ms`, as if an operator had pushed a saved CIB and Pacemaker then repaired it."""
         now_ms = self._sim.now
-        for picture in self._others(name):
+        for view in self._others(name):
             # Exclude what no rule can handle: an old fencing that looks new, its old status, and a node that left
             # Corosync.
             in_corosync = (name, self._running.get(name)) not in self._was_lost
-            picture.status(now_ms)
-            old = self._rng.choice([status for status in picture.statuses if in_corosync or not status.off])
-            picture.pushed = now_ms + for_ms, old
+            view.status(now_ms)
+            old = self._rng.choice([status for status in view.statuses if in_corosync or not status.off])
+            view.pushed = now_ms + for_ms, old
 
     def misleads(self, observer: Node, victim: Node) -> bool:
         """Return whether an unrefuted false report forces the observer to consider a running process dead."""
-        lies = [lie for lie in self.lies if lie.is_about(victim) and lie.misleads(observer)]
-        return bool(lies) and (victim.name, self._running[victim.name]) in self._was_lost
+        false_reports = [
+            report for report in self.false_reports if report.is_about(victim) and report.misleads(observer)
+        ]
+        return bool(false_reports) and (victim.name, self._running[victim.name]) in self._was_lost
 
     def settle(self) -> None:
         """Restore Pacemaker on all nodes, with correct status, and fail the peer checks that still hang."""
-        for answer in list(self._looking.values()):
-            answer(None)
+        for complete in list(self._running_checks.values()):
+            complete(None)
         for name, process in self._running.items():
-            self._name(name, process)
+            self._publish_process(name, process)
 
     # --- Peer checks ---
 
     def peer_check_if_due(self, observer: Node) -> None:
         name = self.runs_peer_checks and observer.running.pair.node_to_check(observer.now)
-        if name and observer.name not in self._looking:
+        if name and observer.name not in self._running_checks:
             self.peer_check(observer, name)
 
     def peer_check(self, observer: Node, name: str) -> None:
         """Start a peer check: read the fencing history now and the node state later, then deliver the result."""
-        picture, incarnation, now_ms = self._picture(observer.name, name), observer.incarnation, self._sim.now
+        view, incarnation, now_ms = self._view(observer.name, name), observer.incarnation, self._sim.now
         began = observer.running.pair.moment(observer.now)
 
         def read_state(fenced: tuple[int, ...]) -> None:
-            status, lost = picture.status(self._sim.now), name in self._lost
+            status, lost = view.status(self._sim.now), name in self._lost
             absent = status.process is None and (status.stopped or status.off)
             found = PeerCheck(name, status.process, status.ended, status.stopped, status.off, absent, fenced)
             found = found._replace(operation=status.operation, left=status.left, former=status.former, began=began)
             found = found._replace(lost=lost, joins=self._joins.get(name, 0))
             fails = self._sim.chaos and self._rng.random() < 0.1
-            self._sim.after(self._tool_ms(), answer, None if fails else found)
+            self._sim.after(self._cli_ms(), complete, None if fails else found)
 
-        def answer(found: PeerCheck | None) -> None:
-            if self._looking.get(observer.name) is answer and observer.incarnation == incarnation:
-                del self._looking[observer.name]
+        def complete(found: PeerCheck | None) -> None:
+            if self._running_checks.get(observer.name) is complete and observer.incarnation == incarnation:
+                del self._running_checks[observer.name]
                 found = None if observer.frozen or observer.unaware else found  # the guardian reports a pause first
-                for lie in self.lies if found else ():
-                    lie.on_peer_check(observer, found)
+                for report in self.false_reports if found else ():
+                    report.on_peer_check(observer, found)
                 observer.running.pair.on_peer_check(found, observer.now)
-                observer.poke()
+                observer.schedule_iteration()
 
-        self._looking[observer.name] = answer
-        self._sim.after(self._tool_ms(), read_state, picture.fenced(now_ms))
+        self._running_checks[observer.name] = complete
+        self._sim.after(self._cli_ms(), read_state, view.fenced(now_ms))
 
-    def _tool_ms(self) -> int:
-        if self._sim.chaos and self._rng.random() < self._sim.profile.slow_tools:
-            self._sim.count("slow tool")
-            return int(SLOW_TOOL_MS * self._rng.random() ** 3)
-        return TOOL_MS
+    def _cli_ms(self) -> int:
+        if self._sim.chaos and self._rng.random() < self._sim.profile.slow_cli:
+            self._sim.count("slow CLI tool")
+            return int(SLOW_CLI_MS * self._rng.random() ** 3)
+        return CLI_MS

@@ -130,7 +130,7 @@ def restart_keeps_leading(original: Any, self: Replica, own: ReplicaState, now_m
 
 
 @defect(Replica, "_on_seal")
-def seal_answered_without_stepping_down(original: Any, self: Replica, sender: Member, epoch: Epoch) -> None:
+def sealed_without_stepping_down(original: Any, self: Replica, sender: Member, epoch: Epoch) -> None:
     kept = self.primary
     self.primary = None
     original(self, sender, epoch)
@@ -144,11 +144,11 @@ def rolled_back_store_votes(original: Any, self: Replica, sender: Member, messag
 
 
 @defect(Replica, "_on_poll")
-def introduced_before_it_was_checked(original: Any, self: Replica, sender: Member, ask: Any, now_ms: int) -> None:
+def polling_peer_not_checked(original: Any, self: Replica, sender: Member, poll: Any, now_ms: int) -> None:
     """Skip the check of a polling peer, so that a copied store overwrites the record of the real one undetected."""
     heard = self.peers.known
-    self.peers.known = {sender.store: Peer(sender, ask, -1_000_000), **heard}
-    original(self, sender, ask, now_ms)
+    self.peers.known = {sender.store: Peer(sender, poll, -1_000_000), **heard}
+    original(self, sender, poll, now_ms)
     self.peers.known = heard
 
 
@@ -158,7 +158,7 @@ def unlisted_store_votes_at_once(original: Any, self: Replica, sender: Member) -
 
 
 @defect(quorum, "has_majority")
-def pairs_that_merely_add_up(original: Any, stores: Collection[str], present: Collection[str]) -> bool:
+def seal_quorum_below_majority(original: Any, stores: Collection[str], present: Collection[str]) -> bool:
     """Let two of four members seal, on the grounds that three hold every committed entry."""
     return sum(store in present for store in stores) >= len(stores) - quorum.majority(stores) + 1
 
@@ -179,7 +179,7 @@ def acks_of_other_epochs_counted(original: Any, self: Replica, sender: Member, m
 
 
 @defect(Replica, "_on_fetched")
-def answers_of_other_epochs_taken(
+def replies_of_other_epochs_accepted(
     original: Any, self: Replica, sender: Member, message: FetchReply | Chunk, now_ms: int
 ) -> None:
     original(self, sender, message._replace(epoch=self.local.promise), now_ms)
@@ -194,17 +194,17 @@ def own_seal_counted_before_its_save(original: Any, self: Candidate, now_ms: int
 
 
 @defect(Candidate, "_may_proceed")
-def sealed_without_asking(original: Any, self: Candidate, stores: set[str], now_ms: int) -> bool:
+def sealed_without_polling(original: Any, self: Candidate, stores: set[str], now_ms: int) -> bool:
     return True
 
 
 @defect(Replica, "_refuse")
-def refused_in_silence(original: Any, self: Replica, sender: Member) -> None:
+def refusal_not_sent(original: Any, self: Replica, sender: Member) -> None:
     return None
 
 
 @defect(Replica, "deposed")
-def deposed_and_silent_about_it(original: Any, self: Replica) -> bool:
+def deposition_not_reported(original: Any, self: Replica) -> bool:
     return False
 
 
@@ -223,7 +223,7 @@ def only_starts_compared(original: Any, self: Peers, starts: int, incarnation: s
 
 
 @defect(Candidate, "tick")
-def promotion_without_an_end(original: Any, self: Candidate, now_ms: int) -> None:
+def promotion_never_times_out(original: Any, self: Candidate, now_ms: int) -> None:
     self.deadline_ms, self._majority_ms = now_ms + 1, now_ms
     original(self, now_ms)
 
@@ -263,7 +263,7 @@ def unlisted_candidate_leads(original: Any, self: Candidate, now_ms: int) -> Non
 
 
 @defect_of_several
-def founded_with_a_node_missing() -> list[Any]:
+def bootstrap_with_a_node_missing() -> list[Any]:
     """Let a majority of the nodes bootstrap the cluster."""
 
     def enough(original: Any, self: Candidate, stores: set[str], now_ms: int) -> bool:
@@ -283,7 +283,7 @@ def founded_with_a_node_missing() -> list[Any]:
 
 
 @defect_of_several
-def founded_although_a_log_is_there() -> list[Any]:
+def bootstrap_despite_existing_log() -> list[Any]:
     def blank(original: Any, self: Candidate, sender: Member, message: Any, now_ms: int) -> None:
         if self._local.log.members is None:
             message = message._replace(last=START)
@@ -293,7 +293,7 @@ def founded_although_a_log_is_there() -> list[Any]:
 
 
 @defect(Candidate, "_try_bootstrap")
-def a_promise_ends_blankness(original: Any, self: Candidate, *args: Any) -> None:
+def promise_prevents_bootstrap(original: Any, self: Candidate, *args: Any) -> None:
     if self._local.promise.number == 1:
         original(self, *args)
 
@@ -349,7 +349,7 @@ def matched_not_reset(original: Any, self: Backup, own: ReplicaState, *args: Any
 
 
 @defect(Backup, "_match")
-def commit_up_to_what_is_held(original: Any, self: Backup, index: int, commit: int) -> None:
+def unmatched_entries_committed(original: Any, self: Backup, index: int, commit: int) -> None:
     self.matched = max(self.matched, index)
     self._ack_due = True
     if (commit := min(commit, self._local.log.last.index)) > self._local.commit:
@@ -368,14 +368,14 @@ def every_append_cuts_the_tail(
 
 
 @defect(ReplicaState, "merge")
-def what_stands_before_is_not_compared(original: Any, self: ReplicaState, prev: Position, *args: Any) -> Any:
+def previous_position_not_compared(original: Any, self: ReplicaState, prev: Position, *args: Any) -> Any:
     if self.log.base.index <= prev.index <= self.log.last.index:
         prev = self.log.position(prev.index)
     return original(self, prev, *args)
 
 
 @defect(Backup, "acknowledge")
-def what_is_held_is_acknowledged(original: Any, self: Backup) -> None:
+def unmatched_entries_acknowledged(original: Any, self: Backup) -> None:
     if self._ack_due:
         self._ack_due = False
         self._local.outbox.send(self.primary.node, Ack(self.epoch, self._local.log.last.index, self._round))
@@ -387,7 +387,7 @@ def cut_in_memory_only(original: Any, self: Save, index: int) -> None:
 
 
 @defect_of_several
-def late_answer_cuts_what_is_matched() -> list[Any]:
+def late_reply_truncates_matched_entries() -> list[Any]:
     """Remove two safeguards: a restarted primary sends no entries, and matched entries are never truncated."""
 
     def serve(original: Any, self: Replica, sender: Member, message: Fetch | FetchChunk, now_ms: int) -> None:
@@ -441,16 +441,16 @@ def replayed_past_the_commit(original: Any, self: ReplicaState, recovered: Recov
 
 
 @defect(ReplicaState, "stage")
-def sessions_outside_the_snapshot(original: Any, self: ReplicaState, piece: StagedChunk) -> None:
-    original(self, piece._replace(records=[]))
+def sessions_outside_the_snapshot(original: Any, self: ReplicaState, chunk: StagedChunk) -> None:
+    original(self, chunk._replace(records=[]))
 
 
 @defect(ReplicaState, "stage")
-def pieces_of_snapshots_mixed(original: Any, self: ReplicaState, piece: StagedChunk) -> None:
-    if piece.number == 0 and self._staged:
-        self._staged = (piece.at, 0)  # keep the staged chunks of another snapshot
+def snapshot_chunks_mixed(original: Any, self: ReplicaState, chunk: StagedChunk) -> None:
+    if chunk.number == 0 and self._staged:
+        self._staged = (chunk.at, 0)  # keep the staged chunks of another snapshot
     else:
-        original(self, piece)
+        original(self, chunk)
 
 
 @defect(State, "restore")
@@ -486,12 +486,12 @@ def suffix_of_another_epoch_kept(original: Any, self: Log, position: Position) -
 def half_installed_snapshot(original: Any, self: Disk, save: Save) -> None:
     """Write each snapshot chunk to the state tables immediately, instead of all in one final transaction."""
     original(self, save)
-    for piece in self.staged:
-        self.rows.update({row[0]: Row.of(*row) for row in piece.rows})
+    for chunk in self.staged:
+        self.rows.update({row[0]: Row.of(*row) for row in chunk.rows})
 
 
 @defect(sim_node, "finish_iteration")
-def went_on_after_a_failed_save(original: Any, own: Replica, shell: Any, now_ms: int) -> None:
+def failed_save_ignored(original: Any, own: Replica, shell: Any, now_ms: int) -> None:
     """Continue after a failed save, publishing and acknowledging entries that are on no disk."""
 
     def save(original: Any, self: Any, save: Save) -> None:
@@ -506,7 +506,7 @@ def went_on_after_a_failed_save(original: Any, own: Replica, shell: Any, now_ms:
 
 
 @defect_of_several
-def corosync_says_who_votes() -> list[Any]:
+def voters_taken_from_corosync() -> list[Any]:
     """Ignore members that have left Corosync's node list."""
 
     def voters(original: Any, self: ReplicaState) -> tuple[str, ...]:
@@ -559,7 +559,7 @@ def two_stores_changed_at_once() -> list[Any]:
 
 
 @defect(Replica, "step")
-def a_node_votes_whatever_its_disk(original: Any, self: Replica, sender: Member, message: Any, now_ms: int) -> None:
+def members_identified_by_node(original: Any, self: Replica, sender: Member, message: Any, now_ms: int) -> None:
     """Identify members by node, so that a new disk counts as the lost one."""
     members = self.local.log.members
     if members and isinstance(message, Sealed | Ack | PollReply):
@@ -587,13 +587,13 @@ def list_that_cannot_commit(original: Any, *args: Any) -> None:
 
 
 @defect(replica, "next_membership")
-def old_look_at_the_list(original: Any, change: MembershipChange, own: ReplicaState, *args: Any) -> Any:
+def stale_membership_change_accepted(original: Any, change: MembershipChange, own: ReplicaState, *args: Any) -> Any:
     assert own.log.members
     return original(change._replace(number=own.log.members.number), own, *args)
 
 
 @defect(Primary, "change_members")
-def list_answered_at_its_append(
+def membership_confirmed_before_commit(
     original: Any, self: Primary, members: MemberList, request: object = None
 ) -> str | None:
     refused: str | None = original(self, members, request)
@@ -603,7 +603,7 @@ def list_answered_at_its_append(
 
 
 @defect(Candidate, "_try_bootstrap")
-def founders_not_compared(original: Any, self: Candidate) -> None:
+def bootstrap_nodes_not_compared(original: Any, self: Candidate) -> None:
     nodes = self._local.bootstrap.nodes
     self._sealed = {store: sealed._replace(nodes=nodes) for store, sealed in self._sealed.items()}
     original(self)
@@ -637,7 +637,7 @@ def demoted_and_still_writing(original: Any, self: Primary, *args: Any) -> None:
 
 
 @defect(Primary, "step_down")
-def reads_answered_at_the_end(original: Any, self: Primary) -> None:
+def reads_served_on_step_down(original: Any, self: Primary) -> None:
     for reads in [reads for _, reads in self._reads_sent] + [self._reads_next]:
         for read in reads:
             self._local.outbox.ready.replies.append((read.request, self._local.state.query(read.op, read.args)))
@@ -678,7 +678,7 @@ def revision_rises_with_every_entry(original: Any, self: State, index: int) -> N
 
 
 @defect(Primary, "step_down")
-def certainly_not_done_says_who_cannot_know(original: Any, self: Primary) -> None:
+def writes_in_flight_reported_as_refused(original: Any, self: Primary) -> None:
     """On stepping down, tell clients that their writes in flight were refused."""
     for request in self.pending.values():
         self._refuse(request, "not_primary", "the primary changed")
@@ -746,9 +746,9 @@ def diverged_and_still_sealing(original: Any, self: Replica, *args: Any) -> None
 
 @defect(transaction, "_run")
 def each_operation_has_a_revision(original: Any, state: Any, *args: Any) -> Any:
-    answer = original(state, *args)
+    result = original(state, *args)
     state._finish()
-    return answer
+    return result
 
 
 @defect(transaction, "choose")
@@ -760,12 +760,12 @@ def then_and_else_both_run(original: Any, state: Any, compares: Any, then: Any, 
 @defect(transaction, "run")
 def reads_before_it_writes(original: Any, state: Any, chosen: Any) -> list[Any]:
     reads = [original(state, chosen._replace(ops=[op])) if op[0] == "get" else None for op in chosen.ops]
-    answers = original(state, chosen)
-    return [read[0] if read else answer for read, answer in zip(reads, answers, strict=True)]
+    results = original(state, chosen)
+    return [read[0] if read else result for read, result in zip(reads, results, strict=True)]
 
 
 @defect(state_machine, "_without_large_reads")
-def a_repeated_transaction_learns_nothing(original: Any, result: Result) -> Result:
+def retried_transaction_loses_results(original: Any, result: Result) -> Result:
     return result._replace(value=[*result.value[:2], None]) if result.status == 0 else result
 
 
@@ -798,7 +798,7 @@ def renewals_do_not_count(original: Any, self: LeaseClock, number: int, now_ms: 
 
 
 @defect(LeaseClock, "renewed")
-def renewed_after_its_end(original: Any, self: LeaseClock, number: int, asked_ms: int, now_ms: int) -> int:
+def renewed_after_expiry(original: Any, self: LeaseClock, number: int, requested_ms: int, now_ms: int) -> int:
     return self._leases[number].ttl_ms if number in self._leases else 0
 
 
@@ -821,7 +821,7 @@ def renewed_without_a_round(
 
 
 @defect(LeaseClock, "tick")
-def leases_never_end(original: Any, self: LeaseClock, now_ms: int, granting: Any) -> list[int]:
+def leases_never_expire(original: Any, self: LeaseClock, now_ms: int, granting: Any) -> list[int]:
     return []
 
 
@@ -834,7 +834,7 @@ def a_watch_misses_the_first_change(original: Any, self: RecentChanges, revision
 
 
 @defect(Watches, "_notify")
-def changes_are_told_twice(original: Any, self: Watches, keys: Any, found: Any) -> None:
+def events_delivered_twice(original: Any, self: Watches, keys: Any, found: Any) -> None:
     """Resend events that the client already has, when the node was behind that client."""
     for watch in [*self._waiting[keys]]:
         self._reply(watch, self._result(found, self._local.state.revision, watch.before))
@@ -878,7 +878,7 @@ def cut_off_and_still_watched(original: Any, self: Watches, now_ms: int, level_m
 
 
 @defect(Watches, "_reply")
-def watches_tell_nothing(original: Any, self: Watches, watch: Any, result: Result) -> None:
+def watches_deliver_nothing(original: Any, self: Watches, watch: Any, result: Result) -> None:
     """Make every watch reply report no changes and no progress."""
     original(self, watch, Result(0, [self._cluster, watch.after, []]) if result.status == 0 else result)
 
@@ -894,7 +894,7 @@ def a_restart_forgets_the_history(original: Any, self: RecentChanges, *args: Any
 
 
 @defect(RecentChanges, "_drop")
-def the_history_shrinks_in_silence(original: Any, self: RecentChanges) -> None:
+def history_eviction_not_reported(original: Any, self: RecentChanges) -> None:
     since = self.since
     original(self)
     self.since = since
@@ -904,12 +904,12 @@ def the_history_shrinks_in_silence(original: Any, self: RecentChanges) -> None:
 
 
 @defect(Watches, "_authorize")
-def a_watch_is_judged_only_at_its_beginning(original: Any, self: Watches, caller: Any, keys: Any, result: Any) -> Any:
+def watch_authorized_only_at_start(original: Any, self: Watches, caller: Any, keys: Any, result: Any) -> Any:
     return result
 
 
 @defect(State, "_execute_as")
-def writes_are_not_judged(original: Any, self: State, rights: Any, *args: Any) -> Any:
+def writes_not_authorized(original: Any, self: State, rights: Any, *args: Any) -> Any:
     return original(self, rights._replace(unrestricted=True), *args)
 
 
@@ -923,8 +923,8 @@ def raised_before_all_know_it(original: Any, self: Replica, primary: Primary, **
 
 
 @defect(State, "restore")
-def rows_converted_at_the_start(original: Any, self: State, applied: int, numbers: Any, draft: Any) -> None:
-    original(self, applied, numbers, draft)
+def rows_converted_at_the_start(original: Any, self: State, applied: int, numbers: Any, builder: Any) -> None:
+    original(self, applied, numbers, builder)
     for key, row in self.rows.items() if self.log_version > 1 else ():
         self.rows[key] = new = Row.of(key, row.value, row.revision, row.created, row.version, row.lease)
         self.hash ^= row.hash ^ new.hash
@@ -958,12 +958,12 @@ def alone_without_a_pair(original: Any, self: Pair) -> Peer | None:
 def paired_under_different_lists(original: Any, self: Pair) -> None:
     """Ignore the peer's membership number when pairing."""
     members = self._local.committed_members
-    with changed_answers(self, membership_number=members.number if members else 0):
+    with changed_poll_replies(self, membership_number=members.number if members else 0):
         original(self)
 
 
 @contextmanager
-def changed_answers(pair: Pair, **fields: Any) -> Iterator[None]:
+def changed_poll_replies(pair: Pair, **fields: Any) -> Iterator[None]:
     known = pair._peers.known
     pair._peers.known = {s: peer._replace(reply=peer.reply._replace(**fields)) for s, peer in known.items()}
     try:
@@ -982,7 +982,7 @@ def paired_under_an_uncommitted_list(original: Any, self: Replica, own: ReplicaS
 
 class HastyPair(Pair):
     def tick(self) -> None:
-        with changed_answers(self, commit=self._local.log.last.index):
+        with changed_poll_replies(self, commit=self._local.log.last.index):
             super().tick()
 
 
@@ -1005,52 +1005,52 @@ def a_later_process_is_not_noticed(original: Any, self: Peers, sender: Member, i
 
 
 @defect(Peers, "_record_start")
-def a_late_question_counts_as_the_latest(original: Any, self: Peers, sender: Member, incarnation: str) -> None:
+def late_poll_counts_as_latest(original: Any, self: Peers, sender: Member, incarnation: str) -> None:
     """Treat a delayed poll from a former process as newer than the first poll of the next one."""
     self.latest_starts.pop(sender.store, None)
     original(self, sender, incarnation)
 
 
 @defect(Peers, "on_poll_reply")
-def answers_to_a_former_process_count(original: Any, self: Peers, sender: Member, answer: PollReply) -> Any:
-    return original(self, sender, answer._replace(incarnation=self._local.incarnation, round=self.round))
+def replies_to_former_process_count(original: Any, self: Peers, sender: Member, reply: PollReply) -> Any:
+    return original(self, sender, reply._replace(incarnation=self._local.incarnation, round=self.round))
 
 
-def take_for_fenced(pair, peer):
+def declare_fenced(pair, peer):
     end = Termination("fenced", pair._peers.round, pair._peers.round, own_word=False)
     pair._proofs.prove(peer.member.node, ProcessId(peer.member.store, peer.reply.starts), end)
 
 
 @defect(Pair, "on_peer_check")
-def an_end_without_a_beginning(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
+def termination_of_unseen_process_counts(original: Any, self: Pair, check: PeerCheck | None, now_ms: int) -> None:
     """Apply a termination to the process that replied last, even if Pacemaker never showed it running."""
-    original(self, look, now_ms)
-    if look and (look.stopped or look.off):
+    original(self, check, now_ms)
+    if check and (check.stopped or check.off):
         for peer in self._peers.known.values():
-            if peer.member.node == look.node:
-                take_for_fenced(self, peer)
+            if peer.member.node == check.node:
+                declare_fenced(self, peer)
 
 
 @defect(Pair, "on_peer_check")
-def a_node_that_left_counts_as_fenced(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
+def a_node_that_left_counts_as_fenced(original: Any, self: Pair, check: PeerCheck | None, now_ms: int) -> None:
     """Treat a node that left as fenced, although Pacemaker may have stopped in maintenance mode with food running."""
-    original(self, look, now_ms)
+    original(self, check, now_ms)
     peer = self.paired_peer()
-    if look and peer and self._seen_running(peer) and look.process is None and not look.absent:
-        take_for_fenced(self, peer)
+    if check and peer and self._seen_running(peer) and check.process is None and not check.absent:
+        declare_fenced(self, peer)
 
 
 @defect(Pair, "on_peer_check")
-def a_newer_fencing_is_proof_enough(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
+def a_newer_fencing_is_proof_enough(original: Any, self: Pair, check: PeerCheck | None, now_ms: int) -> None:
     """Accept any new fencing event as proof, although a node that has just booted learns old events late."""
-    original(self, look._replace(off=True, lost=True) if look else None, now_ms)
+    original(self, check._replace(off=True, lost=True) if check else None, now_ms)
 
 
 @defect(Pair, "on_peer_check")
-def the_end_of_another_node_counts(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
+def termination_of_another_node_counts(original: Any, self: Pair, check: PeerCheck | None, now_ms: int) -> None:
     """Apply a peer check to the peer, whichever node it was about."""
     peer = self.paired_peer()
-    original(self, look._replace(node=peer.member.node) if look and peer else look, now_ms)
+    original(self, check._replace(node=peer.member.node) if check and peer else check, now_ms)
 
 
 @defect(ReplicaState, "take_ready")
@@ -1082,17 +1082,17 @@ def alone_in_the_former_primarys_epoch(original: Any, self: Replica, now_ms: int
 
 
 @defect(Pair, "leadership_blocker")
-def a_list_of_one_leads_at_once(original: Any, self: Pair, since_ms: int) -> str:
+def sole_member_leads_at_once(original: Any, self: Pair, since_ms: int) -> str:
     return ""
 
 
 @defect(ReplicaState, "extra_quorum_stores")
-def the_former_two_are_not_asked(original: Any, self: ReplicaState) -> tuple[str, ...]:
+def former_pair_not_in_quorum(original: Any, self: ReplicaState) -> tuple[str, ...]:
     return ()
 
 
 @defect(Replica, "_list_before_return")
-def taken_back_at_any_time(original: Any, self: Replica, primary: Primary, now_ms: int) -> MemberList | None:
+def committed_rejoin_reverted(original: Any, self: Replica, primary: Primary, now_ms: int) -> MemberList | None:
     """Revert a rejoin even after its membership was committed."""
     log, (index, since_ms) = self.local.log, primary.rejoin_index
     assert log.members is not None
@@ -1127,24 +1127,24 @@ def a_cleaned_history_forgets_what_was_refuted(original, self, later):
 
 
 @defect(Peers, "on_poll_reply")
-def a_store_that_answers_stays_replaced(original, self, sender, answer):
+def replying_store_stays_replaced(original, self, sender, reply):
     self._replaced_round.clear()
-    return original(self, sender, answer)
+    return original(self, sender, reply)
 
 
 @defect(Pair, "verdict_on")
-def who_was_left_behind_is_not_told(original, self, sender, ask):
+def evicted_peer_not_informed(original, self, sender, poll):
     return Verdict.RUNNING
 
 
 @defect(Pair, "verdict_on")
-def an_unused_proof_is_not_told(original, self, sender, ask):
-    verdict = original(self, sender, ask)
+def unused_proof_not_reported(original, self, sender, poll):
+    verdict = original(self, sender, poll)
     return Verdict.RUNNING if verdict == Verdict.TERMINATED else verdict
 
 
 @defect(Pair, "goodbye_recipients")
-def last_words_to_who_was_left_behind(original, self):
+def goodbye_sent_to_evicted_peer(original, self):
     return self._local.peers()
 
 
@@ -1154,43 +1154,43 @@ def a_pause_is_not_noticed(original, self, paused_s):
 
 
 @defect(Pair, "_unpair")
-def an_answer_from_before_the_pause_pairs_again(original, self, why):
+def reply_from_before_pause_pairs_again(original, self, why):
     original(self, why)
     self._unpaired_round = 0
 
 
 @defect(Baseline, "has_later_operation")
-def any_stop_counts(original, self, look):
+def any_stop_counts(original, self, check):
     return True
 
 
 @defect(Baseline, "has_later_operation")
-def another_operation_is_enough(original, self, look):
-    return look.operation != self.operation
+def another_operation_is_enough(original, self, check):
+    return check.operation != self.operation
 
 
 @defect(Baseline, "has_later_operation")
-def a_greater_call_is_a_later_operation(original, self, look):
-    return look.operation is not None and look.operation[1] > self.operation[1]
+def a_greater_call_is_a_later_operation(original, self, check):
+    return check.operation is not None and check.operation[1] > self.operation[1]
 
 
 @defect(Baseline, "was_lost_since")
-def fenced_although_it_never_left_corosync(original, self, look):
+def fenced_although_it_never_left_corosync(original, self, check):
     return True
 
 
 @defect(Baseline, "was_lost_since")
-def not_fenced_once_its_corosync_is_back(original, self, look):
-    return look.lost
+def not_fenced_once_its_corosync_is_back(original, self, check):
+    return check.lost
 
 
 @defect(Baseline, "has_new_fencing")
-def any_fencing_counts(original, self, look):
-    return bool(look.fenced)
+def any_fencing_counts(original, self, check):
+    return bool(check.fenced)
 
 
 @defect(Pair, "may_follow")
-def who_wrote_alone_follows_the_other_one(original, self, sender):
+def follows_peer_after_writing_alone(original, self, sender):
     return True
 
 
@@ -1198,23 +1198,23 @@ def who_wrote_alone_follows_the_other_one(original, self, sender):
 
 
 @defect(TerminationProofs, "on_peer_check")
-def a_look_is_dated_by_its_end(original, self, look, round_):
-    original(self, look._replace(began=None), round_)
+def peer_check_dated_by_its_end(original, self, check, round_):
+    original(self, check._replace(began=None), round_)
 
 
 @defect(TerminationProofs, "on_peer_check")
-def a_look_is_dated_by_its_beginning(original, self, look, round_):
+def peer_check_dated_by_its_start(original, self, check, round_):
     """Date a peer check by its start, so that a reply from before a fencing erases that fencing for good."""
-    original(self, look, look.began.round if look.began else round_)
+    original(self, check, check.began.round if check.began else round_)
 
 
 @defect(Pair, "on_peer_check")
-def an_absence_is_dated_by_its_arrival(original, self, look, now_ms):
-    original(self, look._replace(began=look.began._replace(ms=now_ms)) if look and look.began else look, now_ms)
+def an_absence_is_dated_by_its_arrival(original, self, check, now_ms):
+    original(self, check._replace(began=check.began._replace(ms=now_ms)) if check and check.began else check, now_ms)
 
 
 @defect(Pair, "absent_since")
-def a_slow_look_is_always_too_old(original, self, now_ms):
+def slow_peer_check_always_too_old(original, self, now_ms):
     return now_ms - ABSENT_MS
 
 
@@ -1224,5 +1224,5 @@ def every_proof_skips_the_silence(original, self, node, process):
 
 
 @defect(TerminationProofs, "on_peer_check")
-def a_former_death_counts_for_the_next_process(original, self, look, round_):
-    original(self, look._replace(ended=True) if look.former else look, round_)
+def a_former_death_counts_for_the_next_process(original, self, check, round_):
+    original(self, check._replace(ended=True) if check.former else check, round_)

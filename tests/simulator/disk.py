@@ -61,8 +61,8 @@ class Disk:
     def staged_after(self, save: Save) -> list[StagedChunk]:
         """Return the chunks that will be staged after this save."""
         staged = self.staged
-        for piece in save.staged:
-            staged = [*staged, piece] if piece.number else [piece]
+        for chunk in save.staged:
+            staged = [*staged, chunk] if chunk.number else [chunk]
         return staged
 
     def save(self, save: Save) -> None:
@@ -74,8 +74,8 @@ class Disk:
             snapshot = save.snapshot
             self.base, self.base_members, self.entries = snapshot.at, snapshot.members, []
             self.applied, self.numbers = snapshot.at.index, snapshot.numbers
-            draft = drafted(self.staged)
-            self.rows, self.records, self.staged = draft.rows, draft.records, []
+            builder = build_staged(self.staged)
+            self.rows, self.records, self.staged = builder.rows, builder.records, []
             self.commit = max(self.commit, snapshot.at.index)
         if save.truncate_from is not None:
             assert save.truncate_from > self.base.index
@@ -121,23 +121,23 @@ class Disk:
         del self.history[:parts], self.marks[:parts]
 
     def _compact(self, position: Position, members: MemberList) -> None:
-        assert position.index <= self.applied, "compacting what the tables do not hold"
-        assert self.position(position.index) == position, "a compaction names an entry that is here"
-        ruling = self.base_members
+        assert position.index <= self.applied, "a compaction must not pass the applied index"
+        assert self.position(position.index) == position, "a compaction must name an entry of this log"
+        current = self.base_members
         for entry in self.entries[: position.index - self.base.index]:
             if entry.kind == Kind.MEMBERS:
-                ruling = unpack_members(entry.data)
-        assert members == ruling, "a compaction names the list that ruled there"
+                current = unpack_members(entry.data)
+        assert members == current, "a compaction must carry the membership at its position"
         del self.entries[: position.index - self.base.index]
         self.base, self.base_members = position, members
 
     def state(self) -> State:
         """Build the state from the saved tables."""
-        state, draft = State(), StateBuilder()
+        state, builder = State(), StateBuilder()
         for key, row in self.rows.items():
-            draft.add(key, *row.stored)
-        draft.records = {number: self.records[number] for number in sorted(self.records)}
-        state.restore(self.applied, self.numbers, draft)
+            builder.add(key, *row.stored)
+        builder.records = {number: self.records[number] for number in sorted(self.records)}
+        state.restore(self.applied, self.numbers, builder)
         return state
 
     def recover(self, history_bytes: int = LARGE.history) -> Recovered:
@@ -153,10 +153,10 @@ class Disk:
         return Recovered(self.member, self.starts, self.promise, log, self.commit, state, dict(self.known_starts))
 
 
-def drafted(pieces: list[StagedChunk]) -> StateBuilder:
-    draft = StateBuilder()
-    for piece in pieces:
-        draft.records.update(piece.records)
-        for row in piece.rows:
-            draft.add(*row)
-    return draft
+def build_staged(chunks: list[StagedChunk]) -> StateBuilder:
+    builder = StateBuilder()
+    for chunk in chunks:
+        builder.records.update(chunk.records)
+        for row in chunk.rows:
+            builder.add(*row)
+    return builder

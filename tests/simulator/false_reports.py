@@ -10,8 +10,8 @@ from simulator.scripted import ScriptedSimulation, paired
 
 def report_fenced(sim: ScriptedSimulation, observer: str, name: str, *fenced: int) -> None:
     """Make Pacemaker and Corosync report a node as fenced to the observer."""
-    look = sim.peer_check(name)._replace(off=True, absent=True, lost=True, fenced=fenced)
-    sim.node(observer).running.pair.on_peer_check(look, sim.now)
+    check = sim.peer_check(name)._replace(off=True, absent=True, lost=True, fenced=fenced)
+    sim.node(observer).running.pair.on_peer_check(check, sim.now)
 
 
 def pair_with_evicted_peer() -> ScriptedSimulation:
@@ -20,12 +20,12 @@ def pair_with_evicted_peer() -> ScriptedSimulation:
     sim.promote("n2")
     sim.run(500)
     sim.cluster.lose("n2")
-    lie = sim.cluster.lie(sim.node("n2"))
+    report = sim.cluster.report_false_fencing(sim.node("n2"))
     sim.run(1_000, "n1")
     sim.fencings = 2
-    look = sim.peer_check("n2")._replace(off=True, absent=True, lost=True)
-    lie.on_peer_check(sim.node("n1"), look)
-    sim.node("n1").running.pair.on_peer_check(look, sim.now)
+    check = sim.peer_check("n2")._replace(off=True, absent=True, lost=True)
+    report.on_peer_check(sim.node("n1"), check)
+    sim.node("n1").running.pair.on_peer_check(check, sim.now)
     sim.promote("n1", "n1")
     sim.propose("n1", b"alone")
     sim.run(100, "n1")
@@ -35,7 +35,10 @@ def pair_with_evicted_peer() -> ScriptedSimulation:
 
 def both_have_written_alone() -> None:
     """T11: both nodes get a false fencing report and write alone. Each store keeps the writes that it acknowledged."""
-    with patch.object(invariants, "must", lambda *_: None), patch.object(Invariants, "_goes_alone", lambda *_: None):
+    with (
+        patch.object(invariants, "must", lambda *_: None),
+        patch.object(Invariants, "_check_continues_alone", lambda *_: None),
+    ):
         sim = paired()
         for name, other in (("n1", "n2"), ("n2", "n1")):
             sim.run(1_000, name)

@@ -34,14 +34,14 @@ from food.core.quorum import majority
 from food.core.ready import Save
 from food.core.state.machine import Result, State
 from simulator import rules
-from simulator.disk import drafted
-from simulator.false_fencing import BeyondAnyRule
+from simulator.disk import build_staged
+from simulator.false_fencing import UndetectableLoss
 from simulator.model import ABSENT, Model, Version, fingerprint
 from simulator.model_users import unwrapped
 from simulator.rules import Rule
 
 if TYPE_CHECKING:
-    from simulator.applications import Asked
+    from simulator.applications import ApplicationRequest
     from simulator.node import Node
     from simulator.simulation import Simulation
 
@@ -63,7 +63,7 @@ def must(holds: bool, rule: Rule, index: int | None = None) -> None:
 RESULTS = (0, "compare", "no_lease", "lease_exists", "compacted", "future")
 
 
-def print_of(state: State) -> bytes:
+def state_fingerprint(state: State) -> bytes:
     leases = sorted((number, lease.ttl_ms) for number, lease in state.leases.items())
     enabled, _, users, roles = state.access.table.to_wire()
     return fingerprint(
@@ -95,10 +95,10 @@ class Written(NamedTuple):
 
     before: Position  # the position of the preceding entry
     entry: Entry
-    ruling: tuple[int, MemberList | None]  # index and value of the current membership in a log that ends here
+    membership: tuple[int, MemberList | None]  # index and value of the current membership in a log that ends here
 
 
-class Led(NamedTuple):
+class Leadership(NamedTuple):
     """An epoch that had a primary."""
 
     node: str
@@ -118,26 +118,26 @@ class Invariants:
         self.members_index = 0  # the index of its entry
         self.lists: dict[int, list[MemberList]] = {}  # every list ever appended, by number
         # The changes that operators requested; None if a script changes the membership directly.
-        self.asked: set[tuple[int, str, Member]] | None = None
+        self.requested_changes: set[tuple[int, str, Member]] | None = None
         self._former: dict[MemberList, MemberList] = {}  # the predecessor of each membership
         self._written: dict[Position, Written] = {}  # every entry that was ever in any log
-        self._leaders: dict[Epoch, Led] = {}
+        self._leaders: dict[Epoch, Leadership] = {}
         self._sealed_by: dict[str, Epoch] = {}  # by store: the highest epoch that it reported as promised
         # Possible pairings: (the store that replied, its membership number, the process that polled).
-        self._answered: set[tuple[str, int, str]] = set()
+        self._poll_replies: set[tuple[str, int, str]] = set()
         self._checked: dict[str, int] = {}  # by node: the index up to which its committed entries were compared
         self._promise: dict[str, Epoch] = {}
         self.flipped: set[str] = set()  # stores whose state was corrupted on purpose
-        self.gone: dict[str, None] = {}  # stores whose disk is lost, damaged or rolled back
+        self.lost_stores: dict[str, None] = {}  # stores whose disk is lost, damaged or rolled back
         self.at = ""  # the node that is running its loop iteration
         self.promotions = self.snapshots = 0
         self.acknowledged = 0
-        self.events = self.renewals = self.ended = 0  # counts of watch events, lease renewals and lease expiries
+        self.events = self.renewals = self.leases_expired = 0  # counts; `events` are watch events
         self._served_from: dict[Epoch, tuple[int, int]] = {}  # first commit, by simulation time and the primary's clock
         # By lease: until when its holder may rely on it, by the clock of that epoch's primary.
         self._kept_until: dict[int, tuple[Epoch, int]] = {}
         self._last_led: dict[str, Epoch] = {}  # by node
-        self._ended_in: set[tuple[Epoch, int]] = set()  # leases for which that epoch's primary has appended a revoke
+        self._revoked_in: set[tuple[Epoch, int]] = set()  # leases for which that epoch's primary has appended a revoke
         self._known_from: dict[str, int] = {}  # by node: changes up to this revision may be missing from its history
 
     # --- Hooks ---
@@ -146,16 +146,19 @@ class Invariants:
         local = node.running.local
         must(node.running.primary is None, rules.BACKUP_AT_START)
         must(local.commit == node.disk.commit, rules.NOT_PAST_COMMIT, local.commit)
-        said = self._sealed_by.get(local.store)
-        must(said is None or local.promise >= said or local.store in self.gone, rules.PROMISE_KEPT)
+        reported_promise = self._sealed_by.get(local.store)
+        must(
+            reported_promise is None or local.promise >= reported_promise or local.store in self.lost_stores,
+            rules.PROMISE_KEPT,
+        )
         self._checked[node.name] = 0
         self._known_from[node.name] = self._sim.histories.known_from(node)
-        self._progress(node)
+        self._check_progress(node)
         self._promise[node.name] = local.promise
 
-    def on_gone(self, node: Node) -> None:
+    def on_store_lost(self, node: Node) -> None:
         """Record that the node's disk was lost, damaged or rolled back."""
-        self.gone[node.disk.member.store] = None
+        self.lost_stores[node.disk.member.store] = None
 
     def on_unusable(self, node: Node, why: str) -> None:
         """Check that a node which rejects its own store as diverged really has a corrupted state."""
@@ -173,8 +176,8 @@ class Invariants:
         replica, local, disk = node.running, node.running.local, node.disk
         must(disk.promise == local.promise, rules.PROMISE_DURABLE)
         must(disk.last == local.log.last, rules.DISK_IS_MEMORY)
-        self._progress(node)
-        self._counted_ahead(node)
+        self._check_progress(node)
+        self._check_counted_ahead(node)
         must(local.state.applied <= local.commit <= local.log.last.index, rules.APPLIED_COMMIT)
         if backup := replica.backup:
             must(local.commit <= backup.matched, rules.COMMIT_MATCHED, local.commit)
@@ -188,7 +191,7 @@ class Invariants:
         assert isinstance(message, Append | Heartbeat)
         must(primary is not None and primary.epoch == message.epoch, rules.ONLY_PRIMARY_PUBLISHES)
         assert primary is not None
-        self._led(node, primary)
+        self._check_leadership(node, primary)
         self._last_led[node.name] = primary.epoch
         if isinstance(message, Append):
             previous = message.prev
@@ -203,15 +206,15 @@ class Invariants:
     def on_save(self, node: Node, save: Save) -> None:
         disk = node.disk
         if primary := node.running.primary:
-            self._led(node, primary)
+            self._check_leadership(node, primary)
         if save.promise:
             must(save.promise.number > disk.promise.number, rules.FIRST_COME)
-        self._truncation(node, save)
+        self._check_truncation(node, save)
         before: Position | None = disk.last
         if save.snapshot:
             before = save.snapshot.at
             must(before.index > disk.commit, rules.SNAPSHOT_ABOVE, before.index)
-            self._snapshot(node, save)
+            self._check_snapshot(node, save)
             self._known_from[node.name] = save.snapshot.numbers.revision
         elif save.truncate_from is not None:
             before = disk.position(min(save.truncate_from - 1, disk.last.index))
@@ -223,7 +226,7 @@ class Invariants:
         assert before is not None
         must(save.commit <= before.index, rules.SAVED_COMMIT, save.commit)
         must(save.commit >= disk.commit, rules.COMMIT_RISES, save.commit)
-        self._progress(node)
+        self._check_progress(node)
 
     def on_send(self, node: Node, message: Message) -> None:
         disk = node.disk
@@ -241,7 +244,7 @@ class Invariants:
             if held:
                 must(self._in_log_of(message.epoch, held), rules.ACK_MATCHED, message.matched)
         elif isinstance(message, PollReply):
-            self._answered.add((disk.member.store, message.membership_number, message.incarnation))
+            self._poll_replies.add((disk.member.store, message.membership_number, message.incarnation))
 
     # --- Rules ---
 
@@ -256,29 +259,29 @@ class Invariants:
             must(entry.epoch >= before.epoch, rules.EPOCHS_RISE, entry.index)
             first = entry.epoch != before.epoch
             must(not first or entry.kind == Kind.BARRIER or _opens_epoch(before, entry), rules.BARRIER_FIRST)
-            self._written[position] = Written(before, entry, self._ruling(before))
+            self._written[position] = Written(before, entry, self._membership_at(before))
             if entry.kind == Kind.COMMAND and b"revoke" in entry.data:
-                self._lease_ends(node, entry)
+                self._check_lease_expiry(node, entry)
             if entry.kind == Kind.VERSION:
-                members, version = self._ruling(before)[1], int(entry.data)
+                members, version = self._membership_at(before)[1], int(entry.data)
                 assert members is not None
                 all_know = all(self._sim.node(member.node).log_version >= version for member in members.members)
                 must(all_know, rules.VERSION_KNOWN, entry.index)
             if entry.kind == Kind.MEMBERS:
-                self._new_list(node, before, entry)
+                self._check_new_membership(node, before, entry)
                 self._written[position] = Written(before, entry, (entry.index, unpack_members(entry.data)))
         else:
             must(known.entry == entry, rules.SAME_ENTRY, entry.index)
             must(known.before == before, rules.SAME_PREFIX, entry.index)
 
-    def _new_list(self, node: Node, before: Position, entry: Entry) -> None:
+    def _check_new_membership(self, node: Node, before: Position, entry: Entry) -> None:
         new = unpack_members(entry.data)
         self.lists.setdefault(new.number, []).append(new)
-        at, old = self._ruling(before)
+        at, old = self._membership_at(before)
         if old is None:
-            must(new.number == 1, rules.FOUNDING_IS_ONE)
+            must(new.number == 1, rules.BOOTSTRAP_IS_ONE)
             if len(new.members) < len(self._sim.corosync):
-                self._sim.count("founded with fewer")
+                self._sim.count("partial bootstrap")
             return
         same_cluster = new.cluster == old.cluster or old.cluster in new.replaces
         must(new.number == old.number + 1 and same_cluster, rules.LIST_NUMBER, entry.index)
@@ -292,53 +295,57 @@ class Invariants:
         must(len(a ^ b) == 1, rules.ONE_STORE, entry.index)
         (member,) = set(old.members) ^ set(new.members)
         if {*new.away} - {*old.away}:
-            self._goes_alone(node, member, at, old, entry.index)
+            self._check_continues_alone(node, member, at, old, entry.index)
             return
         barrier = self._leaders[entry.epoch].barrier
-        must(node.running.local.commit >= max(at, barrier), rules.LIST_ALONE, entry.index)
-        returns = member in new.members and member.node in old.away
-        for lie in self._sim.cluster.lies:  # a restarted member knows of no false report, and readmits the victim
-            lie.acted_on &= lie.victim.disk.member not in new.members
-        if returns:
-            self._sim.count("returned" if self._sim.chaos else "returned, tested")
-        if self.asked is not None and not returns:
-            asked = (old.number, "add" if member in new.members else "remove", member)
-            must(asked in self.asked, rules.AS_ASKED, entry.index)
+        must(node.running.local.commit >= max(at, barrier), rules.ONE_CHANGE_AT_A_TIME, entry.index)
+        rejoins = member in new.members and member.node in old.away
+        for (
+            report
+        ) in self._sim.cluster.false_reports:  # a restarted member knows of no false report, and readmits the victim
+            report.acted_on &= report.victim.disk.member not in new.members
+        if rejoins:
+            self._sim.count("rejoined" if self._sim.chaos else "rejoined, tested")
+        if self.requested_changes is not None and not rejoins:
+            change = (old.number, "add" if member in new.members else "remove", member)
+            must(change in self.requested_changes, rules.AS_REQUESTED, entry.index)
         must(len(a) // 2 + 1 + len(b) // 2 + 1 > len(a | b), rules.OVERLAP, entry.index)
 
-    def _goes_alone(self, node: Node, left: Member, at: int, old: MemberList, index: int) -> None:
+    def _check_continues_alone(self, node: Node, left: Member, at: int, old: MemberList, index: int) -> None:
         """Check that one of two members drops its peer only if it has terminated, or its rejoin is uncommitted."""
-        must(len(old.members) == 2, rules.ALONE_AFTER_THE_END, index)
+        must(len(old.members) == 2, rules.ALONE_AFTER_TERMINATION, index)
         if at > len(self.ledger):
-            self._sim.count("taken back")
-            must(self._former[old].stores == (node.disk.member.store,), rules.TAKEN_BACK, index)
+            self._sim.count("rejoin reverted")
+            must(self._former[old].stores == (node.disk.member.store,), rules.REJOIN_REVERTED, index)
             return
-        self._sim.count("went alone" if self._sim.chaos else "went alone, tested")
+        self._sim.count("continued alone" if self._sim.chaos else "continued alone, tested")
         paired = node.running.pair.paired_peer()
-        must(paired is not None and paired.member == left, rules.ALONE_AFTER_THE_END, index)
+        must(paired is not None and paired.member == left, rules.ALONE_AFTER_TERMINATION, index)
         assert paired is not None
         other = self._sim.node(left.node)
-        lives = other.up and other.disk.member == left and other.disk.starts == paired.reply.starts
-        self._goes_on_without(node, other, lives or self._may_be_paired(left, node, old), index)
+        is_running = other.up and other.disk.member == left and other.disk.starts == paired.reply.starts
+        self._check_dropped_peer(node, other, is_running or self._may_be_paired(left, node, old), index)
 
-    def _goes_on_without(self, node: Node, other: Node, lives: bool, index: int) -> None:
+    def _check_dropped_peer(self, node: Node, other: Node, is_running: bool, index: int) -> None:
         """Check that a node drops a running peer only because of a false report that nothing has refuted."""
         cluster = self._sim.cluster
-        self._end_if_left_behind(node, index)
-        if lives:
-            must(cluster.misleads(node, other), rules.ALONE_AFTER_THE_END, index)
-            self._sim.count("went on without a living process")
-            for lie in cluster.lies:
-                lie.acted_on |= lie.is_about(other)
+        self._stop_if_evicted(node, index)
+        if is_running:
+            must(cluster.misleads(node, other), rules.ALONE_AFTER_TERMINATION, index)
+            self._sim.count("evicted a running process")
+            for report in cluster.false_reports:
+                report.acted_on |= report.is_about(other)
 
-    def _end_if_left_behind(self, node: Node, index: int) -> None:
+    def _stop_if_evicted(self, node: Node, index: int) -> None:
         """End the run if a node continues alone after its peer already did.
 
-        This is a violation if the node could have known, and BeyondAnyRule otherwise.
+        This is a violation if the node could have known, and UndetectableLoss otherwise.
         """
-        if lies := [lie for lie in self._sim.cluster.lies if lie.is_about(node) and lie.acted_on]:
-            must(all(lie.victim_cannot_know for lie in lies), rules.LEFT_BEHIND, index)
-            raise BeyondAnyRule
+        if false_reports := [
+            report for report in self._sim.cluster.false_reports if report.is_about(node) and report.acted_on
+        ]:
+            must(all(report.victim_cannot_know for report in false_reports), rules.EVICTED_WAITS, index)
+            raise UndetectableLoss
 
     def _may_be_paired(self, member: Member, node: Node, members: MemberList) -> bool:
         """Return whether `node` has replied to the running process of `member` under this membership.
@@ -348,13 +355,13 @@ class Invariants:
         other = self._sim.node(member.node)
         if not other.up or other.disk.member != member:
             return False
-        return (node.disk.member.store, members.number, other.running.local.incarnation) in self._answered
+        return (node.disk.member.store, members.number, other.running.local.incarnation) in self._poll_replies
 
-    def _ruling(self, position: Position) -> tuple[int, MemberList | None]:
+    def _membership_at(self, position: Position) -> tuple[int, MemberList | None]:
         """Return the index and value of the current membership in a log that ends at `position`."""
-        return self._written[position].ruling if position.index else (0, None)
+        return self._written[position].membership if position.index else (0, None)
 
-    def _truncation(self, node: Node, save: Save) -> None:
+    def _check_truncation(self, node: Node, save: Save) -> None:
         cut = save.truncate_from
         if cut is None and save.snapshot:
             # Entries after the snapshot that are not kept are truncated too.
@@ -365,22 +372,22 @@ class Invariants:
         for index in range(cut, min(len(self.ledger), node.disk.last.index) + 1):
             must(node.disk.entry(index) != self.ledger[index - 1], rules.COMMITTED_STAYS, index)
 
-    def _snapshot(self, node: Node, save: Save) -> None:
+    def _check_snapshot(self, node: Node, save: Save) -> None:
         snapshot = save.snapshot
         assert snapshot is not None
         at = snapshot.at
         must(at.index <= len(self.ledger), rules.SNAPSHOT_COMMITTED, at.index)
         must(self.ledger[at.index - 1].epoch == at.epoch, rules.SNAPSHOT_COMMITTED, at.index)
         staged = node.disk.staged_after(save)
-        named = [(piece.at, piece.number) for piece in staged]
-        must(named == [(at, number) for number in range(len(staged))], rules.PIECES_APART, at.index)
+        named = [(chunk.at, chunk.number) for chunk in staged]
+        must(named == [(at, number) for number in range(len(staged))], rules.CHUNKS_APART, at.index)
         state = State()
-        state.restore(at.index, snapshot.numbers, drafted(staged))
-        must(print_of(state) == self.model.prints[at.index], rules.SNAPSHOT_IS_FOLD, at.index)
-        must(snapshot.members == self._ruling(at)[1], rules.SNAPSHOT_LIST, at.index)
+        state.restore(at.index, snapshot.numbers, build_staged(staged))
+        must(state_fingerprint(state) == self.model.fingerprints[at.index], rules.SNAPSHOT_IS_FOLD, at.index)
+        must(snapshot.members == self._membership_at(at)[1], rules.SNAPSHOT_LIST, at.index)
         self.snapshots += 1
 
-    def _led(self, node: Node, primary: Primary) -> None:
+    def _check_leadership(self, node: Node, primary: Primary) -> None:
         """Check that an epoch has one primary, was sealed by a majority, and starts with every committed entry."""
         epoch, incarnation = primary.epoch, node.running.local.starts
         known = self._leaders.get(epoch)
@@ -388,10 +395,10 @@ class Invariants:
             must((known.node, known.incarnation) == (node.name, incarnation), rules.ONE_LEADER)
             return
         if node.running.local.voters == (node.disk.member.store,):
-            self._end_if_left_behind(node, primary.barrier)
+            self._stop_if_evicted(node, primary.barrier)
         must(epoch.candidate == node.disk.member.store, rules.LEADS_OWN_EPOCH)
         must(all(other.number != epoch.number for other in self._leaders), rules.ONE_NUMBER)
-        self._sealed(node, primary)
+        self._check_sealed(node, primary)
         log = node.running.local.log
         held = {entry.index: entry.epoch for entry in log.after(log.base.index, 1 << 40)}
         for index in range(max(1, log.base.index), len(self.ledger) + 1):
@@ -400,7 +407,7 @@ class Invariants:
             ):  # a late candidate may lead an older epoch, in which it can commit nothing
                 found = log.base.epoch if index == log.base.index else held.get(index)
                 must(found == self.ledger[index - 1].epoch, rules.LEADER_COMPLETE, index)
-        self._leaders[epoch] = Led(node.name, incarnation, held, primary.barrier)
+        self._leaders[epoch] = Leadership(node.name, incarnation, held, primary.barrier)
         self.promotions += 1
 
     def _in_log_of(self, epoch: Epoch, position: Position) -> bool:
@@ -412,7 +419,7 @@ class Invariants:
             return held[position.index] == position.epoch
         return position.index == 0 or self.ledger[position.index - 1].epoch == position.epoch
 
-    def _progress(self, node: Node) -> None:
+    def _check_progress(self, node: Node) -> None:
         """Compare a node's committed entries with those of the other nodes, and its state with the model."""
         local = node.running.local
         checked = self._checked[node.name]
@@ -429,7 +436,7 @@ class Invariants:
         self._checked[node.name] = local.commit
         must(local.state.applied <= local.commit, rules.APPLIED_COMMIT, local.commit)
         if node.disk.member.store not in self.flipped:
-            same = print_of(local.state) == self.model.prints[local.state.applied]
+            same = state_fingerprint(local.state) == self.model.fingerprints[local.state.applied]
             must(same, rules.STATE_IS_FOLD, local.state.applied)
 
     def _entries(self, log: Log, after: int, to: int) -> list[Entry]:
@@ -445,7 +452,7 @@ class Invariants:
         primary = node.running.primary
         epoch = primary.epoch if primary else node.running.local.promise
         if primary:
-            self._counted(node, primary, entry)
+            self._check_counted(node, primary, entry)
         for other in self._sim.nodes:
             if other.replica and other.replica.primary and other.replica.primary.epoch > epoch:
                 log = other.replica.local.log
@@ -467,30 +474,30 @@ class Invariants:
         elif entry.kind == Kind.VERSION:
             self.model.raise_log_version(int(entry.data))
         else:
-            given_up = False
+            is_new_cluster = False
             if entry.kind == Kind.MEMBERS:
                 former, self.members = self.members, unpack_members(entry.data)
                 self.members_index = entry.index
-                given_up = former is not None and former.cluster != self.members.cluster
+                is_new_cluster = former is not None and former.cluster != self.members.cluster
                 self.model.cluster = self.members.cluster
-            self.model.skip(10**9 if given_up else 0)
+            self.model.skip(10**9 if is_new_cluster else 0)
 
-    def _sealed(self, node: Node, primary: Primary) -> None:
+    def _check_sealed(self, node: Node, primary: Primary) -> None:
         """Check that a majority of the adopted membership promised the epoch; at bootstrap, all of its members."""
         epoch, members = primary.epoch, node.running.local.log.members
-        assert members is not None, "an epoch is led from its barrier on, which may be the founding list"
-        promised = [s for s in members.stores if s in self.gone or self._sealed_by.get(s, START.epoch) >= epoch]
+        assert members is not None, "a primary has a membership, if only the bootstrap one"
+        promised = [s for s in members.stores if s in self.lost_stores or self._sealed_by.get(s, START.epoch) >= epoch]
         needed = len(members.stores) if primary.barrier == 1 else majority(members.stores)
         must(len({*promised, epoch.candidate}) >= needed, rules.SEALED_BY_MAJORITY)
 
-    def _counted_ahead(self, node: Node) -> None:
+    def _check_counted_ahead(self, node: Node) -> None:
         """Check entries that a primary has counted but not applied, because the membership may change before then."""
         local = node.running.local
         if primary := node.running.primary:
             for index in range(len(self.ledger) + 1, local.commit_target + 1):
-                self._counted(node, primary, local.log.entry(index))
+                self._check_counted(node, primary, local.log.entry(index))
 
-    def _counted(self, node: Node, primary: Primary, entry: Entry) -> None:
+    def _check_counted(self, node: Node, primary: Primary, entry: Entry) -> None:
         """Check that a majority of disks has the entry, and that it commits with an entry of the primary's epoch."""
         local, position = node.running.local, Position(entry.epoch, entry.index)
         if position in self._known_counted:
@@ -503,18 +510,18 @@ class Invariants:
             if other.disk.position(entry.index) == position or other.disk.base.index > entry.index
         }
         # This iteration may have appended a membership after it counted the entry, so accept the previous one too.
-        lists = [self._ruling(last)[1] for last in {local.log.last, node.disk.last}]
+        lists = [self._membership_at(last)[1] for last in {local.log.last, node.disk.last}]
         must(
             any(members and self._majority_holds(members, held) for members in lists),
             rules.HELD_BY_MAJORITY,
             entry.index,
         )
-        self._both_hold(node, held, entry)
+        self._check_both_hold(node, held, entry)
 
-    def _both_hold(self, node: Node, held: set[str], entry: Entry) -> None:
+    def _check_both_hold(self, node: Node, held: set[str], entry: Entry) -> None:
         """Check that committed entries are on both disks until the change from a two-member list is committed."""
         log = node.running.local.log
-        at, new = self._ruling(log.last)
+        at, new = self._membership_at(log.last)
         if at <= len(self.ledger) or new is None:
             return
         old = self._former.get(new)
@@ -522,27 +529,27 @@ class Invariants:
             return
         for member in old.members:
             other = self._sim.node(member.node)
-            ended = not other.up or other.disk.member != member or member.store in self.gone
+            terminated = not other.up or other.disk.member != member or member.store in self.lost_stores
             excused = node.running.local.quorum_exemption == (old.number, member.store)
             rightly_excused = excused and not self._may_be_paired(member, node, old)
-            must(member.store in held or ended or rightly_excused, rules.BOTH_OLD, entry.index)
+            must(member.store in held or terminated or rightly_excused, rules.BOTH_OLD, entry.index)
 
     def _majority_holds(self, members: MemberList, held: set[str]) -> bool:
-        there = [store for store in members.stores if store in held or store in self.gone]
+        there = [store for store in members.stores if store in held or store in self.lost_stores]
         return len(there) >= majority(members.stores)
 
     # --- Clients ---
 
-    def _serving(self, node: Node) -> None:
+    def _check_serving(self, node: Node) -> None:
         if primary := node.running.primary:
             barrier = self._leaders[primary.epoch].barrier
             must(len(self.ledger) >= barrier, rules.SERVED_AFTER_BARRIER, barrier)
 
-    def on_write_answer(self, node: Node, session: int, seq: int, result: Result) -> None:
+    def on_write_reply(self, node: Node, session: int, seq: int, result: Result) -> None:
         """Check that every reply to an executed write carries its original result."""
-        self._progress(node)
+        self._check_progress(node)
         if result.status in RESULTS:
-            self._serving(node)
+            self._check_serving(node)
             executed = self.model.executed.get((session, seq))
             must(executed is not None, rules.ACKED_IS_COMMITTED)
             assert executed is not None
@@ -552,59 +559,59 @@ class Invariants:
         elif result.status == "session":
             must(session not in self.model.sessions, rules.SESSION_KNOWN)
 
-    def floor(self, key: bytes) -> Version:
+    def min_version(self, key: bytes) -> Version:
         """Return the key's newest committed version. A read that begins now must not return an older one."""
         history = self.model.history.get(key)
         return history[-1] if history else ABSENT
 
-    def on_read_answer(self, node: Node, key: bytes, floor: Version, value: Any) -> None:
-        self._progress(node)
-        self._serving(node)
+    def on_read_reply(self, node: Node, key: bytes, min_version: Version, value: Any) -> None:
+        self._check_progress(node)
+        self._check_serving(node)
         for version in chain(reversed(self.model.history.get(key, ())), (ABSENT,)):
-            must(version.index >= floor.index, rules.READ_LATEST)
+            must(version.index >= min_version.index, rules.READ_LATEST)
             if version.value is None if value is None else [version.value, version.revision] == value:
                 break
         else:
             must(False, rules.READ_LATEST)
 
-    def on_keys_answer(self, node: Node, start: bytes, since: int, answer: Any) -> None:
+    def on_keys_reply(self, node: Node, start: bytes, since: int, page: Any) -> None:
         """Check that a page of keys matches the state at a single index, no older than the start of the read."""
-        self._progress(node)
-        self._serving(node)
+        self._check_progress(node)
+        self._check_serving(node)
         later = {v.index for key, history in self.model.history.items() if key >= start for v in history}
         moments = [since, *(index for index in later if index > since)]
         must(
-            any(self.model.keys_at(start, index) == answer for index in moments),
+            any(self.model.keys_at(start, index) == page for index in moments),
             rules.READ_LATEST,
         )
 
-    def on_stale_answer(self, node: Node, key: bytes, value: Any) -> None:
-        self._progress(node)
+    def on_stale_reply(self, node: Node, key: bytes, value: Any) -> None:
+        self._check_progress(node)
         history = self.model.history.get(key, ())
         must(
             value is None or any([version.value, version.revision] == value for version in history),
-            rules.STALE_WAS,
+            rules.STALE_IS_PAST_STATE,
         )
 
     # --- Leases ---
 
-    def on_renewal_answer(self, node: Node, asked: Asked, result: Result) -> None:
+    def on_renewal_reply(self, node: Node, request: ApplicationRequest, result: Result) -> None:
         """Check a lease renewal, and record that the holder may rely on `ttl_ms` from the arrival of its request."""
-        self._progress(node)
-        (number,), ttl_ms = asked.args, result.value
+        self._check_progress(node)
+        (number,), ttl_ms = request.args, result.value
         if result.status != 0 or not ttl_ms:
             return
         led = self._last_led[node.name]  # it may have stepped down in this iteration, after it computed the reply
-        must((led, number) not in self._ended_in, rules.LEASE_KEPT)
+        must((led, number) not in self._revoked_in, rules.LEASE_KEPT)
         later = [since_ms for epoch, (since_ms, _) in self._served_from.items() if epoch > led]
-        must(all(since_ms >= asked.since_ms for since_ms in later), rules.RENEWED_BY_THE_PRIMARY)
+        must(all(since_ms >= request.since_ms for since_ms in later), rules.RENEWED_BY_THE_PRIMARY)
         epoch, until_ms = self._kept_until[number]
         if epoch <= led:
-            until_ms = max(until_ms if epoch == led else 0, asked.clock_ms + ttl_ms)
+            until_ms = max(until_ms if epoch == led else 0, request.clock_ms + ttl_ms)
             self._kept_until[number] = led, until_ms
         self.renewals += 1
 
-    def _lease_ends(self, node: Node, entry: Entry) -> None:
+    def _check_lease_expiry(self, node: Node, entry: Entry) -> None:
         """Check that a lease has expired if the primary revokes it, which it does without a session."""
         session, _, _, op, number, *_ = msgpack.unpackb(unwrapped(entry.data)[1])
         if session or op != "revoke":
@@ -613,49 +620,51 @@ class Invariants:
         if epoch != entry.epoch:  # it does not know which renewals the former primary confirmed
             until_ms = self._served_from[entry.epoch][1] + node.running.local.state.leases[number].ttl_ms
         must(node.now >= until_ms, rules.LEASE_KEPT, entry.index)
-        self._ended_in.add((entry.epoch, number))
-        self.ended += 1
+        self._revoked_in.add((entry.epoch, number))
+        self.leases_expired += 1
 
-    def on_events_answer(self, node: Node, asked: Asked, result: Result) -> None:
+    def on_events_reply(self, node: Node, request: ApplicationRequest, result: Result) -> None:
         """Check that a watch receives every change to its keys once, in order, and in whole revisions."""
-        self._progress(node)
-        _, first, end, after = asked.args
-        self._judged(asked, result, first, end, result.value[1] if result.status == 0 else 0)
+        self._check_progress(node)
+        _, first, end, after = request.args
+        self._check_access(request, result, first, end, result.value[1] if result.status == 0 else 0)
         if result.status == "compacted":
-            must(result.value["revision"] == 0 or after < self._forgotten(node), rules.TOLD_WHILE_KNOWN)
+            must(result.value["revision"] == 0 or after < self._history_start(node), rules.HISTORY_SERVED)
         elif result.status == 0:
             _, revision, events = result.value
             must(after <= revision <= self.model.revision, rules.EVERY_EVENT_ONCE)
             must(events == self.model.events(first, end, after, revision), rules.EVERY_EVENT_ONCE)
             self.events += len(events)
 
-    def on_rows_answer(self, node: Node, asked: Asked, result: Result) -> None:
+    def on_rows_reply(self, node: Node, request: ApplicationRequest, result: Result) -> None:
         """Check that a page read at an older revision matches the state at that revision."""
-        self._progress(node)
-        first, revision = asked.args[0], asked.args[-1]
-        self._judged(asked, result, first, None, 0)
+        self._check_progress(node)
+        first, revision = request.args[0], request.args[-1]
+        self._check_access(request, result, first, None, 0)
         if result.status == "compacted":
-            must(revision < self._forgotten(node), rules.TOLD_WHILE_KNOWN)
+            must(revision < self._history_start(node), rules.HISTORY_SERVED)
         elif result.status == 0:
             must([row[:3] for row in result.value[0]] == self.model.rows_at(first, revision), rules.OLDER_REVISION)
 
-    def _judged(self, asked: Asked, result: Result, first: bytes, end: bytes | None, revision: int) -> None:
+    def _check_access(
+        self, request: ApplicationRequest, result: Result, first: bytes, end: bytes | None, revision: int
+    ) -> None:
         """Check an access decision against the permissions in force since both the request and the reply's revision."""
         if result.status in (0, "denied"):
-            tables = self.model.users_since(asked.index, revision)
-            verdicts = {users.allows(asked.who.user, False, first, end) for users in tables}
+            tables = self.model.users_since(request.index, revision)
+            verdicts = {users.allows(request.sender.user, False, first, end) for users in tables}
             must((result.status == 0) in verdicts, rules.ONLY_WHAT_IS_ALLOWED)
 
-    def _forgotten(self, node: Node) -> int:
+    def _history_start(self, node: Node) -> int:
         """Return the revision up to which changes may be missing from the node's history."""
         return max(self._known_from[node.name], self.model.compacted, self._sim.histories.outgrown())
 
-    def on_list_answer(self, node: Node, change: MembershipChange, answered: MemberList) -> None:
+    def on_membership_reply(self, node: Node, change: MembershipChange, confirmed: MemberList) -> None:
         """Check that a membership change which is confirmed to an operator is committed."""
-        self._progress(node)
+        self._check_progress(node)
         newest = next(entry for entry in reversed(self.ledger) if entry.kind == Kind.MEMBERS)
         committed = [unpack_members(entry.data) for entry in self.ledger if entry.kind == Kind.MEMBERS]
-        must(answered in committed, rules.LIST_TOLD)
-        must((change.member in answered.members) == (change.op == "add"), rules.TOLD_IS_DONE)
-        if answered == unpack_members(newest.data):
-            must(answered == node.running.local.log.members_at(len(self.ledger)), rules.LIST_RULES)
+        must(confirmed in committed, rules.CONFIRMED_IS_COMMITTED)
+        must((change.member in confirmed.members) == (change.op == "add"), rules.CONFIRMED_IS_APPLIED)
+        if confirmed == unpack_members(newest.data):
+            must(confirmed == node.running.local.log.members_at(len(self.ledger)), rules.SAME_MEMBERSHIP)

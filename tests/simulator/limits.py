@@ -30,7 +30,7 @@ SMALL = {
     (watches, "EVENTS_BYTES_MAX"): 200,
     (watches, "SCAN_BACK_MAX"): 4,
 }
-ROOMY = {
+MEDIUM = {
     (replica_state, "FLUSH_ENTRIES"): 30,
     (replica_state, "FLUSH_MS"): 500,
     (replica_state, "KEEP_ENTRIES"): 100,
@@ -45,7 +45,7 @@ ROOMY = {
 
 
 # For long runs with many clients.
-LARGE = ROOMY | {
+LARGE = MEDIUM | {
     (replica_state, "FLUSH_ENTRIES"): 500,
     (replica_state, "KEEP_ENTRIES"): 2_000,
     (replica_state, "COMPACT_ENTRIES_MAX"): 1_500,
@@ -59,7 +59,7 @@ Limits = dict[tuple[ModuleType, str], int]
 class Sessions(NamedTuple):
     """The maximum number of sessions, and of stored results per session."""
 
-    most: int
+    count_max: int
     results: int
 
 
@@ -81,4 +81,4 @@ def bounded(wanted: Limits) -> Iterator[None]:
 
 
 def limited(small: bool) -> AbstractContextManager[None]:
-    return bounded(SMALL if small else ROOMY)
+    return bounded(SMALL if small else MEDIUM)

@@ -30,15 +30,15 @@ class Manager:
     def promote(self, node: Node, budget_ms: int) -> None:
         if node.replica and not node.frozen:
             node.promoted = True
-            self.sim.note(node.name, "order promote")
+            self.sim.note(node.name, "action: promote")
             node.replica.promote(node.now, node.now + budget_ms)
-            node.poke()
+            node.schedule_iteration()
 
     def demote(self, node: Node) -> None:
         if node.replica and not node.frozen:
-            self.sim.note(node.name, "order demote")
+            self.sim.note(node.name, "action: demote")
             node.replica.demote(node.now, DRAIN_MS)
-            node.poke()
+            node.schedule_iteration()
         node.promoted = False
 
     # --- Steps ---
@@ -46,11 +46,11 @@ class Manager:
     def step(self) -> None:
         rng = self.sim.rng
         if rng.random() < self.sim.profile.hostile:
-            self._mischief()
+            self._misbehave()
         else:
-            self.sane(budget_ms=2_000)
+            self.act_correctly(budget_ms=2_000)
 
-    def sane(self, budget_ms: int) -> None:
+    def act_correctly(self, budget_ms: int) -> None:
         """Promote the node with the best score, after demoting nodes that failed or lost their score."""
         up = [node for node in self.sim.nodes if node.replica and not node.frozen]
         seen = {node.name: self._score_of(node) for node in up}
@@ -62,8 +62,8 @@ class Manager:
         for node in promoted:
             desired = seen[node.name]
             others = [other for other in scored if other is not node]
-            bad = desired.score is None and (not desired.if_replaceable or bool(others))
-            if bad and node.running.role != "candidate":
+            unfit = desired.score is None and (not desired.if_replaceable or bool(others))
+            if unfit and node.running.role != "candidate":
                 self.demote(node)
         promoted = [node for node in up if node.promoted]
         for node in promoted[1:]:
@@ -80,7 +80,7 @@ class Manager:
         self._seen[node.name] = node.running.desired_score
         return node.running.desired_score
 
-    def _mischief(self) -> None:
+    def _misbehave(self) -> None:
         sim, rng = self.sim, self.sim.rng
         up = [node for node in sim.nodes if node.replica]
         if not up:
@@ -109,7 +109,7 @@ class Manager:
             node.promoted = False
             sim.after(rng.randrange(LATE_MS), late, node)
         elif chance < 0.86:
-            self._give_up_midway(node)
+            self._abort_action(node)
         else:
             sim.count("moved")
             for other in up:
@@ -120,7 +120,7 @@ class Manager:
     def _promote_late(self, node: Node) -> None:
         self.promote(node, 1_000)
 
-    def _give_up_midway(self, node: Node) -> None:
+    def _abort_action(self, node: Node) -> None:
         """Simulate an agent action that times out and is killed, followed by a demote or stop."""
         sim, rng = self.sim, self.sim.rng
         if node.promoted:
@@ -134,4 +134,4 @@ class Manager:
 
     def _stop(self, node: Node) -> None:
         node.stop()
-        self.sim.after(self.sim.mostly_short(1_000), node.start)
+        self.sim.after(self.sim.random_duration_ms(1_000), node.start)

@@ -71,13 +71,13 @@ class Model:
         self.imported: tuple[str, int] | None = None  # the name and revision of the last completed import
         self.served: dict[int, dict[bytes, list[Any]]] = {1: {}}  # the rows of each revision
         self.keeps_served = False  # whether to fill `served`; too slow for any runs but those of importing.py
-        self.prints: list[bytes] = [self._print()]  # state fingerprints by index
+        self.fingerprints: list[bytes] = [self._fingerprint()]  # state fingerprints by index
 
     def skip(self, revisions: int = 0) -> None:
         """Apply an entry that is not a command, and advance the revision by `revisions`."""
         self.index += 1
         self.revision += revisions
-        self.prints.append(self._print() if revisions else self.prints[-1])
+        self.fingerprints.append(self._fingerprint() if revisions else self.fingerprints[-1])
 
     def raise_log_version(self, version: int) -> None:
         """Raise the log version.
@@ -86,7 +86,7 @@ class Model:
         """
         self.index += 1
         self.log_version, self.revision = max(version, self.log_version), max(1, self.revision)
-        self.prints.append(self._print())
+        self.fingerprints.append(self._fingerprint())
 
     def apply(self, command: bytes) -> None:
         self.index += 1
@@ -103,7 +103,7 @@ class Model:
                 session.results[seq] = self.executed[number, seq] = self._execute(op, args)
                 if len(session.results) > self._results_max:
                     del session.results[min(session.results)]
-        self.prints.append(self._print())
+        self.fingerprints.append(self._fingerprint())
 
     def _execute(self, op: str, args: list[Any]) -> tuple[Any, Any]:
         if not self._may(op, args):
@@ -123,8 +123,8 @@ class Model:
         if op == "open":
             if len(self.sessions) == self._sessions_max:
                 del self.sessions[min(self.sessions, key=lambda number: self.sessions[number].used)]
-            place = blake2b(self.cluster.encode(), digest_size=8).hexdigest() if self.log_version >= 3 else "0"
-            number = int(place, 16) % 2**52 + self.index
+            base = blake2b(self.cluster.encode(), digest_size=8).hexdigest() if self.log_version >= 3 else "0"
+            number = int(base, 16) % 2**52 + self.index
             self.sessions[number] = Session(self.index)
             return 0, number
         if op == "close":
@@ -133,7 +133,7 @@ class Model:
         if op == "txn":
             return self._transact(*args)
         if op in ("grant", "revoke", "compact"):
-            return self._keep_house(op, *args)
+            return self._apply_lease_or_compaction(op, *args)
         old = self.rows.get(args[0])
         if op == "cas" and (old.revision if old else 0) != args[1]:
             return "compare", None
@@ -213,7 +213,7 @@ class Model:
         ops = then if succeeded else otherwise
         if any(op[0] == "put" and op[3] not in (0, *self.leases) for op in ops):
             return "no_lease", None
-        answers: list[Any] = []
+        results: list[Any] = []
         for name, key, *more in ops:
             keys = (
                 [found for found in sorted(self.rows) if key <= found and (more[0] is None or found < more[0])]
@@ -222,16 +222,16 @@ class Model:
             )
             if name == "put":
                 self._write(key, *more)
-                answers.append(self.revision + 1)
+                results.append(self.revision + 1)
             elif name == "del":
-                answers.append(len(keys))
+                results.append(len(keys))
                 for found in keys:
                     self._write(found, None)
             else:
-                answers.append([key, *self.rows[key]] if key in self.rows else None)
-        return 0, [self._finish(), succeeded, answers]
+                results.append([key, *self.rows[key]] if key in self.rows else None)
+        return 0, [self._finish(), succeeded, results]
 
-    def _keep_house(self, op: str, number: int, ttl_ms: int = 0) -> tuple[Any, Any]:
+    def _apply_lease_or_compaction(self, op: str, number: int, ttl_ms: int = 0) -> tuple[Any, Any]:
         if op == "grant":
             if number in self.leases:
                 return "lease_exists", None
@@ -274,7 +274,7 @@ class Model:
                     found.append([key, version.value, version.revision])
         return found[:LIST_KEYS], found[LIST_KEYS][0] if len(found) > LIST_KEYS else None
 
-    def _print(self) -> bytes:
+    def _fingerprint(self) -> bytes:
         return fingerprint(
             self.revision,
             [[key, *self.rows[key]] for key in sorted(self.rows)],

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from food.core.messages import Member, Message
 
 
-class Weather(NamedTuple):
+class LinkQuality(NamedTuple):
     """Link quality during the fault phase, as probabilities per message."""
 
     loss: float = 0.0
@@ -21,15 +21,15 @@ class Weather(NamedTuple):
     slow_ms: int = 600
 
 
-FAIR = Weather()
-USUAL_MS = 4
+RELIABLE = LinkQuality()
+BASE_DELAY_MS = 4
 
 
 class Queue:
     """A publisher's queue for a subscriber that does not read."""
 
-    def __init__(self, room: int, until_ms: int) -> None:
-        self.room, self.until_ms = room, until_ms
+    def __init__(self, capacity: int, until_ms: int) -> None:
+        self.capacity, self.until_ms = capacity, until_ms
 
 
 class Held(NamedTuple):
@@ -42,7 +42,7 @@ class Held(NamedTuple):
 class Network:
     def __init__(self, rng: Random) -> None:
         self._rng = rng
-        self.weather = FAIR
+        self.quality = RELIABLE
         self.cuts: dict[tuple[str, str], None] = {}  # (from, to); a dict, because its order is fixed
         self.queues: dict[tuple[str, str], Queue] = {}
         self.held: dict[tuple[str, type], list[Held]] = {}  # by sender and kind of message
@@ -53,15 +53,15 @@ class Network:
         if (source, target) in self.cuts:
             self.lost += 1
             return []
-        weather, chance = self.weather, self._rng.random()
-        if chance < weather.loss:
+        quality, chance = self.quality, self._rng.random()
+        if chance < quality.loss:
             self.lost += 1
             return []
         copies = 1
-        if chance < weather.loss + weather.double:
+        if chance < quality.loss + quality.double:
             self.doubled += 1
             copies = 2
-        return [self._delay(weather) for _ in range(copies)]
+        return [self._delay(quality) for _ in range(copies)]
 
     def published(self, source: str, target: str, now_ms: int) -> list[int]:
         """Return the delay of each copy of a published message, allowing for a subscriber that does not read."""
@@ -71,15 +71,15 @@ class Network:
         if queue.until_ms <= now_ms:
             del self.queues[source, target]
             return self.delays(source, target)
-        if not queue.room:
+        if not queue.capacity:
             self.dropped += 1
             return []
-        queue.room -= 1
+        queue.capacity -= 1
         return [queue.until_ms - now_ms + delay for delay in self.delays(source, target)]
 
-    def fill(self, source: str, target: str, room: int, until_ms: int) -> None:
-        """Stop the subscriber from reading until `until_ms`, with a queue of `room` messages."""
-        self.queues[source, target] = Queue(room, until_ms)
+    def fill(self, source: str, target: str, capacity: int, until_ms: int) -> None:
+        """Stop the subscriber from reading until `until_ms`, with a queue of `capacity` messages."""
+        self.queues[source, target] = Queue(capacity, until_ms)
 
     def hold(self, source: str, kind: type) -> None:
         """Intercept all further messages of this kind from `source`."""
@@ -89,12 +89,12 @@ class Network:
         """End `hold` and return the intercepted messages, which are lost unless the caller delivers them."""
         return self.held.pop((source, kind))
 
-    def _delay(self, weather: Weather) -> int:
+    def _delay(self, quality: LinkQuality) -> int:
         chance = self._rng.random()
-        if chance < weather.slow:
+        if chance < quality.slow:
             self.slowed += 1
-            return int(chance / weather.slow * weather.slow_ms)
-        return int(chance * USUAL_MS)
+            return int(chance / quality.slow * quality.slow_ms)
+        return int(chance * BASE_DELAY_MS)
 
     def isolate(self, name: str, others: list[str], inward: bool, outward: bool) -> None:
         for other in others:

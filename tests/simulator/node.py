@@ -28,7 +28,7 @@ TICK_MS = 50
 NEVER = 1 << 60  # a poll round that is never reached
 NO_SPACE = "no space (simulated)"
 # The process crashes before one of these steps. "saved" is after the save, before anything is sent.
-CRASH_POINTS = ("publish", "save", "saved", "send", "answer")
+CRASH_POINTS = ("publish", "save", "saved", "send", "reply")
 
 
 class Crash(Exception):
@@ -67,7 +67,7 @@ class Node:
         self.frozen = False  # its machine is suspended
         self.unaware = False  # it has resumed, but its guardian has not reported the pause yet
         self.unreadable_until_ms = 0  # until then every start fails with a read error
-        self.short_until_ms = 0  # until then the disk is almost full
+        self.low_space_until_ms = 0  # until then the disk is almost full
         self.clock = Clock()
         self.promoted = False  # whether the cluster manager considers it promoted
         self._due = False
@@ -137,27 +137,27 @@ class Node:
             self.frozen, self.unaware, self._due = False, bool(paused_s), False
             self._wake()
             if paused_s:
-                for lie in self.sim.cluster.lies:
-                    if lie.is_about(self):
-                        lie.warned_from = NEVER
-                self.sim.after(self.sim.rng.randrange(2 * TICK_MS), self.hear_of_pause, self.incarnation, paused_s)
+                for report in self.sim.cluster.false_reports:
+                    if report.is_about(self):
+                        report.warned_from = NEVER
+                self.sim.after(self.sim.rng.randrange(2 * TICK_MS), self.report_pause, self.incarnation, paused_s)
 
-    def hear_of_pause(self, incarnation: int, paused_s: float) -> None:
+    def report_pause(self, incarnation: int, paused_s: float) -> None:
         if incarnation == self.incarnation:
             self.unaware = False
-            for lie in self.sim.cluster.lies:
-                if lie.is_about(self):
-                    lie.warned_from = self.running.peers.round
+            for report in self.sim.cluster.false_reports:
+                if report.is_about(self):
+                    report.warned_from = self.running.peers.round
             self.running.pair.on_pause(paused_s)
 
-    def forget_changes(self) -> None:
+    def drop_pending_changes(self) -> None:
         """Drop membership changes that have arrived but were not handled yet."""
         self.inbox = [item for item in self.inbox if not (isinstance(item, Frame) and item.change)]
 
     def wipe(self) -> None:
         """Crash the process and replace the disk with an empty one, which is a different member."""
         self.crash()
-        self.sim.invariants.on_gone(self)
+        self.sim.invariants.on_store_lost(self)
         self.wiped_ms = self.sim.now
         self.disks += 1
         self.disk = Disk(Member(self.name, f"{self.name}.{self.disks}"))
@@ -166,7 +166,7 @@ class Node:
     def damage(self) -> None:
         """Crash the process and corrupt the disk, which the next start detects."""
         self.crash()
-        self.sim.invariants.on_gone(self)
+        self.sim.invariants.on_store_lost(self)
         self.wiped_ms = self.sim.now
         self.disk.damaged = True
 
@@ -174,10 +174,10 @@ class Node:
         """Crash the process and restore the disk from its image."""
         assert self.image
         self.crash()
-        self.sim.invariants.on_gone(self)
+        self.sim.invariants.on_store_lost(self)
         self.disk, self.image = self.image, None
 
-    def hear_of_nodes(self) -> None:
+    def update_node_list(self) -> None:
         """Pass Corosync's current node list to the replica."""
         if self.replica:
             self.change_environment(nodes=tuple(self.sim.corosync))
@@ -196,7 +196,7 @@ class Node:
             self.inbox.append(item)
             self._wake()
 
-    def poke(self) -> None:
+    def schedule_iteration(self) -> None:
         """Schedule a loop iteration, such as after an action of the cluster manager."""
         self._wake()
 
@@ -206,14 +206,14 @@ class Node:
             delay = self.sim.rng.randrange(3)
             if self.paused_until_ms > self.sim.now:
                 delay += self.paused_until_ms - self.sim.now
-            self.sim.after(delay, self._turn, self.incarnation)
+            self.sim.after(delay, self._run_scheduled_iteration, self.incarnation)
 
-    def _turn(self, incarnation: int) -> None:
+    def _run_scheduled_iteration(self, incarnation: int) -> None:
         if incarnation != self.incarnation or self.frozen:
             return
         now = self.sim.now
         if self.paused_until_ms > now:
-            self.sim.after(self.paused_until_ms - now, self._turn, incarnation)
+            self.sim.after(self.paused_until_ms - now, self._run_scheduled_iteration, incarnation)
             return
         self._due = False
         self.run_iteration()
@@ -228,13 +228,13 @@ class Node:
                 if isinstance(item, Frame):
                     self._request(replica, item, now)
                     continue
-                if self.sim.cluster.lies and isinstance(item[1], PollReply):
-                    for lie in self.sim.cluster.lies:
-                        lie.on_poll_reply(self, item[0], item[1])
+                if self.sim.cluster.false_reports and isinstance(item[1], PollReply):
+                    for report in self.sim.cluster.false_reports:
+                        report.on_poll_reply(self, item[0], item[1])
                 replica.step(item[0], item[1], now)
             if self.sim.now >= self._tick_due_ms:
                 self._tick_due_ms = self.sim.now + TICK_MS
-                self.change_environment(no_space=NO_SPACE if self.sim.now < self.short_until_ms else "")
+                self.change_environment(no_space=NO_SPACE if self.sim.now < self.low_space_until_ms else "")
                 replica.tick(now)
                 self.sim.cluster.peer_check_if_due(self)
             self.sim.invariants.on_stepped(self)
@@ -246,9 +246,9 @@ class Node:
             self.start()
             return
         except DeclaredDead:
-            self.sim.count("told that it was left behind")
+            self.sim.count("learned of its eviction")
             self.crash()
-            self.sim.after(self.sim.mostly_short(1_000), self.start)
+            self.sim.after(self.sim.random_duration_ms(1_000), self.start)
             return
         except LogTooNew:  # its release is too old for the log: upgrade it, and keep its store
             self.sim.count("log too new")
@@ -259,7 +259,7 @@ class Node:
         except Crash:
             self.sim.count("crash " + str(self.armed))
             self.crash()
-            self.sim.after(self.sim.mostly_short(2_000), self.start)
+            self.sim.after(self.sim.random_duration_ms(2_000), self.start)
             return
         self.sim.invariants.on_iteration_end(self)
 
@@ -316,8 +316,8 @@ class Node:
 
     def reply(self, request: object, result: Result) -> None:
         if self.armed:
-            self._point("answer")
-        self.sim.clients.answered(self, request, result)
+            self._point("reply")
+        self.sim.clients.on_reply(self, request, result)
 
     def log_line(self, severity: str, text: str) -> None:
         if severity != "debug":

@@ -18,9 +18,9 @@ from simulator.node import Frame, Node
 if TYPE_CHECKING:
     from simulator.simulation import Simulation
 
-TELL_MS = 300
+BOOTSTRAP_RETRY_MS = 300
 DELAY_MS = 400  # the maximum delay of a repeated request
-KNOWN = (0, "busy", "refused", "list_changed", "behind", "not_primary", "unknown")
+EXPECTED_STATUSES = (0, "busy", "refused", "list_changed", "behind", "not_primary", "unknown")
 
 
 class OperatorRequest(NamedTuple):
@@ -33,12 +33,12 @@ class OperatorRequest(NamedTuple):
 class Operators:
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
-        self.asked = sim.invariants.asked = set()
+        self.requested_changes = sim.invariants.requested_changes = set()
         rng, names = sim.rng, sim.names
-        self.founders: tuple[str, ...] = ()
-        if len(names) > 1 and rng.random() < sim.profile.fewer:
-            self.founders = tuple(sorted(rng.sample(names, rng.randrange(1, len(names)))))
-            sim.after(rng.randrange(TELL_MS), self._tell)
+        self.bootstrap_nodes: tuple[str, ...] = ()
+        if len(names) > 1 and rng.random() < sim.profile.partial_bootstrap:
+            self.bootstrap_nodes = tuple(sorted(rng.sample(names, rng.randrange(1, len(names)))))
+            sim.after(rng.randrange(BOOTSTRAP_RETRY_MS), self._request_bootstrap)
 
     # --- Membership changes ---
 
@@ -63,7 +63,7 @@ class Operators:
             self.send(change, rng.randrange(DELAY_MS))
 
     def send(self, change: MembershipChange, delay_ms: int) -> None:
-        self.asked.add((change.number, change.op, change.member))
+        self.requested_changes.add((change.number, change.op, change.member))
         sim = self.sim
         leaders = [node for node in sim.nodes if node.replica and node.replica.primary]
         target = sim.rng.choice(leaders if leaders and sim.rng.random() < 0.8 else sim.nodes)
@@ -74,28 +74,28 @@ class Operators:
             self.sim.count("member command")
             target.take(Frame(OperatorRequest(change), None, None, change=change))
 
-    def answered(self, node: Node, order: OperatorRequest, result: Result) -> None:
-        if result.status not in KNOWN:
-            raise Violation(f"an operator is answered {result}")
-        if result.status == 0 and order.change:
+    def on_reply(self, node: Node, request: OperatorRequest, result: Result) -> None:
+        if result.status not in EXPECTED_STATUSES:
+            raise Violation(f"unexpected reply to an operator: {result}")
+        if result.status == 0 and request.change:
             self.sim.count("member command done")
-            self.sim.invariants.on_list_answer(node, order.change, result.value)
+            self.sim.invariants.on_membership_reply(node, request.change, result.value)
 
     # --- Bootstrap with a subset of the nodes ---
 
-    def _tell(self) -> None:
+    def _request_bootstrap(self) -> None:
         """Send the list of bootstrap nodes to one of them. Repeat, because a node forgets it on restart."""
         sim, rng = self.sim, self.sim.rng
-        others = [node for node in sim.nodes if node.name not in self.founders]
+        others = [node for node in sim.nodes if node.name not in self.bootstrap_nodes]
         if sim.invariants.lists or any(node.disk.starts for node in others):
             return
-        node = sim.node(rng.choice(self.founders))
-        node.take(Frame(OperatorRequest(None, self.founders), None, None, names=self.founders))
-        sim.after(rng.randrange(TELL_MS), self._tell)
+        node = sim.node(rng.choice(self.bootstrap_nodes))
+        node.take(Frame(OperatorRequest(None, self.bootstrap_nodes), None, None, names=self.bootstrap_nodes))
+        sim.after(rng.randrange(BOOTSTRAP_RETRY_MS), self._request_bootstrap)
 
     def may_start(self, node: Node) -> bool:
         """Return whether the node may run. A node that is excluded from the bootstrap starts late."""
-        if not self.founders or node.name in self.founders or self.sim.invariants.lists:
+        if not self.bootstrap_nodes or node.name in self.bootstrap_nodes or self.sim.invariants.lists:
             return True
         return self.sim.now > self.sim.late_ms
 
@@ -109,7 +109,7 @@ class Operators:
             return False
         current = primaries[0].running.local.log.members
         assert current is not None
-        change = self._mending(current)
+        change = self._next_repair(current)
         if change:
             self.send(change, 0)
         return change is None and sim.invariants.members == current
@@ -120,10 +120,10 @@ class Operators:
         for node in self.sim.nodes:
             node.take(Frame(OperatorRequest(None, names), None, None, names=names))
 
-    def _mending(self, current: MemberList) -> MembershipChange | None:
+    def _next_repair(self, current: MemberList) -> MembershipChange | None:
         here = [node.disk.member for node in self.sim.nodes]
-        gone: list[Member] = [member for member in current.members if member not in here]
+        lost: list[Member] = [member for member in current.members if member not in here]
         new = [member for member in here if member not in current.members]
-        if gone:
-            return MembershipChange(current.number, "remove", gone[0], False)
+        if lost:
+            return MembershipChange(current.number, "remove", lost[0], False)
         return MembershipChange(current.number, "add", new[0], False) if new else None

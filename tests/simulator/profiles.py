@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
-from simulator.network import FAIR, Weather
+from simulator.network import RELIABLE, LinkQuality
 
 
 class Profile(NamedTuple):
@@ -16,33 +16,40 @@ class Profile(NamedTuple):
     stale: float = 0.1  # chance that the cluster manager sees an older score of a node
     manage_ms: int = 200  # longest time between two of its actions
     faults_ms: tuple[int, ...] = (200, 400, 800)  # longest time between two faults
-    strike: float = 0.2  # share of crashes, pauses and cuts that hit a primary
+    primary_bias: float = 0.2  # share of crashes, pauses and cuts that hit a primary
     wipes: float = 0.1
     power: float = 0.0  # fraction of faults that power a node off for long enough to be fenced
     lists: float = 0.0  # fraction of faults that change the membership or Corosync's node list
-    fewer: float = 0.0  # chance that a subset of the nodes bootstraps
+    partial_bootstrap: float = 0.0  # chance that a subset of the nodes bootstraps
     sequences: float = 0.0  # fraction of runs that add fault sequences: tests/simulator/sequences.py
     quiet: float = 0.0  # fraction of runs with few requests: logs are often equal, and the run is faster
-    slow_tools: float = 0.05  # fraction of CLI calls in peer checks that are slow
-    weathers: tuple[Weather, ...] = (
-        FAIR,
-        Weather(loss=0.02, double=0.02, slow=0.05),
-        Weather(loss=0.1, double=0.05, slow=0.1, slow_ms=300),
-        Weather(loss=0.01, double=0.1, slow=0.3, slow_ms=150),
+    slow_cli: float = 0.05  # fraction of CLI calls in peer checks that are slow
+    link_qualities: tuple[LinkQuality, ...] = (
+        RELIABLE,
+        LinkQuality(loss=0.02, double=0.02, slow=0.05),
+        LinkQuality(loss=0.1, double=0.05, slow=0.1, slow_ms=300),
+        LinkQuality(loss=0.01, double=0.1, slow=0.3, slow_ms=150),
     )
 
 
 ANY = (1, 2, 2, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7)
-USUAL = Profile("usual", ANY, lists=0.02, fewer=0.1)
+USUAL = Profile("usual", ANY, lists=0.02, partial_bootstrap=0.1)
 CALM = Profile("calm", ANY, hostile=0.1, manage_ms=500, faults_ms=(800, 1500), wipes=0.0)
 # Primaries die or are cut off as soon as they lead, and little arrives: old tails, Raft's figure 8.
-CHURN = Profile("churn", (3, 3, 4, 5), hostile=0.7, manage_ms=150, faults_ms=(200, 400), strike=0.8)
+CHURN = Profile("churn", (3, 3, 4, 5), hostile=0.7, manage_ms=150, faults_ms=(200, 400), primary_bias=0.8)
 # The membership changes constantly, and many changes are never committed.
 LISTS = Profile(
-    "lists", (2, 3, 3, 4, 4, 5), manage_ms=150, faults_ms=(100, 200), strike=0.5, wipes=0.1, lists=0.5, fewer=0.2
+    "lists",
+    (2, 3, 3, 4, 4, 5),
+    manage_ms=150,
+    faults_ms=(100, 200),
+    primary_bias=0.5,
+    wipes=0.1,
+    lists=0.5,
+    partial_bootstrap=0.2,
 )
 # Snapshots: small limits, and backups that are away for long.
-LAG = Profile("lag", (2, 3, 3, 5), small=1.0, hostile=0.2, faults_ms=(150, 300), strike=0.1, wipes=0.2, lists=0.2)
+LAG = Profile("lag", (2, 3, 3, 5), small=1.0, hostile=0.2, faults_ms=(150, 300), primary_bias=0.1, wipes=0.2, lists=0.2)
 PROFILES = (USUAL, USUAL, CALM, CHURN, LISTS, LAG)
 
 # Two members, one of which continues alone when its peer dies.
@@ -52,14 +59,14 @@ PAIR = Profile(
     hostile=0.2,
     stale=0.02,
     faults_ms=(500, 1_000, 2_000),
-    strike=0.4,
+    primary_bias=0.4,
     wipes=0.05,
     power=0.4,
     lists=0.1,
     sequences=0.5,
     quiet=0.75,
 )
-SLOW = PAIR._replace(name="slow", slow_tools=0.5, sequences=0.8)
+SLOW = PAIR._replace(name="slow", slow_cli=0.5, sequences=0.8)
 
 # The following are used only with --steer, to expose defects that other runs rarely reach.
 # Many messages come late, twice or out of order, from primaries that have been replaced and promoted again by then.
@@ -70,14 +77,16 @@ LATE = Profile(
     hostile=0.8,
     manage_ms=150,
     faults_ms=(150, 300),
-    strike=0.8,
+    primary_bias=0.8,
     wipes=0.0,
-    weathers=(Weather(loss=0.05, double=0.2, slow=0.5, slow_ms=1_500),),
+    link_qualities=(LinkQuality(loss=0.05, double=0.2, slow=0.5, slow_ms=1_500),),
 )
 # One voter; the other nodes are learners.
-ALONE = Profile("alone", (1, 2, 2, 3), faults_ms=(100, 200), strike=0.8, wipes=0.02, lists=0.2, fewer=0.9)
+ALONE = Profile(
+    "alone", (1, 2, 2, 3), faults_ms=(100, 200), primary_bias=0.8, wipes=0.02, lists=0.2, partial_bootstrap=0.9
+)
 # Disks are lost and rolled back all the time.
-DISKS = Profile("disks", (3, 3, 4, 5), hostile=0.5, faults_ms=(100, 200), strike=0.5, wipes=0.5, lists=0.2)
+DISKS = Profile("disks", (3, 3, 4, 5), hostile=0.5, faults_ms=(100, 200), primary_bias=0.5, wipes=0.5, lists=0.2)
 BY_NAME = {profile.name: profile for profile in (*PROFILES, PAIR, SLOW, LATE, ALONE, DISKS)}
 
 

@@ -44,10 +44,10 @@ class Quotas:
     def begin(self) -> None:
         for node in self._sim.nodes:
             node.propose = self._propose
-            self._give(node, self._rng.randrange(700, 2_000))
+            self._set_quota(node, self._rng.randrange(700, 2_000))
         self._sim.after(RAISE_MS, self._raise)
 
-    def _give(self, node: Node, quota: int, set_quota: int | None = None) -> None:
+    def _set_quota(self, node: Node, quota: int, set_quota: int | None = None) -> None:
         node.budget = node.budget._replace(default_quota=quota, configured_quota=set_quota)
         if node.replica:
             local = node.replica.local
@@ -56,24 +56,24 @@ class Quotas:
     def _raise(self) -> None:
         if self._sim.chaos:
             for node in self._sim.nodes:
-                self._give(node, node.budget.quota + self._rng.randrange(RAISE_BYTES))
+                self._set_quota(node, node.budget.quota + self._rng.randrange(RAISE_BYTES))
             self._sim.after(RAISE_MS, self._raise)
 
     def _propose(self, node: Node, request: object, command: bytes, *caller: bytes) -> None:
         replica, local = node.running, node.running.local
-        answered, last = len(local.outbox.ready.replies), local.log.last
+        replies_before, last = len(local.outbox.ready.replies), local.log.last
         replica.propose(request, command, *caller)
         if replica.primary:
             self._highest[replica.primary.epoch] = node.budget.quota
-        if [result.status for _, result in local.outbox.ready.replies[answered:]] != ["no_space"]:
+        if [result.status for _, result in local.outbox.ready.replies[replies_before:]] != ["no_space"]:
             return
         if not local.environment.no_space:
             self._sim.count("store full")
         session, seq, _, *write = msgpack.unpackb(command)
         waiting = local.log.between(local.commit, last.index)
         sent = [msgpack.unpackb(unwrapped(entry.data)[1]) for entry in waiting if entry.kind == Kind.COMMAND]
-        under_way = any(other[:2] == [session, seq] and other[3:] == write for other in sent)
-        new = not session or (not under_way and local.state.sessions[session].seq < seq)
+        in_flight = any(other[:2] == [session, seq] and other[3:] == write for other in sent)
+        new = not session or (not in_flight and local.state.sessions[session].seq < seq)
         must(new and local.log.last == last, REFUSED_IS_NOT_DONE)
 
     def finish(self) -> None:
@@ -91,4 +91,4 @@ class Quotas:
             elif entry.kind == Kind.MEMBERS:
                 state.set_session_base(msgpack.unpackb(entry.data)[1])
         for node in self._sim.nodes:
-            self._give(node, LARGE.quota, LARGE.quota)
+            self._set_quota(node, LARGE.quota, LARGE.quota)

@@ -77,7 +77,7 @@ class ScriptedSimulation:
     def after(self, delay_ms: int, action: Callable[..., None], *args: Any) -> None:
         """Ignore the timer: nothing happens unless the script does it."""
 
-    def mostly_short(self, max_ms: int) -> int:
+    def random_duration_ms(self, max_ms: int) -> int:
         return max_ms
 
     def carry(self, source: Node, target: str, message: Message, published: bool = False) -> None:
@@ -89,12 +89,12 @@ class ScriptedSimulation:
     def note(self, who: str, text: str) -> None:
         self.log.append(f"{who}: {text}")
 
-    def answered(self, node: Node, request: Any, result: Result) -> None:
+    def on_reply(self, node: Node, request: Any, result: Result) -> None:
         if isinstance(request, Operation) and request.read and result.status == 0:
-            assert request.floor is not None
-            self.invariants.on_read_answer(node, request.key, request.floor, result.value)
+            assert request.min_version is not None
+            self.invariants.on_read_reply(node, request.key, request.min_version, result.value)
         elif isinstance(request, Operation) and request.seq:
-            self.invariants.on_write_answer(node, request.session, request.seq, result)
+            self.invariants.on_write_reply(node, request.session, request.seq, result)
         self.replies.append((request, result))
 
     # --- Interface for scripts ---
@@ -146,16 +146,16 @@ class ScriptedSimulation:
             or (kind and not isinstance(w.message, kind))
         ]
 
-    def flow(self, *names: str, most: int = 3_000) -> None:
+    def flow(self, *names: str, messages_max: int = 3_000) -> None:
         """Deliver messages among the named nodes (default: all) until none is left, and drop all others."""
         among = names or tuple(self.names)
-        for _ in range(most):
+        for _ in range(messages_max):
             in_flight = next((w for w in self.wire if w.source in among and w.target in among), None)
             if in_flight is None:
                 break
             self.deliver(in_flight)
         else:
-            raise AssertionError("the wire does not come to rest")
+            raise AssertionError("messages are still in flight after the delivery limit")
         self.wire = []
 
     def flow_until(self, source: str, target: str, kind: type[Any], *names: str) -> None:
@@ -218,7 +218,7 @@ class ScriptedSimulation:
     def read_key(self, name: str, key: bytes = b"k") -> int:
         """Send a linearizable read of one key, and return its number for `read_result`."""
         self._reads += 1
-        request = Operation(0, 0, 0, self._reads, key, self.invariants.floor(key))
+        request = Operation(0, 0, 0, self._reads, key, self.invariants.min_version(key))
         self.node(name).take(Frame(request, None, key))
         self.node(name).run_iteration()
         return self._reads
@@ -279,8 +279,8 @@ class ScriptedSimulation:
         disk.numbers = disk.numbers._replace(hash=disk.numbers.hash ^ old.hash ^ new.hash)
         self.start(name)
 
-    def result(self, asked: str) -> Result | None:
-        return next((result for request, result in self.replies if request == asked), None)
+    def result(self, name: str) -> Result | None:
+        return next((result for request, result in self.replies if request == name), None)
 
     def start(self, name: str) -> None:
         """Start a node, and deliver only polls, poll replies and digests."""
@@ -302,8 +302,8 @@ class ScriptedSimulation:
         """Give the observer a peer check that shows food as terminated on node `name`."""
         self.fencings += 1
         node = self.node(observer)
-        look = self.peer_check(name)._replace(stopped=how == "stopped", off=how == "fenced", lost=how == "fenced")
-        node.running.pair.on_peer_check(look._replace(absent=True), node.now)
+        check = self.peer_check(name)._replace(stopped=how == "stopped", off=how == "fenced", lost=how == "fenced")
+        node.running.pair.on_peer_check(check._replace(absent=True), node.now)
 
     def peer_check(self, name: str) -> PeerCheck:
         """Return a peer check that shows only the past: a fencing and an operation for each termination so far."""

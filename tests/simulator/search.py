@@ -8,13 +8,13 @@ from multiprocessing import Pool
 from multiprocessing.pool import Pool as PoolType
 from pathlib import Path
 
-from simulator.defect_seeds import SHOWN, Shown, scripted
+from simulator.defect_seeds import DEFECT_SEEDS, DefectSeed, scripted
 from simulator.defects import DEFECTS
 from simulator.profiles import BY_NAME
-from simulator.simulation import counted
+from simulator.simulation import run_without_history
 
 TABLE = Path(__file__).with_name("defect_seeds.py")
-BEGIN = "SHOWN: dict[str, Shown] = {"
+BEGIN = "DEFECT_SEEDS: dict[str, DefectSeed] = {"
 RULE_CHARACTERS_MAX = 55
 SEEDS_MAX = 1_000
 STRIDE = 50  # seeds per profile before switching: one profile may expose a defect early, and another never
@@ -26,7 +26,7 @@ NOTICED = ("Violation: ", "AssertionError: ", "ValueError: ")
 def broken_by(defect: str, seed: int, profile: str | None) -> str | None:
     """Run a seed with the defect applied, and return the violated rule, if any."""
     with DEFECTS[defect]():
-        broken = counted(seed, BY_NAME[profile] if profile else None).broken
+        broken = run_without_history(seed, BY_NAME[profile] if profile else None).broken
     if broken and not broken.startswith(NOTICED):
         raise RuntimeError(f"{defect}, seed {seed}: {broken}")
     return broken
@@ -37,9 +37,9 @@ def _one(job: tuple[str, int, str | None]) -> tuple[int, str | None, str | None]
     return seed, profile, broken_by(defect, seed, profile)
 
 
-def _first(pool: PoolType, defect: str) -> Shown | None:
+def _first(pool: PoolType, defect: str) -> DefectSeed | None:
     """Return the known run if it still exposes the defect, otherwise the first run of any profile that does."""
-    known = SHOWN.get(defect)
+    known = DEFECT_SEEDS.get(defect)
     if known and (rule := broken_by(defect, known.seed, known.profile)):
         return known._replace(rule=rule)
     for since in range(0, SEEDS_MAX, STRIDE):
@@ -47,7 +47,7 @@ def _first(pool: PoolType, defect: str) -> Shown | None:
             jobs = [(defect, seed, profile) for seed in range(since, since + STRIDE)]
             for seed, steer, rule in pool.imap(_one, jobs, chunksize=5):
                 if rule:
-                    return Shown(seed, steer, rule)
+                    return DefectSeed(seed, steer, rule)
     return None
 
 
@@ -56,14 +56,14 @@ def search(names: Sequence[str]) -> int:
 
     Without names, do so for all defects that are in the table or have no script, and rewrite the table.
     """
-    wanted = names or [name for name in DEFECTS if name in SHOWN or not scripted(name)]
+    wanted = names or [name for name in DEFECTS if name in DEFECT_SEEDS or not scripted(name)]
     lines: list[str] = []
     with Pool(os.cpu_count()) as pool:
         for name in wanted:
             if shown := _first(pool, name):
                 profile = f'"{shown.profile}"' if shown.profile else None
                 rule = shown.rule.split(" [")[0].replace('"', "'")[:RULE_CHARACTERS_MAX]
-                lines.append(f'    "{name}": Shown({shown.seed}, {profile}, "{rule}"),')
+                lines.append(f'    "{name}": DefectSeed({shown.seed}, {profile}, "{rule}"),')
             print(lines[-1] if shown else f"    # {name}: no seed below {SEEDS_MAX} of any profile", flush=True)
     if not names:
         TABLE.write_text(TABLE.read_text().partition(BEGIN)[0] + BEGIN + "\n".join(["", *lines, "}", ""]))

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from simulator.profiles import Profile
-from simulator.simulation import Outcome, counted
+from simulator.simulation import Outcome, run_without_history
 
 
-def holding(seed: int, steer: Profile | None = None) -> Outcome:
+def run_checked(seed: int, steer: Profile | None = None) -> Outcome:
     """Run a seed, assert that it violates no rule, and return its outcome."""
     command = f"tests/simulator/simulate --trace --seeds 1 --from {seed}" + (f" --steer {steer.name}" if steer else "")
     try:
-        outcome = counted(seed, steer)
+        outcome = run_without_history(seed, steer)
     except Exception as error:
         error.add_note(command)
         raise
@@ -20,14 +20,14 @@ def holding(seed: int, steer: Profile | None = None) -> Outcome:
     return outcome
 
 
-def never_met(kinds: Iterable[str], seeds: Iterable[int], steer: Profile | None = None) -> set[str]:
+def missing_faults(kinds: Iterable[str], seeds: Iterable[int], steer: Profile | None = None) -> set[str]:
     """Return the kinds of fault that occur in none of these runs.
 
     Pass fixed seeds: random ones might miss a kind by chance.
     """
     missing = set(kinds)
     for seed in seeds:
-        missing -= holding(seed, steer).faults.keys()
+        missing -= run_checked(seed, steer).faults.keys()
         if not missing:
             break
     return missing

@@ -27,24 +27,24 @@ class Sequences:
         self._sim, self._rng = sim, sim.rng
 
     def begin(self) -> None:
-        self._go_on(self._one_after_another())
+        self._advance(self._one_after_another())
 
-    def _go_on(self, steps: Steps) -> None:
+    def _advance(self, steps: Steps) -> None:
         if self._sim.chaos:
-            self._sim.after(next(steps), self._go_on, steps)
+            self._sim.after(next(steps), self._advance, steps)
 
     def _one_after_another(self) -> Steps:
         sim, rng = self._sim, self._rng
         sequences = (
-            self._command_beside_a_cut_link,
-            self._restart_that_is_half_heard,
-            self._pacemaker_stops_beside_a_cut_link,
-            self._survivor_dies_at_the_return,
-            self._returned_node_is_not_heard,
+            self._membership_change_during_partition,
+            self._restart_with_lost_replies,
+            self._pacemaker_stops_during_partition,
+            self._survivor_dies_during_rejoin,
+            self._rejoin_without_ack,
             self._frozen_and_reported_as_fenced,
             self._frozen_and_reported_as_fenced,
-            self._old_status_beside_a_cut_link,
-            self._fence_agent_lies,
+            self._old_status_during_partition,
+            self._false_fencing_report,
         )
         while True:
             yield rng.randrange(50, 300)
@@ -66,7 +66,7 @@ class Sequences:
 
     # --- The sequences ---
 
-    def _command_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
+    def _membership_change_during_partition(self, primary: Node, backup: Node) -> Steps:
         """Remove the backup or add a learner while the backup is isolated, then power off one of the pair."""
         sim, rng = self._sim, self._rng
         members = primary.running.local.log.members
@@ -80,12 +80,12 @@ class Sequences:
         sim.network.isolate(backup.name, sim.names, True, rng.random() < 0.7)
         sim.operators.send(rng.choice(changes), rng.randrange(300))
         yield rng.randrange(1_000)
-        sim.count("death after a command beside a cut link")
-        self._switch_off(rng.choice((primary, primary, backup)), rng.randrange(OFF_MS))
+        sim.count("death after a membership change during a partition")
+        self._power_off(rng.choice((primary, primary, backup)), rng.randrange(OFF_MS))
         yield rng.randrange(OFF_MS)
         sim.faults.heal(backup.name)
 
-    def _restart_that_is_half_heard(self, primary: Node, backup: Node) -> Steps:
+    def _restart_with_lost_replies(self, primary: Node, backup: Node) -> Steps:
         """Restart a node so that its new polls arrive, its replies do not, and its former polls arrive late."""
         network, rng = self._sim.network, self._rng
         node = rng.choice((primary, backup))
@@ -93,7 +93,7 @@ class Sequences:
         yield rng.randrange(500)
         late = network.release(node.name, Poll)
         network.hold(node.name, PollReply)
-        self._sim.count("restart half heard")
+        self._sim.count("restart with lost replies")
         rng.choice((node.stop, node.crash))()
         self._sim.after(rng.randrange(300), node.start)
         for held in late:
@@ -101,7 +101,7 @@ class Sequences:
         yield rng.randrange(OFF_MS)
         network.release(node.name, PollReply)
 
-    def _pacemaker_stops_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
+    def _pacemaker_stops_during_partition(self, primary: Node, backup: Node) -> Steps:
         """Stop Pacemaker on a node and isolate it, so that it seems dead although food is running."""
         sim, rng = self._sim, self._rng
         node = rng.choice((primary, backup))
@@ -110,7 +110,7 @@ class Sequences:
         yield rng.randrange(500, 2_000)
         sim.faults.heal(node.name)
 
-    def _survivor_dies_at_the_return(self, primary: Node, backup: Node) -> Steps:
+    def _survivor_dies_during_rejoin(self, primary: Node, backup: Node) -> Steps:
         """Power off the survivor when its peer returns without the entries that were written alone.
 
         The returning node may receive nothing but replies addressed to its former process.
@@ -122,21 +122,21 @@ class Sequences:
         late = network.release(survivor.name, PollReply)
         if not (yield from self._outlive(survivor, away)):
             return
-        hears = rng.choice(("everything", "answers", "old answers"))
-        if hears == "answers":  # what the survivor publishes is dropped
+        hears = rng.choice(("everything", "replies", "old replies"))
+        if hears == "replies":  # what the survivor publishes is dropped
             network.fill(survivor.name, away.name, 0, sim.now + OFF_MS)
-        elif hears == "old answers":
+        elif hears == "old replies":
             network.isolate(away.name, sim.names, True, True)
         away.start()
         for held in late:
             sim.after(rng.randrange(200), sim.node(held.target).take, held.item)
         yield rng.randrange(1_000)
-        sim.count("death at the return")
-        self._switch_off(survivor, OFF_MS)
+        sim.count("death during a rejoin")
+        self._power_off(survivor, OFF_MS)
         sim.faults.heal(away.name)
         yield OFF_MS
 
-    def _returned_node_is_not_heard(self, primary: Node, backup: Node) -> Steps:
+    def _rejoin_without_ack(self, primary: Node, backup: Node) -> Steps:
         """Let the survivor readmit its peer, revert that for lack of an acknowledgement, and then die."""
         sim, network, rng = self._sim, self._sim.network, self._rng
         away, survivor = rng.sample((primary, backup), 2)
@@ -152,8 +152,8 @@ class Sequences:
         network.release(away.name, Ack)
         if (yield from self._until(lambda: _voters(survivor) == 1)):
             yield rng.randrange(200)
-            sim.count("death after taking back")
-            self._switch_off(survivor, OFF_MS)
+            sim.count("death after a reverted rejoin")
+            self._power_off(survivor, OFF_MS)
         sim.faults.heal(away.name)
         yield OFF_MS
 
@@ -169,7 +169,7 @@ class Sequences:
         yield rng.randrange(700)
         if not victim.frozen:
             return
-        sim.cluster.lie(victim)
+        sim.cluster.report_false_fencing(victim)
         if rng.random() < 0.7:
             yield from self._until(lambda: _voters(survivor) == 1)
         yield rng.randrange(500)
@@ -178,7 +178,7 @@ class Sequences:
         if fate == "is stopped":
             survivor.stop()
         if fate in ("dies", "is stopped"):
-            self._switch_off(survivor, OFF_MS)
+            self._power_off(survivor, OFF_MS)
             yield rng.randrange(300)
         if fate == "dies soon":  # the victim gets the survivor's poll replies, but none of its writes
             sim.network.fill(survivor.name, victim.name, 0, sim.now + 1_000)
@@ -186,13 +186,13 @@ class Sequences:
         sim.cluster.join(victim.name)
         if fate == "dies soon":
             yield rng.randrange(600)
-            self._switch_off(survivor, OFF_MS)
+            self._power_off(survivor, OFF_MS)
         elif fate == "lives":
             yield from self._partition_later(victim)
         yield rng.randrange(OFF_MS)
         sim.cluster.start_pacemaker(victim.name)
 
-    def _old_status_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
+    def _old_status_during_partition(self, primary: Node, backup: Node) -> Steps:
         """Isolate a node, and while writes wait, push a saved configuration along with its old status section."""
         sim, rng = self._sim, self._rng
         node = rng.choice((primary, backup))
@@ -203,7 +203,7 @@ class Sequences:
             sim.cluster.push_old_status(node.name, rng.randrange(300))
         sim.faults.heal(node.name)
 
-    def _fence_agent_lies(self, primary: Node, backup: Node) -> Steps:
+    def _false_fencing_report(self, primary: Node, backup: Node) -> Steps:
         """Report a node as fenced while Corosync and food keep running.
 
         This happens if its Pacemaker is killed and the fence agent reports success without acting.
@@ -211,7 +211,7 @@ class Sequences:
         sim, rng = self._sim, self._rng
         victim = rng.choice((primary, backup))
         sim.count("reported as fenced while in Corosync")
-        sim.cluster.lie(victim)
+        sim.cluster.report_false_fencing(victim)
         sim.network.isolate(victim.name, sim.names, True, True)
         yield rng.randrange(700, 1_500)
         sim.faults.heal(victim.name)
@@ -233,12 +233,12 @@ class Sequences:
 
     def _outlive(self, survivor: Node, away: Node) -> Generator[int, None, bool]:
         """Power off a node, wait for its peer to continue alone and write, and return whether it did continue."""
-        self._switch_off(away, TIMEOUT_MS + 200)
+        self._power_off(away, TIMEOUT_MS + 200)
         alone = yield from self._until(lambda: _voters(survivor) == 1)
         yield self._rng.randrange(200)
         return alone
 
-    def _switch_off(self, node: Node, off_ms: int) -> None:
+    def _power_off(self, node: Node, off_ms: int) -> None:
         node.crash()
         self._sim.after(off_ms, node.start)
 

@@ -16,16 +16,16 @@ from food.core.messages import Message
 from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION
 from food.daemon.net.wire import decode, encode
 from simulator import histories
-from simulator.applications import LEASES_END_WITHIN_TICKS, TOLD_WITHIN_TICKS, Applications, Versions, has_users
+from simulator.applications import EVENTS_WITHIN_TICKS, LEASES_EXPIRE_WITHIN_TICKS, Applications, Versions, has_users
 from simulator.budget import Budget
 from simulator.clients import Clients, Seen
 from simulator.cluster import Cluster
-from simulator.false_fencing import BeyondAnyRule
+from simulator.false_fencing import UndetectableLoss
 from simulator.faults import Faults
 from simulator.invariants import Invariants, Violation
-from simulator.limits import ROOMY, SMALL, Limits, bounded, sessions
+from simulator.limits import MEDIUM, SMALL, Limits, bounded, sessions
 from simulator.manager import Manager
-from simulator.network import FAIR, Held, Network
+from simulator.network import RELIABLE, Held, Network
 from simulator.node import TICK_MS, Node
 from simulator.operators import Operators
 from simulator.profiles import Profile, profile
@@ -37,10 +37,10 @@ CHAOS_MS = 8_000
 # Until every client has written and read. The scores' hysteresis, which doubles with every loss, is added to this.
 SERVE_WITHIN_TICKS = 160
 CONVERGE_WITHIN_TICKS = 120
-MEND_WITHIN_TICKS = 160  # members are changed one at a time, which takes seconds each
+REPAIR_WITHIN_TICKS = 160  # members are changed one at a time, which takes seconds each
 PAIR_WITHIN_TICKS = 80
 LATE_COMMAND_MS = 500  # by then the last of the operators' commands has arrived
-MEND_MS = 100
+REPAIR_MS = 100
 RESTORED = 0.1  # share of survivors whose disk is later restored from a copy
 OLD_LOGS = 50  # percentage of runs with log version 1 and no applications: tests/simulator/applications.py
 SMALL_HISTORIES = (0, 4, 7)  # values of seed % 8 that give a run with applications small histories
@@ -55,7 +55,7 @@ class Outcome(NamedTuple):
     promotions: int
     events: int  # delivered by watches
     renewals: int  # of leases
-    leases_ended: int  # by expiry
+    leases_expired: int  # by expiry
     faults: dict[str, int]
     served_ticks: int  # from the end of the faults until all clients were served
     broken: str | None  # the broken rule, if any
@@ -73,11 +73,11 @@ class Simulation:
         self.rng = Random(seed)
         self.now = 0
         self._queue: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
-        self._ticket = 0
+        self._event_number = 0
         self._trace = Trace() if trace else None
         self.counts: Counter[str] = Counter()
         self.profile = steer or profile(self.rng)
-        self.chaos, self.mended = True, False
+        self.chaos, self.repaired = True, False
         self.away: list[Node] = []  # nodes that stay broken when the faults stop
         self.down: dict[str, None] = {}  # nodes that stay down for a while
         self.names = [f"n{number}" for number in range(1, self.rng.choice(self.profile.sizes) + 1)]
@@ -85,9 +85,9 @@ class Simulation:
         self.late_ms = self.rng.randrange(1_000, CHAOS_MS)  # a node excluded from the bootstrap starts by then
         self.network = Network(self.rng)
         small = self.rng.random() < self.profile.small
-        self._limits = limits or (SMALL if small else ROOMY)
-        forgetful = seed % 100 >= OLD_LOGS and seed % 8 in SMALL_HISTORIES and not limits
-        self.histories = histories.Histories(self, seed, forgetful)
+        self._limits = limits or (SMALL if small else MEDIUM)
+        small_histories = seed % 100 >= OLD_LOGS and seed % 8 in SMALL_HISTORIES and not limits
+        self.histories = histories.Histories(self, seed, small_histories)
         if self.histories.small:
             self._limits = self._limits | histories.SMALL
         self.sessions = sessions(self._limits)
@@ -123,10 +123,10 @@ class Simulation:
         )
 
     def after(self, delay_ms: int, action: Callable[..., None], *args: Any) -> None:
-        self._ticket += 1
-        heapq.heappush(self._queue, (self.now + delay_ms, self._ticket, action, args))
+        self._event_number += 1
+        heapq.heappush(self._queue, (self.now + delay_ms, self._event_number, action, args))
 
-    def mostly_short(self, max_ms: int) -> int:
+    def random_duration_ms(self, max_ms: int) -> int:
         """Return a random duration, usually short, because long outages are slow to simulate and find few bugs."""
         return 10 + int(max_ms * self.rng.random() ** 4)
 
@@ -164,8 +164,8 @@ class Simulation:
         with bounded(self._limits):
             try:
                 self._run()
-            except BeyondAnyRule:
-                self.count("beyond any rule")
+            except UndetectableLoss:
+                self.count("undetectable loss")
             except Exception as error:
                 broken = f"{type(error).__name__}: {error}"
                 index = error.index if isinstance(error, Violation) else None
@@ -192,7 +192,7 @@ class Simulation:
             self.invariants.promotions,
             self.invariants.events,
             self.invariants.renewals,
-            self.invariants.ended,
+            self.invariants.leases_expired,
             dict(self.counts + messages),
             self.served_ticks,
             broken,
@@ -207,7 +207,7 @@ class Simulation:
             self.after(self.rng.randrange(50), node.start)
             if not self.operators.may_start(node):
                 self.after(self.late_ms + 1, node.start)
-        self.after(200, self._managing)
+        self.after(200, self._manager_step)
         if self.quotas:
             self.quotas.begin()
         if self.versions:
@@ -217,26 +217,28 @@ class Simulation:
     def _run(self) -> None:
         self._begin()
         self._until(CHAOS_MS, lambda: False)
-        self._calm()
+        self._stop_faults()
         self._serve()
-        self._return()
-        self._must_within(CONVERGE_WITHIN_TICKS, self._level, "backups do not catch up")
-        self._mend("not every node is a member")
+        self._restore_nodes()
+        self._must_within(CONVERGE_WITHIN_TICKS, self._caught_up, "backups do not catch up")
+        self._repair_membership("not every node is a member")
         if self.versions:
-            left = self.applications.left_leases()
+            left = self.applications.abandoned_leases()
             self._must_within(
-                LEASES_END_WITHIN_TICKS, lambda: not left & self.invariants.model.leases.keys(), "a lease stays"
+                LEASES_EXPIRE_WITHIN_TICKS,
+                lambda: not left & self.invariants.model.leases.keys(),
+                "an abandoned lease does not expire",
             )
             revision = self.invariants.model.revision
-            told = self.applications.told
-            self._must_within(TOLD_WITHIN_TICKS, lambda: told(revision), "a watch does not tell what has changed")
+            reached = self.applications.watchers_reached
+            self._must_within(EVENTS_WITHIN_TICKS, lambda: reached(revision), "a watch does not deliver its events")
         if len(self.nodes) == 2:
             self._survive()
 
     def _survive(self) -> None:
         """Check that one of two nodes serves alone after its peer is fenced, and that the peer then rejoins."""
         self._until(self.now + LATE_COMMAND_MS, lambda: False)
-        self._mend("not every node is a member")
+        self._repair_membership("not every node is a member")
         dead, survivor = self.rng.sample(self.nodes, 2)
         if self.rng.random() < 0.3:  # its disk is lost, and food restarts immediately with an empty one
             self._await_pairing(survivor, dead)
@@ -252,9 +254,9 @@ class Simulation:
             self.down = {}
             dead.start()
             if self.rng.random() < RESTORED:
-                self._mend("the returned node is no member")
+                self._repair_membership("the returned node does not rejoin")
                 self._restore(survivor, dead)
-        self._mend("the returned node is no member")
+        self._repair_membership("the returned node does not rejoin")
 
     def _restore(self, node: Node, other: Node) -> None:
         """Restore a node's disk from a copy made while it was alone, then isolate the node and promote it."""
@@ -280,7 +282,7 @@ class Simulation:
         self._await_pairing(survivor, dead)
         self.down[dead.name] = None
         dead.crash()
-        self._must_within(SERVE_WITHIN_TICKS, lambda: _is_alone(survivor), "the survivor does not go on alone")
+        self._must_within(SERVE_WITHIN_TICKS, lambda: _is_alone(survivor), "the survivor does not continue alone")
         self._serve()
 
     def _serve(self) -> None:
@@ -294,19 +296,19 @@ class Simulation:
         self._must_within(SERVE_WITHIN_TICKS + self._hold_ms() // TICK_MS, served, "not every client is served")
         self.served_ticks = (self.now - began_ms) // TICK_MS
 
-    def _must_within(self, ticks: int, done: Callable[[], bool], otherwise: str) -> None:
+    def _must_within(self, ticks: int, done: Callable[[], bool], failure: str) -> None:
         if not self._until(self.now + ticks * TICK_MS, done):
-            raise Violation(f"liveness: {otherwise} within {ticks} ticks: {self._why()}")
+            raise Violation(f"liveness: {failure} within {ticks} ticks: {self._describe_nodes()}")
 
-    def _mend(self, otherwise: str) -> None:
+    def _repair_membership(self, failure: str) -> None:
         """Have an operator make every node's store a member, and require that this succeeds."""
-        self._mending()
-        self._must_within(MEND_WITHIN_TICKS, lambda: self.mended, otherwise)
+        self._repair_step()
+        self._must_within(REPAIR_WITHIN_TICKS, lambda: self.repaired, failure)
 
-    def _mending(self) -> None:
-        self.mended = self.operators.repair()
-        if not self.mended:
-            self.after(MEND_MS, self._mending)
+    def _repair_step(self) -> None:
+        self.repaired = self.operators.repair()
+        if not self.repaired:
+            self.after(REPAIR_MS, self._repair_step)
 
     def _until(self, end: int, done: Callable[[], bool]) -> bool:
         queue = self._queue
@@ -320,17 +322,17 @@ class Simulation:
         self.now = end
         return done()
 
-    def _managing(self) -> None:
+    def _manager_step(self) -> None:
         if self.chaos:
             self.manager.step()
-            self.after(self.rng.randrange(20, self.profile.manage_ms), self._managing)
+            self.after(self.rng.randrange(20, self.profile.manage_ms), self._manager_step)
         else:
-            self.manager.sane(budget_ms=2_000)
-            self.after(100, self._managing)
+            self.manager.act_correctly(budget_ms=2_000)
+            self.after(100, self._manager_step)
 
-    def _calm(self) -> None:
+    def _stop_faults(self) -> None:
         """End the faults, except those that the budget allows to stay (budget.py), and start all other nodes."""
-        self.note("", "calm")
+        self.note("", "faults stop")
         self.chaos = False
         if self.quotas:
             self.quotas.finish()
@@ -339,18 +341,18 @@ class Simulation:
         self.cluster.settle()
         donor.RANGE_BYTES_MAX = 2_000  # a backup must be able to catch up with the clients
         network = self.network
-        network.cuts, network.queues, network.held, network.weather = {}, {}, {}, FAIR
+        network.cuts, network.queues, network.held, network.quality = {}, {}, {}, RELIABLE
         if self.versions:
             self.versions.finish()
         self.corosync = self.names
-        self.away = away = self.budget.stay_broken() if self.rng.random() < 0.5 else []
+        self.away = away = self.budget.choose_unavailable() if self.rng.random() < 0.5 else []
         for node in self.nodes:
-            node.armed, node.paused_until_ms, node.unreadable_until_ms, node.short_until_ms = None, 0, 0, 0
+            node.armed, node.paused_until_ms, node.unreadable_until_ms, node.low_space_until_ms = None, 0, 0, 0
             node.clock.change(self.now)
             if away:
-                node.forget_changes()  # they were requested before it was known which nodes stay away
+                node.drop_pending_changes()  # they were requested before it was known which nodes stay away
             node.start()
-            node.hear_of_nodes()
+            node.update_node_list()
         for node in away:
             kind = self.rng.choice(("down", "down", "in", "out", "both"))
             if self.invariants.members and len(self.invariants.members.members) <= 2:
@@ -364,7 +366,7 @@ class Simulation:
         if not any(node.up and node.running.local.log.members for node in self.nodes):
             self.operators.bootstrap_all()  # also covers a first membership that was lost before any node saved it
 
-    def _return(self) -> None:
+    def _restore_nodes(self) -> None:
         """Bring back the nodes that stayed broken."""
         self.note("", "all return")
         self.network.cuts, self.down, self.away = {}, {}, []
@@ -374,14 +376,14 @@ class Simulation:
     def _hold_ms(self) -> int:
         return max(node.running._score._hold_ms for node in self.nodes if node.up)
 
-    def _level(self) -> bool:
+    def _caught_up(self) -> bool:
         """Return whether there is a primary and every node has nearly caught up with the committed log."""
         behind = len(self.invariants.ledger) - 20
         return all(node.up and node.running.local.commit >= behind for node in self.nodes) and any(
             node.up and node.running.role == "primary" for node in self.nodes
         )
 
-    def _why(self) -> str:
+    def _describe_nodes(self) -> str:
         return "; ".join(
             f"{node.name} {node.running.role} commit {node.running.local.commit} {node.running.desired_score}"
             for node in self.nodes
@@ -398,6 +400,6 @@ def run(seed: int, trace: bool = False, steer: Profile | None = None) -> Outcome
     return Simulation(seed, trace, steer).run()
 
 
-def counted(seed: int, steer: Profile | None = None) -> Outcome:
+def run_without_history(seed: int, steer: Profile | None = None) -> Outcome:
     """Run a seed and return its outcome without the history, which would use much memory over many runs."""
     return run(seed, steer=steer)._replace(history=[])

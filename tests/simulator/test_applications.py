@@ -36,7 +36,7 @@ def events(sim: ScriptedSimulation, name: str, after: int, first: bytes = b"", e
 # --- Leases ---
 
 
-def lease_ends_everywhere() -> None:
+def lease_expires_everywhere() -> None:
     """K1: when a lease expires, a log entry deletes its keys on every node."""
     sim = bootstrapped(3, log_version=2)
     sim.send("n1", "grant", 7, TTL_MS)
@@ -84,7 +84,7 @@ def replaced_primary_renews_nothing() -> None:
     assert status(sim, late) in ("not_primary", "no_quorum")
 
 
-def ended_lease_takes_no_renewal() -> None:
+def expired_lease_is_not_renewed() -> None:
     """K4: a renewal fails if the revoke is already in the log, even if the renewal's round is confirmed first."""
     sim = bootstrapped(3, log_version=2)
     sim.send("n1", "grant", 7, TTL_MS)
@@ -158,7 +158,7 @@ def waiting_watch_gets_its_event_once() -> None:
     assert result and result.value[1:] == [7, [[b"c", b"x", 7, 3, 2, 0]]]
 
 
-def large_answer_ends_with_a_revision() -> None:
+def large_reply_ends_with_a_revision() -> None:
     """W1: a large reply is cut between revisions, so a transaction is never seen in part."""
     sim = written()
     before, watches.EVENTS_BYTES_MAX = watches.EVENTS_BYTES_MAX, 60
@@ -195,7 +195,7 @@ def history_outlives_a_restart() -> None:
     assert events(sim, "n3", 1) == (5, ALL)
 
 
-def full_history_says_what_it_lacks() -> None:
+def full_history_reports_compacted() -> None:
     """W2: a full history evicts its oldest changes, and reports them as compacted."""
     sim = bootstrapped(3, log_version=2)
     local = sim.node("n3").running.local
@@ -207,7 +207,7 @@ def full_history_says_what_it_lacks() -> None:
     assert (events(sim, "n3", 1), events(sim, "n3", 3)) == ("compacted", (4, [[b"c", b"1", 4]]))
 
 
-def restarted_node_says_what_it_lacks() -> None:
+def lost_history_reports_compacted() -> None:
     """W2: a node that lost its history files reports the changes already in its state tables as compacted."""
     sim = written()
     sim.run(1_500)
@@ -288,22 +288,22 @@ def first_write_follows_the_empty_stores_revision() -> None:
 
 
 RULES: tuple[tuple[Callable[[], None], str], ...] = (
-    (lease_ends_everywhere, "leases_never_end"),
-    (lease_ends_everywhere, "keys_outlive_their_lease"),
+    (lease_expires_everywhere, "leases_never_expire"),
+    (lease_expires_everywhere, "keys_outlive_their_lease"),
     (lease_is_kept, "renewals_do_not_count"),
     (new_primary_gives_full_time, "no_full_time_from_a_new_primary"),
     (replaced_primary_renews_nothing, "renewed_without_a_round"),
-    (ended_lease_takes_no_renewal, "renewed_after_its_end"),
+    (expired_lease_is_not_renewed, "renewed_after_expiry"),
     (snapshot_carries_leases, "leases_outside_the_snapshot"),
     (watch_resumes_at_another_node, "a_watch_misses_the_first_change"),
     (watch_resumes_at_another_node, "events_in_the_order_of_keys"),
     (waiting_watch_gets_its_event_once, "a_watch_misses_the_first_change"),
-    (node_behind_its_client, "changes_are_told_twice"),
-    (large_answer_ends_with_a_revision, "revisions_are_torn"),
+    (node_behind_its_client, "events_delivered_twice"),
+    (large_reply_ends_with_a_revision, "revisions_are_torn"),
     (node_behind_its_client, "a_watch_runs_ahead"),
-    (restarted_node_says_what_it_lacks, "a_snapshot_hides_what_it_skipped"),
+    (lost_history_reports_compacted, "a_snapshot_hides_what_it_skipped"),
     (history_outlives_a_restart, "a_restart_forgets_the_history"),
-    (full_history_says_what_it_lacks, "the_history_shrinks_in_silence"),
+    (full_history_reports_compacted, "history_eviction_not_reported"),
     (compaction_keeps_the_revision_named, "compaction_forgets_too_much"),
     (pages_show_one_revision, "older_revisions_show_todays_rows"),
     (cut_off_node_ends_its_watches, "cut_off_and_still_watched"),

@@ -148,7 +148,7 @@ def donor_dies() -> None:
     assert sim.values("n3")[1] == b"a"
 
 
-def majority_of_a_list_that_is_gone() -> None:
+def majority_of_outdated_membership() -> None:
     """P4: the seals are counted again in the adopted log's member list."""
     sim = bootstrapped(5)
     assert sim.change("n1", "n1.1", "n2.1", "n3.1", "n4.1") is None
@@ -422,7 +422,7 @@ def ack_of_a_former_epoch() -> None:
     assert sim.role("n1") == "candidate"
 
 
-def answer_of_a_former_epoch() -> None:
+def reply_of_a_former_epoch() -> None:
     """E7: a FetchReply belongs to one epoch. Its entries may have been replaced since."""
     sim = bootstrapped(3)
     sim.propose("n1", b"old 2")
@@ -458,7 +458,7 @@ def own_promise_first() -> None:
     assert sim.role("n1") == "primary"
 
 
-def late_answer_of_a_primary_that_restarted() -> None:
+def late_reply_of_restarted_primary() -> None:
     """L3, E4: a late FetchReply cannot truncate matched entries, and a restarted primary sends no entries."""
     sim = bootstrapped(3)
     sim.propose("n1", b"old 2")
@@ -557,10 +557,10 @@ def new_disk_of_a_member() -> None:
     sim.node("n3").wipe()
     sim.node("n3").start()
     sim.run(2_000)
-    asked = sim.command("n1", "add", "n3.2")
+    request = sim.command("n1", "add", "n3.2")
     sim.run(300)
-    answer = sim.result(asked)
-    assert answer and answer.status == "refused"
+    reply = sim.result(request)
+    assert reply and reply.status == "refused"
 
 
 def written_by_a_newer_primary() -> ScriptedSimulation:
@@ -577,20 +577,20 @@ def written_by_a_newer_primary() -> ScriptedSimulation:
 def read_at_a_deposed_primary() -> None:
     """C3: a read waits until a majority that is still promised to this epoch confirms a heartbeat round."""
     sim = written_by_a_newer_primary()
-    asked = sim.read_key("n1")
-    assert sim.read_result(asked) is None
+    request = sim.read_key("n1")
+    assert sim.read_result(request) is None
 
 
 def read_when_a_leadership_ends() -> None:
     """C3: reads that still wait for their round are not answered from the state."""
     sim = written_by_a_newer_primary()
-    asked = sim.read_key("n1")
+    request = sim.read_key("n1")
     sim.drop()
     sim.tick("n2", ms=200)
     sim.deliver_next("n2", "n1", Heartbeat)
-    answer = sim.read_result(asked)
+    reply = sim.read_result(request)
     assert sim.role("n1") == "backup"
-    assert answer and answer.status == "not_primary"
+    assert reply and reply.status == "not_primary"
 
 
 def list_that_nobody_could_commit() -> None:
@@ -598,8 +598,8 @@ def list_that_nobody_could_commit() -> None:
     sim = bootstrapped(3)
     sim.node("n3").crash()
     sim.run(2_000, "n1", "n2")
-    answer = sim.result(sim.command("n1", "remove", "n2.1"))
-    assert answer and answer.status == "refused"
+    reply = sim.result(sim.command("n1", "remove", "n2.1"))
+    assert reply and reply.status == "refused"
 
 
 def change_based_on_a_stale_membership() -> None:
@@ -608,11 +608,11 @@ def change_based_on_a_stale_membership() -> None:
     sim.run(500)
     assert sim.result(sim.command("n1", "remove", "n4.1")) is None
     sim.run(500)
-    answer = sim.result(sim.command("n1", "remove", "n3.1", number=1))
-    assert answer and answer.status == "list_changed"
+    reply = sim.result(sim.command("n1", "remove", "n3.1", number=1))
+    assert reply and reply.status == "list_changed"
 
 
-def refusal_is_an_answer() -> None:
+def older_epoch_is_refused() -> None:
     """E6: a message of an older epoch is refused, so a primary that was cut off learns that it was replaced."""
     sim = written_by_a_newer_primary()
     sim.drop()
@@ -620,7 +620,7 @@ def refusal_is_an_answer() -> None:
     assert sim.role("n1") == "backup"
 
 
-def deposed_primary_says_so() -> None:
+def deposed_primary_reports_it() -> None:
     """A deposed primary clears its score and gives the reason, before the cluster manager demotes it."""
     sim = written_by_a_newer_primary()
     sim.run(300)
@@ -628,7 +628,7 @@ def deposed_primary_says_so() -> None:
     assert running.deposed and running.desired_score.score is None and "superseded" in running.desired_score.why
 
 
-def promotion_that_gets_nowhere() -> None:
+def promotion_times_out() -> None:
     """P6: every wait is bounded, and a failed promote names the members that did not reply."""
     sim = bootstrapped(3)
     sim.node("n1").crash()
@@ -686,8 +686,8 @@ def session_that_nobody_opened() -> None:
     sim = bootstrapped(3)
     sim.node("n1").take(Frame("request", msgpack.packb([99, 1, 0, "put", b"k", b"v"]), None))
     sim.run(500)
-    answer = sim.result("request")
-    assert answer and answer.status == "session"
+    reply = sim.result("request")
+    assert reply and reply.status == "session"
     assert not sim.node("n1").running.local.state.rows
 
 
@@ -705,12 +705,12 @@ def write_in_flight_when_a_leadership_ends() -> None:
 
 RULES: tuple[tuple[Callable[[], None], str], ...] = (
     (heartbeat_over_an_old_tail, "matched_not_reset"),
-    (commit_over_an_old_tail, "commit_up_to_what_is_held"),
+    (commit_over_an_old_tail, "unmatched_entries_committed"),
     (restart_in_the_own_epoch, "restart_keeps_leading"),
     (one_number_two_candidates, "same_number_promised_twice"),
     (two_halves_of_four, "half_is_enough_for_even_lists"),
     (donor_dies, "donor_not_awaited"),
-    (majority_of_a_list_that_is_gone, "adopted_list_not_counted"),
+    (majority_of_outdated_membership, "adopted_list_not_counted"),
     (two_lists_at_once, "two_lists_at_once"),
     (list_before_the_barrier, "list_before_the_barrier"),
     (figure_8, "old_epochs_entries_counted"),
@@ -719,18 +719,18 @@ RULES: tuple[tuple[Callable[[], None], str], ...] = (
     (acknowledged_only_when_saved, "acknowledged_before_the_save"),
     (rolled_back_store, "rolled_back_store_votes"),
     (rolled_back_store, "starts_of_others_forgotten"),
-    (copy_that_was_started_more_often, "introduced_before_it_was_checked"),
-    (two_bootstraps, "founders_not_compared"),
+    (copy_that_was_started_more_often, "polling_peer_not_checked"),
+    (two_bootstraps, "bootstrap_nodes_not_compared"),
     (rolled_back_to_before_it_was_a_member, "unlisted_store_votes_at_once"),
     (log_of_a_newer_epoch_is_better, "longest_log_adopted"),
     (ack_of_a_former_epoch, "acks_of_other_epochs_counted"),
-    (answer_of_a_former_epoch, "answers_of_other_epochs_taken"),
+    (reply_of_a_former_epoch, "replies_of_other_epochs_accepted"),
     (own_promise_first, "own_seal_counted_before_its_save"),
-    (late_answer_of_a_primary_that_restarted, "late_answer_cuts_what_is_matched"),
+    (late_reply_of_restarted_primary, "late_reply_truncates_matched_entries"),
     (entries_after_a_snapshot, "suffix_lost_with_the_snapshot"),
     (new_disk_of_a_member, "two_stores_changed_at_once"),
     (read_at_a_deposed_primary, "read_without_a_round"),
-    (read_when_a_leadership_ends, "reads_answered_at_the_end"),
+    (read_when_a_leadership_ends, "reads_served_on_step_down"),
 )
 
 
@@ -743,24 +743,24 @@ def test_missing_rule_violates_an_invariant(script: Callable[[], None], defect: 
     assert caught.type is Violation or "core" in Path(caught.traceback[-1].path).parts
 
 
-PROMISES: tuple[tuple[Callable[[], None], str], ...] = (
+GUARANTEES: tuple[tuple[Callable[[], None], str], ...] = (
     (candidate_that_was_removed, "unlisted_candidate_leads"),
-    (refusal_is_an_answer, "refused_in_silence"),
-    (deposed_primary_says_so, "deposed_and_silent_about_it"),
-    (promotion_that_gets_nowhere, "promotion_without_an_end"),
+    (older_epoch_is_refused, "refusal_not_sent"),
+    (deposed_primary_reports_it, "deposition_not_reported"),
+    (promotion_times_out, "promotion_never_times_out"),
     (learner_is_no_candidate, "learner_shows_a_score"),
     (demoted_primary_takes_no_more, "demoted_and_still_writing"),
     (list_that_was_cut, "list_outlives_its_truncation"),
     (list_that_nobody_could_commit, "list_that_cannot_commit"),
-    (change_based_on_a_stale_membership, "old_look_at_the_list"),
-    (isolated_candidate_outbids_nobody, "sealed_without_asking"),
+    (change_based_on_a_stale_membership, "stale_membership_change_accepted"),
+    (isolated_candidate_outbids_nobody, "sealed_without_polling"),
     (gap_at_the_tail, "gap_at_the_tail_not_noticed"),
     (session_that_nobody_opened, "unknown_session_executed"),
-    (write_in_flight_when_a_leadership_ends, "certainly_not_done_says_who_cannot_know"),
+    (write_in_flight_when_a_leadership_ends, "writes_in_flight_reported_as_refused"),
 )
 
 
-@pytest.mark.parametrize(("script", "defect"), PROMISES, ids=[defect for _, defect in PROMISES])
+@pytest.mark.parametrize(("script", "defect"), GUARANTEES, ids=[defect for _, defect in GUARANTEES])
 def test_missing_rule_breaks_a_guarantee(script: Callable[[], None], defect: str) -> None:
     """These defects break a guarantee to clients or operators, but no invariant between nodes."""
     script()

@@ -7,7 +7,7 @@ from support.marks import only_long
 
 from food.core.state import imports
 from food.core.state.machine import State
-from simulator.importing import NO_PART_SHOWN, WATCHER_TOLD, run
+from simulator.importing import NO_PARTIAL_IMPORT, WATCHER_NOTIFIED, run
 from simulator.invariants import Violation
 from simulator.rules import STATE_IS_FOLD
 
@@ -22,9 +22,9 @@ def test_imports_violate_no_rule(seeds):
 @pytest.mark.parametrize(
     ("owner", "name", "defect", "rule"),
     [
-        (imports, "KEYLESS_READS", ("together",), NO_PART_SHOWN),
+        (imports, "KEYLESS_READS", ("together",), NO_PARTIAL_IMPORT),
         (imports, "allows", lambda *_: True, STATE_IS_FOLD),
-        (State, "begin_history", lambda *_: None, WATCHER_TOLD),
+        (State, "begin_history", lambda *_: None, WATCHER_NOTIFIED),
     ],
 )
 @only_long

@@ -11,14 +11,14 @@ from simulator.simulation import run
 SEEDS_MAX = 2_000
 
 
-def writes_under_way_not_counted(self):
+def writes_in_flight_not_counted(self):
     self._size_bound = size(self._local.state)
 
 
 @pytest.mark.parametrize(
     ("method", "defect", "rule"),
     [
-        pytest.param("_recount", writes_under_way_not_counted, WITHIN_QUOTA, marks=only_long),
+        pytest.param("_recount", writes_in_flight_not_counted, WITHIN_QUOTA, marks=only_long),
         ("_is_repeated", lambda self, command: False, REFUSED_IS_NOT_DONE),
     ],
 )

@@ -32,7 +32,7 @@ def metric_values(status):
     return samples, gauges
 
 
-class RecordedWorld(ShellSimulation):
+class RecordedSimulation(ShellSimulation):
     """A simulation that records, once a second, every output that a program could base a decision on."""
 
     def __init__(self, seed):
@@ -44,23 +44,23 @@ class RecordedWorld(ShellSimulation):
         health = evaluate_status(status)
         scores = {node.name: node.running.desired_score.score for node in self.scripted.nodes if node.up}
         roles = {name: state.role for name, state in self.cib.items()}
-        nodes = [metric_values(parse(answer)) for answer in status.answers.values()]
+        nodes = [metric_values(parse(reply)) for reply in status.answers.values()]
         self.observations.append((health.level, health.perfdata, without_texts(summary(status)), scores, roles, nodes))
         self.texts.append(health.text)
 
 
-def scrambled(template, dice):
+def scrambled(template, rng):
     """Replace all words by random letters, and keep the placeholders."""
     placeholders = re.findall(r"\{\w+\}", template)
-    return " ".join(["".join(dice.choices("qxz", k=12)), *placeholders]) if template else ""
+    return " ".join(["".join(rng.choices("qxz", k=12)), *placeholders]) if template else ""
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + size(3, 30, 200)))
 def test_scrambling_every_message_changes_only_texts(seed, monkeypatch):
-    original, dice = RecordedWorld(seed).run(), Random(seed)
+    original, rng = RecordedSimulation(seed).run(), Random(seed)
     for code in Code:
-        monkeypatch.setattr(code.value, "message", scrambled(code.value.message, dice))
-        monkeypatch.setattr(code.value, "remedy", scrambled(code.value.remedy, dice))
-    reworded = RecordedWorld(seed).run()
+        monkeypatch.setattr(code.value, "message", scrambled(code.value.message, rng))
+        monkeypatch.setattr(code.value, "remedy", scrambled(code.value.remedy, rng))
+    reworded = RecordedSimulation(seed).run()
     assert reworded.texts != original.texts
     assert reworded.observations == original.observations

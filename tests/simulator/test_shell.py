@@ -12,11 +12,11 @@ from food.guardian.controllers.peer_check import PeerCheckController
 from food.guardian.reconciler import Reconciler
 from simulator.shell.simulation import ShellSimulation, play
 
-WORLDS, BATCH = size(8, 160, 2_000), 8
-WORLDS_MAX = 200  # runs to try until a defect is detected
+RUNS, BATCH = size(8, 160, 2_000), 8
+RUNS_MAX = 200  # runs to try until a defect is detected
 
 
-@pytest.mark.parametrize("first", range(SEED, SEED + WORLDS, BATCH))
+@pytest.mark.parametrize("first", range(SEED, SEED + RUNS, BATCH))
 def test_random_runs_violate_no_rule(first):
     for seed in range(first, first + BATCH):
         play(seed)
@@ -24,28 +24,28 @@ def test_random_runs_violate_no_rule(first):
 
 def test_a_monitor_finds_a_dead_primary_whose_tools_fail():
     sim = ShellSimulation(0)
-    sim.tell(sim.dead_primary_without_tools())
+    sim.run_script(sim.dead_primary_without_cli())
     assert any(failure.startswith("monitor") for failure in sim.pacemaker.failures)
 
 
 def test_a_primary_whose_large_packets_are_lost_is_not_promoted_again():
-    sim = next(sim for sim in map(ShellSimulation, range(WORLDS_MAX)) if len(sim.names) == 3)
-    sim.tell(sim.wrong_mtu())
+    sim = next(sim for sim in map(ShellSimulation, range(RUNS_MAX)) if len(sim.names) == 3)
+    sim.run_script(sim.wrong_mtu())
     first, second = (line.split()[1] for line in sim.lines if line.endswith("PROMOTE"))
     assert first != second
 
 
-def anew(keeper, *order, original=PeerCheckController.request):
-    keeper.reset()
-    original(keeper, *order)
+def restart_check(controller, *args, original=PeerCheckController.request):
+    controller.reset()
+    original(controller, *args)
 
 
 DEFECTS = {
-    "a tool's limit is fixed": (adaptive_timeout, "TIMES", 0),
+    "the CLI timeout is fixed": (adaptive_timeout, "TIMES", 0),
     "a stop does not wait for slow tools": (adaptive_timeout.AdaptiveTimeout, "cleanup_timeout_s", 0.0),
-    "each order begins a look anew": (PeerCheckController, "request", anew),
-    "a slow look is too old for a score": (Pair, "absent_since", lambda _, now_ms: now_ms - ABSENT_MS),
-    "a promote does not wait for its look": (Pair, "awaits_peer_check", lambda *_: False),
+    "each request restarts the peer check": (PeerCheckController, "request", restart_check),
+    "a slow peer check is too old for a score": (Pair, "absent_since", lambda _, now_ms: now_ms - ABSENT_MS),
+    "a promote does not wait for its peer check": (Pair, "awaits_peer_check", lambda *_: False),
     "commits are not watched": (CommitStall, "_diagnose", lambda *_: None),
     "the role is not offered": (CommitStall, "_has_successor", lambda *_: False),
     "a tool delays the deletion of a dead daemon's score": (Reconciler, "may_outlive_daemon", lambda *_: True),
@@ -58,5 +58,5 @@ DEFECTS = {
 def test_oracle_detects_seeded_defect(defect, monkeypatch):
     monkeypatch.setattr(*DEFECTS[defect])
     with pytest.raises(AssertionError):
-        for seed in range(WORLDS_MAX):
+        for seed in range(RUNS_MAX):
             play(seed)

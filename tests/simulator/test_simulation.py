@@ -20,71 +20,76 @@ from support.marks import only_long
 from food.core import replica
 from simulator import invariants
 from simulator.counting import Counting
-from simulator.defect_seeds import SHOWN, scripted
+from simulator.defect_seeds import DEFECT_SEEDS, scripted
 from simulator.defects import DEFECTS
 from simulator.invariants import Violation
 from simulator.profiles import BY_NAME
 from simulator.rules import RULES
 from simulator.search import broken_by
-from simulator.seed_runs import holding, never_met
-from simulator.simulation import OLD_LOGS, counted, run
+from simulator.seed_runs import missing_faults, run_checked
+from simulator.simulation import OLD_LOGS, run, run_without_history
 from simulator.trace import USEFUL_LINES
 from simulator.watching import Watching
 
-USUAL_SEEDS = range(0, 280, 7)  # spread, because a seed's range decides on applications, users and quotas
-FURTHER_WORLDS, BATCH = size(0, 1_200, 4_000), 100
+DEFAULT_SEEDS = range(0, 280, 7)  # spread, because a seed's range decides on applications, users and quotas
+ADDITIONAL_RUNS, BATCH = size(0, 1_200, 4_000), 100
 KINDS_SEEDS = (671, *range(2_000))  # the first one hits the rarest kind, "log too new", which saves minutes
 DEFECT_SEEDS_MAX = 300
 CLIENTS_SEEDS_MAX = 200
 KINDS = {
-    *("crash", "crash publish", "crash save", "crash saved", "crash send", "crash answer", "pause", "clock"),
-    *("cut in", "cut out", "cut both", "weather", "PUB at its high-water mark", "published message dropped"),
+    *("crash", "crash publish", "crash save", "crash saved", "crash send", "crash reply", "pause", "clock"),
+    *("cut in", "cut out", "cut both", "link quality", "PUB at its high-water mark", "published message dropped"),
     *("message lost", "message doubled", "message late"),
     *("disk error", "start: read error", "disk nearly full", "disk lost", "disk damaged", "start: damage found"),
     *("disk rolled back", "rollback recognised"),
     *(
         "Pacemaker stopped in maintenance",
-        "went alone",
-        "returned",
-        "taken back",
-        "went alone, tested",
-        "returned, tested",
+        "continued alone",
+        "rejoined",
+        "rejoin reverted",
+        "continued alone, tested",
+        "rejoined, tested",
     ),
     *("promoted anybody", "promoted two at once", "promoted twice", "promote late", "promote timed out"),
     *("demoted anybody", "demote lost", "demote late", "demote timed out", "moved", "stale score"),
-    *("member command", "member command done", "founded with fewer", "Corosync's nodes changed"),
-    *("slow tool", "removed while away", "restored from the time alone", "in Corosync before its fencing is reported"),
+    *("member command", "member command done", "partial bootstrap", "Corosync's nodes changed"),
+    *(
+        "slow CLI tool",
+        "removed while away",
+        "restored from the time alone",
+        "in Corosync before its fencing is reported",
+    ),
     *("session lost", "result lost", "store full"),
-    *("updated", "log too new", "users turned on", "denied"),
+    *("upgraded", "log too new", "authentication enabled", "denied"),
     *("stays down", "stays cut off: in", "stays cut off: out", "stays cut off: both"),
 }
 
 
 def test_default_seeds_violate_no_rule_and_do_enough_work() -> None:
-    outcomes, worlds = [holding(seed) for seed in USUAL_SEEDS], len(USUAL_SEEDS)
-    assert sum(outcome.commits for outcome in outcomes) >= 200 * worlds
-    assert sum(outcome.acknowledged for outcome in outcomes) >= 100 * worlds
-    assert sum(outcome.reads for outcome in outcomes) >= 50 * worlds
-    assert sum(outcome.promotions for outcome in outcomes) >= 5 * worlds
-    assert sum(outcome.events for outcome in outcomes) >= 20 * worlds
-    assert sum(outcome.renewals for outcome in outcomes) >= 4 * worlds
-    assert sum(outcome.leases_ended for outcome in outcomes) >= worlds // 10
+    outcomes, runs = [run_checked(seed) for seed in DEFAULT_SEEDS], len(DEFAULT_SEEDS)
+    assert sum(outcome.commits for outcome in outcomes) >= 200 * runs
+    assert sum(outcome.acknowledged for outcome in outcomes) >= 100 * runs
+    assert sum(outcome.reads for outcome in outcomes) >= 50 * runs
+    assert sum(outcome.promotions for outcome in outcomes) >= 5 * runs
+    assert sum(outcome.events for outcome in outcomes) >= 20 * runs
+    assert sum(outcome.renewals for outcome in outcomes) >= 4 * runs
+    assert sum(outcome.leases_expired for outcome in outcomes) >= runs // 10
     kinds = sum((Counter(outcome.faults) for outcome in outcomes), Counter())
-    assert kinds.keys() <= KINDS and kinds["member command done"] >= worlds
-    assert sum(number for name, number in kinds.items() if "message" not in name) >= 30 * worlds
+    assert kinds.keys() <= KINDS and kinds["member command done"] >= runs
+    assert sum(number for name, number in kinds.items() if "message" not in name) >= 30 * runs
 
 
 @only_long
-@pytest.mark.parametrize("offset", range(0, FURTHER_WORLDS, BATCH))
+@pytest.mark.parametrize("offset", range(0, ADDITIONAL_RUNS, BATCH))
 def test_additional_seeds_violate_no_rule(offset: int) -> None:
     for seed in range(SEED + offset, SEED + offset + BATCH):
-        assert holding(seed).faults.keys() <= KINDS, f"seed {seed}"
+        assert run_checked(seed).faults.keys() <= KINDS, f"seed {seed}"
 
 
 @only_long
 def test_every_kind_of_fault_occurs() -> None:
     """Two kinds are left to the two-member runs, where they occur far more often."""
-    assert not never_met(KINDS - {"taken back", "removed while away"}, KINDS_SEEDS)
+    assert not missing_faults(KINDS - {"rejoin reverted", "removed while away"}, KINDS_SEEDS)
 
 
 def test_trace_explains_a_violation() -> None:
@@ -117,17 +122,19 @@ def test_simulate_command_prints_a_summary(arguments: tuple[str, ...]) -> None:
     assert int(found[1]) == 6 or arguments[0] == "--minutes"
 
 
-@pytest.mark.parametrize("name", SHOWN)
+@pytest.mark.parametrize("name", DEFECT_SEEDS)
 def test_recorded_seed_exposes_its_defect(name: str) -> None:
     """If a change has altered the runs, `simulate --defects` finds new seeds."""
-    shown = SHOWN[name]
-    assert broken_by(name, shown.seed, shown.profile), "not in this world: run tests/simulator/simulate --defects"
+    recorded = DEFECT_SEEDS[name]
+    assert broken_by(name, recorded.seed, recorded.profile), (
+        "this seed no longer exposes it: run tests/simulator/simulate --defects"
+    )
 
 
 @only_long
 def test_recorded_seeds_pass_without_their_defects() -> None:
-    for seed, profile in dict.fromkeys((shown.seed, shown.profile) for shown in SHOWN.values()):
-        holding(seed, BY_NAME[profile] if profile else None)
+    for seed, profile in dict.fromkeys((recorded.seed, recorded.profile) for recorded in DEFECT_SEEDS.values()):
+        run_checked(seed, BY_NAME[profile] if profile else None)
 
 
 @pytest.mark.parametrize(
@@ -136,13 +143,15 @@ def test_recorded_seeds_pass_without_their_defects() -> None:
 def test_linearizability_check_alone_detects_defect(name: str) -> None:
     """With the invariants disabled, the clients' history still fails the linearizability check."""
     with DEFECTS[name](), patch.object(invariants, "must", lambda *_: None):
-        assert any("not linearizable" in str(counted(seed).broken) for seed in range(OLD_LOGS, CLIENTS_SEEDS_MAX))
+        assert any(
+            "not linearizable" in str(run_without_history(seed).broken) for seed in range(OLD_LOGS, CLIENTS_SEEDS_MAX)
+        )
 
 
 def test_every_defect_has_a_seed_or_a_script() -> None:
     """Each defect needs a seed that exposes it, or a script if random runs do so too rarely."""
-    assert [name for name in DEFECTS if name not in SHOWN and not scripted(name)] == []
-    assert SHOWN.keys() <= DEFECTS.keys()
+    assert [name for name in DEFECTS if name not in DEFECT_SEEDS and not scripted(name)] == []
+    assert DEFECT_SEEDS.keys() <= DEFECTS.keys()
     assert len(DEFECTS) >= 60
 
 
@@ -169,10 +178,10 @@ def test_watchers_receive_each_event_once() -> None:
     sim = Watching(1, 100_000, 3)
     outcome = sim.run()
     assert outcome.broken is None
-    assert sim.work.counted >= 100_000 and outcome.promotions >= 3
+    assert sim.workload.counted >= 100_000 and outcome.promotions >= 3
     sim.followers.followers[7].events -= 1
-    with pytest.raises(Violation, match="watcher 7 was told"):
-        sim.work.compare()
+    with pytest.raises(Violation, match="watcher 7 received"):
+        sim.workload.compare()
 
 
 REPLAY = """

@@ -15,46 +15,46 @@ from support.marks import only_long
 from food.core.messages import Ack, Member, Poll, PollReply
 from food.core.proof import PeerCheck, ProcessId
 from simulator.defects import DEFECTS
-from simulator.false_fencing import BeyondAnyRule
+from simulator.false_fencing import UndetectableLoss
 from simulator.false_reports import both_have_written_alone, pair_with_evicted_peer, report_fenced
 from simulator.profiles import PAIR, SLOW
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
-from simulator.seed_runs import holding, never_met
+from simulator.seed_runs import missing_faults, run_checked
 
-USUAL_SEEDS = range(0, 280, 7)  # a quarter of the runs have a third node, which joins and leaves the membership
-FURTHER_WORLDS, BATCH = size(0, 800, 1_400), 100
+DEFAULT_SEEDS = range(0, 280, 7)  # a quarter of the runs have a third node, which joins and leaves the membership
+ADDITIONAL_RUNS, BATCH = size(0, 800, 1_400), 100
 RARE_SEEDS_MAX = 600
 RARE = (
-    *("death after a command beside a cut link", "death at the return", "death after taking back"),
-    *("restart half heard", "restored from the time alone", "removed while away", "slow tool"),
-    *("frozen and reported as fenced", "went on without a living process", "told that it was left behind"),
+    *("death after a membership change during a partition", "death during a rejoin", "death after a reverted rejoin"),
+    *("restart with lost replies", "restored from the time alone", "removed while away", "slow CLI tool"),
+    *("frozen and reported as fenced", "evicted a running process", "learned of its eviction"),
     *("old status pushed", "reported as fenced while in Corosync", "partition after a false report"),
-    *("in Corosync before its fencing is reported", "taken back"),
+    *("in Corosync before its fencing is reported", "rejoin reverted"),
 )
 
 
 def test_default_two_member_seeds_violate_no_rule() -> None:
-    faults = sum((Counter(holding(seed, PAIR).faults) for seed in USUAL_SEEDS), Counter())
-    assert faults["went alone"] > len(USUAL_SEEDS) // 5 and faults["returned"] > len(USUAL_SEEDS) // 10, faults
+    faults = sum((Counter(run_checked(seed, PAIR).faults) for seed in DEFAULT_SEEDS), Counter())
+    assert faults["continued alone"] > len(DEFAULT_SEEDS) // 5 and faults["rejoined"] > len(DEFAULT_SEEDS) // 10, faults
 
 
 @only_long
-@pytest.mark.parametrize("offset", range(0, FURTHER_WORLDS, BATCH))
+@pytest.mark.parametrize("offset", range(0, ADDITIONAL_RUNS, BATCH))
 def test_additional_two_member_seeds_violate_no_rule(offset: int) -> None:
     for seed in range(SEED + offset, SEED + offset + BATCH):
-        holding(seed, SLOW if seed % 3 == 0 else PAIR)
+        run_checked(seed, SLOW if seed % 3 == 0 else PAIR)
 
 
 @only_long
 def test_the_rare_faults_occur() -> None:
-    assert not never_met(RARE, range(RARE_SEEDS_MAX), PAIR)
+    assert not missing_faults(RARE, range(RARE_SEEDS_MAX), PAIR)
 
 
 def stopped(node: str, operation: tuple[int, int] = (2, 1)) -> PeerCheck:
     return PeerCheck(node, None, False, True, False, True, operation=operation)
 
 
-def a_former_answer_of_a_process_that_restarted() -> None:
+def reply_from_before_a_restart() -> None:
     """T3: n2 has a reply only from n1's former process, which is proven dead. The new process has polled and leads."""
     sim = paired()
     sim.node("n1").crash()
@@ -97,7 +97,7 @@ def late_poll_from_a_former_process() -> None:
     assert sim.role("n2") != "primary", "n1 runs"
 
 
-def a_late_answer_to_a_former_process() -> None:
+def late_reply_to_a_former_process() -> None:
     """T1: n2 receives n1's reply to its former process, although n1 has written alone since. Then n1 dies."""
     sim = paired()
     while not sim.is_in_flight("n2", "n1", Poll):
@@ -165,7 +165,7 @@ def disk_restored_from_the_time_alone() -> None:
     sim.run(100, "n2")
     assert sim.write_status(b"later") == 0
     sim.node("n1").disk = image
-    sim.invariants.gone["n1.1"] = None
+    sim.invariants.lost_stores["n1.1"] = None
     sim.node("n1").start()
     sim.promote("n1", "n1")
     sim.run(500, "n1")
@@ -258,7 +258,7 @@ def a_refuted_report_returns_into_a_cleaned_history() -> None:
     sim.run(1_500, "n1")
 
 
-def another_store_answers_once_from_that_node() -> None:
+def cloned_node_replies_once() -> None:
     """T8: n1 gets one reply from another store on a clone of n2's machine. The real n2 replies afterwards."""
     sim = paired()
     n1 = sim.node("n1")
@@ -268,7 +268,7 @@ def another_store_answers_once_from_that_node() -> None:
     sim.run(1_500, "n1")
 
 
-def resumed_and_answered_before_the_peer_dies() -> None:
+def resumed_with_reply_before_peer_dies() -> None:
     """T10: n2's clocks were frozen with it. It gets one poll reply from n1, but none of n1's writes."""
     sim = pair_with_evicted_peer()
     sim.tick("n2", ms=300)
@@ -278,7 +278,7 @@ def resumed_and_answered_before_the_peer_dies() -> None:
     assert_n2_waits(sim)
 
 
-def answered_before_the_peer_acts_on_its_proof() -> None:
+def reply_before_peer_acts_on_its_proof() -> None:
     """T10: n1 holds a false proof when it replies to n2. It could then continue alone and die, so n2 must unpair."""
     sim = paired()
     sim.run(1_000, "n1")
@@ -296,7 +296,7 @@ def resumed_after_the_peer_has_died() -> None:
     """T9: n2 resumes after n1 has died. Its clocks kept running, so it learns of the pause."""
     sim = pair_with_evicted_peer()
     sim.node("n1").crash()
-    sim.node("n2").hear_of_pause(sim.node("n2").incarnation, 5.0)
+    sim.node("n2").report_pause(sim.node("n2").incarnation, 5.0)
     assert_n2_waits(sim)
 
 
@@ -333,7 +333,7 @@ def test_node_frozen_with_its_clocks_cannot_detect_its_eviction() -> None:
     """For n2 this is indistinguishable from n1 having just died. The handbook documents this limitation."""
     sim = pair_with_evicted_peer()
     sim.node("n1").crash()
-    with pytest.raises(BeyondAnyRule):
+    with pytest.raises(UndetectableLoss):
         assert_n2_waits(sim)
 
 
@@ -344,14 +344,14 @@ def fenced(sim: ScriptedSimulation, name: str) -> PeerCheck:
     return sim.peer_check(name)._replace(off=True, absent=True, lost=True, fenced=(7,))
 
 
-def an_answer_while_a_false_report_is_on_its_way() -> None:
+def reply_while_false_report_is_in_flight() -> None:
     """T12: a peer check has seen a false report. Before its result arrives, n2 replies, and then its links are cut."""
     sim = paired()
     pair = sim.node("n1").running.pair
-    look = fenced(sim, "n2")._replace(began=pair.moment(sim.now))
+    check = fenced(sim, "n2")._replace(began=pair.moment(sim.now))
     sim.run(500)
     sim.run(1_000, "n1")
-    pair.on_peer_check(look, sim.now)
+    pair.on_peer_check(check, sim.now)
     sim.run(500, "n1")
 
 
@@ -384,26 +384,26 @@ def promote_during_a_peer_check() -> None:
     """T5: a peer check found food absent on n2, but it began before the promote."""
     sim = restarted_alone()
     pair = sim.node("n1").running.pair
-    look = fenced(sim, "n2")._replace(began=pair.moment(sim.now))
+    check = fenced(sim, "n2")._replace(began=pair.moment(sim.now))
     sim.run(500, "n1")
     sim.promote("n1", "n1")
-    pair.on_peer_check(look, sim.now)
+    pair.on_peer_check(check, sim.now)
     sim.run(2_000, "n1")
     assert sim.role("n1") == "candidate"
 
 
-def a_survivor_restarts_beside_slow_tools() -> None:
+def survivor_restarts_with_slow_cli() -> None:
     """T5: each peer check takes 24 s. The survivor keeps its score, and its promote waits for the next check."""
     sim = restarted_alone()
     replica, scores = sim.node("n1").running, set()
-    for looks in range(3):
-        if looks == 2:
+    for checks in range(3):
+        if checks == 2:
             sim.promote("n1", "n1", ms=60_000)
-        look = fenced(sim, "n2")._replace(began=replica.pair.moment(sim.now))
+        check = fenced(sim, "n2")._replace(began=replica.pair.moment(sim.now))
         for _ in range(24):
             sim.run(1_000, "n1")
-            scores |= {replica.desired_score.score} if looks else set()
-        replica.pair.on_peer_check(look, sim.now)
+            scores |= {replica.desired_score.score} if checks else set()
+        replica.pair.on_peer_check(check, sim.now)
     sim.run(200, "n1")
     assert None not in scores and sim.role("n1") == "primary"
 
@@ -416,29 +416,29 @@ def a_false_report_while_foods_link_is_up() -> None:
     sim.run(1_000)
 
 
-def a_death_that_is_shown_beside_the_next_process() -> None:
+def former_death_shown_with_next_process() -> None:
     """T2: n2's guardian has recorded a death, and the next daemon has not cleared it yet. Then the links are cut."""
     sim = paired()
     former = ProcessId("n2.1", sim.node("n2").disk.starts)
     sim.restart("n2")
     sim.run(1_000)
-    look = sim.peer_check("n2")._replace(process=former._replace(start=former.start + 1), former=former)
+    check = sim.peer_check("n2")._replace(process=former._replace(start=former.start + 1), former=former)
     sim.run(1_000, "n1")
-    sim.node("n1").running.pair.on_peer_check(look, sim.now)
+    sim.node("n1").running.pair.on_peer_check(check, sim.now)
     sim.run(500, "n1")
 
 
-@pytest.mark.parametrize("word", ["last message", "ended", "former"])
-def test_survivor_continues_at_once_if_peer_reports_its_own_exit(word: str) -> None:
+@pytest.mark.parametrize("source", ["goodbye", "ended", "former"])
+def test_survivor_continues_at_once_if_peer_reports_its_own_exit(source: str) -> None:
     sim = paired()
     process = ProcessId("n2.1", sim.node("n2").disk.starts)
-    if word == "last message":
+    if source == "goodbye":
         sim.node("n2").stop()
         sim.flow()
     else:
         sim.node("n2").crash()
-        told = {"former": process} if word == "former" else {"process": process, "ended": True}
-        sim.node("n1").running.pair.on_peer_check(sim.peer_check("n2")._replace(**told), sim.now)
+        fields = {"former": process} if source == "former" else {"process": process, "ended": True}
+        sim.node("n1").running.pair.on_peer_check(sim.peer_check("n2")._replace(**fields), sim.now)
     sim.tick("n1")
     assert sim.node("n1").running.local.voters == ("n1.1",)
 
@@ -447,33 +447,33 @@ SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (
     (node_that_returns_lacks_what_was_written, "alone_without_a_pair"),
     (node_that_returns_lacks_what_was_written, "paired_under_different_lists"),
     (rejoin_is_reverted, "paired_under_an_uncommitted_list"),
-    (an_older_stop_is_shown_late, "an_end_without_a_beginning"),
-    (one_of_two_is_removed_while_it_is_cut_off, "the_former_two_are_not_asked"),
-    (a_former_answer_of_a_process_that_restarted, "a_later_process_is_not_noticed"),
-    (late_poll_from_a_former_process, "a_late_question_counts_as_the_latest"),
-    (a_late_answer_to_a_former_process, "answers_to_a_former_process_count"),
+    (an_older_stop_is_shown_late, "termination_of_unseen_process_counts"),
+    (one_of_two_is_removed_while_it_is_cut_off, "former_pair_not_in_quorum"),
+    (reply_from_before_a_restart, "a_later_process_is_not_noticed"),
+    (late_poll_from_a_former_process, "late_poll_counts_as_latest"),
+    (late_reply_to_a_former_process, "replies_to_former_process_count"),
     (pacemaker_stopped_in_maintenance_mode, "a_node_that_left_counts_as_fenced"),
-    (another_node_was_stopped, "the_end_of_another_node_counts"),
-    (disk_restored_from_the_time_alone, "a_list_of_one_leads_at_once"),
-    (links_cut_after_a_return, "taken_back_at_any_time"),
+    (another_node_was_stopped, "termination_of_another_node_counts"),
+    (disk_restored_from_the_time_alone, "sole_member_leads_at_once"),
+    (links_cut_after_a_return, "committed_rejoin_reverted"),
     (a_cut_after_a_refuted_report, "a_false_proof_is_kept"),
     (a_cut_after_a_refuted_report, "a_refuted_report_proves_again"),
     (a_refuted_report_returns_into_a_cleaned_history, "a_cleaned_history_forgets_what_was_refuted"),
-    (another_store_answers_once_from_that_node, "a_store_that_answers_stays_replaced"),
-    (resumed_and_answered_before_the_peer_dies, "who_was_left_behind_is_not_told"),
-    (answered_before_the_peer_acts_on_its_proof, "an_unused_proof_is_not_told"),
+    (cloned_node_replies_once, "replying_store_stays_replaced"),
+    (resumed_with_reply_before_peer_dies, "evicted_peer_not_informed"),
+    (reply_before_peer_acts_on_its_proof, "unused_proof_not_reported"),
     (resumed_after_the_peer_has_died, "a_pause_is_not_noticed"),
-    (resumed_after_the_peer_has_died, "an_answer_from_before_the_pause_pairs_again"),
-    (resumed_after_the_peer_was_stopped, "last_words_to_who_was_left_behind"),
+    (resumed_after_the_peer_has_died, "reply_from_before_pause_pairs_again"),
+    (resumed_after_the_peer_was_stopped, "goodbye_sent_to_evicted_peer"),
     (an_old_stop_is_pushed, "a_greater_call_is_a_later_operation"),
     (an_old_fencing_is_pushed, "any_fencing_counts"),
-    (both_have_written_alone, "who_wrote_alone_follows_the_other_one"),
-    (an_answer_while_a_false_report_is_on_its_way, "a_look_is_dated_by_its_end"),
-    (fencing_during_a_peer_check, "a_look_is_dated_by_its_beginning"),
+    (both_have_written_alone, "follows_peer_after_writing_alone"),
+    (reply_while_false_report_is_in_flight, "peer_check_dated_by_its_end"),
+    (fencing_during_a_peer_check, "peer_check_dated_by_its_start"),
     (promote_during_a_peer_check, "an_absence_is_dated_by_its_arrival"),
-    (a_survivor_restarts_beside_slow_tools, "a_slow_look_is_always_too_old"),
+    (survivor_restarts_with_slow_cli, "slow_peer_check_always_too_old"),
     (a_false_report_while_foods_link_is_up, "every_proof_skips_the_silence"),
-    (a_death_that_is_shown_beside_the_next_process, "a_former_death_counts_for_the_next_process"),
+    (former_death_shown_with_next_process, "a_former_death_counts_for_the_next_process"),
 )
 
 

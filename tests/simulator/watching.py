@@ -11,15 +11,15 @@ from typing import Any
 
 from food.core import replica_state, watches
 from food.core.state.machine import Result
-from simulator.applications import Applications, Asked, Versions, Watcher
-from simulator.clients import Client, Clients, Habits
-from simulator.counting import Long, Work
+from simulator.applications import ApplicationRequest, Applications, Versions, Watcher
+from simulator.clients import Behavior, Client, Clients
+from simulator.counting import LongRun, Workload
 from simulator.invariants import Violation
 from simulator.limits import LARGE
 from simulator.profiles import Profile
 
 WRITERS, WATCHERS = 16, 200
-HABITS = Habits(step_ms=50)
+BEHAVIOR = Behavior(step_ms=50)
 KEYS = [b"%02d" % number for number in range(24)]
 CHANGES_MAX = 6  # per revision
 WATCHED: list[list[bytes | None]] = [[b"", None], [b"", None], [b"05", b"20"], [b"07", b"07\0"]]
@@ -28,7 +28,7 @@ COMPACTS = 0.001  # share of the writers' commands
 REFUSED_MAX = 10  # "compacted" replies before a watcher starts over
 MOVES = 0.1  # probability that a watcher switches to another node, which may be behind it
 WATCHING = Profile(
-    "watching", (3,), hostile=0.05, stale=0.02, manage_ms=400, faults_ms=(1_000, 3_000), strike=0.5, wipes=0.02
+    "watching", (3,), hostile=0.05, stale=0.02, manage_ms=400, faults_ms=(1_000, 3_000), primary_bias=0.5, wipes=0.02
 )
 # With these limits, returning backups need a snapshot, and lagging watches need several replies.
 DENSE = LARGE | {
@@ -43,19 +43,19 @@ class Writer(Client):
     """A client that changes several keys at once, and occasionally compacts."""
 
     def __init__(self, clients: Writers, number: int) -> None:
-        super().__init__(clients, number, HABITS)
+        super().__init__(clients, number, BEHAVIOR)
         self.writers = clients
 
     def step(self) -> None:
         if self.sim.rng.random() < 0.2:
-            self._find()
+            self._guess_primary()
         if not self.session:
             self._open()
         else:
             if self.writers.enough:
-                self.habits = HABITS._replace(pipeline=0)  # it writes nothing new
-            self._write_on()
-        self.sim.after(HABITS.step_ms, self.step)
+                self.behavior = BEHAVIOR._replace(pipeline=0)  # it writes nothing new
+            self._send_writes()
+        self.sim.after(BEHAVIOR.step_ms, self.step)
 
     def _new(self) -> list[Any]:
         rng, model = self.sim.rng, self.sim.invariants.model
@@ -82,30 +82,30 @@ class Follower(Watcher):
         self._before = 0  # events that it should have received before it last started over
         self._since = 0
 
-    def go_on(self) -> None:
+    def send_next(self) -> None:
         if self.rng.random() < MOVES:
             self.target = self.rng.choice(self.sim.names)
         if self.resume is None:
-            self.ask("begin", self.keys)
+            self.send("begin", self.keys)
         else:
-            self.ask("watch", [self.resume[0], *self.keys, self.resume[1]])
+            self.send("watch", [self.resume[0], *self.keys, self.resume[1]])
 
-    def learn(self, asked: Asked, result: Result) -> None:
+    def on_result(self, request: ApplicationRequest, result: Result) -> None:
         if result.status == "compacted" and self.refused < REFUSED_MAX:
             self.refused += 1
             self.target = self.rng.choice(self.sim.names)
             return
         if result.status != 0:
-            self._before, self.gaps = self.due(), self.gaps + 1
+            self._before, self.gaps = self.expected_events(), self.gaps + 1
         self.refused = 0
-        super().learn(asked, result)
-        if asked.kind == "watch" and result.status == 0:
+        super().on_result(request, result)
+        if request.kind == "watch" and result.status == 0:
             self.events += len(result.value[2])
             self.writers.counted += len(result.value[2])
         elif self.resume:
             self._since = self.resume[1]
 
-    def due(self) -> int:
+    def expected_events(self) -> int:
         """Return how many events this watcher should have received."""
         if self.resume is None:
             return self._before
@@ -123,11 +123,11 @@ class Followers(Applications):
     def begin(self) -> None:
         self.followers = [Follower(self.watching, number) for number in range(WATCHERS)]
         self.all = [*self.followers]
-        for asker in self.all:
-            self.sim.after(self.rng.randrange(1_000), asker.step)
+        for application in self.all:
+            self.sim.after(self.rng.randrange(1_000), application.step)
 
 
-class Writers(Work):
+class Writers(Workload):
     def __init__(self, sim: Watching) -> None:
         self.followers = sim.followers
         self.compactions = 0
@@ -142,18 +142,20 @@ class Writers(Work):
 
     def compare(self) -> None:
         for follower in self.followers.followers:
-            if follower.events != follower.due():
-                raise Violation(f"watcher {follower.number} was told {follower.events} events of {follower.due()}")
+            if follower.events != follower.expected_events():
+                raise Violation(
+                    f"watcher {follower.number} received {follower.events} events of {follower.expected_events()}"
+                )
 
-    def told(self) -> str:
+    def summary(self) -> str:
         gaps = sum(follower.gaps for follower in self.followers.followers)
         return (
-            f"{self.counted} events to {WATCHERS} watchers, which began anew {gaps} times because changes were gone,"
+            f"{self.counted} events to {WATCHERS} watchers, which restarted {gaps} times after a compaction,"
             f" with {self.compactions} compactions and {self.sim.invariants.snapshots} snapshots,"
         )
 
 
-class Watching(Long):
+class Watching(LongRun):
     """A run that continues until its watchers have received at least `events` events."""
 
     def __init__(
@@ -164,5 +166,5 @@ class Watching(Long):
 
     def _new_clients(self) -> Clients:
         self.applications = self.followers = Followers(self)
-        self.work = self.writers = Writers(self)
+        self.workload = self.writers = Writers(self)
         return self.writers

@@ -23,21 +23,21 @@ def fake_cluster_with_long_timeouts(nodes: int = 3, endpoints: Sequence[str] = (
     Default timeouts are raised so that they only detect hangs, and a status query waits for every node that is not
     stopped.
     """
-    goes_on = StatusQuery.should_continue
+    should_continue = StatusQuery.should_continue
 
-    def until_all_have_answered(query: StatusQuery) -> bool:
+    def until_all_have_replied(query: StatusQuery) -> bool:
         finder = query._sockets.finder
         running = {_port(one) for node, one in enumerate(cluster.endpoints) if node not in cluster.stopped}
-        answered = finder.replies_since(query._started)
-        return goes_on(query) or any(_port(one) in running for one in finder.endpoints if one not in answered)
+        replied = finder.replies_since(query._started)
+        return should_continue(query) or any(_port(one) in running for one in finder.endpoints if one not in replied)
 
     with FakeCluster(nodes, endpoints) as cluster, ExitStack() as stack:
-        stack.enter_context(patch.object(StatusQuery, "should_continue", until_all_have_answered))
+        stack.enter_context(patch.object(StatusQuery, "should_continue", until_all_have_replied))
         stack.enter_context(patch("food.foodctl.command_line.TIMEOUT_S", HANG_TIMEOUT_S))
-        for begin in (keys.Keys.__init__, aio_keys.Keys.__init__):
-            usual = begin.__defaults__ or ()
-            begin.__defaults__ = tuple(HANG_TIMEOUT_S if one == keys.TIMEOUT_S else one for one in usual)
-            stack.callback(setattr, begin, "__defaults__", usual)
+        for init in (keys.Keys.__init__, aio_keys.Keys.__init__):
+            defaults = init.__defaults__ or ()
+            init.__defaults__ = tuple(HANG_TIMEOUT_S if one == keys.TIMEOUT_S else one for one in defaults)
+            stack.callback(setattr, init, "__defaults__", defaults)
         yield cluster
 
 

@@ -34,7 +34,7 @@ MODULES = ("quorum", "log", "candidate")
 LIMIT_S = 60.0  # CPU time; a mutant that exceeds it counts as detected, because it does not terminate
 MEMORY_BYTES_MAX = 2 * 1024**3
 SURVIVED, BY_OWN, BY_OTHERS, BY_SIMULATOR, BROKEN = range(10, 15)
-BY = {BY_OWN: "own tests", BY_OTHERS: "other tests", BY_SIMULATOR: "simulator", -signal.SIGPROF: "not ending"}
+BY = {BY_OWN: "own tests", BY_OTHERS: "other tests", BY_SIMULATOR: "simulator", -signal.SIGPROF: "timeout"}
 SHOW_EVERY_S = 5.0
 
 # Maps a mutant's name, as the report prints it, to the reason why no test can detect it.
@@ -44,7 +44,7 @@ EQUIVALENT = {
     " this store's own: its numbers are durable here before anybody hears of them",
     "log.Log.append: epoch is last_epoch or epoch >= last_epoch -> epoch >= last_epoch": "the first half only saves the"
     " time of comparing two equal epochs",
-    "log.Log.compact: at > index -> at >= index": "the list of `index` itself then stands there twice, the same",
+    "log.Log.compact: at > index -> at >= index": "the membership at `index` is then listed twice, harmlessly",
 }
 
 COMPARISONS: dict[type[ast.cmpop], tuple[type[ast.cmpop], ...]] = {
@@ -151,7 +151,7 @@ class _Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
         exec(self._code, module.__dict__)
 
 
-def _live(module: str, mutant: Mutant | None, seeds: int) -> int:
+def _test_mutant(module: str, mutant: Mutant | None, seeds: int) -> int:
     """Run the tests against a mutant in this forked process, and return the exit code that classifies the result.
 
     The tests most likely to detect the mutant run first.
@@ -168,10 +168,10 @@ def _live(module: str, mutant: Mutant | None, seeds: int) -> int:
     others = [*sorted(path for path in own.parent.glob("test_*.py") if path != own)]
     others.append(tests / "simulator/test_broken_rules.py")
     for found, paths in ((BY_OWN, [own]), (BY_OTHERS, others)):
-        ended = pytest.main(["-x", "-q", "--tb=no", "-p", "no:cacheprovider", *map(str, paths)])
-        if ended in (pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.INTERRUPTED):  # INTERRUPTED: import failed
+        code = pytest.main(["-x", "-q", "--tb=no", "-p", "no:cacheprovider", *map(str, paths)])
+        if code in (pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.INTERRUPTED):  # INTERRUPTED: import failed
             return found
-        if ended != pytest.ExitCode.OK:
+        if code != pytest.ExitCode.OK:
             return BROKEN
     sys.path.insert(0, str(tests))
     from simulator.simulation import run
@@ -184,7 +184,7 @@ def _fork(module: str, mutant: Mutant | None, seeds: int) -> int:
         return pid
     code = BROKEN
     try:
-        code = _live(module, mutant, seeds)
+        code = _test_mutant(module, mutant, seeds)
     finally:
         os._exit(code)
 
@@ -199,50 +199,50 @@ def _warm_up() -> None:
 # --- The program ---
 
 
-def judge(modules: Sequence[str], seeds: int) -> dict[str, int]:
+def run_mutants(modules: Sequence[str], seeds: int) -> dict[str, int]:
     """Run all mutants of these modules, and return their exit codes by name."""
-    ended: dict[str, int] = {}
-    living: dict[int, str] = {}
+    results: dict[str, int] = {}
+    running: dict[int, str] = {}
     began, shown = time.monotonic(), 0.0
 
-    def one_ended() -> None:
+    def reap_one() -> None:
         pid, status = os.wait()
-        ended[living.pop(pid)] = os.waitstatus_to_exitcode(status)
+        results[running.pop(pid)] = os.waitstatus_to_exitcode(status)
 
     _warm_up()
     for module in modules:
         plain = os.waitstatus_to_exitcode(os.waitpid(_fork(module, None, 1), 0)[1])
         assert plain == SURVIVED, f"without any mutant the tests of {module} end with {plain}"
         for mutant in mutants(module):
-            if len(living) >= (os.cpu_count() or 1):
-                one_ended()
-            living[_fork(module, mutant, seeds)] = mutant.name
+            if len(running) >= (os.cpu_count() or 1):
+                reap_one()
+            running[_fork(module, mutant, seeds)] = mutant.name
             if time.monotonic() - began - shown >= SHOW_EVERY_S:
                 shown = time.monotonic() - began
-                survived = sum(code == SURVIVED for code in ended.values())
-                print(f"{len(ended)} mutants, {survived} survived, {shown:.0f} s: {mutant.name}", flush=True)
-        while living:
-            one_ended()
-    return ended
+                survived = sum(code == SURVIVED for code in results.values())
+                print(f"{len(results)} mutants, {survived} survived, {shown:.0f} s: {mutant.name}", flush=True)
+        while running:
+            reap_one()
+    return results
 
 
-def report(ended: dict[str, int], modules: Sequence[str]) -> bool:
+def report(results: dict[str, int], modules: Sequence[str]) -> bool:
     """Print the result table, and return whether every mutant is accounted for and no EQUIVALENT entry is stale."""
     columns = ["mutants", *BY.values(), "equivalent", "unnoticed"]
     print(f"{'':12}" + "".join(f"{column:>13}" for column in columns))
     for module in modules:
-        own = {name: code for name, code in ended.items() if name.startswith(f"{module}.")}
+        own = {name: code for name, code in results.items() if name.startswith(f"{module}.")}
         survivors = {name for name, code in own.items() if code not in BY}
         listed = len(survivors & EQUIVALENT.keys())
         counts = [sum(code == by for code in own.values()) for by in BY]
         print(f"{module:12}" + "".join(f"{n:13}" for n in (len(own), *counts, listed, len(survivors) - listed)))
-    unnoticed = [name for name, code in ended.items() if code not in BY and name not in EQUIVALENT]
+    unnoticed = [name for name, code in results.items() if code not in BY and name not in EQUIVALENT]
     ours = [name for name in EQUIVALENT if name.split(".")[0] in modules]
-    stale = [name for name in ours if ended.get(name) in (None, *BY)]
+    stale = [name for name in ours if results.get(name) in (None, *BY)]
     for name in unnoticed:
         print(f"unnoticed: {name}")
     for name in stale:
-        print(f"listed as equivalent, and {'noticed' if name in ended else 'not there'}: {name}")
+        print(f"listed as equivalent, and {'noticed' if name in results else 'not there'}: {name}")
     return not unnoticed and not stale
 
 
@@ -250,7 +250,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     os.environ["FOOD_LONG"] = "no"  # each mutant gets the short form of every test
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("modules", nargs="*", metavar="MODULE", help=f"of food/core (default: {' '.join(MODULES)})")
-    parser.add_argument("--seeds", type=int, default=100, metavar="N", help="simulated worlds for each (default 100)")
+    parser.add_argument("--seeds", type=int, default=100, metavar="N", help="simulation runs per mutant (default 100)")
     parser.add_argument("--list", action="store_true", help="list the mutants and the reasons, run nothing")
     options = parser.parse_args(argv)
     modules = options.modules or MODULES
@@ -261,7 +261,7 @@ def main(argv: Sequence[str] | None = None) -> int:
                 print(mutant.name + (f"\n    {reason}" if reason else ""))
         return 0
     began = time.monotonic()
-    ended = judge(modules, options.seeds)
-    well = report(ended, modules)
-    print(f"{len(ended)} mutants in {time.monotonic() - began:.0f} s: {'all accounted for' if well else 'NOT WELL'}")
-    return 0 if well else 1
+    results = run_mutants(modules, options.seeds)
+    ok = report(results, modules)
+    print(f"{len(results)} mutants in {time.monotonic() - began:.0f} s: {'all accounted for' if ok else 'FAILED'}")
+    return 0 if ok else 1

@@ -41,23 +41,23 @@ class NodeState:
         self.last = operation, status, self.last[2] + 1
 
 
-def answer(cib, own, argv):
+def run_command(cib, own, argv):
     """Apply a command line to the CIB, and return (exit status, output)."""
-    words = dict(zip(argv, [*argv[1:], ""], strict=True))
-    node = cib[words.get("-N", own)]
+    options = dict(zip(argv, [*argv[1:], ""], strict=True))
+    node = cib[options.get("-N", own)]
     match argv[0]:
-        case "crm_attribute" if words["-l"] == "forever":
-            node.default_score = "-INFINITY" if "--update=-INFINITY" in words else node.default_score
+        case "crm_attribute" if options["-l"] == "forever":
+            node.default_score = "-INFINITY" if "--update=-INFINITY" in options else node.default_score
             return (0, node.default_score) if node.default_score else (EXIT_NO_SUCH, "")
         case "crm_master" | "crm_attribute" | "attrd_updater":
-            name = words.get("-n", SCORE)
-            if "-G" in words:
+            name = options.get("-n", SCORE)
+            if "-G" in options:
                 return (0, node.attributes[name]) if name in node.attributes else (EXIT_NO_SUCH, "")
             node.attributes.pop(name, None)
-            node.attributes |= {} if "-D" in words else {name: words.get("-v") or words["-U"]}
+            node.attributes |= {} if "-D" in options else {name: options.get("-v") or options["-U"]}
         case "crm_resource":
             node.failed += node.role != "stopped"
-        case "cibadmin" if "--no-children" in words:
+        case "cibadmin" if "--no-children" in options:
             return 0, _node_state(cib, re.search(r"@uname='(\w+)'", argv[-1])[1])
         case "cibadmin":
             return (EXIT_NO_SUCH if node.failed or node.role == "stopped" else 0), ""
@@ -65,7 +65,7 @@ def answer(cib, own, argv):
             event = '<fence_event action="off" target="{}" status="success" completed="2026-01-01 00:00:{:02} +00:00"/>'
             events = (event.format(name, n) for name, state in cib.items() for n in range(state.fencings))
             return 0, f"<history>{''.join(events)}</history>"
-        case "corosync-cmapctl" if "nodelist" in words:
+        case "corosync-cmapctl" if "nodelist" in options:
             entry = "nodelist.node.{0}.name (str) = {1}\nnodelist.node.{0}.ring0_addr (str) = 10.0.0.{0}\n"
             return 0, "".join(entry.format(number, name) for number, name in enumerate(cib, 1))
         case "corosync-cmapctl":
@@ -96,9 +96,9 @@ class VirtualCliProcess(CliProcess):
         self.name, self.limit_s, self.deadline, self.status = argv[0], limit_s, now + limit_s, None
         self.pid, self.output, self.errors, self._chunks = id(self), -1, -1, ([], [b"no connection"])
         self._sim, self._node, self.argv = sim, node, argv
-        fault = sim.tool_faults.get((node, self.name))
-        took_s = inf if fault == "hangs" else sim.tool_s(self.name)
-        self._acts_at, self._ends_at = now + took_s * sim.dice.uniform(0.1, 1), now + took_s
+        fault = sim.cli_faults.get((node, self.name))
+        took_s = inf if fault == "hangs" else sim.cli_s(self.name)
+        self._acts_at, self._ends_at = now + took_s * sim.rng.uniform(0.1, 1), now + took_s
         self._result = (1, "") if fault == "fails" else None
         self._killed = False
 
@@ -107,7 +107,7 @@ class VirtualCliProcess(CliProcess):
         if self._killed:
             return signal.SIGKILL
         if self._result is None and now >= self._acts_at:
-            self._result = answer(self._sim.cib, self._node, self.argv)
+            self._result = run_command(self._sim.cib, self._node, self.argv)
         return self._result[0] << 8 if now >= self._ends_at else None
 
     def kill(self):

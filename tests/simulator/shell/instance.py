@@ -50,11 +50,11 @@ class Runner(cli_runner.CliRunner):
             super().start(job, now)
 
     @property
-    def tools(self):
+    def processes(self):
         return [tool for _, tool in self._running]
 
     def reap(self, now):
-        for tool in self.tools:
+        for tool in self.processes:
             if (status := tool.wait_status(now)) is not None:
                 self.on_child_exit(tool.pid, status, now)
 
@@ -94,7 +94,7 @@ class Instance(Guardian):
         if self.reconciler.daemon_alive:
             self.recover("killed", self.sim.now)
 
-    def ask(self, action):
+    def send_action(self, action):
         """Send an action as the agent does. Return a function that returns the exit status, or None until known."""
         replies = []
         request = {"v": 1, "action": action, "timeout_ms": int(1000 * self.sim.timeout_s)}
@@ -115,12 +115,12 @@ class Daemon:
     def start(self):
         self._node.start()
         replica, log = self._node.running, self._guardian.log
-        self._orders = GuardianClient(replica, self.pipe, "food", log, self._node.now, external=False)
-        self.requests = AgentRequests(replica, self.pipe, self._orders, log)
+        self._client = GuardianClient(replica, self.pipe, "food", log, self._node.now, external=False)
+        self.requests = AgentRequests(replica, self.pipe, self._client, log)
 
     @property
     def state(self):
-        return self._orders._summary
+        return self._client._summary
 
     def send(self, packet):
         self._inbox.append(json.loads(json.dumps(packet, default=bool)))
@@ -136,27 +136,27 @@ class Daemon:
         for packet in packets:
             self.pipe.pending.discard(packet.get("done"))
             if "look" in packet:
-                self._orders.on_peer_check(packet["look"], now_ms)
+                self._client.on_peer_check(packet["look"], now_ms)
             if "unreported" in packet:
-                unreported = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
-                replica.environment = replica.environment._replace(cib_update_error=unreported)
+                error = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
+                replica.environment = replica.environment._replace(cib_update_error=error)
         self._guardian.reconciler.watchdog.on_heartbeat(self._guardian.sim.now)
-        self._orders.send_changes(now_ms, acting=self.requests.busy)
+        self._client.send_changes(now_ms, acting=self.requests.busy)
         self.requests.reply_to_finished(now_ms)
 
 
 class Pipe:
     def __init__(self, guardian):
-        self._guardian, self._orders, self.pending = guardian, 0, set()
+        self._guardian, self._last_request, self.pending = guardian, 0, set()
 
     def request(self, **fields):
-        self._orders += 1
-        self.pending.add(self._orders)
-        self.send(order=self._orders, **fields)
-        return self._orders
+        self._last_request += 1
+        self.pending.add(self._last_request)
+        self.send(order=self._last_request, **fields)
+        return self._last_request
 
     def send(self, **fields):
         self._guardian.link.handle_packet(json.dumps(fields).encode(), self._guardian.sim.now)
 
-    def is_pending(self, order):
-        return order in self.pending
+    def is_pending(self, number):
+        return number in self.pending

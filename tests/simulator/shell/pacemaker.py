@@ -72,13 +72,13 @@ class Pacemaker:
             return self._start, stopped[0]
         return (self._promote, best) if not promoted and best and scores[best] >= 0 else None
 
-    def _until(self, name, ended):
-        while not self._cib[name].lost and not ended():
+    def _until(self, name, done):
+        while not self._cib[name].lost and not done():
             yield
         return not self._cib[name].lost
 
     def _fence(self, name):
-        yield from self._sim.sleep(self._sim.dice.uniform(1, 5))
+        yield from self._sim.sleep(self._sim.rng.uniform(1, 5))
         state = self._cib[name]
         self._cib[name] = NodeState(
             default_score=state.default_score, lost=True, fenced=True, fencings=state.fencings + 1, last=state.last
@@ -88,7 +88,7 @@ class Pacemaker:
         state = self._cib[name]
         state.role = "backup"
         state.record("start", 193)
-        yield from self._sim.sleep(self._sim.dice.uniform(0, 2))  # the store is read
+        yield from self._sim.sleep(self._sim.rng.uniform(0, 2))  # the store is read
         if state.lost:
             return
         instance = self._sim.instances[name] = Instance(self._sim, name)
@@ -117,7 +117,7 @@ class Pacemaker:
 
     def _change_role(self, name, action):
         instance = self._sim.instances[name]
-        status = instance.ask(action) if instance.node.up else lambda: None
+        status = instance.send_action(action) if instance.node.up else lambda: None
         if not (yield from self._until(name, lambda: status() is not None or not instance.node.up)):
             return
         self._cib[name].record(action, 0)

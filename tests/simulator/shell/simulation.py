@@ -24,21 +24,21 @@ from simulator.shell import cli
 from simulator.shell.instance import NOTHING
 from simulator.shell.pacemaker import Pacemaker
 
-TURN_MS = 100
+ITERATION_MS = 100
 SLOWER_S = (0, 0, 0, 0, 1, 2.7, 4, 4, 12)  # extra time that a slow tool takes
-TOLD_WITHIN_S = 30
-HEALS_WITHIN_S, HEALS_WITHIN_TOOLS = 60, 20  # the bound is the seconds plus the time of this many tool calls
+REPORTED_WITHIN_S = 30
+HEALS_WITHIN_S, HEALS_WITHIN_CLI_CALLS = 60, 20  # the bound is the seconds plus the time of this many tool calls
 LARGE = 2_000
 NO_CAUSE = re.compile(r"nobody is primary(; n\d: (in sync|catching up))*")
 ROUTINE = re.compile(r"(\w+, epoch \d+(, in sync|, catching up|, (\d) of \3 in sync)?)?[,; ]*")
 
 
 class Links(ScriptedSimulation):
-    narrow = frozenset()  # nodes whose large packets are lost
+    small_mtu = frozenset()  # nodes whose large packets are lost
 
     def carry(self, source, target, message, published=False):
-        narrow = source.name in self.narrow and isinstance(message, Append | FetchReply)
-        if not narrow or all(len(entry.data) < LARGE for entry in message.entries):
+        small_mtu = source.name in self.small_mtu and isinstance(message, Append | FetchReply)
+        if not small_mtu or all(len(entry.data) < LARGE for entry in message.entries):
             super().carry(source, target, message, published)
 
 
@@ -51,21 +51,21 @@ class Sockets:
 
 class ShellSimulation:
     def __init__(self, seed):
-        self.dice = dice = Random(seed)
-        self.scripted = Links(dice.choice((2, 2, 3)))
+        self.rng = rng = Random(seed)
+        self.scripted = Links(rng.choice((2, 2, 3)))
         self.scripted.cluster.runs_peer_checks = False
         self.names = self.scripted.names
         for node in self.scripted.nodes:
             node.crash()
-        self.slower_s = dice.choice(SLOWER_S)
-        self.slow = {name for name in cli.NAMES if dice.random() < 0.5} if dice.random() < 0.4 else {*cli.NAMES}
+        self.slower_s = rng.choice(SLOWER_S)
+        self.slow = {name for name in cli.NAMES if rng.random() < 0.5} if rng.random() < 0.4 else {*cli.NAMES}
         self.timeout_s = 30 if self.slower_s <= 4 else 120  # of promote, demote and stop
-        self.tool_faults = {}  # by node and tool: "fails" or "hangs"
+        self.cli_faults = {}  # by node and tool: "fails" or "hangs"
         self.cib = {name: cli.NodeState() for name in self.names}
         self.instances = {}
         self.pacemaker = Pacemaker(self)
-        self.faults, self.harmed, self.lines = Counter(), False, []
-        self._written_at = self._told_at = self.now
+        self.faults, self.faulted, self.lines = Counter(), False, []
+        self._written_at = self._reported_at = self.now
 
     @property
     def now(self):
@@ -74,8 +74,8 @@ class ShellSimulation:
     def note(self, who, text):
         self.lines.append(f"{self.now:7.1f} {who} {text}")
 
-    def tool_s(self, name):
-        return self.dice.uniform(0.01, 0.05) + (name in self.slow) * self.slower_s * self.dice.uniform(1, 1.1)
+    def cli_s(self, name):
+        return self.rng.uniform(0.01, 0.05) + (name in self.slow) * self.slower_s * self.rng.uniform(1, 1.1)
 
     def sleep(self, seconds):
         end = self.now + seconds
@@ -83,11 +83,11 @@ class ShellSimulation:
             yield
 
     def run(self):
-        return self.tell(self._story())
+        return self.run_script(self._random_script())
 
-    def tell(self, story):
-        for _ in story:
-            self.scripted.tick(ms=TURN_MS)
+    def run_script(self, script):
+        for _ in script:
+            self.scripted.tick(ms=ITERATION_MS)
             self.scripted.flow()
             for instance in list(self.instances.values()):
                 instance.run_iteration()
@@ -96,72 +96,72 @@ class ShellSimulation:
                 self._write()
         return self
 
-    def _story(self):
-        yield from self._until("the first start", self._is_whole)
-        faults = self._kill, self._tools_break, self._tools_break, self._standby, self._restart, self._narrow
-        for fault in self.dice.choices(faults, k=self.dice.randint(1, 3)):
-            name = self.dice.choice([*self.names, self._primary() or "n1"])
+    def _random_script(self):
+        yield from self._until("the first start", self._is_healthy)
+        faults = self._kill, self._break_cli, self._break_cli, self._standby, self._restart, self._drop_large_packets
+        for fault in self.rng.choices(faults, k=self.rng.randint(1, 3)):
+            name = self.rng.choice([*self.names, self._primary() or "n1"])
             self.faults[fault.__name__.strip("_")] += 1
             self.note(name, f"FAULT {fault.__name__}")
             yield from fault(name)
-            yield from self.sleep(self.dice.choice((0, 0.5, 5)))
-        yield from self._until("the end of the faults", self._is_whole)
-        assert self.harmed or not self.pacemaker.failures, f"failed without a fault: {self.pacemaker.failures}"
-        yield from self._lose(self.dice.choice(self.names))
+            yield from self.sleep(self.rng.choice((0, 0.5, 5)))
+        yield from self._until("the end of the faults", self._is_healthy)
+        assert self.faulted or not self.pacemaker.failures, f"failed without a fault: {self.pacemaker.failures}"
+        yield from self._power_off(self.rng.choice(self.names))
 
-    def dead_primary_without_tools(self):
-        yield from self._until("the first start", self._is_whole)
+    def dead_primary_without_cli(self):
+        yield from self._until("the first start", self._is_healthy)
         primary = self._primary()
-        self.tool_faults = {(primary, tool): "fails" for tool in cli.NAMES}
+        self.cli_faults = {(primary, tool): "fails" for tool in cli.NAMES}
         yield from self._kill(primary)
         yield from self._until("the death", lambda: self.pacemaker.failures)
 
     def wrong_mtu(self):
-        yield from self._narrow(None)
+        yield from self._drop_large_packets(None)
 
     # --- Faults ---
 
     def _kill(self, name):
         if name in self.instances and self.scripted.node(name).up:
-            self.harmed, instance = True, self.instances[name]
+            self.faulted, instance = True, self.instances[name]
             instance.kill()
             instance.act(self.now)
-            assert any(tool.name == "crm_master" and "-D" in tool.argv for tool in instance.cli_runner.tools), (
-                "score stays"
+            assert any(tool.name == "crm_master" and "-D" in tool.argv for tool in instance.cli_runner.processes), (
+                "the score is not being deleted"
             )
         yield
 
-    def _tools_break(self, name):
+    def _break_cli(self, name):
         """Make some CLI tools fail or hang for a while, possibly during a kill or restart."""
-        self.harmed, dice = True, self.dice
-        for node in dice.choice(([name], self.names)):
-            self.tool_faults |= {(node, tool): dice.choice(("fails", "hangs")) for tool in dice.sample(cli.NAMES, 3)}
-        yield from dice.choice((self._kill, self._kill, self._restart, lambda _: ()))(name)
-        yield from self.sleep(dice.choice((2, 10, 40)))
-        self.tool_faults = {}
+        self.faulted, rng = True, self.rng
+        for node in rng.choice(([name], self.names)):
+            self.cli_faults |= {(node, tool): rng.choice(("fails", "hangs")) for tool in rng.sample(cli.NAMES, 3)}
+        yield from rng.choice((self._kill, self._kill, self._restart, lambda _: ()))(name)
+        yield from self.sleep(rng.choice((2, 10, 40)))
+        self.cli_faults = {}
 
     def _standby(self, *names):
         self.pacemaker.standby = {*names}
         yield from self._until("the stop", lambda: all(self.cib[name].role == "stopped" for name in names))
-        yield from self.sleep(self.dice.uniform(0, 4))
+        yield from self.sleep(self.rng.uniform(0, 4))
         self.pacemaker.standby = set()
 
     def _restart(self, name):
         yield from self._standby(*self.names)
 
-    def _narrow(self, _):
+    def _drop_large_packets(self, _):
         """Drop the primary's large packets. With three nodes, the other two must continue without it."""
-        yield from self._until("the faults before", self._is_whole)
-        self.harmed, primary = True, self._primary()
-        self.scripted.narrow = {primary}
+        yield from self._until("the faults before", self._is_healthy)
+        self.faulted, primary = True, self._primary()
+        self.scripted.small_mtu = {primary}
         self.scripted.propose(primary, bytes(LARGE))
         if len(self.names) == 3:
             yield from self._until("another primary", lambda: self._primary() not in (None, primary) and self._writes())
         else:
-            yield from self.sleep(self.dice.choice((3, 35)))
-        self.scripted.narrow = frozenset()
+            yield from self.sleep(self.rng.choice((3, 35)))
+        self.scripted.small_mtu = frozenset()
 
-    def _lose(self, name):
+    def _power_off(self, name):
         """Power off a node and require that writes resume, sometimes also after the survivor of two restarts."""
         self.note(name, "FAULT power loss")
         self.scripted.node(name).crash()
@@ -169,7 +169,7 @@ class ShellSimulation:
         self.cib[name].lost = True
         yield from self.sleep(2)
         yield from self._until("the loss of a node", self._writes)
-        if len(self.names) == 2 and self.dice.random() < 0.5:
+        if len(self.names) == 2 and self.rng.random() < 0.5:
             self.faults["survivor restarts"] += 1
             yield from self._standby(self._primary())
             yield from self.sleep(2)
@@ -178,9 +178,9 @@ class ShellSimulation:
     # --- The oracle ---
 
     def _until(self, what, reached):
-        end = self.now + HEALS_WITHIN_S + HEALS_WITHIN_TOOLS * self.slower_s
+        end = self.now + HEALS_WITHIN_S + HEALS_WITHIN_CLI_CALLS * self.slower_s
         while self.scripted.now % 1_000 or not reached():
-            assert self.now < end, f"not over after {what}: {self._check().text}"
+            assert self.now < end, f"no recovery after {what}: {self._check().text}"
             yield
 
     def _primary(self):
@@ -196,36 +196,38 @@ class ShellSimulation:
     def _writes(self):
         return self.now - self._written_at <= 1
 
-    def _is_whole(self):
+    def _is_healthy(self):
         """Return whether writes succeed, Pacemaker is idle, and the check is OK, which implies "Failover: ready"."""
         return self._writes() and self.pacemaker.idle and self._check().level == OK
 
     def _write(self):
         scripted = self.scripted
         if any(result.status == 0 for _, result in scripted.replies):
-            self._written_at = self._told_at = self.now
+            self._written_at = self._reported_at = self.now
         scripted.replies.clear()
         if primary := self._primary():
             scripted.propose(primary, b"small")
         self.check_food_states()
-        if self.now - self._told_at > TOLD_WITHIN_S / 2:
+        if self.now - self._reported_at > REPORTED_WITHIN_S / 2:
             health = self._check()
             # A hint at Pacemaker counts as a cause only while Pacemaker is busy with another action.
             text = health.text if self.pacemaker.busy_elsewhere else health.text.removesuffix(f"; {NO_PROMOTION_HINT}")
             if health.level == CRITICAL and not NO_CAUSE.fullmatch(text):
-                self._told_at = self.now
-            assert self.now - self._told_at <= TOLD_WITHIN_S, f"no writes, and the check says: {health.line()}"
+                self._reported_at = self.now
+            assert self.now - self._reported_at <= REPORTED_WITHIN_S, f"no writes, and the check says: {health.line()}"
 
     def check_food_states(self):
         for instance in self.instances.values():
             if instance.node.up:
                 rest = instance.daemon.state
-                for trouble in instance.node.running.environment.conditions:
-                    rest = rest.replace(trouble.text, "", 1)
-                assert ROUTINE.fullmatch(rest), f"{instance.daemon.state!r} tells more than its troubles"
+                for condition in instance.node.running.environment.conditions:
+                    rest = rest.replace(condition.text, "", 1)
+                assert ROUTINE.fullmatch(rest), (
+                    f"{instance.daemon.state!r} contains text that is not a health condition"
+                )
 
     def on_stopped(self, name):
-        assert self.harmed or cli.SCORE not in self.cib[name].attributes, f"the stop left a score on {name}"
+        assert self.faulted or cli.SCORE not in self.cib[name].attributes, f"the stop left a score on {name}"
         self.cib[name].attributes.pop(cli.SCORE, None)  # the agent's stop clears what the guardian could not
         self.cib[name].attributes.pop("food-store", None)
 

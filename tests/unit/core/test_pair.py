@@ -141,7 +141,7 @@ def test_a_member_that_gets_the_name_of_a_node_that_is_away_does_not_count_twice
     sim.node("n2").disk = sim.node("n3").disk
     sim.node("n2").disk.member = Member("n2", "n3.1")
     sim.corosync = ["n1", "n2"]
-    sim.node("n1").hear_of_nodes()
+    sim.node("n1").update_node_list()
     sim.start("n2")
     sim.run(500)
     assert replica(sim, "n1").local.voters == ("n1.1", "n3.1")

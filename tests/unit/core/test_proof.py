@@ -186,7 +186,7 @@ def test_resumed_primary_steps_down_when_the_peer_returns():
     """The peer has restarted and knows of no false report, but it refuses the older epoch."""
     sim = pair_with_evicted_peer()
     sim.node("n1").crash()
-    sim.node("n2").hear_of_pause(sim.node("n2").incarnation, 5.0)
+    sim.node("n2").report_pause(sim.node("n2").incarnation, 5.0)
     sim.run(2_000, "n2")
     assert sim.role("n2") == "primary"
     sim.start("n1")

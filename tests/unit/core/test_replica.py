@@ -529,7 +529,7 @@ def test_a_renamed_member_continues_when_another_machine_gets_its_former_name() 
     for nodes in (["n1", "n3"], ["n1", "n2", "n3"]):
         sim.corosync = nodes
         for node in sim.nodes:
-            node.hear_of_nodes()
+            node.update_node_list()
         sim.start(nodes[-1] if len(nodes) == 2 else "n2")
         sim.run(2_000, "n1", nodes[-1])
         assert replica(sim, "n3").desired_score.why == "in sync"
@@ -578,7 +578,7 @@ def test_original_store_is_quarantined_after_its_clone_took_over() -> None:
     sim.run(500, "n2")
     sim.corosync = ["n1", "n2"]
     for node in sim.nodes:
-        node.hear_of_nodes()
+        node.update_node_list()
     sim.start("n1")
     sim.run(START_MS + 500)
     assert (sim.role("n2"), sim.node("n1").disk.member.store) == ("primary", "n1.2")

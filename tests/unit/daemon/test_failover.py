@@ -25,7 +25,8 @@ def blocked(sim: ScriptedSimulation, name: str = "n1") -> dict[str, str]:
 def change(sim: ScriptedSimulation, name: str, **environment: Any) -> None:
     node = sim.node(name)
     node.change_environment(**environment)
-    node.short_until_ms = sim.now + 60_000 if environment.get("no_space") else 0  # the node measures its space itself
+    # The node measures its space itself.
+    node.low_space_until_ms = sim.now + 60_000 if environment.get("no_space") else 0
     sim.run(500)
 
 
@@ -132,7 +133,7 @@ def test_one_of_two_that_was_renamed_really_cannot_continue_alone() -> None:
     carry = sim.carry  # n1 keeps polling the former name, which no node has
     sim.carry = lambda source, target, *more, **how: target != "n2" and carry(source, target, *more, **how)
     sim.drop()
-    sim.node("n1").hear_of_nodes()
+    sim.node("n1").update_node_list()
     sim.power_on("N2", "n1")
     assert blocked(sim)["n1"] == "N2 cannot go on alone while it is listed as n2"
     sim.power_off("n1", "N2")
