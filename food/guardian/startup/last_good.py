@@ -220,9 +220,11 @@ def write(path: str, values: Mapping[str, object]) -> str:
     try:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(f"{path}.new")
-        descriptor = os.open(f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        os.write(descriptor, json.dumps(values).encode() + b"\n")
-        os.fsync(descriptor)
+        # A buffered file raises an error where os.write would silently write only a part.
+        with open(os.open(f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            file.write(json.dumps(values).encode() + b"\n")
+            file.flush()
+            os.fsync(file.fileno())
         os.rename(f"{path}.new", path)
     except OSError as error:
         return error.strerror or str(error)

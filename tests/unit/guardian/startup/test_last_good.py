@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import resource
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ import pytest
 from support.fake_cli import write_secret
 
 from food.guardian.parameters import InvalidParameter
-from food.guardian.startup.last_good import LastGoodParameters
+from food.guardian.startup.last_good import WRITTEN, LastGoodParameters, read, write
 from food.shared.encryption_keys import INSECURE, KeyUnusable
 
 # Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
@@ -76,6 +77,19 @@ def test_what_is_not_reloadable_is_refused(directory: Path) -> None:
     keep(directory)
     with pytest.raises(InvalidParameter, match="port is 'x'"):
         chosen(directory, "port", port="x")
+
+
+def test_partial_write_keeps_the_old_file_and_leaks_no_descriptor(tmp_path: Path) -> None:
+    path, descriptors = str(tmp_path / "record"), os.listdir("/proc/self/fd")
+    assert write(path, {"founded": True}) == WRITTEN
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (4, limits[1]))  # write(2) returns early, as on a nearly full disk
+    try:
+        result = write(path, {"founded": False})
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    assert result != WRITTEN and read(path) == {"founded": True}
+    assert set(os.listdir("/proc/self/fd")) <= set(descriptors)
 
 
 def test_write_failure_is_reported(directory: Path) -> None:
