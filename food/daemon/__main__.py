@@ -50,9 +50,9 @@ def main() -> int:
     if not __debug__:
         print("food's assertions guard its data: do not run it under python -O", file=sys.stderr)
         return 1
-    parser = argparse.ArgumentParser(description="food's daemon; the command `food` starts it")
+    parser = argparse.ArgumentParser(description="food's daemon. Do not run it directly: the command `food` starts it.")
     parser.add_argument("--guardian-fd", type=int, required=True)
-    parser.add_argument("--lock-fd", type=int, required=True, help="held for as long as this process lives")
+    parser.add_argument("--lock-fd", type=int, required=True, help="descriptor of the lock file, held until exit")
     arguments = parser.parse_args()
     if not exit_with_parent():
         return 1
@@ -126,13 +126,13 @@ def serve(pipe: GuardianPipe) -> str | None:
     except MemoryError:
         return NO_MEMORY
     except ImportError as error:
-        return f"{sys.executable} is incomplete: {error}: reinstall the package that this error names"
+        return f"{sys.executable} cannot import a module: {error}: reinstall the package that provides it"
     except AssertionError as error:
-        return f"a broken invariant, please report it: {error or 'no text'} ({_raise_location(error)})"
+        return f"internal assertion failed, please report it: {error or 'no text'} ({_raise_location(error)})"
     except GuardianExited:
         raise
     except Exception as error:
-        return f"an unforeseen error, please report it: {type(error).__name__}: {error} ({_raise_location(error)})"
+        return f"unexpected error, please report it: {type(error).__name__}: {error} ({_raise_location(error)})"
 
 
 def _raise_location(error: BaseException) -> str:

@@ -51,7 +51,7 @@ class Request(NamedTuple):
     @property
     def origin_text(self) -> str:
         """A phrase for the log that says whether Pacemaker or an operator sent the request."""
-        return "ordered by hand, not by the cluster" if self.fields.get("by_hand") else "ordered by the cluster"
+        return "requested manually, not by Pacemaker" if self.fields.get("by_hand") else "requested by Pacemaker"
 
 
 class AgentRequests:
@@ -97,7 +97,7 @@ class AgentRequests:
         try:
             request = _parse_request(frame, reply)
         except InvalidFrame as error:
-            send_reply(reply, OCF_ERR_GENERIC, f"the daemon refused the request: {error}")
+            send_reply(reply, OCF_ERR_GENERIC, f"the daemon refused the agent's request: {error}")
             return
         action = request.fields.get("action")
         handler = self._handlers.get(action) if isinstance(action, str) else None
@@ -105,7 +105,7 @@ class AgentRequests:
             send_reply(reply, OCF_ERR_GENERIC, f"the daemon does not support action {short_repr(action)}")
             return
         if action in ("promote", "demote", "adopt", "release") and len(self._pending) >= PENDING_MAX:
-            send_reply(reply, OCF_ERR_GENERIC, f"{PENDING_MAX} promotes and demotes are already waiting")
+            send_reply(reply, OCF_ERR_GENERIC, f"too many agent actions: {PENDING_MAX} are already waiting")
             return
         if "trouble" in request.fields:
             self._record_misconfiguration(request.fields["trouble"])
@@ -122,13 +122,13 @@ class AgentRequests:
         fault = Code.AGENT_BROKEN(detail=detail) if isinstance(detail, str) else None
         self.replica.environment = self.replica.environment._replace(agent_fault=fault)
 
-    def _record_misconfiguration(self, trouble: object) -> None:
+    def _record_misconfiguration(self, detail: object) -> None:
         """Record or clear the resource misconfiguration that the agent reports.
 
         Only the agent sees the resource's configuration, for example whether it is a promotable clone.
         """
-        known = isinstance(trouble, str) and trouble
-        self.guardian.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=trouble) if known else None
+        known = isinstance(detail, str) and detail
+        self.guardian.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=detail) if known else None
 
     # --- Requests that span several loop iterations ---
 
@@ -161,7 +161,7 @@ class AgentRequests:
         if node and now_ms < demote.step_down_ms:
             return node
         if node:
-            self._log("warning", f"demote: {node} cannot take over yet, but the handover timed out")
+            self._log("warning", f"demote: {node} cannot take over yet; stepping down, as the wait timed out")
         demote.handover = None
         self._step_down(demote.request, now_ms)
         return ""
@@ -174,7 +174,7 @@ class AgentRequests:
             self._refuse_not_external(request)
             return
         if any(isinstance(action, Release) for action in self._pending):
-            send_reply(request.reply, OCF_ERR_GENERIC, "a release is in progress")
+            send_reply(request.reply, OCF_ERR_GENERIC, "cannot start: the previous stop action is still running")
             return
         request_number = self.pipe.request(adopt=request.fields["settings"])
         self._pending.append(Adopt(request, now_ms, request_number))
@@ -195,7 +195,7 @@ class AgentRequests:
 
     @staticmethod
     def _refuse_not_external(request: Request) -> None:
-        send_reply(request.reply, OCF_ERR_ARGS, "started by Pacemaker, not outside: it cannot be adopted or released")
+        send_reply(request.reply, OCF_ERR_ARGS, "cannot adopt or release a daemon that Pacemaker itself started")
 
     def _allow_promotion(self, allowed: bool) -> None:
         self.replica.environment = self.replica.environment._replace(adopted=allowed)
@@ -304,10 +304,10 @@ class PendingAction:
 
 
 class Promote(PendingAction):
-    """A pending promote action, which finishes once the outcome is known and the promotion score is written.
+    """A pending promote action, which finishes once the outcome is known and the score update has ended.
 
-    If the agent got its reply before the score was written, the role would move back as soon as `pcs resource move`
-    removed its constraint.
+    If the agent got its reply before the promotion score was written, the role would move back as soon as
+    `pcs resource move` removed its constraint. A failed update, or the action's deadline, also ends the wait.
     """
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
@@ -321,9 +321,10 @@ class Promote(PendingAction):
 
 
 class Demote(PendingAction):
-    """A pending demote action, which finishes once the node is a backup and its promotion score is written.
+    """A pending demote action, which finishes once the node is a backup and its score update has ended.
 
-    In a two-node cluster, the primary may first wait for the peer to become able to take over.
+    In a two-node cluster, the primary may first wait for the peer to become able to take over. At its deadline, the
+    action reports success even if it is unfinished.
     """
 
     def __init__(self, request: Request, now_ms: int, handover: Handover):
@@ -353,7 +354,7 @@ class Adopt(PendingAction):
         if agent.adopted:
             return OCF_SUCCESS, ""
         why = agent.pipe.error(self._request_number) or "timed out"
-        return OCF_ERR_GENERIC, f"adopt was not carried out: {why}"
+        return OCF_ERR_GENERIC, f"cannot adopt the externally started daemon: {why}"
 
 
 class Release(PendingAction):
@@ -374,7 +375,7 @@ class Release(PendingAction):
         if not agent.adopted:
             return OCF_SUCCESS, ""
         why = agent.pipe.error(self._request_number) or "timed out"
-        return OCF_ERR_GENERIC, f"release was not carried out: {why}"
+        return OCF_ERR_GENERIC, f"cannot release the externally started daemon: {why}"
 
 
 def send_reply(reply: Reply, code: int, reason: str = "", **more: Any) -> None:
@@ -385,7 +386,7 @@ def _parse_request(frame: bytes, reply: Reply) -> Request:
     """Decode and validate an agent request. Raise InvalidFrame if it is malformed."""
     found = unpack(frame, FRAME_BYTES_MAX, REQUEST_ITEMS_MAX)
     if not isinstance(found, dict) or found.get("v") != VERSION:
-        raise InvalidFrame(f"a request is a map with v: {VERSION}; agent and daemon are of different versions")
+        raise InvalidFrame(f"expected a map with v: {VERSION}; the agent and the daemon are of different versions")
     timeout_ms = found.get("timeout_ms")
     if type(timeout_ms) is not int or not 0 < timeout_ms <= TIMEOUT_MS_MAX:
         raise InvalidFrame(f"timeout_ms must be a whole number from 1 to {TIMEOUT_MS_MAX}")

@@ -12,7 +12,7 @@ def monotonic_ms() -> int:
 
 
 class Clock:
-    """A monotonic clock that advances by at most ITERATION_MS_MAX between two reads.
+    """A monotonic clock that skips long pauses: it advances by at most ITERATION_MS_MAX between two reads.
 
     After a pause (a slow disk, a suspended VM), the peers' messages are still waiting in the sockets. Measured in real
     time, those peers would appear silent. The guardian's watchdog and the agent use real time.

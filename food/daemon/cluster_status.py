@@ -39,16 +39,14 @@ class ClusterStatusPoller:
     """Decides when to query Pacemaker's cluster status, and derives from it why this node would not be promoted."""
 
     def __init__(self, replica: Replica, now_ms: int):
-        self.promotion_blocker: Condition | None = (
-            None  # why Pacemaker would not promote this node if the primary were lost
-        )
+        # Why Pacemaker would not promote this node if the primary were lost.
+        self.promotion_blocker: Condition | None = None
         self.unpromoted: Condition | None = None  # why Pacemaker promotes nobody although this node is ready
         self._replica = replica
         self._polled_ms = now_ms
         self._no_primary_since_ms: int | None = None  # since when this node has been ready while there is no primary
-        self._blocked_since_ms: int | None = (
-            None  # since when promotion has been blocked by something an operator may lift
-        )
+        # Since when promotion has been blocked by something that an operator may lift.
+        self._blocked_since_ms: int | None = None
         self._last_unpromoted: Condition | None = None  # the value of `unpromoted` according to the last poll alone
 
     def due(self, now_ms: int) -> bool:
@@ -58,11 +56,15 @@ class ClusterStatusPoller:
         result to `on_result`.
         """
         replica = self._replica
-        if not _eligible(replica) or not _could_lead(replica, now_ms) or _has_primary_or_candidate(replica, now_ms):
+        if (
+            not _is_eligible(replica)
+            or not _could_become_primary(replica, now_ms)
+            or _has_primary_or_candidate(replica, now_ms)
+        ):
             self.unpromoted, self._last_unpromoted, self._no_primary_since_ms = None, None, None
         elif self._no_primary_since_ms is None:
             self._no_primary_since_ms = self._polled_ms = now_ms
-        if not _eligible(replica):
+        if not _is_eligible(replica):
             self.promotion_blocker, self._blocked_since_ms, self._polled_ms = None, None, now_ms
         urgent = any(
             since is not None and now_ms - since < LONG_MS
@@ -88,21 +90,20 @@ class ClusterStatusPoller:
             elif self._blocked_since_ms is None:
                 self._blocked_since_ms = now_ms
         if self._no_primary_since_ms is not None:
-            found = _why_unpromoted(status, node) if status else None
-            if (
-                found == self._last_unpromoted
-            ):  # require two equal results: Pacemaker also looks idle between failover steps
+            found = _unpromoted_reason(status, node) if status else None
+            # Require two equal results: Pacemaker also looks idle between failover steps.
+            if found == self._last_unpromoted:
                 self.unpromoted = found
             self._last_unpromoted = found
 
 
-def _eligible(replica: Replica) -> bool:
+def _is_eligible(replica: Replica) -> bool:
     """Return whether Pacemaker sees this node as a backup that has a promotion score."""
     backup = replica.role == Role.BACKUP and not replica.promoted
     return backup and replica.desired_score.score is not None and not replica.environment.cib_update_error
 
 
-def _could_lead(replica: Replica, now_ms: int) -> bool:
+def _could_become_primary(replica: Replica, now_ms: int) -> bool:
     """Return whether this backup, which has a promotion score, could become primary now.
 
     In a two-node cluster, a backup keeps its score while it still waits for proof that its silent peer terminated.
@@ -132,7 +133,7 @@ def _promotion_blocker(status: ClusterStatus, node: str) -> Condition | None:
     return Code.BLOCKED_BANNED(constraint=status.ban, node=node, command=command)
 
 
-def _why_unpromoted(status: ClusterStatus, node: str) -> Condition | None:
+def _unpromoted_reason(status: ClusterStatus, node: str) -> Condition | None:
     """Return the reason why Pacemaker is promoting no node, or None if there is nothing to report.
 
     `node` is the node that could be promoted. An unmanaged clone is examined even if the status shows a promoted

@@ -21,12 +21,12 @@ class ConditionLog:
         self._logged: set[Condition] = set()
 
     def update(self, conditions: Sequence[Condition], now_ms: int) -> None:
-        """Log each of the current `conditions` that has newly lasted LASTING_MS, and each logged one that is gone."""
-        for ended in [condition for condition in self._since_ms if condition not in conditions]:
-            del self._since_ms[ended]
-            if ended in self._logged:
-                self._logged.remove(ended)
-                self._log("notice", f"condition cleared: {ended.code}")
+        """Log each of the current `conditions` that has newly lasted LASTING_MS, and each logged one that cleared."""
+        for cleared in [condition for condition in self._since_ms if condition not in conditions]:
+            del self._since_ms[cleared]
+            if cleared in self._logged:
+                self._logged.remove(cleared)
+                self._log("notice", f"condition cleared: {cleared.code}")
         for condition in conditions:
             if now_ms - self._since_ms.setdefault(condition, now_ms) >= LASTING_MS and condition not in self._logged:
                 self._logged.add(condition)

@@ -51,8 +51,8 @@ from food.shared.guardian_packets import Hello, Keys
 from food.shared.logger import Logger
 from food.shared.plurals import pluralize
 
-BEAT_EVERY = 16  # client requests or replies between watchdog heartbeats; each may take a millisecond
-REMIND_MS = 3_000  # how often to tell the donor that its snapshot is still loading; well within its idle timeout
+HEARTBEAT_EVERY = 16  # client requests or replies between watchdog heartbeats; each may take a millisecond
+REMIND_MS = 3_000  # how often to tell a snapshot's sender that it is still loading; well within its idle timeout
 MIB = 1024 * 1024
 SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after this time or this many written bytes
 SPACE_CHECK_IDLE_MS = 1_000  # if nothing was written
@@ -67,7 +67,7 @@ class Daemon:
         """Open the store and the sockets, and set up the replica.
 
         `hello` is the first packet from the guardian (the daemon's supervisor), with the settings and keys.
-        `low_memory` opens the store without its watch history. Raises StoreBroken or CannotListen.
+        `low_memory` deletes the watch history instead of loading it. Raises StoreBroken or CannotListen.
         """
         self._settings = hello["settings"]
         self._node = hello["node"]
@@ -82,9 +82,9 @@ class Daemon:
         self._limits, self._memory_pressure = memory.limits(), MemoryPressure()
         self._warn_below_history_mib = float("inf")
         if low_memory:
-            self._logger.warning("the last start did not finish, perhaps for lack of memory: starting without history")
+            self._logger.warning("the last start did not finish, perhaps for lack of memory: dropping watch history")
         self._store = self._open_store(low_memory)
-        self._former = FormerStore(self._settings, bool(hello.get("had_store")))
+        self._former_store = FormerStore(self._settings, bool(hello.get("had_store")))
         address = self._settings.get("address") or self._addresses[self._node]
         run_dir = Path(self._settings["run_dir"])
         port = self._settings["port"]
@@ -99,19 +99,19 @@ class Daemon:
         environment = Environment(
             tuple(sorted(self._addresses)), self._settings["isolation_ms"], log_version=LOG_VERSION
         )
-        environment = environment._replace(recovery_commands=self._former.recovery_commands)
+        environment = environment._replace(recovery_commands=self._former_store.recovery_commands)
         local = ReplicaState(recovered, secrets.token_hex(8) + LENIENT, environment, self._store.budget)
         self._members = local.log.members  # the membership that `_addresses` was last updated for
         self.replica = Replica(local, now_ms)
         self._ticks = TickScheduler(self.replica, now_ms)
-        self._rounds = ReadRounds(local)
+        self._read_rounds = ReadRounds(local)
         local.feed_watchdog = self._feed_watchdog  # set after the log replay, which is part of startup
         self._transport.authenticator.is_users_key = lambda key: key in local.state.access.by_key
         external = bool(self._settings.get("external"))
         log = self._logger.log
-        self._orders = GuardianClient(self.replica, pipe, self._settings["id"], log, now_ms, external=external)
-        self._orders.guardian_conditions = guardian_conditions(hello)
-        self._agent_requests = AgentRequests(self.replica, pipe, self._orders, log, external=external)
+        self._guardian = GuardianClient(self.replica, pipe, self._settings["id"], log, now_ms, external=external)
+        self._guardian.guardian_conditions = guardian_conditions(hello)
+        self._agent_requests = AgentRequests(self.replica, pipe, self._guardian, log, external=external)
         self._client_requests = ClientRequests(self.replica, self._transport, self._store, self._dropped)
         self._client_requests.failures = hello.get("failures", 0)
         for error in self._apply_settings():  # not fatal, as after a reload: the remaining addresses work
@@ -126,7 +126,7 @@ class Daemon:
     def _open_store(self, low_memory: bool) -> Store:
         """Open the on-disk store. If it is corrupt, move it aside and create an empty one, which cannot vote yet.
 
-        With `low_memory`, the watch history is not loaded.
+        With `low_memory`, the watch history is deleted instead of loaded.
         """
         try:
             return Store(self._data_dir, self._node, self._feed_watchdog, self._budget(), low_memory=low_memory)
@@ -141,7 +141,7 @@ class Daemon:
         """Recompute the memory budget for the current state size, apply it to the core and the store, and return it."""
         local = self.replica.local
         budget = self._budget().for_state_size(growth.size(local.state))
-        if self._orders.low_memory:
+        if self._guardian.low_memory:
             budget = budget.for_low_memory()
         if self._store.defragmenting:
             budget = budget.with_retention(budget.history, min(budget.kept_log, LOW_MEMORY_BYTES))
@@ -157,7 +157,7 @@ class Daemon:
         wanted_mib = self._settings.get("history_mib") or 0
         if allowed_mib < min(wanted_mib, self._warn_below_history_mib):
             self._warn_below_history_mib = allowed_mib / 2
-            text = f"history_mib is {wanted_mib}, but the memory here allows {allowed_mib}"
+            text = f"history_mib is {wanted_mib}, but this node's memory allows only {allowed_mib}"
             self._logger.warning(f"{text}: keeping less history; lower history_mib, or give this node more memory")
 
     def _quarantine(self, why: str, empty: bool = False) -> None:
@@ -168,19 +168,19 @@ class Daemon:
         self._pipe.feed_watchdog(monotonic_ms())
 
     def _count_handled(self, count: int = 1) -> None:
-        """Count handled client messages, and feed the watchdog after every BEAT_EVERY of them.
+        """Count handled client messages, and feed the watchdog after every HEARTBEAT_EVERY of them.
 
         Thousands of large replies in one loop iteration can take longer than the watchdog timeout.
         """
         self._handled += count
-        if self._handled >= BEAT_EVERY:
+        if self._handled >= HEARTBEAT_EVERY:
             self._handled = 0
             self._feed_watchdog()
 
     # --- The loop ---
 
     def run(self) -> None:
-        """Run the event loop until SIGTERM."""
+        """Run the event loop until SIGTERM, then tell the peer of a two-node cluster that this process exits."""
         transport, replica, agent_requests, ticks = self._transport, self.replica, self._agent_requests, self._ticks
         signal.signal(signal.SIGTERM, self._stop)
         urgent = {transport.agent, transport.monitor.descriptor, self._pipe.fileno()}
@@ -202,10 +202,10 @@ class Daemon:
             self._finish_iteration(now_ms)
             if replica.local.log.members is not self._members:
                 self._update_addresses()
-            if ticking or self._orders.role != replica.role:
-                self._former.report(replica, self._pipe, self._logger.error)
+            if ticking or self._guardian.role != replica.role:
+                self._former_store.report(replica, self._pipe, self._logger.error)
                 self._client_requests.notify_primary_waiters(now_ms)
-                self._orders.send_changes(now_ms, acting=agent_requests.busy)
+                self._guardian.send_changes(now_ms, acting=agent_requests.busy)
                 agent_requests.reply_to_finished(now_ms)
             self._store.checkpoint_if_due()
             if self._store.defragmenting:
@@ -224,15 +224,15 @@ class Daemon:
         """Return how long the loop may sleep: not at all if work was deferred, otherwise until the next timer."""
         if self.replica.local.iteration.budget_exhausted or self.replica.watches.budget_exhausted:
             return 0
-        if self._rounds.held:
-            return min(self._ticks.sleep_s, max(0, self._rounds.due_ms - self._clock.now_ms) / 1000)
+        if self._read_rounds.held:
+            return min(self._ticks.sleep_s, max(0, self._read_rounds.due_ms - self._clock.now_ms) / 1000)
         return self._ticks.sleep_s
 
     def _finish_iteration(self, now_ms: int) -> None:
         iteration.finish_iteration(self.replica, self, now_ms)
         self._client_requests.end_iteration()
-        if self._rounds.held and now_ms >= self._rounds.due_ms:
-            self._broadcast(self._rounds.held)
+        if self._read_rounds.held and now_ms >= self._read_rounds.due_ms:
+            self._broadcast(self._read_rounds.held)
 
     def send_goodbye(self) -> None:
         """Tell the peer of a two-node cluster that this process is exiting, so that it may continue alone."""
@@ -310,7 +310,7 @@ class Daemon:
             self.replica.peers.on_foreign_message(envelope.sender.node, envelope.cluster, now_ms)
             return
         if type(envelope.message) is Ack:
-            self._rounds.on_ack(envelope.sender, envelope.message)
+            self._read_rounds.on_ack(envelope.sender, envelope.message)
         self._ticks.on_message(envelope.message)
         self.replica.step(envelope.sender, envelope.message, now_ms)
 
@@ -330,16 +330,16 @@ class Daemon:
     def _receive_from_guardian(self, now_ms: int) -> None:
         for packet in self._pipe.receive():
             if packet.get("error"):
-                self._logger.warning(f"guardian request failed: {packet['error']}")
+                self._logger.warning(f"request to the guardian (supervisor) failed: {packet['error']}")
             if "settings" in packet:
                 self._settings = packet["settings"]
                 for error in self._apply_settings():
                     self._logger.error(error)
             if "complaints" in packet:
-                self._orders.guardian_conditions = guardian_conditions(packet)
+                self._guardian.guardian_conditions = guardian_conditions(packet)
             if "unreported" in packet:
-                unreported = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
-                self.replica.environment = self.replica.environment._replace(cib_update_error=unreported)
+                cib_error = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
+                self.replica.environment = self.replica.environment._replace(cib_update_error=cib_error)
             if "expiries" in packet:
                 self._client_requests.expiries = packet["expiries"]
             if "failures" in packet:
@@ -347,9 +347,9 @@ class Daemon:
             if "paused_s" in packet:
                 self.replica.pair.on_pause(packet["paused_s"])
             if "look" in packet:
-                self._orders.on_peer_check(packet["look"], now_ms)
+                self._guardian.on_peer_check(packet["look"], now_ms)
             if "survey" in packet:
-                self._orders.on_cluster_status(packet["survey"], now_ms)
+                self._guardian.on_cluster_status(packet["survey"], now_ms)
             if "adopted" in packet:
                 self._agent_requests.on_adopted(packet["adopted"])
             if "keys" in packet:
@@ -367,8 +367,8 @@ class Daemon:
         self._limits, self._warn_below_history_mib = memory.limits(), float("inf")
         budget = self._update_memory_budget()
         if budget.quota > budget.default_quota:
-            text = f"quota_mib is {budget.quota // MIB}, but the memory here allows {budget.default_quota // MIB}"
-            self._logger.warning(f"{text}: a larger store can make food fail on this node")
+            text = f"quota_mib is {budget.quota // MIB}, but this node's memory allows {budget.default_quota // MIB}"
+            self._logger.warning(f"{text}: food may run out of memory; lower quota_mib, or add memory")
         self._agent_requests.degraded = bool(self._settings.get("degraded"))
         addresses = (self._settings.get("client_addresses") or "").split(",")
         return self._transport.set_client_addresses([address for address in addresses if address])
@@ -376,13 +376,13 @@ class Daemon:
     def _report_keys(self) -> None:
         keys = self._transport.keys
         self.replica.environment = self.replica.environment._replace(plaintext=keys is None)
-        self._orders.keys = keys_text(keys)
+        self._guardian.keys = keys_text(keys)
         self._logger.log("notice" if keys else "warning", f"tcp: {keys_text(keys)}")
 
     def _change_nodes(self, nodes: dict[str, str]) -> None:
         self._addresses |= nodes
         errors = self._transport.set_links(self._settings.get("address") or self._addresses[self._node])
-        self._orders.links = [Code.LINK_UNUSED(detail=error) for error in errors]
+        self._guardian.links = [Code.LINK_UNUSED(detail=error) for error in errors]
         self.replica.environment = self.replica.environment._replace(nodes=tuple(sorted(nodes)))
         self._update_addresses()
         self._logger.notice(f"the cluster's nodes are now {', '.join(sorted(nodes))}")
@@ -427,9 +427,9 @@ class Daemon:
             self._logger.warning(f"no space: {text}: free some space; as primary this node accepts only deletes")
         elif environment.no_space and not space.low:
             self._logger.notice("disk space recovered: accepting all writes")
-        no_space = f"no space: {text}: make room there, or delete keys" if space.low else ""
+        no_space = f"no space: {text}: free disk space there, or delete keys" if space.low else ""
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
-        self._orders.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
+        self._guardian.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
         if more_bytes > IDLE_WRITE_BYTES_MAX or self._memory_pressure.size is not None:
             self._ticks.wake()
 
@@ -446,7 +446,7 @@ class Daemon:
         local, left = self.replica.local, self._limits.headroom(memory.current_usage())
         self._memory_pressure.check(local, left, now_ms)
         self._client_requests.memory.memory_left = left
-        self._orders.low_memory = now_ms < self._memory_pressure.low_memory_until_ms
+        self._guardian.low_memory = now_ms < self._memory_pressure.low_memory_until_ms
         before, size_limit = local.environment.low_memory_quota, self._memory_pressure.size
         if size_limit is not None and before is None:
             text = f"{max(0, left) // MIB} of {local.budget.memory // MIB} MiB are left"
@@ -466,7 +466,7 @@ class Daemon:
 
         Such a heartbeat may go only to the fastest majority now, and to the others a few milliseconds later.
         """
-        if nodes := self._rounds.receivers(message, self._clock.now_ms):
+        if nodes := self._read_rounds.receivers(message, self._clock.now_ms):
             for node in nodes:
                 self.send(node, message)
         else:

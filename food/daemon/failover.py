@@ -52,43 +52,43 @@ class FailoverAssessment:
 
     def without(self, lost: Member) -> Condition | None:
         """Return why writes would stop if the member `lost` failed, or None if the remaining members could continue."""
-        rest = {member: self._why_no_vote(member) for member in self._members.members if member != lost}
+        rest = {member: self._vote_blocker(member) for member in self._members.members if member != lost}
         voting = [member.store for member, why in rest.items() if not why]
         missing = [why for why in rest.values() if why]
         one_of_two = len(rest) == 1
-        if one_of_two and (why := missing[0] if missing else self._why_never_alone(*rest)):
+        if one_of_two and (why := missing[0] if missing else self._rename_blocker(*rest)):
             return why
         if not one_of_two and not quorum.has_majority(self._members.stores, voting):
             return Code.BLOCKED_NO_MAJORITY(causes="; ".join(map(str, missing)))
         # The primary survives; with two members it must be able to prove that the peer terminated.
         if lost.store != self._own:
             return self._replica.failover_blocker(self._now_ms) if one_of_two else None
-        first, *others = dict.fromkeys(_why_no_successor(self._replica.peers.known[store]) for store in voting)
+        first, *others = dict.fromkeys(_takeover_blocker(self._replica.peers.known[store]) for store in voting)
         return first.followed_by(*others) if first and all(others) else None
 
-    def _why_never_alone(self, member: Member) -> Condition | None:
-        """Return why a member could not continue without its only peer if its node was renamed, otherwise None.
+    def _rename_blocker(self, member: Member) -> Condition | None:
+        """Return a failover blocker if this member of a two-node cluster has a renamed node, otherwise None.
 
         In a two-node cluster, a member may take over only under the name that the membership lists (food/core/pair.py).
         """
         node = self.name(member)
         return Code.BLOCKED_RENAMED(node=node, former=member.node) if node != member.node else None
 
-    def _why_no_vote(self, member: Member) -> Condition | None:
+    def _vote_blocker(self, member: Member) -> Condition | None:
         """Return why this member would not acknowledge the next write (silent, diverged or lagging), or None."""
         if member.store == self._own:
             return None
         replica, node = self._replica, self.name(member)
         peer = replica.peers.known.get(member.store)
         if peer is None or self._now_ms - peer.polled_ms > replica.environment.isolation_ms:
-            return self._why_silent(node)
+            return self._silence_blocker(node)
         if member.store in replica.peers.not_voting:
             return Code.BLOCKED_DIVERGED(node=node)
         if not peer.reply.matched and self._primary.lag_entries(member.store) > IN_SYNC_ENTRIES:
             return Code.BLOCKED_CATCHING_UP(node=node)
         return None
 
-    def _why_silent(self, node: str) -> Condition:
+    def _silence_blocker(self, node: str) -> Condition:
         replica = self._replica
         if node not in replica.local.nodes:
             return Code.BLOCKED_DEPARTED(node=node, with_remedy=not write_stall_condition(replica))
@@ -99,7 +99,7 @@ class FailoverAssessment:
         return Code.BLOCKED_SILENT(node=node)
 
 
-def _why_no_successor(peer: Peer) -> Condition | None:
+def _takeover_blocker(peer: Peer) -> Condition | None:
     """Return why this backup could not replace the primary, or None if it could.
 
     A peer of an older version reports no reason, so only a missing promotion score counts against it.

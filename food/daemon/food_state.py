@@ -39,15 +39,15 @@ def summary(replica: Replica, now_ms: int) -> str:
 
 def core_conditions(replica: Replica, now_ms: int) -> list[Condition]:
     """Return the node's role, followed by its replication, quota and disk problems, as a list of conditions."""
-    divergence, state, leads = replica.divergence, replica.local.state, replica.primary is not None
+    divergence, state, is_primary = replica.divergence, replica.local.state, replica.primary is not None
     found = [*_role_conditions(replica, now_ms)]
     if divergence.differing and not divergence.reason:  # otherwise the role's condition already says so
         found.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
-    if leads and replica.quota.reached:
+    if is_primary and replica.quota.reached:
         found.append(Code.QUOTA_REACHED())
-    if leads and state.importing:
+    if is_primary and state.importing:
         found.append(Code.IMPORT_UNFINISHED())
-    if leads and any(lease in state.leases for lease in RESTORE_LEASES):
+    if is_primary and any(lease in state.leases for lease in RESTORE_LEASES):
         found.append(Code.RESTORE_UNFINISHED())
     if replica.environment.no_space:
         found.append(Code.NO_SPACE())
@@ -140,11 +140,11 @@ def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, 
     local = replica.local
     responsive = replica.peers.recent(now_ms, replica.environment.isolation_ms)
     peers = [responsive[store] for store in local.voters if store in responsive]
-    leaders = [local.member.node] if replica.primary else [peer.member.node for peer in peers if peer.accepts_writes]
+    primaries = [local.member.node] if replica.primary else [peer.member.node for peer in peers if peer.accepts_writes]
     successors = [peer for peer in peers if peer.reply.matched and peer.reply.score]
     has_successor = bool(successors) if replica.primary else local.is_voter
-    can_work = {*local.voters} <= {local.store, *responsive} and (node not in leaders or has_successor)
-    first = "move the role away, " if node in leaders else ""
+    can_work = {*local.voters} <= {local.store, *responsive} and (node not in primaries or has_successor)
+    first = "move the role away, " if node in primaries else ""
     return Code.MEMBER_RENAMED(node=node, former=former, first=first, with_remedy=with_remedy and can_work)
 
 

@@ -22,12 +22,10 @@ class FormerStore:
         """Find out whether this node ever held a cluster's data, and if so build the commands to restore it.
 
         The evidence is a quarantined store in the data directory, or `recorded`, which says that the guardian (the
-        daemon's supervisor) remembers one. Call this once the current store is open.
+        daemon's supervisor) has recorded one. Call this once the current store is open.
         """
         quarantined = latest_quarantined(Path(settings["data_dir"]))
-        self.recovery_commands = (
-            recovery_commands(settings, quarantined) if recorded or quarantined else ""
-        )  # for `Environment`
+        self.recovery_commands = recovery_commands(settings, quarantined) if recorded or quarantined else ""
         self._recorded = recorded
         self._logged = False
 
@@ -53,7 +51,7 @@ def recovery_commands(settings: Mapping[str, Any], quarantined: Path | None) -> 
     name = shlex.quote(settings["id"])
     move = f"cd {shlex.quote(settings['data_dir'])} && mv food.db* $(mktemp -d empty-XXX) && mv /OLD/food.db* ."
     if settings.get("dev"):
-        steps = f"end food dev, `{move}`, start it again"
+        steps = f"stop food dev, `{move}`, start it again"
     elif settings.get("external"):
         steps = f"on all nodes `systemctl stop food@{name}`, `{move}`, then `systemctl start food@{name}`"
     else:

@@ -129,8 +129,8 @@ class GuardianClient:
             pair.on_peer_check(None, now_ms)
             return
         # JSON turned the tuples into lists.
-        process, former, operation, began = found["process"], found["former"], found["operation"], found["began"]
-        look = PeerCheck(
+        process, former, operation, start = found["process"], found["former"], found["operation"], found["began"]
+        check = PeerCheck(
             node=found["node"],
             process=ProcessId(*process) if process else None,
             ended=found["ended"],
@@ -146,9 +146,9 @@ class GuardianClient:
             left=found["left"],
             maintenance=found["maintenance"],
             former=ProcessId(*former) if former else None,
-            began=Moment(*began) if began else None,
+            began=Moment(*start) if start else None,
         )
-        pair.on_peer_check(look, now_ms)
+        pair.on_peer_check(check, now_ms)
 
     def on_cluster_status(self, found: guardian_packets.ClusterStatus | None, now_ms: int) -> None:
         """Update the reasons why Pacemaker would not promote this node, from a newly polled cluster status.
@@ -230,9 +230,9 @@ class GuardianClient:
     def _request_attributes(self, now_ms: int, acting: bool) -> None:
         """Ask the guardian (the supervisor) to update this node's Pacemaker attributes if they have changed.
 
-        The write waits until the state text has stopped changing, for at most ATTRIBUTE_LATE_MS, and while an agent
-        action is in progress (`acting`). The exit attributes, which the guardian sets after this daemon exits to tell
-        the peer so, are sent without delay.
+        The write waits up to ATTRIBUTE_LATE_MS for the state text to stop changing. It never happens during an agent
+        action (`acting`). The exit attributes, which the guardian sets after this daemon exits to tell the peer so, are
+        sent without delay.
         """
         text, quiet = self._summary, now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS
         outdated = (text, self.keys) != self._attributes
@@ -244,14 +244,15 @@ class GuardianClient:
         local = self._replica.local
         # A two-member configuration still applies until the membership that replaces it is committed.
         one_of_two = len(local.voters) == 2 or local.extra_quorum_stores
-        will = {f"{self._name}-store": store_text(local, "ended")} if one_of_two else {}
-        if will and self._replica.role == Role.BACKUP:
+        exit_attributes = {f"{self._name}-store": store_text(local, "ended")} if one_of_two else {}
+        if exit_attributes and self._replica.role == Role.BACKUP:
             # Pacemaker may restart this instance before the primary's next peer check, so this attribute survives the
             # stop. A primary omits it: its peer is promoted first, and each attribute write would delay that.
-            will[f"{self._name}-ended"] = store_text(local)
-        if will != self._exit_attributes:  # no debounce: the peer may be waiting for proof that this process exited
-            self._exit_attributes = will
-            self._pipe.request(attributes={}, will=will)
+            exit_attributes[f"{self._name}-ended"] = store_text(local)
+        # No debounce: the peer may be waiting for proof that this process exited.
+        if exit_attributes != self._exit_attributes:
+            self._exit_attributes = exit_attributes
+            self._pipe.request(attributes={}, will=exit_attributes)
         if outdated and (quiet or late) and not acting:
             self._attributes, self._outdated_ms = (text, self.keys), None
             # `store` shows an operator a store that was copied or rolled back; `keys`, two nodes with different keys.
@@ -262,7 +263,7 @@ class GuardianClient:
             # Nodes with different keys cannot exchange conditions, so the doctor reads this one from Pacemaker.
             texts["secret"] = "changed" if any(one.code is Code.SECRET_CHANGED for one in self._conditions) else None
             attributes = {f"{self._name}-{name}": value for name, value in texts.items()}
-            self._pipe.request(attributes=attributes, will=will)
+            self._pipe.request(attributes=attributes, will=exit_attributes)
 
     def _report_deposed(self, now_ms: int, acting: bool) -> None:
         """Report a resource failure if Pacemaker has not demoted this deposed primary within ROLE_MOVE_MS.

@@ -79,17 +79,17 @@ class GuardianPipe:
         self.send(order=self._last_request, **fields)
         return self._last_request
 
-    def is_pending(self, order: int) -> bool:
-        return order in self._unconfirmed
+    def is_pending(self, number: int) -> bool:
+        return number in self._unconfirmed
 
-    def error(self, order: int) -> str:
-        """Return the guardian's error for request number `order`, or "". Only the most recent failure is kept."""
+    def error(self, number: int) -> str:
+        """Return the guardian's error for the request with this number, or "". Only the latest failure is kept."""
         failed, why = self._failed
-        return why if failed == order else ""
+        return why if failed == number else ""
 
     def send(self, **fields: Unpack[ToGuardian]) -> None:
         if len(self._unsent) >= UNSENT_MAX:
-            raise GuardianExited(f"the guardian left {UNSENT_MAX} packets unread")
+            raise GuardianExited(f"the guardian (supervisor) is not reading: {UNSENT_MAX} packets are queued")
         self._unsent.append({name: _shortened(value) for name, value in fields.items()})
         self._flush()
 

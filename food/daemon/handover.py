@@ -21,7 +21,7 @@ class Handover:
 
     def __init__(self, replica: Replica, now_ms: int) -> None:
         self._replica = replica
-        self._began_ms = now_ms
+        self._started_ms = now_ms
         self._member_round: int | None = None  # the first poll round in which the peer replied as a member
 
     def awaited_node(self, now_ms: int) -> str:
@@ -32,7 +32,7 @@ class Handover:
         responsive = replica.peers.recent(now_ms, RESPONSIVE_MS)
         if len(members.members) == 1:
             returned = [peer.member.node for peer in responsive.values() if peer.member.node in members.away]
-            return ", ".join(returned or (members.away if now_ms - self._began_ms < FIRST_REPLY_MS else ()))
+            return ", ".join(returned or (members.away if now_ms - self._started_ms < FIRST_REPLY_MS else ()))
         peer = next((responsive[store] for store in members.stores if store in responsive), None)
         if peer is None:
             return ""

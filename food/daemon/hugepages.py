@@ -54,9 +54,9 @@ def collapse() -> None:
         # Errors are ignored: if the kernel refuses, or the memory was freed meanwhile, that costs only speed.
         madvise(start, end - start, MADV_HUGEPAGE)
         for page in range(start, end, HUGE_PAGE_BYTES):
-            began = time.monotonic()
+            started_s = time.monotonic()
             madvise(page, HUGE_PAGE_BYTES, MADV_COLLAPSE)
-            time.sleep(IDLE_FACTOR * (time.monotonic() - began))
+            time.sleep(IDLE_FACTOR * (time.monotonic() - started_s))
 
 
 def _ranges() -> Iterator[tuple[int, int]]:

@@ -128,8 +128,8 @@ def _nodes(replica: Replica) -> list[Member]:
     if local.member not in known:
         known.append(local.member)
     names = {member.node for member in known}
-    others_of_list = dict.fromkeys((*local.nodes, *away_nodes(replica)))
-    return sorted(known) + [Member(node, "") for node in others_of_list if node not in names]
+    listed_nodes = dict.fromkeys((*local.nodes, *away_nodes(replica)))
+    return sorted(known) + [Member(node, "") for node in listed_nodes if node not in names]
 
 
 def _member(replica: Replica, transport: Transport, member: Member, now_ms: int) -> MemberStatus:
@@ -180,7 +180,7 @@ def _can_change_members(replica: Replica, now_ms: int) -> bool:
 
 
 def _this_node(replica: Replica, endpoint: str, now_ms: int) -> tuple[MemberStatus, Condition]:
-    local, backup, troubles = replica.local, replica.backup, replica.environment.conditions
+    local, backup, conditions = replica.local, replica.backup, replica.environment.conditions
     row = MemberStatus(
         answers=True,
         endpoint=endpoint,
@@ -190,8 +190,8 @@ def _this_node(replica: Replica, endpoint: str, now_ms: int) -> tuple[MemberStat
         lag=backup.lag_entries if backup else 0,
         score=replica.desired_score.score,
         since_s=(now_ms - replica.role_since_ms) // 1000,
-        troubles=tuple(Trouble(trouble.kind, trouble.text) for trouble in troubles),
-        trouble_codes=tuple(trouble.code for trouble in troubles),
+        troubles=tuple(Trouble(condition.kind, condition.text) for condition in conditions),
+        trouble_codes=tuple(condition.code for condition in conditions),
     )
     return row, _with_snapshot(replica.desired_score.reason, backup.snapshot_progress if backup else None, now_ms)
 
@@ -211,19 +211,19 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus
     state = _with_snapshot(Code.IN_SYNC() if in_sync else Code.CATCHING_UP(), sent_keys, now_ms)
     if differs := _hash_mismatch(replica, peer.member):
         state = Code.PEER_DIVERGED(entry=differs.entry, there=differs.there, here=differs.here)
-    answers = age_ms <= replica.environment.isolation_ms
-    if not answers:
+    responsive = age_ms <= replica.environment.isolation_ms
+    if not responsive:
         state = Code.PEER_UNREACHABLE(seconds=age_ms // 1000).followed_by(
             replica.pair.termination_cause(peer), separator=", "
         )
-    row = MemberStatus(answers=answers, epoch=reply.promise.number, last=reply.last.index, lag=lag)
+    row = MemberStatus(answers=responsive, epoch=reply.promise.number, last=reply.last.index, lag=lag)
     if recent:  # otherwise its process may have exited, and its role, score and conditions are out of date
         row = replace(
             row,
             role=reply.role,
             score=reply.score,
             since_s=reply.role_age_ms // 1000,
-            troubles=tuple(Trouble(*trouble) for trouble in reply.conditions),
+            troubles=tuple(Trouble(*pair) for pair in reply.conditions),
             trouble_codes=tuple(map(Code.parse, reply.condition_codes)),
         )
     return row, state
@@ -237,9 +237,9 @@ def _hash_mismatch(replica: Replica, member: Member) -> HashMismatch | None:
 def _with_snapshot(state: Condition, progress: SnapshotProgress | None, now_ms: int) -> Condition:
     if not progress:
         return state
-    keys, total, began_ms = progress
+    keys, total, started_ms = progress
     text = f"{keys:,} of {total:,} keys ({100 * keys // max(1, total)} %)"
-    if keys and now_ms - began_ms >= ESTIMATE_AFTER_MS:
-        left_s = (now_ms - began_ms) * (total - keys) // keys // 1000 + 1
+    if keys and now_ms - started_ms >= ESTIMATE_AFTER_MS:
+        left_s = (now_ms - started_ms) * (total - keys) // keys // 1000 + 1
         text += f", about {f'{left_s} s' if left_s < 120 else f'{left_s // 60} min'} left"
     return Code.PEER_RECEIVING_SNAPSHOT(state=state, progress=text)

@@ -2,7 +2,7 @@
 
 A member is idle if it has seen only routine messages for a while, and is in sync with every node that has not been
 silent for long. Anything that a failover waits for starts with a message or a request, which ends idle mode at once, or
-with a silence longer than HEARD_MS. Heartbeats, polls and lease expiry stay on time in either mode.
+with a silence longer than RECENT_CONTACT_MS. Heartbeats, polls and lease expiry stay on time in either mode.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ TICK_MS = 20
 IDLE_TICK_MS = POLL_INTERVAL_MS
 # Between idle ticks, the scheduler checks whether a tick is needed: after the first interval if the loop runs anyway,
 # and after the second at the latest, which lets a heartbeat arrive first.
-LOOK_MS, LOOK_MS_MAX = 80, HEARTBEAT_MS + TICK_MS
+IDLE_CHECK_MS, IDLE_CHECK_MS_MAX = 80, HEARTBEAT_MS + TICK_MS
 IDLE_AFTER_MS = 1_000
-HEARD_MS = 2 * HEARTBEAT_MS
-GONE_MS = 10_000  # a member that is silent for so long may stay away for days
+RECENT_CONTACT_MS = 2 * HEARTBEAT_MS
+LONG_SILENCE_MS = 10_000  # a member that is silent for so long may stay away for days
 LIMIT_MS_MIN = 1_000  # a shorter watchdog_ms or isolation_ms disables idle mode
 ROUTINE = frozenset({Poll, PollReply, Digest, SupportedVersion, Append, Heartbeat, Ack})
 
@@ -33,13 +33,13 @@ class TickScheduler:
         self.watchdog_ms = LIMIT_MS_MIN
         self.idle = False  # as of the last tick
         self._replica = replica
-        self._began_ms = self._now_ms = self._woken_ms = self._checked_ms = self._tick_ms = now_ms
+        self._started_ms = self._now_ms = self._woken_ms = self._checked_ms = self._tick_ms = now_ms
         self._poll_ms = self._heartbeat_ms = now_ms  # when the next ones are due; in the past if this node sends none
 
     @property
     def sleep_s(self) -> float:
         """How long the loop may sleep after this iteration, in seconds."""
-        wake_ms = min(self._tick_ms, self._checked_ms + LOOK_MS_MAX)
+        wake_ms = min(self._tick_ms, self._checked_ms + IDLE_CHECK_MS_MAX)
         if self._now_ms < self._heartbeat_ms < wake_ms:
             wake_ms = self._heartbeat_ms
         return max(0, wake_ms - self._now_ms) / 1000
@@ -52,7 +52,7 @@ class TickScheduler:
         now_ms = self._now_ms
         if now_ms >= self._tick_ms:
             return True
-        if now_ms - self._checked_ms < LOOK_MS:
+        if now_ms - self._checked_ms < IDLE_CHECK_MS:
             return False
         self._checked_ms, primary = now_ms, self._replica.primary
         return not self._is_idle() or (primary is not None and primary.leases.needs_tick(now_ms))
@@ -89,15 +89,15 @@ class TickScheduler:
         if now_ms - self._woken_ms < IDLE_AFTER_MS or limit_ms < LIMIT_MS_MIN or replica.candidate:
             return False
         if primary := replica.primary:
-            others = {*replica.local.voters}.difference(primary.in_sync(now_ms - HEARD_MS))
+            others = {*replica.local.voters}.difference(primary.in_sync(now_ms - RECENT_CONTACT_MS))
             return primary.serving and not primary.draining and (not others or self._are_long_silent(others))
         backup = replica.backup
-        if backup is not None and now_ms - backup.received_ms < HEARD_MS:
+        if backup is not None and now_ms - backup.received_ms < RECENT_CONTACT_MS:
             return not backup.lag_entries
         return self._are_long_silent(replica.peers.known)
 
     def _are_long_silent(self, stores: Iterable[str]) -> bool:
-        """Return whether the peers with these store IDs have all been silent for GONE_MS."""
+        """Return whether the peers with these store IDs have all been silent for LONG_SILENCE_MS."""
         known = self._replica.peers.known
-        heard_ms = max((known[store].polled_ms for store in stores if store in known), default=self._began_ms)
-        return self._now_ms - heard_ms >= GONE_MS
+        last_reply_ms = max((known[store].polled_ms for store in stores if store in known), default=self._started_ms)
+        return self._now_ms - last_reply_ms >= LONG_SILENCE_MS

@@ -41,7 +41,7 @@ def newest_meta(read_at: ReadAt) -> Meta:
         if meta and meta.page_bytes in PAGE_SIZES and at in (0, meta.page_bytes):
             found.append(meta)
     if not found:
-        raise CorruptFile("its first two pages are unreadable")
+        raise CorruptFile("both of its bbolt meta pages are unreadable")
     return max((meta for meta in found if meta.page_bytes == found[0].page_bytes), key=lambda meta: meta.transaction)
 
 
@@ -79,14 +79,14 @@ class Bolt:
         elements = _elements(page, count)
         del page
         if not elements:
-            raise CorruptFile(f"page {number:,} leads nowhere")
+            raise CorruptFile(f"branch page {number:,} has no children")
         for _, _, child in BRANCH_ELEMENT.iter_unpack(elements):
             yield from self._tree(child, depth + 1)
 
     def _page(self, number: int) -> bytes:
         """Read a page together with its overflow pages, and check that none of them was read before."""
         if not 2 <= number < len(self._seen):
-            raise CorruptFile(f"it has no page {number:,}")
+            raise CorruptFile(f"it refers to page {number:,}, which is out of range")
         at = number * self._page_bytes
         page = self._read_at(at, self._page_bytes)
         found, _, _, overflow = PAGE_HEADER.unpack_from(page)
@@ -117,7 +117,7 @@ def _elements(page: bytes, count: int) -> bytes:
 def _leaf(page: bytes, position: int) -> Iterator[Element]:
     _, kind, count, _ = PAGE_HEADER.unpack_from(page) if len(page) >= PAGE_HEADER.size else (0, 0, 0, 0)
     if kind != LEAF:
-        raise CorruptFile(f"the page at byte {position:,} is of the wrong kind")
+        raise CorruptFile(f"the page at byte {position:,} is not the expected bbolt leaf page")
     at, end = PAGE_HEADER.size, PAGE_HEADER.size + count * ELEMENT_BYTES
     for flags, distance, key_bytes, value_bytes in LEAF_ELEMENT.iter_unpack(_elements(page, count)):
         start = at + distance

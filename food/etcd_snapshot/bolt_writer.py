@@ -60,7 +60,7 @@ def make_pages(buckets: Buckets, fetch: Fetch, count: int) -> Iterator[bytes]:
     yield PAGE_HEADER.pack(FREE_LIST_PAGE, FREE_LIST, 0, 0).ljust(PAGE_BYTES, b"\0")
     for page in _Plan().pages(buckets):
         yield _encode_page(page, fetch)
-    assert (page.number, page.length) == (count - 1, 1), "the last page names the buckets"
+    assert (page.number, page.length) == (count - 1, 1), "the last page must be the root that lists the buckets"
 
 
 def _encode_page(page: _Page, fetch: Fetch) -> bytes:

@@ -130,7 +130,8 @@ def read(file: IO[bytes], name: str, need_hash: bool = True, progress: Progress 
         )
     if source.size > FILE_BYTES_MAX:
         raise InvalidSnapshot(
-            f"{name} is larger than the limit of {FILE_BYTES_MAX // 2**30} GiB: compact and defragment"
+            f"{name} is larger than the limit of {FILE_BYTES_MAX // 2**30} GiB: compact and defragment etcd,"
+            " then take a new snapshot"
         )
     try:
         return _read(source, need_hash, progress or (lambda done, total: None))
@@ -162,7 +163,7 @@ def _read(file: _File, need_hash: bool, progress: Progress) -> Snapshot:
     marks = [_revision(value) for _, key, value, _ in bolt.take(records.META_BUCKET) if key in records.COMPACTED]
     enabled = [value for _, key, value, _ in bolt.take(records.AUTH) if key == records.AUTH_ENABLED]
     if enabled not in ([], [b"\0"], [b"\1"]):
-        raise CorruptFile("it does not say whether users must log in")
+        raise CorruptFile("its authEnabled record is neither true nor false")
     users = {name: user_of(found) for name, found in _auth_records(bolt.take(records.USERS), "users", file.name)}
     roles = {name: role_of(found) for name, found in _auth_records(bolt.take(records.ROLES), "roles", file.name)}
     own = {key: value for _, key, value, _ in bolt.take(records.FOOD) if key in (records.MADE, records.TABLE)}
@@ -201,7 +202,7 @@ def _revision(revision_key: bytes) -> int:
         revision, between, _ = REVISION_KEY.unpack(revision_key)
         if revision >= 0 and between == b"_":
             return int(revision)
-    raise CorruptFile("a revision is unreadable")
+    raise CorruptFile("it has a malformed revision number")
 
 
 def _keys(
@@ -226,7 +227,7 @@ def _keys(
                 index_bytes -= KEY_BYTES + len(key)
         elif record:  # `snapshot restore --bump-revision` leaves an empty one
             if not (key and 1 <= created <= changed == revision and version >= 1):
-                raise CorruptFile(f"the change of revision {revision} contradicts itself")
+                raise CorruptFile(f"the record of revision {revision} has an invalid key, revision or version")
             if key not in index and (index_bytes := index_bytes + KEY_BYTES + len(key)) > INDEX_BYTES_MAX:
                 raise InvalidSnapshot(
                     f"{name} has too many keys: more than {len(index):,} of them exceed the limit of"
@@ -248,9 +249,11 @@ def _leases(found: Iterator[Element], name: str) -> dict[int, int]:
         lease = dict(fields(record))
         number = as_number(lease.get(1, 0))
         if not number or key != records.LEASE_NUMBER.pack(number):
-            raise CorruptFile("a lease has a wrong number")
+            raise CorruptFile("a lease's ID is 0, or differs from its record's key")
         if len(leases) == LEASES_MAX:
-            raise InvalidSnapshot(f"{name} has more than {LEASES_MAX:,} leases, far more than food takes: revoke some")
+            raise InvalidSnapshot(
+                f"{name} has more than {LEASES_MAX:,} leases, too many to import: revoke some in etcd"
+            )
         leases[number] = as_number(lease.get(2, 0))
     return leases
 

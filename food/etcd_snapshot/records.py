@@ -21,7 +21,7 @@ Span = tuple[int, int]  # start and end offsets within a record
 FIELDS_MAX = 15  # of a record without lists
 
 _NUMBER, _BYTES = 0, 2  # protobuf's wire types. etcd's records have no others
-_NOT_PROTOBUF = "a record is not what etcd writes"
+_NOT_PROTOBUF = "a record is not valid etcd protobuf"
 
 
 def _fields(record: bytes, count_max: int) -> list[tuple[int, int | Span]]:

@@ -85,7 +85,7 @@ class Spool:
         keep = min(FREE_BYTES_MIN, disk.f_blocks * disk.f_frsize // FREE_PART_MIN)
         # Exempt a small store: it needs hardly any space, and its snapshot may be needed most when the disk is full.
         if self._size > WRITE_BYTES and keep and disk.f_bavail * disk.f_frsize - len(self._unwritten) < keep:
-            raise self._no_space(f"{os.strerror(errno.ENOSPC)} but the {keep / 2**20:.0f} MiB that must stay free")
+            raise self._no_space(f"{os.strerror(errno.ENOSPC)} ({keep / 2**20:.0f} MiB must stay free)")
         try:
             while self._unwritten:
                 del self._unwritten[: self._file.write(self._unwritten)]

@@ -21,7 +21,7 @@ from food.etcd_snapshot.records import LEASE_NUMBER, REVISION_KEY
 from food.etcd_snapshot.spool import Spool
 
 CHUNK_BYTES = 256 * 1024
-# etcd expects these, too. There is no storageVersion: etcd 3.6 takes such a file for one of 3.5, and upgrades it.
+# etcd expects these, too. There is no storageVersion: etcd 3.6 treats such a file as one of 3.5, and upgrades it.
 EMPTY_BUCKETS = b"alarm", records.AUTH, records.ROLES, records.USERS, b"cluster", b"members", b"members_removed"
 
 
@@ -53,7 +53,7 @@ class Writer:
 
     def add(self, rows: Iterable[Sequence[Any]]) -> None:
         """Add rows of (key, value, mod revision, create revision, version, lease), in any order."""
-        assert not self._pages, "the file was measured already"
+        assert not self._pages, "rows cannot be added after the snapshot's size was computed"
         for key, value, revision, created, version, lease in rows:
             assert 1 <= created <= revision < self.revision and version >= 1 and key
             assert not lease or lease in self.leases
@@ -101,18 +101,18 @@ def writer_from_export(
     revision: int,
     keys: int,
     leases: Iterable[Sequence[int]],
-    pieces: Iterable[Iterable[Any]],
+    chunks: Iterable[Iterable[Any]],
     users: Sequence[Any] = (),
 ) -> Writer:
     """Return a snapshot Writer filled from an export (all of food's keys at `revision`). The caller must close it.
 
-    `pieces` yields the rows in batches, and `keys` is their expected total. Each lease is [ID, TTL in ms], and `users`
+    `chunks` yields the rows in batches, and `keys` is their expected total. Each lease is [ID, TTL in ms], and `users`
     is food's table of users and roles in wire format.
     """
     with ExitStack() as stack:
         seconds = {number: -(-ms // 1000) for number, ms in leases}
         writer = stack.enter_context(closing(Writer(revision, seconds, users)))
-        for rows in pieces:
+        for rows in chunks:
             writer.add(rows)
         assert writer.keys == keys, f"the export had {writer.keys} keys, but had announced {keys}"
         stack.pop_all()

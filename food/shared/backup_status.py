@@ -8,14 +8,14 @@ BACKUP = "scheduled backup"  # the prefix of every message; released daemons mat
 STATUS_FILE_BYTES = 2048
 
 
-def write_backup_status(path: str, trouble: str, from_s: float) -> None:
-    """Write a scheduled backup's warning `trouble` to the status file `path`, which the daemon's supervisor reads.
+def write_backup_status(path: str, warning: str, from_s: float) -> None:
+    """Write a scheduled backup's `warning` to the status file `path`, which the daemon's supervisor reads.
 
     The warning appears in the food-state node attribute from Unix time `from_s` on. A time in the future lets a
     successful backup leave a warning for the case that the next one is overdue. The file is overwritten in place, which
     works on a full disk.
     """
-    text = "".join(char if char.isascii() and char.isprintable() else "?" for char in trouble[: STATUS_FILE_BYTES // 4])
+    text = "".join(char if char.isascii() and char.isprintable() else "?" for char in warning[: STATUS_FILE_BYTES // 4])
     data = json.dumps({"trouble": f"{BACKUP} {text}", "from": from_s}).encode().ljust(STATUS_FILE_BYTES)
     with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644), "wb", buffering=0) as file:
         file.write(data)

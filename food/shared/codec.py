@@ -42,7 +42,7 @@ def pack(value: Any) -> bytes:
     try:
         packed: bytes = packer.pack(value)
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise InvalidFrame(f"cannot be packed: {describe_unpack_error(error)}") from None
+        raise InvalidFrame(f"value cannot be encoded as msgpack: {describe_unpack_error(error)}") from None
     if len(packed) <= PACKER_BYTES_MAX:
         _idle_packers.append(packer)
     return packed
@@ -77,14 +77,14 @@ def unpack_request(frame: bytes) -> Any:
 
 def _unpack(frame: bytes, limit_bytes: int, options: Mapping[str, Any]) -> Any:
     if len(frame) > limit_bytes:
-        raise InvalidFrame(f"frame of {len(frame)} bytes, the limit is {limit_bytes}")
+        raise InvalidFrame(f"message too large: {len(frame)} bytes, the limit is {limit_bytes}")
     try:
         return unpackb(frame, options)
     except InvalidFrame:
         raise
     except (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException) as error:
         raise InvalidFrame(
-            f"frame of {len(frame)} bytes is not what food speaks: {describe_unpack_error(error)}"
+            f"message of {len(frame)} bytes is not valid in food's msgpack protocol: {describe_unpack_error(error)}"
         ) from None
 
 
@@ -101,15 +101,15 @@ def _map_without_duplicates(pairs: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
     items = list(pairs)  # msgpack's pure Python version passes a generator
     found = dict(items)
     if len(found) != len(items):
-        raise InvalidFrame(f"a map has a key twice among its {len(items)}")
+        raise InvalidFrame(f"invalid message: a msgpack map of {len(items)} entries has a key twice")
     if any(type(key) not in (str, bytes) for key in found):  # the pure Python version ignores strict_map_key here
-        raise InvalidFrame("a map's keys are str or bytes")
+        raise InvalidFrame("invalid message: a msgpack map's keys must be str or bytes")
     return found
 
 
 def _refuse_extension(code: int, data: bytes) -> NoReturn:
     # Extensions with content were refused already, by max_ext_len=0. Only empty ones arrive here.
-    raise InvalidFrame(f"extension type {code}: food uses none")
+    raise InvalidFrame(f"invalid message: it has msgpack extension type {code}, which food does not use")
 
 
 _REQUEST = {"max_array_len": REQUEST_ITEMS_MAX, "max_map_len": 0, "max_ext_len": 0, "ext_hook": _refuse_extension}

@@ -27,7 +27,7 @@ SHA256_BYTES = 32
 
 
 class KeyMissing(ValueError):
-    """The cluster has no secret: neither Corosync's key file nor the parameter `key_file` exists."""
+    """The cluster has no secret: Corosync's key file does not exist, and the parameter `key_file` is not set."""
 
 
 class KeyUnusable(ValueError):
@@ -121,9 +121,9 @@ def read_secret(path: str | None) -> tuple[bytes, str]:
     except FileNotFoundError:
         pass
     if path:
-        raise KeyUnusable(f"key_file {path} is not there: put the same file on every node, or unset key_file")
+        raise KeyUnusable(f"key_file {path} does not exist: put the same file on every node, or unset key_file")
     raise KeyMissing(
-        f"no key: {CLUSTER_SECRET} is not there: run corosync-keygen and copy it to every node, or set key_file"
+        f"no key: {CLUSTER_SECRET} does not exist: run corosync-keygen and copy it to every node, or set key_file"
     )
 
 
@@ -148,7 +148,7 @@ def _read(path: str) -> bytes:
     if not SECRET_BYTES_MIN <= len(secret) <= SECRET_BYTES_MAX:
         raise KeyUnusable(
             f"key file {path} has {len(secret) if len(secret) <= SECRET_BYTES_MAX else 'more'} bytes: must have"
-            f" {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX}, random ones (head -c 64 /dev/urandom)"
+            f" {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} random bytes (head -c 64 /dev/urandom)"
         )
     return secret
 

@@ -6,9 +6,9 @@ ENCRYPTED = {b"-----BEGIN PGP MESSAGE": "gpg -d", b"age-encryption.org/": "age -
 OTHERS = {
     b"PK\x03\x04": "a zip archive: unpack it with unzip",
     b"7z\xbc\xaf\x27\x1c": "a 7z archive: unpack it with 7z x",
-    b"SQLite format 3\0": "a database of SQLite: if it is a node's food.db, food salvage makes a backup of that",
+    b"SQLite format 3\0": "an SQLite database: if it is a node's food.db, `food salvage` makes a backup from it",
     b"\xfe\xed\xfe\xed": "a Java key store: export what it holds with keytool",
-    b"version https://git-lfs": "a pointer of Git LFS: fetch the file with git lfs pull",
+    b"version https://git-lfs": "a Git LFS pointer: fetch the file with git lfs pull",
 }
 TAR, TAR_AT = b"ustar", 257
 PAGES = b"<!doctype html", b"<html", b"<?xml"

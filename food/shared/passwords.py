@@ -30,7 +30,7 @@ def _derive_hash(method: bytes, password: bytes, salt: bytes) -> bytes:
     if method == PBKDF2:
         return hashlib.pbkdf2_hmac("sha256", password, salt, 600_000, HASH_BYTES)
     if method != SCRYPT or not hasattr(hashlib, "scrypt"):
-        raise ValueError("an unknown method")
+        raise ValueError("the password hash method is unknown or unavailable")
     return hashlib.scrypt(password, salt=salt, n=2**14, r=8, p=1, dklen=HASH_BYTES)
 
 

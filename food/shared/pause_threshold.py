@@ -42,7 +42,7 @@ def pause_threshold_ms(cmap: Mapping[str, str]) -> int | None:
     if earliest_ms is None:
         return None
     threshold_ms = min(_totem(cmap, "token"), max(earliest_ms - CLOCK_RESOLUTION_MS, earliest_ms // 2))
-    assert threshold_ms < earliest_ms, "T9"
+    assert threshold_ms < earliest_ms, "T9: the pause threshold must be below the earliest fencing time"
     return threshold_ms
 
 

@@ -152,7 +152,7 @@ class MemberStatus:
     """
 
     node: str = wire("node", text)
-    store: str = wire("store", text)  # empty if the node has never answered
+    store: str = wire("store", text)  # empty if the node has never replied
     voting: bool | None = wire("voting", optional_flag)
     answers: bool = wire("answers", flag)
     endpoint: str | None = wire("endpoint", optional_text)  # where the node listens for clients

@@ -81,10 +81,10 @@ def _remedy(name: str, value: str | None, parameters: Collection[str]) -> str:
     """
     if name.startswith(MARK) and name[1:].strip() == VARIABLE:
         return f"systemd does not skip the byte order mark; {SAVE_AS_UTF8} without one"
-    words = name.removeprefix(MARK).replace(":", " ").split() or [""]
-    if words[0] == "export" and words[1:] == [VARIABLE]:
+    tokens = name.removeprefix(MARK).replace(":", " ").split() or [""]
+    if tokens[0] == "export" and tokens[1:] == [VARIABLE]:
         return "" if value is None else "systemd does not know `export`; remove that word"
-    first = words[words[0] == "export" and len(words) > 1]
+    first = tokens[tokens[0] == "export" and len(tokens) > 1]
     meant = first.lower().replace("-", "_").lstrip("_").removeprefix("ocf_reskey_").removeprefix("food_")
     if meant in parameters:
         return f'write {VARIABLE}="--{meant.replace("_", "-")} VALUE", with all options in that one line'

@@ -36,7 +36,7 @@ def validity_periods(pem: bytes) -> list[tuple[float, float]]:
     """Return (not before, not after) in Unix time for each certificate in a PEM file, or raise ValueError."""
     found = certificates(pem)
     if not found:
-        raise ValueError("it has none in PEM format")
+        raise ValueError("it has no certificate in PEM format")
     try:
         return [_validity(der) for der in found]
     except (IndexError, StopIteration, ValueError):
@@ -86,13 +86,13 @@ def revoked_serials(data: bytes) -> frozenset[int]:
         raise ValueError("it has no revocation list in PEM or DER format: make one with openssl ca -gencrl")
     try:
         if not len(found) == data.count(b"BEGIN X509 CRL") == data.count(b"END X509 CRL"):
-            raise ValueError("cut off")
+            raise ValueError("the certificate data is truncated")
         if found and find_hidden_block(data, "X509 CRL") is not None:
-            raise ValueError("not only PEM")
+            raise ValueError("the revocation list mixes PEM with other data")
         lists = [base64.b64decode(text) for text in found] or [data]
         return frozenset(number for der in lists for number in _revoked(der))
     except (IndexError, StopIteration, ValueError):
-        raise ValueError("it is damaged, or no revocation list") from None
+        raise ValueError("it is damaged, or is not a certificate revocation list") from None
 
 
 def _blocks(pem: bytes, label: bytes) -> list[bytes]:
@@ -108,7 +108,7 @@ def _revoked(der: bytes) -> list[int]:
     ((_, whole),) = _items(der)  # a second list behind it must not go unnoticed
     fields = [field for field in _items(next(_items(whole))[1]) if field[0] != INTEGER]
     if fields[2][0] not in (UTC_TIME, GENERALIZED_TIME):
-        raise ValueError("no list")
+        raise ValueError("the DER data is not a revocation list")
     entries = [entry for tag, content in fields[3:] if tag == SEQUENCE for _, entry in _items(content)]
     return [int.from_bytes(next(_items(entry))[1], signed=True) for entry in entries]
 
@@ -141,6 +141,6 @@ def _items(der: bytes) -> Iterator[tuple[int, bytes]]:
             start += size & 0x7F
             size = int.from_bytes(der[at + 2 : start])
         if start + size > len(der):
-            raise ValueError("cut off")
+            raise ValueError("the certificate data is truncated")
         yield der[at], der[start : start + size]
         at = start + size

@@ -226,17 +226,17 @@ def test_run_is_full_when_the_primary_dies(loaded):
 
 def test_debug_start_leaves_a_running_primary_alone(loaded):
     cluster, _, primary, _ = loaded
-    before = daemons(cluster), cluster.epoch(primary), times_logged(cluster, primary, "demote ordered")
+    before = daemons(cluster), cluster.epoch(primary), times_logged(cluster, primary, "demote requested")
     said = cluster.operator("pcs", "resource", "debug-start", RESOURCE, "--force", node=primary)
     assert "already runs here as the primary" in said
     assert cluster.status(primary)["role"] == "primary"
-    assert (daemons(cluster), cluster.epoch(primary), times_logged(cluster, primary, "demote ordered")) == before
+    assert (daemons(cluster), cluster.epoch(primary), times_logged(cluster, primary, "demote requested")) == before
 
 
 def test_debug_demote_is_logged_as_manual(loaded):
     cluster, load, primary, _ = loaded
     cluster.operator("pcs", "resource", "debug-demote", RESOURCE, "--force", node=primary)
-    assert times_logged(cluster, primary, "demote ordered by hand, not by the cluster") == 1
+    assert times_logged(cluster, primary, "demote requested manually, not by Pacemaker") == 1
     wait_served(cluster, load)
 
 

@@ -11,8 +11,8 @@ pytestmark = pytest.mark.cluster
 
 # A wrong value for each reloadable parameter, and what food-state must say then.
 WRONG = {
-    "key_file=/etc/food-kye": "key_file /etc/food-kye is not there: put the same file on every node, or unset key_file;"
-    " using the default key_file",
+    "key_file=/etc/food-kye": "key_file /etc/food-kye does not exist: put the same file on every node,"
+    " or unset key_file; using the default key_file",
     "plaintext=off": "plaintext is 'off': must be one of no, insecure-no-keys; using plaintext=no",
     "watchdog_ms=2s": "watchdog_ms is '2s': must be a whole number from 300 to 600000 ms; write 2000;"
     " using watchdog_ms=1500",

@@ -497,7 +497,7 @@ def control(data: bytes) -> bool:
     found = codec.unpack(replies[0], codec.FRAME_BYTES_MAX)
     for line in (*lines, found["reason"] or "none"):
         refused(line)
-    return "refused the request" not in found["reason"]
+    return "refused the agent's request" not in found["reason"]
 
 
 # --- The guardian, which runs as root and must not trust the daemon ---

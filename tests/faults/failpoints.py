@@ -236,12 +236,14 @@ POINTS = [
     Point("daemon", "install", STORE + "_install", "fall behind", "", "after", IO, "saving failed"),
     Point("daemon", "room", "os:statvfs", "write at primary", "", "before", "os EIO", "measuring free space failed"),
     Point("daemon", "aside", "os:rename", "damage the store", r"food\.db'", "after", "os EIO", "cannot be quarantined"),
-    Point("daemon", "bind", TRANSPORT + "_bind_tcp", "start", "", "before", "zmq EMFILE", "unforeseen"),
+    Point("daemon", "bind", TRANSPORT + "_bind_tcp", "start", "", "before", "zmq EMFILE", "unexpected error"),
     Point("daemon", "lose-publish", TRANSPORT + "publish", "write at primary", "", "before", "skip"),
     Point("daemon", "lose-send", TRANSPORT + "send", "write at backup", "", "before", "skip"),
     Point("daemon", "first-part", "zmq:Socket.send", "write at primary", ", 3, {", "before", "zmq EAGAIN"),
-    Point("daemon", "last-part", "zmq:Socket.send", "lose half a reply", "", "before", "zmq EAGAIN", "unforeseen"),
-    Point("daemon", "send", "zmq:Socket.send", "write at primary", "", "before", "zmq ENOBUFS", "unforeseen"),
+    Point(
+        "daemon", "last-part", "zmq:Socket.send", "lose half a reply", "", "before", "zmq EAGAIN", "unexpected error"
+    ),
+    Point("daemon", "send", "zmq:Socket.send", "write at primary", "", "before", "zmq ENOBUFS", "unexpected error"),
     Point("daemon", "link", "socket:socket.send", "write at primary", "", "before", "os EAGAIN"),
     Point("daemon", "log-line", "food.shared.logger:Logger._write", "start", "", "before", "os ENOSPC"),
     Point("guardian", "log-line", "food.shared.logger:Logger._write", "start", "", "before", "os ENOSPC"),

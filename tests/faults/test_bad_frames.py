@@ -109,7 +109,7 @@ class Peer:
     def has_subscriber(self) -> bool:
         """Send a probe and return whether n1 has subscribed. There is no notification, so callers must poll."""
         self.send("log", b"\xc1")
-        return "frame of 1 bytes" in self.served.log()
+        return "message of 1 bytes" in self.served.log()
 
     def send(self, to: str, frame: bytes) -> None:
         (self.publisher if to == "log" else self.dealer).send(frame)
@@ -146,21 +146,34 @@ SHAPE = "a request is [id, kind, body]"
 KINDS = "a request's kind and body are w and bytes, r or s and [op, args…]"
 OPS = "a command is [session, seq, done, op, args…], op one of open, close, put"
 FRAMES = (
-    Frame("random bytes", NOISE, "bad_request", "is not what food speaks"),
-    Frame("nothing", b"", "bad_request", "frame of 0 bytes is not what food speaks"),
-    Frame("half a request", command(0, 0, 0, "put", b"k", bytes(100))[:60], "bad_request", "is not what food speaks"),
+    Frame("random bytes", NOISE, "bad_request", "is not valid in food's msgpack protocol"),
+    Frame("nothing", b"", "bad_request", "message of 0 bytes is not valid in food's msgpack protocol"),
+    Frame(
+        "half a request",
+        command(0, 0, 0, "put", b"k", bytes(100))[:60],
+        "bad_request",
+        "is not valid in food's msgpack protocol",
+    ),
     Frame(
         "two requests in one",
         command(0, 0, 0, "open") * 2,
         "bad_request",
         "received extra data",
     ),
-    Frame("deep nesting", b"\x91" * 100_000, "bad_request", "is not what food speaks"),
-    Frame("an extension type", b"\xd4\x05\x00", "bad_request", "is not what food speaks"),
-    Frame("an array of four thousand million", b"\xdd\xff\xff\xff\xff", "bad_request", "is not what food speaks"),
+    Frame("deep nesting", b"\x91" * 100_000, "bad_request", "is not valid in food's msgpack protocol"),
+    Frame("an extension type", b"\xd4\x05\x00", "bad_request", "is not valid in food's msgpack protocol"),
+    Frame(
+        "an array of four thousand million",
+        b"\xdd\xff\xff\xff\xff",
+        "bad_request",
+        "is not valid in food's msgpack protocol",
+    ),
     Frame("two million nils", b"\xdd\x00\x1f\xff\x00" + b"\xc0" * 0x1FFF00, "bad_request", "exceeds max_array_len"),
     Frame(
-        "a thousand arrays that announce much", b"\xdd\x00\x1f\xff\x00" * 1000, "bad_request", "is not what food speaks"
+        "a thousand arrays that announce much",
+        b"\xdd\x00\x1f\xff\x00" * 1000,
+        "bad_request",
+        "is not valid in food's msgpack protocol",
     ),
     Frame("as deep as msgpack reads", b"\x93\x07\xa1w" + b"\x91" * 1000 + b"\xc0", "bad_request", KINDS),
     Frame("a map", pack({"id": 7}), "bad_request", f"{SHAPE}, without any map"),
@@ -235,8 +248,8 @@ def test_a_request_is_answered_along_a_short_route_and_dropped_with_a_long_one(s
 # --- Invalid requests to the agent's socket, from a hostile or very old program ---
 
 CONTROL = (
-    Frame("random bytes", NOISE, 1, "the daemon refused the request: frame of 4096 bytes"),
-    Frame("nothing", b"", 1, "the daemon refused the request"),
+    Frame("random bytes", NOISE, 1, "the daemon refused the agent's request: message of 4096 bytes"),
+    Frame("nothing", b"", 1, "the daemon refused the agent's request"),
     Frame("another version", pack({"v": 2, "action": "monitor", "timeout_ms": 5}), 1, "of different versions"),
     Frame("no timeout", pack({"v": 1, "action": "monitor"}), 1, "timeout_ms must be a whole number from 1 to"),
     Frame(
@@ -248,7 +261,7 @@ CONTROL = (
         1,
         "does not support action [[[...]]]",
     ),
-    Frame("too long", bytes(9_000), 1, "frame of 9000 bytes, the limit is 8192"),
+    Frame("too long", bytes(9_000), 1, "message too large: 9000 bytes, the limit is 8192"),
     Frame(
         "settings of another shape",
         pack({"v": 1, "action": "reload", "timeout_ms": 5, "settings": [1]}),
@@ -283,15 +296,28 @@ FIELD = b"\x98" + from_peer(8, [1, "s"])[1:]  # its header announces two more fi
 
 
 PEERS = (
-    Frame("random bytes", NOISE, None, "from a peer: frame of 4096 bytes is not what food speaks"),
-    Frame("nothing", b"", None, "from a peer: frame of 0 bytes is not what food speaks"),
-    Frame("deep nesting", nested(100_000), None, "from a peer: frame of 100001 bytes is not what food speaks"),
-    Frame("a key twice", b"\x82\xa1a\x01\xa1a\x02", None, "from a peer: a map has a key twice among its 2"),
-    Frame("another version", from_peer(1, version=9), None, "protocol version 9, this node speaks 1: update"),
-    Frame("an unknown message", from_peer(99), None, "from a peer: not a message between food's daemons"),
-    Frame("a field too few", from_peer(8, [1, "s"], 3), None, "from a peer: message 8 of 'n9'"),
+    Frame("random bytes", NOISE, None, "from a peer: message of 4096 bytes is not valid in food's msgpack protocol"),
+    Frame("nothing", b"", None, "from a peer: message of 0 bytes is not valid in food's msgpack protocol"),
     Frame(
-        "a field as deep as msgpack reads", FIELD + nested(1_015) + b"\0", None, "message 8 of 'n9': [[[...]]] is not"
+        "deep nesting",
+        nested(100_000),
+        None,
+        "from a peer: message of 100001 bytes is not valid in food's msgpack protocol",
+    ),
+    Frame(
+        "a key twice",
+        b"\x82\xa1a\x01\xa1a\x02",
+        None,
+        "from a peer: invalid message: a msgpack map of 2 entries has a key twice",
+    ),
+    Frame("another version", from_peer(1, version=9), None, "protocol version 9, this node 1: upgrade"),
+    Frame("an unknown message", from_peer(99), None, "from a peer: not a message between food's daemons"),
+    Frame("a field too few", from_peer(8, [1, "s"], 3), None, "from a peer: invalid message of type 8 from 'n9'"),
+    Frame(
+        "a field as deep as msgpack reads",
+        FIELD + nested(1_015) + b"\0",
+        None,
+        "invalid message of type 8 from 'n9': [[[...]]] is not",
     ),
     Frame("a number below nothing", from_peer(9, [1, "s"], -1), None, "-1 is not a valid whole number"),
     Frame(

@@ -104,10 +104,12 @@ PARAMETERS = (
     Wrong("client_addresses", ",".join(["10.0.0.1"] * 17), "must be 1 to 16 numeric IPv4 or IPv6 addresses"),
     Wrong("client_addresses", "0.0.0.0", "client_addresses is '0.0.0.0': must not contain 0.0.0.0 or ::"),
     Wrong("key_file", "food.key", "key_file is 'food.key': must be an absolute path"),
-    Wrong("key_file", "/nowhere/key", "key_file /nowhere/key is not there: put the same file on every node, or unset"),
+    Wrong(
+        "key_file", "/nowhere/key", "key_file /nowhere/key does not exist: put the same file on every node, or unset"
+    ),
     Wrong("key_file", "/tmp", "key file /tmp is not a regular file"),
     Wrong("key_file", "/etc/passwd", "key file /etc/passwd has mode 0644, open to others: chmod 0400 /etc/passwd"),
-    Wrong("key_file", "{config}", "has 10 bytes: must have 32 to 65536, random ones", file="0123456789"),
+    Wrong("key_file", "{config}", "has 10 bytes: must have 32 to 65536 random bytes", file="0123456789"),
     Wrong("plaintext", "yes", "plaintext is 'yes': must be one of no, insecure-no-keys"),
     Wrong("plaintext", "insecure-no-keys", "key_file and plaintext=insecure-no-keys exclude each other"),
     Wrong("external", "perhaps", "external is 'perhaps': must be true or false"),
@@ -445,7 +447,7 @@ PLACES = (
         PERMISSION,
         "Read-only file system",
     ),
-    Place("a full file system", full, GENERIC, "food.db: database or disk is full: make room"),
+    Place("a full file system", full, GENERIC, "food.db: database or disk is full: free disk space"),
     Place(
         "a file in place of the run directory",
         lambda n: replaced(n.run_dir, Path.touch),
@@ -534,7 +536,9 @@ def test_filling_disk_refuses_writes_early_and_allows_deletes(node: RealNode) ->
                         client.put(b"%d" % written, bytes(100_000))
                         written += 1
                 why = refusal.value
-            assert re.search(r"^no space: \d MiB are left for \S+ on n1, 8 are reserved: make room there", str(why))
+            assert re.search(
+                r"^no space: \d MiB are left for \S+ on n1, 8 are reserved: free disk space there", str(why)
+            )
             assert not why.executed and 100 < written < 1000
             assert client.get(b"0") and client.get(b"%d" % (written - 1)) and not client.get(b"%d" % written)
             assert client.range(b"", limit=5)
@@ -568,9 +572,9 @@ def test_disk_filled_by_others_stops_the_daemon_with_a_reason_and_loses_no_write
                 return not node.pid(locks.DAEMON_LOCK)
 
             eventually("its death", write)
-        refused(node, "monitor", NOT_RUNNING, "database or disk is full: make room")
+        refused(node, "monitor", NOT_RUNNING, "database or disk is full: free disk space")
         assert node("demote") == OK and node("stop") == OK
-        refused(node, "start", GENERIC, "database or disk is full: make room")
+        refused(node, "start", GENERIC, "database or disk is full: free disk space")
         assert node("stop") == OK
         left_nothing(node)
         (node.data_dir / "filler").unlink()
@@ -624,7 +628,7 @@ def other_format(directory: Path) -> None:
 
 
 NOISE = random.Random(4711).randbytes(65_536)
-NOT_OURS = "food.db holds what food did not write: "
+NOT_OURS = "food.db is corrupt: "
 # A timer decides how many segments the seed has.
 DAMAGES = (
     Damage(
@@ -645,14 +649,19 @@ DAMAGES = (
         OK,
         "checksum of promise",
     ),
-    Damage("a number missing", sql("DELETE FROM meta WHERE name = 'commit'"), OK, NOT_OURS + "commit is missing"),
+    Damage(
+        "a number missing",
+        sql("DELETE FROM meta WHERE name = 'commit'"),
+        OK,
+        NOT_OURS + "the metadata row commit is missing",
+    ),
     Damage("a table missing", sql("DROP TABLE sessions"), OK, NOT_OURS + "no such table: sessions"),
     Damage("another program's database", sql("DROP TABLE meta"), OK, NOT_OURS + "no such table: meta"),
     Damage(
         "another format",
         other_format,
         GENERIC,
-        "has format 99, this food reads 1 to 6: install the food that wrote it",
+        "has format 99, but this version reads 1 to 6: install the one that wrote it",
     ),
     Damage("the header overwritten", overwritten("food.db", 0, bytes(100)), OK, NOT_OURS + "file is not a database"),
     Damage("noise instead", replaced_by("food.db", NOISE), OK, NOT_OURS + "file is not a database"),

@@ -38,7 +38,7 @@ def fail(switch: Path, kinds: int, fault: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("fault", "remedy"), [pytest.param(FULL, "make room", marks=only_long), (FAILING, "replace the disk")]
+    ("fault", "remedy"), [pytest.param(FULL, "free disk space", marks=only_long), (FAILING, "replace the disk")]
 )
 def test_failing_disk_is_named_and_other_nodes_continue(shim: Path, fault: int, remedy: str) -> None:
     cluster = Cluster(3, PORT)

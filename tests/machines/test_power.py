@@ -7,7 +7,7 @@ from machines import pausing
 from machines.scenarios import FENCED, FENCING, GONE, RESET
 from machines.setups import two_with_power_fencing
 
-from food.daemon.ticks import GONE_MS
+from food.daemon.ticks import LONG_SILENCE_MS
 
 SETUP = two_with_power_fencing
 ROLES = ["primary", "backup"]
@@ -208,7 +208,7 @@ def test_daemon_that_waits_for_its_peer_uses_little_cpu(cluster, figure):
         cluster.wait(lambda node=node: not cluster.runs(node), f"the end of food on {node}")
     cluster.operator("crm_resource", "--clear", "--resource", cluster.clone, "--node", first)
     cluster.wait_state(first, "may have written alone")
-    time.sleep(GONE_MS / 1000)
+    time.sleep(LONG_SILENCE_MS / 1000)
     waiting = share(first)
     cluster.operator("crm_resource", "--clear", "--resource", cluster.clone)
     cluster.wait_whole()

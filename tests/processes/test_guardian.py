@@ -496,8 +496,8 @@ def wrong_secret(guarded: Guarded, fault: str) -> None:
 @pytest.mark.parametrize(
     ("fault", "words"),
     [
-        ("gone", "is not there: put the same file on every node, or unset key_file"),
-        ("short", "has 31 bytes: must have 32 to 65536, random ones"),
+        ("gone", "does not exist: put the same file on every node, or unset key_file"),
+        ("short", "has 31 bytes: must have 32 to 65536 random bytes"),
         ("long", "has more bytes: must have 32 to 65536"),
         ("readable", "has mode 0444, open to others: chmod 0400"),
         ("writable", "has mode 0620, open to others: chmod 0400"),

@@ -30,7 +30,7 @@ def test_debug_log_traces_a_promotion_and_a_catch_up(tmp_path):
         cluster.promote("n1")
         assert_logged_in_order(
             n1_log,
-            "notice: promote ordered",
+            "notice: promote requested",
             "debug: promotion: polling the other nodes, log ends at entry 0 of epoch 0",
             "debug: promotion: n[23] answered, promised epoch 0",
             "debug: promotion: requesting promises for epoch 1",
@@ -74,7 +74,7 @@ def test_history_that_does_not_fit_is_reported_once_per_reload(tmp_path):
         for wanted in ("8", "16777215", "16777216"):
             assert cluster["n1"].request("reload", settings={"history_mib": wanted})["rc"] == 0
             eventually("the reload", lambda wanted=wanted: cluster["n1"].settings.get("history_mib") == int(wanted))
-        assert_logged_in_order(log, r"warning: history_mib is 16777216, but the memory here allows \d+: ")
+        assert_logged_in_order(log, r"warning: history_mib is 16777216, but this node's memory allows only \d+: ")
         with client(cluster) as writer:  # enough bytes to make the daemon share out its memory again
             for _ in range(20):
                 writer.put(b"key", b"x" * 1_000_000)

@@ -36,9 +36,9 @@ def real(tmp_path):
 def test_manual_start_leaves_a_primary_alone_and_the_log_names_each_requester(real):
     real.up()
     assert real("start", **BY_HAND) == 0 and "left as it is" in real.errors
-    assert real("monitor") == 8 and "demote ordered" not in real.log
+    assert real("monitor") == 8 and "demote requested" not in real.log
     assert real("demote", **BY_HAND) == 0
-    assert "promote ordered by the cluster" in real.log and "demote ordered by hand, not by the cluster" in real.log
+    assert "promote requested by Pacemaker" in real.log and "demote requested manually, not by Pacemaker" in real.log
 
 
 def test_manual_start_does_not_restart_a_slow_daemon(node):

@@ -77,7 +77,7 @@ def test_keys_are_salvaged_from_a_store_that_no_longer_fits(tmp_path: Path, capf
             eventually("it ends", lambda: node.exiting)
             assert "out of memory" in node.exiting
             node.process.wait()
-        assert "starting without history" in logged(tmp_path)
+        assert "dropping watch history" in logged(tmp_path)
         argv = [sys.executable, *limited(80, "food"), "salvage", str(node.data_dir), file]
         done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True)
         assert done.returncode == 0 and "141 keys" in done.stdout and "130.0 MiB  /junk/" in done.stdout, done

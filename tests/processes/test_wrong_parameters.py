@@ -67,7 +67,7 @@ def test_food_state_after_an_update_matches_the_state_after_the_next_start(node:
         plaintext="yes",
     )
     expected = [
-        "key_file /nowhere/key is not there: put the same file on every node, or unset key_file;"
+        "key_file /nowhere/key does not exist: put the same file on every node, or unset key_file;"
         f" using key_file={secret}",
         "watchdog_ms is '2s': must be a whole number from 300 to 600000 ms; write 2000; using watchdog_ms=2000",
         "isolation_ms is '15OO': must be a whole number from 300 to 600000 ms; using isolation_ms=3000",

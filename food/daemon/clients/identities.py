@@ -20,7 +20,7 @@ from food.shared.unpack import is_uint63
 
 KNOWN_MAX = 10_000
 CREDENTIAL_BYTES_MAX = 255
-ROOTS_ADDRESS = "localhost:0::"  # as ZeroMQ describes a local peer
+ROOT_ADDRESS = "localhost:0::"  # as ZeroMQ describes a local peer
 
 
 class Identities:
@@ -42,7 +42,7 @@ class Identities:
         the connection, or None on gateway.sock. `credential` is the optional frame in which the client names a user, or
         empty.
         """
-        sender = local, ROOTS_ADDRESS if origin is None else self._peer(local, origin), credential
+        sender = local, ROOT_ADDRESS if origin is None else self._peer(local, origin), credential
         found = self._known.get(sender)
         if found is None:
             if len(self._known) >= KNOWN_MAX:
@@ -68,9 +68,12 @@ class Identities:
     def _resolve(self, local: bool, peer: str, credential: bytes) -> Caller:
         trusted = local and _is_trusted(peer)
         if credential:
-            proof, value = credential[len(credentials.MAGIC) :][: credentials.PROOF_BYTES], _value(credential)
+            proof, value = (
+                credential[len(credentials.MAGIC) :][: credentials.PROOF_BYTES],
+                _decode_credential(credential),
+            )
             if type(value) is bytes and len(value) == KEY_BYTES and local:
-                return self._of_key(public_key_of(value))
+                return self._caller_for_key(public_key_of(value))
             if trusted or compare_digest(proof, self.proof or b"none"):
                 return _caller_from_credential(value)
             # A gateway must never fall back to its own key's identity. A user's key must, or sending a credential would
@@ -79,9 +82,9 @@ class Identities:
                 return callers.ANONYMOUS
         if local:
             return callers.ROOT if trusted else Caller.of(callers.SHARED)
-        return self._of_key(bytes.fromhex(peer)) if peer else callers.ANONYMOUS
+        return self._caller_for_key(bytes.fromhex(peer)) if peer else callers.ANONYMOUS
 
-    def _of_key(self, public: bytes) -> Caller:
+    def _caller_for_key(self, public: bytes) -> Caller:
         return Caller.of(self._own.get(public, public))
 
 
@@ -93,7 +96,7 @@ def _is_trusted(address: str) -> bool:
     return False
 
 
-def _value(credential: bytes) -> object:
+def _decode_credential(credential: bytes) -> object:
     try:
         return unpack(credential[len(credentials.MAGIC) + credentials.PROOF_BYTES :], CREDENTIAL_BYTES_MAX, 2)
     except InvalidFrame:

@@ -37,12 +37,15 @@ class RequestMemory:
         `unapplied` is the total size of the commands that are in the log but not yet applied.
         """
         self.reservations = active = [reservation for reservation in self.reservations if reservation.until_ms > now_ms]
-        taken, most = sum(reservation.size for reservation in active), min(self._bytes_max, self.memory_left // COPIES)
-        is_alone = not taken and unapplied <= UNAPPLIED_FREE_BYTES
+        reserved, limit = (
+            sum(reservation.size for reservation in active),
+            min(self._bytes_max, self.memory_left // COPIES),
+        )
+        is_alone = not reserved and unapplied <= UNAPPLIED_FREE_BYTES
         if (
             size > FRAME_BYTES_MAX
             or len(active) >= RESERVATIONS_MAX
-            or not (is_alone or taken + unapplied + size <= most)
+            or not (is_alone or reserved + unapplied + size <= limit)
         ):
             return False
         active.append(Reservation(client, size, now_ms + KEPT_MS))

@@ -46,7 +46,8 @@ from food.shared.token_expiry import TokenExpiries
 from food.shared.unpack import new
 
 WRONG_FORM = (
-    "a request's kind and body are w and bytes, r or s and [op, args…], e and [from, to] or [cluster, from, to, after],"
+    "malformed request: a request's kind and body are w and bytes, r or s and [op, args…],"
+    " e and [from, to] or [cluster, from, to, after],"
     " m and [op, list, node, store, force], [found, nodes] or [survive], i and a number or nil, k and nil,"
     f" or b and up to {BATCH_PARTS_MAX} requests of the kinds w, r and s"
 )
@@ -54,8 +55,8 @@ SMALL_BYTES = 1_024  # replies up to this size are never refused, and requests n
 # A client that is looking for the primary polls every 100 ms. A node that becomes primary notifies it at once.
 SEEKING, SEEKING_MS, SEEKERS_MAX = 1, 150, 1_000
 REPEATABLE = frozenset("rse")  # the read-only request kinds
-UNREAD = Result("busy", {"text": "too many answers wait at this node until their clients read them: try again"})
-NO_MEMORY = Result("busy", {"text": "too many large writes are on their way to this node: try again"})
+UNREAD = Result("busy", {"text": "this node has too many replies that clients have not read yet: try again"})
+NO_MEMORY = Result("busy", {"text": "this node has no memory for another large write while others run: try again"})
 
 
 class ClientRequest(NamedTuple):
@@ -90,9 +91,8 @@ class ClientRequests:
         self._dropped = dropped
         self._latencies = {"w": Latency(), "r": Latency()}  # by request kind; successful requests only
         self._received_s = self._replied_s = 0.0
-        self._primary_waiters: deque[tuple[int, ClientRequest]] = deque(
-            maxlen=SEEKERS_MAX
-        )  # (time of request, request)
+        # Clients that are looking for the primary, as (time of request, request).
+        self._primary_waiters: deque[tuple[int, ClientRequest]] = deque(maxlen=SEEKERS_MAX)
         self.expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port's certificates, from the gateway
         self.failures = 0  # food's failures on this node, as counted by the guardian
         self._cached_status: Result | None = None
@@ -133,7 +133,7 @@ class ClientRequests:
         try:
             found = unpack_request(frames[-1])
             if not _is_request(found):
-                raise InvalidFrame("a request is [id, kind, body]")
+                raise InvalidFrame("malformed request: a request is [id, kind, body]")
         except InvalidFrame as error:
             self._refuse(ClientRequest(socket, route, 0, reader=reader), error)
             return 1
@@ -293,7 +293,7 @@ class ClientRequests:
         unless the request came on client.sock.
         """
         if request.socket is not self._transport.local_clients:
-            raise InvalidFrame("keys are given on a node's own client.sock only")
+            raise InvalidFrame("encryption keys can be requested only on a node's local client.sock")
         keys = self._transport.keys
         found = client_keys(keys) if keys else None
         given = found and {"server": found.server, "secret": found.secret}

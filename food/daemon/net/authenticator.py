@@ -166,10 +166,10 @@ class Authenticator:
             admitted = key in self._admitted.get(domain, set()) or (domain == CLIENTS and self.is_users_key(key))
             status, text = (b"200", b"OK") if admitted else (b"400", b"this key is not admitted here")
             if not admitted:
-                whose = ", a client's" if credentials and credentials[0] == self._client_key else ""
+                key_text = ", with the client key" if credentials and credentials[0] == self._client_key else ""
                 self._count(
                     ConnectionRefusal.NOT_ADMITTED,
-                    f"from {address.decode(errors='replace')} on the {domain.decode()}' ports{whose}",
+                    f"from {address.decode(errors='replace')} on the {domain.decode()}' ports{key_text}",
                 )
             user_id = key.hex().encode() if admitted else b""  # attached to each request; see identities.py
             self.zap.send_multipart([route, empty, version, request, status, text, user_id, b""], zmq.NOBLOCK)
@@ -194,7 +194,9 @@ class Authenticator:
         self._recent.append((time.monotonic(), reason))
         self._recent_by_reason[reason] += 1
         text = f"{where}: {reason}"
-        self.refused[text if text in self.refused or len(self.refused) < KINDS_MAX else f"elsewhere: {reason}"] += 1
+        self.refused[
+            text if text in self.refused or len(self.refused) < KINDS_MAX else f"from other addresses: {reason}"
+        ] += 1
 
 
 def _hang_up(descriptor: int, port: int) -> None:

@@ -35,7 +35,7 @@ class MonitorSocket:
             datagram, sender = self._socket.recvfrom(DATAGRAM_BYTES_MAX)
             request = json.loads(datagram)
         except (OSError, ValueError, RecursionError) as error:
-            raise InvalidFrame(f"no JSON datagram: {error}") from None
+            raise InvalidFrame(f"cannot read the agent's request as JSON: {error}") from None
         if not sender or not isinstance(request, dict) or request.get("action") != "monitor":
             raise InvalidFrame("only monitor requests with a reply address are accepted")
 

@@ -177,8 +177,8 @@ def _holds_copy(reader: ClientBacklog) -> bool:
     """
     if _is_full(reader.descriptor):
         return True
-    taken = _bytes_written(reader.descriptor)
-    return taken is not None and taken < reader.marks[0].end and time.monotonic() - reader.moved_s < STALLED_S
+    written = _bytes_written(reader.descriptor)
+    return written is not None and written < reader.marks[0].end and time.monotonic() - reader.moved_s < STALLED_S
 
 
 def _bytes_written(descriptor: int) -> int | None:

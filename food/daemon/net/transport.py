@@ -10,7 +10,7 @@
 
 All tcp sockets use CURVE unless there are no keys, and authenticator.py decides who may connect. The ipc sockets are
 protected by their files' permissions. Between nodes a DEALER only sends and a ROUTER only receives, so no message
-depends on the identity of a connection that may be gone. Any message between nodes may be lost silently: the protocol
+depends on the identity of a connection that may be closed. Any message between nodes may be lost silently: the protocol
 repairs that with heartbeats, fetches and repeated messages.
 
 Nodes may have several addresses, one on each of Corosync's links. Then there is a DEALER for each, so that the kernel
@@ -60,7 +60,7 @@ ROUTE_PARTS_MAX, ROUTE_PART_BYTES_MAX = 16, 255  # routing frames before a messa
 TRACKER_STACK_BYTES = 256 * 1024
 AGENT_QUEUE_MAX = 100
 POLLED_MAX = 3  # poll before each of the first messages; after that, receiving until EAGAIN is cheaper
-BIND_PATIENCE_S = 3.0
+BIND_TIMEOUT_S = 3.0
 BACKLOG = 1024
 # Under load, the loop busy-polls this long before it sleeps. Waking a CPU that went idle between two steps of a write
 # costs more than the step, especially in a VM. Other processes take precedence (sched_yield).
@@ -95,7 +95,7 @@ _EVENTS, _READABLE, _WRITABLE, _RCVMORE = int(zmq.EVENTS), int(zmq.POLLIN), int(
 _SOCKET_OPTIONS = {
     zmq.LINGER: 0,
     zmq.CONNECT_TIMEOUT: 1000,
-    zmq.HANDSHAKE_IVL: HANDSHAKE_MS,  # the kernel accepts connections for a stopped process, which never answers
+    zmq.HANDSHAKE_IVL: HANDSHAKE_MS,  # the kernel accepts connections for a stopped process, which never responds
     zmq.RECONNECT_IVL: 50,
     zmq.RECONNECT_IVL_MAX: 500,
 }
@@ -224,7 +224,7 @@ class Transport:
         self._client_addresses.clear()
         self._open_tcp(keys)
         self.set_peers(peers)
-        deadline = time.monotonic() + BIND_PATIENCE_S
+        deadline = time.monotonic() + BIND_TIMEOUT_S
         while (errors := self.set_client_addresses(client_addresses)) and time.monotonic() < deadline:
             time.sleep(0.05)  # ZeroMQ's own thread may still be closing the old listeners
         return errors
@@ -252,10 +252,10 @@ class Transport:
     def _bind_tcp(self, socket: zmq.Socket[bytes], address: str, port: int) -> None:
         """Bind a socket to a TCP address, or raise CannotListen.
 
-        Retry for up to BIND_PATIENCE_S, because the kernel may not have freed the port of a daemon that was just
+        Retry for up to BIND_TIMEOUT_S, because the kernel may not have freed the port of a daemon that was just
         killed.
         """
-        deadline = time.monotonic() + BIND_PATIENCE_S
+        deadline = time.monotonic() + BIND_TIMEOUT_S
         while True:
             try:
                 if len(self._links) > 1:
@@ -460,15 +460,15 @@ class Transport:
 
     def _poll(self, wait_s: float) -> list[tuple[int, int]]:
         """Wait up to `wait_s` and return epoll's events. Under load, busy-poll briefly before sleeping."""
-        poll, began_s, events = self._epoll.poll, time.monotonic(), []
-        if self._short_waits >= LOADED_WAITS and began_s >= self._spins_from_s:
-            spin_until_s = began_s + min(SPIN_S, wait_s)
+        poll, started_s, events = self._epoll.poll, time.monotonic(), []
+        if self._short_waits >= LOADED_WAITS and started_s >= self._spins_from_s:
+            spin_until_s = started_s + min(SPIN_S, wait_s)
             while not (events := poll(0, EVENTS_MAX)) and time.monotonic() < spin_until_s:
                 os.sched_yield()
-            if time.monotonic() - began_s > SHORT_WAIT_S:  # another process kept the CPU after we yielded
-                self._spins_from_s = began_s + SPIN_PAUSE_S
+            if time.monotonic() - started_s > SHORT_WAIT_S:  # another process kept the CPU after we yielded
+                self._spins_from_s = started_s + SPIN_PAUSE_S
         events = events or poll(wait_s, EVENTS_MAX)
-        self._short_waits = self._short_waits + 1 if time.monotonic() - began_s < SHORT_WAIT_S else 0
+        self._short_waits = self._short_waits + 1 if time.monotonic() - started_s < SHORT_WAIT_S else 0
         return events
 
     # --- Sending (non-blocking) ---
@@ -502,10 +502,10 @@ class Transport:
         _send(self._publisher, [frame])
 
     def send(self, node: str, frame: bytes) -> str | None:
-        """Send a frame to a peer, or drop it if the connection is not writable.
+        """Send a frame to a peer, or drop it if the peer is unknown, unreachable or has too many large frames queued.
 
-        After a drop, switch to another working link if there is one, and return its address; otherwise return None. The
-        new link stays in use until it fails too, because switching back would only lose more messages.
+        If the link in use fails, switch to a working one and return its address; in all other cases return None.
+        The new link stays in use until it fails too, because switching back would only lose more messages.
         """
         address = self._address_in_use.get(node)
         if address is None:

@@ -75,14 +75,16 @@ def decode(frame: bytes) -> Envelope:
     """Decode and validate a frame from a peer. Raise InvalidFrame with the reason if it is malformed."""
     match unpack(frame, PEER_FRAME_BYTES_MAX, PEER_ITEMS_MAX):  # patterns such as `str(node)` would double the time
         case [version, *_] if isinstance(version, int) and version != WIRE_VERSION:
-            raise InvalidFrame(f"protocol version {version}, this node speaks {WIRE_VERSION}: update the older one")
+            raise InvalidFrame(
+                f"peer uses protocol version {version}, this node {WIRE_VERSION}: upgrade the older node"
+            )
         case [_, cluster, node, store, code, *fields] if (
             type(cluster) is type(node) is type(store) is str and isinstance(code, int) and code in _DECODERS
         ):
             try:
                 return Envelope(cluster, Member(node, store), _DECODERS[code](fields))
             except (ValueError, TypeError, LookupError) as error:
-                raise InvalidFrame(f"message {code} of {node!r:.40}: {error!s:.200}") from None
+                raise InvalidFrame(f"invalid message of type {code} from {node!r:.40}: {error!s:.200}") from None
     raise InvalidFrame("not a message between food's daemons")
 
 
@@ -102,11 +104,11 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
     for epoch_fields, run in runs:
         earlier, epoch = epoch, _epoch(epoch_fields)
         if epoch < earlier:
-            raise ValueError(f"an entry of epoch {epoch.number} after one of {earlier.number}")
+            raise ValueError(f"log entries out of order: epoch {epoch.number} follows epoch {earlier.number}")
         for kind, data in run:
             index += 1
             if type(data) is not bytes:
-                raise ValueError("an entry's data is bytes")
+                raise ValueError("a log entry's data is not a byte string")
             if kind == MEMBERS:
                 unpack_members(data)
             elif kind == VERSION:
@@ -166,7 +168,7 @@ def _incarnation(value: Any) -> tuple[int, str] | None:
 
 def _marks(value: Any) -> tuple[tuple[int, int], ...]:
     if len(value) > MARKS_MAX:
-        raise ValueError(f"{len(value)} marks: at most {MARKS_MAX}")
+        raise ValueError(f"a peer sent {len(value)} state hashes in one message; the limit is {MARKS_MAX}")
     return tuple((_int(index), _hash(found)) for index, found in value)
 
 
@@ -185,7 +187,7 @@ def _append(fields: list[Any]) -> Append:
     epoch, position = _epoch(epoch_fields), _position(prev)
     entries = unpack_runs(position.index, runs)
     if entries and not position.epoch <= entries[0].epoch <= entries[-1].epoch <= epoch:
-        raise ValueError("entries of an epoch that they cannot have")
+        raise ValueError("a peer's log entries are older than the preceding entry, or newer than its epoch")
     return Append(epoch, position, entries, _int(commit))
 
 
@@ -214,7 +216,7 @@ def _decoder(
 
     def decode_fields(fields: list[Any]) -> Message:
         if len(fields) < len(parts):
-            raise ValueError(f"{len(fields)} fields, {len(parts)} are needed")
+            raise ValueError(f"a peer's message has {len(fields)} fields, but {len(parts)} are needed")
         return message(*(part(field) for part, field in zip((*parts, *later), fields, strict=False)))
 
     return decode_fields

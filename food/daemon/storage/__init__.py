@@ -1,9 +1,12 @@
 """The node's on-disk storage. Start with store.py, which persists the core's `Save` requests.
 
-database.py       the SQLite file: opening, checks (also sqlite_wal.py), checkpoints
-segments.py       the state's keys
-staging.py        snapshots that are being received
-history_files.py  the history, beside the database
-defragmenter.py   returns unused space to the file system
-errors.py         storage exceptions and their messages
+database.py          the SQLite file: opening, checks (also sqlite_wal.py), checkpoints
+segments.py          the state's keys
+staging.py           snapshots that are being received
+history_files.py     the history, beside the database
+defragmenter.py      returns unused space to the file system
+first_format.py      upgrades the earliest on-disk format
+low_memory_start.py  detects that the previous start ran out of memory
+salvage.py           reads a store offline, for `food salvage`
+errors.py            storage exceptions and their messages
 """

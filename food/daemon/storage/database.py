@@ -64,7 +64,7 @@ class Database:
                 header = file.read(20)
             version = header[18:19]
             if header.startswith(b"SQLite format 3\0") and version > b"\2":  # SQLite itself reports any other header
-                raise StoreCorrupt(f"{self.path}: its header names write version {version.hex()}")
+                raise StoreCorrupt(f"{self.path}: damaged SQLite header: unknown write version {version.hex()}")
 
     def _check_wal(self) -> None:
         try:
@@ -72,7 +72,7 @@ class Database:
         except OSError as error:
             raise StoreBroken(describe(self._wal_path, error)) from error
         if damaged_at is not None:
-            raise StoreCorrupt(f"{self._wal_path}: damaged at byte {damaged_at}, with good frames after it")
+            raise StoreCorrupt(f"{self._wal_path}: damaged at byte {damaged_at}, before later valid writes")
 
     def _configure(self) -> None:
         self.execute("PRAGMA locking_mode=EXCLUSIVE")
@@ -83,7 +83,10 @@ class Database:
         self.execute("PRAGMA synchronous=FULL")
         level = self.execute("PRAGMA synchronous").fetchone()[0]
         if (mode, level) != ("wal", 2):
-            raise StoreBroken(f"{self.path}: this SQLite or file system offers no WAL ({mode}, {level})")
+            raise StoreBroken(
+                f"{self.path}: SQLite cannot use a synced WAL here (journal_mode={mode}, synchronous={level}):"
+                " use a local file system"
+            )
         self.execute("PRAGMA wal_autocheckpoint=0")
         self.execute(f"PRAGMA journal_size_limit={WAL_KEPT_BYTES_MAX}")
         self.execute("PRAGMA cache_size=-16384")
@@ -160,7 +163,9 @@ class Database:
             with contextlib.suppress(FileNotFoundError):
                 if os.path.samestat(opened, path.stat()):
                     continue
-            raise StoreBroken(f"{path} was moved, deleted or replaced while food ran: stop it first")
+            raise StoreBroken(
+                f"{path} was moved, deleted or replaced while food ran: stop food before you move its files"
+            )
 
     def check_readable(self) -> None:
         """Read every file of the store, and raise StoreBroken if that fails.

@@ -1,6 +1,6 @@
 """Returns the unused part of the database file to the file system, for `etcdctl defrag`.
 
-First, each flush sweeps some segments and shortens the log. Then SQLite moves pages from the end of the file into the
+First, each flush deletes some obsolete rows and log entries. Then SQLite moves pages from the end of the file into the
 gaps, a few per loop iteration, so the node keeps serving. A file created by food 0.2.0 or older lacks the pointer map
 for that. It is rewritten once with VACUUM, which blocks the node.
 """
@@ -18,8 +18,8 @@ from food.daemon.storage.database import Database
 INCREMENTAL = 2  # SQLite's auto_vacuum
 STEP_PAGES = 512
 REWRITE_BYTES_MAX = 256 * MIB  # rewriting this much takes a few seconds
-WORTH_PART, WORTH_BYTES = 4, MIB  # rewrite only if more than a quarter of the file, and 1 MiB, is unused
-BEAT_S, BEATS_MAX = 0.1, 150  # watchdog heartbeats during a rewrite
+UNUSED_PART_MIN, UNUSED_BYTES_MIN = 4, MIB  # rewrite only if more than a quarter of the file, and 1 MiB, is unused
+HEARTBEAT_S, HEARTBEATS_MAX = 0.1, 150  # watchdog heartbeats during a rewrite
 
 
 class CannotDefragment(Exception):
@@ -41,7 +41,7 @@ def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
             db.run_script(f"PRAGMA incremental_vacuum({STEP_PAGES})")
             db.uncheckpointed_bytes += 2 * page * min(unused, STEP_PAGES)
             return False
-        if mode != INCREMENTAL and unused > max(pages // WORTH_PART, WORTH_BYTES // page):
+        if mode != INCREMENTAL and unused > max(pages // UNUSED_PART_MIN, UNUSED_BYTES_MIN // page):
             _rewrite(db, (pages - unused) * page, disk_free_bytes)
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()  # only this shrinks the files
     except sqlite3.Error as error:
@@ -50,14 +50,15 @@ def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
 
 
 def _rewrite(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
-    instead = "`foodctl member replace` gives this node a new store"
+    remedy = "rebuild this node's data with `foodctl member replace`"
     if used_bytes > REWRITE_BYTES_MAX:
         raise CannotDefragment(
-            f"a store created by an older version is rewritten only up to {REWRITE_BYTES_MAX // MIB} MiB: {instead}"
+            f"cannot defragment: the database was created by food 0.2.0 or older, and holds more than"
+            f" {REWRITE_BYTES_MAX // MIB} MiB: {remedy}"
         )
     if 2 * used_bytes > disk_free_bytes:
         raise CannotDefragment(
-            f"rewriting this store needs {2 * used_bytes // MIB + 1} MiB of free disk: make room, or {instead}"
+            f"defragmenting needs {2 * used_bytes // MIB + 1} MiB of free disk: free some space, or {remedy}"
         )
     try:
         with _feeding_watchdog(db):
@@ -66,25 +67,25 @@ def _rewrite(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
         if error.sqlite_errorname not in ("SQLITE_FULL", "SQLITE_CANTOPEN"):
             raise
         raise CannotDefragment(
-            f"the store's temporary copy cannot be written ({error}): make room in /var/tmp"
+            f"cannot defragment: the database's temporary copy cannot be written ({error}): free space in /var/tmp"
         ) from None
 
 
 @contextmanager
 def _feeding_watchdog(db: Database) -> Iterator[None]:
-    """Feed the watchdog from a thread while the block runs, at most BEATS_MAX times."""
-    ended = threading.Event()
+    """Feed the watchdog from a thread while the block runs, at most HEARTBEATS_MAX times."""
+    finished = threading.Event()
 
-    def beat() -> None:
-        for _ in range(BEATS_MAX):
-            if ended.wait(BEAT_S):
+    def send_heartbeats() -> None:
+        for _ in range(HEARTBEATS_MAX):
+            if finished.wait(HEARTBEAT_S):
                 return
             db.feed_watchdog()
 
-    thread = threading.Thread(target=beat)
+    thread = threading.Thread(target=send_heartbeats)
     thread.start()
     try:
         yield
     finally:
-        ended.set()
+        finished.set()
         thread.join()

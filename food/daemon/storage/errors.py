@@ -7,8 +7,8 @@ import re
 import sqlite3
 from pathlib import Path
 
-DIRECTORY_REMEDY = "the directory must be there, and be writable by the daemon"
-DISK_REMEDY = "the kernel's log (dmesg) says more: make room, or replace the disk"
+DIRECTORY_REMEDY = "the directory must exist and be writable by the daemon"
+DISK_REMEDY = "see the kernel log (dmesg); free disk space, or replace the disk"
 MEMORY_REMEDY = "free memory on this node, or raise food's limit: it keeps all keys in memory"
 FILES_REMEDY = "raise the limit of open files"
 # Keyed by errno name or SQLite error name. An extended code falls back: SQLITE_IOERR_READ uses SQLITE_IOERR.
@@ -16,19 +16,19 @@ REMEDIES = {
     "SQLITE_BUSY": "another process has it open",
     "SQLITE_CANTOPEN": f"{DIRECTORY_REMEDY}, with free inodes (df -i)",
     "SQLITE_CORRUPT": DISK_REMEDY,
-    "SQLITE_FULL": "make room",
+    "SQLITE_FULL": "free disk space",
     "SQLITE_READONLY": DISK_REMEDY,
     "SQLITE_IOERR": DISK_REMEDY,
     "SQLITE_IOERR_LOCK": f"its files must be writable by the daemon: chown them to `user`; else {DISK_REMEDY}",
     "SQLITE_IOERR_NOMEM": MEMORY_REMEDY,
     "EACCES": DIRECTORY_REMEDY,
-    "EDQUOT": "make room",
+    "EDQUOT": "free disk space",
     "EIO": DISK_REMEDY,
     "EMFILE": FILES_REMEDY,
     "ENFILE": FILES_REMEDY,
     "ENOENT": DIRECTORY_REMEDY,
     "ENOMEM": MEMORY_REMEDY,
-    "ENOSPC": "make room",
+    "ENOSPC": "free disk space",
     "EROFS": DISK_REMEDY,
 }
 NO_MEMORY = f"out of memory: {MEMORY_REMEDY}; the store is not damaged"
@@ -74,7 +74,7 @@ def classify(path: Path, error: Exception) -> Exception:
     if isinstance(error, OSError) or (name and not name.startswith(DAMAGE)):
         return StoreBroken(describe(path, error))
     if isinstance(error, sqlite3.Error | ValueError | TypeError | LookupError | AssertionError | ArithmeticError):
-        return StoreCorrupt(f"{path} holds what food did not write: {error}")
+        return StoreCorrupt(f"{path} is corrupt: {error}")
     return error
 
 

@@ -45,7 +45,7 @@ PART_CHANGES, PART_BYTES = 2_000, 1024 * 1024  # limits on the changes encoded a
 READ_BYTES_MAX = 8 * FILE_BYTES  # larger than any full file plus one more part
 SLACK_BYTES = 2 * READ_BYTES_MAX  # the oldest file may be mostly obsolete
 STORED, KEY = itemgetter(0, 1, 3), itemgetter(1)  # of a change
-NO_WAITING = os.O_NOFOLLOW | os.O_NONBLOCK  # a symlink or FIFO with such a name must not block startup
+SAFE_OPEN_FLAGS = os.O_NOFOLLOW | os.O_NONBLOCK  # a symlink or FIFO with such a name must not block startup
 
 
 @dataclass(slots=True)
@@ -85,7 +85,7 @@ class HistoryFiles:
         With `load=False`, nothing is loaded and all history files are deleted.
         """
         paths: list[Path] = []
-        collects = gc.isenabled()
+        gc_was_enabled = gc.isenabled()
         gc.disable()  # it would scan the state repeatedly, and there are no cycles
         try:
             paths = sorted(self._directory.glob(f"{PREFIX}{'[0-9]' * 12}"), reverse=True)
@@ -96,7 +96,7 @@ class HistoryFiles:
             self._files.clear()
             self.warning = f"{type(error).__name__}: {error}"
         finally:
-            if collects:
+            if gc_was_enabled:
                 gc.enable()
         if self.warning:
             lost = f"changes up to revision {state.recent.since} can no longer be watched here"
@@ -133,11 +133,11 @@ class HistoryFiles:
             if not follows:
                 return
         if paths and not self._files and revision:  # before the first revision there is nothing to lose
-            self.warning = f"the files {PREFIX}* in {self._directory} do not end where the store does"
+            self.warning = f"the files {PREFIX}* in {self._directory} do not reach the store's current revision"
 
     def _read(self, path: Path) -> bytes:
         """Return a history file's content, or b"" if it is unreadable or does not belong to this store."""
-        with contextlib.suppress(OSError), open(os.open(path, os.O_RDONLY | NO_WAITING), "rb") as file:
+        with contextlib.suppress(OSError), open(os.open(path, os.O_RDONLY | SAFE_OPEN_FLAGS), "rb") as file:
             found = os.fstat(file.fileno())
             if stat.S_ISREG(found.st_mode) and found.st_size <= READ_BYTES_MAX:
                 data = file.read()
@@ -171,7 +171,7 @@ class HistoryFiles:
                 self._failing = False
             except (OSError, MemoryError) as error:
                 if not self._failing:
-                    self.warning = f"the history will not survive a restart, as it cannot be written: {error}"
+                    self.warning = f"watch history will not survive a restart, as it cannot be written: {error}"
                 self._failing = True
                 self._discard_all()
         last = unsaved.changes[-1][0] if unsaved.changes else 0
@@ -182,7 +182,7 @@ class HistoryFiles:
             descriptor = -1
             for data, revision in _parts(unsaved):
                 if not self._files or self._files[-1].size >= FILE_BYTES:
-                    descriptor = self._begin(opened)
+                    descriptor = self._start_file(opened)
                 elif descriptor < 0:
                     descriptor = _open_to_sync(opened, self._files[-1].path, os.O_WRONLY | os.O_APPEND)
                 self._write(descriptor, data)
@@ -192,7 +192,7 @@ class HistoryFiles:
                 mark = self._mark(unsaved.revision)
                 self._write(descriptor, mark + CHECKSUM.pack(crc32(mark, self._checksum)))
 
-    def _begin(self, opened: contextlib.ExitStack) -> int:
+    def _start_file(self, opened: contextlib.ExitStack) -> int:
         self._number += 1
         path = self._directory / f"{PREFIX}{self._number:012}"
         header = HEADER.pack(MAGIC, self._store, bool(self._files), self._checksum, self._revision)
@@ -232,7 +232,7 @@ class HistoryFiles:
             self.prune_step()
         self._paused = freed < lacking_bytes
         if had and self._paused:
-            self.warning = f"the history will not survive a restart while {self._directory} is nearly full"
+            self.warning = f"watch history will not survive a restart while {self._directory} is nearly full"
         return freed
 
     def _discard_all(self) -> None:
@@ -242,7 +242,7 @@ class HistoryFiles:
 
 def _open_to_sync(opened: contextlib.ExitStack, path: Path, flags: int) -> int:
     """Open a file or directory, and have the exit stack sync and close it."""
-    descriptor = os.open(path, flags | (0 if flags & os.O_DIRECTORY else NO_WAITING), 0o600)
+    descriptor = os.open(path, flags | (0 if flags & os.O_DIRECTORY else SAFE_OPEN_FLAGS), 0o600)
     opened.callback(os.close, descriptor)
     opened.callback(os.fsync if flags & os.O_DIRECTORY else os.fdatasync, descriptor)
     return descriptor

@@ -1,4 +1,4 @@
-"""Reads a store that does not fit into memory, while no daemon is running. The store's content is not changed.
+"""Reads a store for `food salvage`, even one too large for memory. No daemon may run; the content is not changed.
 
 The keys are copied to a scratch database, where the core's own `State` applies the log to them. The whole log is
 applied: the saved commit index trails what was acknowledged, and the outcome of later writes is undetermined anyway.
@@ -166,7 +166,7 @@ class Salvage(Store):
     def _read_state(self) -> None:
         found = self._get("format")
         if found not in FORMATS_READ:
-            raise StoreBroken(f"{self.path} has format {found}: install the food that wrote it")
+            raise StoreBroken(f"{self.path} has unknown format {found}: install the version of food that wrote it")
         self._check_pages()
         builder = StateBuilder()
         stored = Segments(self._db).newest_first() if found >= FORMAT else self._db.rows("SELECT * FROM state")
@@ -194,11 +194,13 @@ class Salvage(Store):
         for _, entries in self._saved_entries():
             for entry in (entry for entry in entries if entry.index > index):
                 if entry.index != last.index + 1:
-                    raise ValueError(f"log entry {entry.index} follows {last.index}")
+                    raise ValueError(f"gap in the stored log: entry {entry.index} follows entry {last.index}")
                 last = Position(entry.epoch, entry.index)
                 self._apply(entry)
         if not index <= self._state.applied == last.index >= self._get("commit"):
-            raise ValueError(f"the log goes from {index} to {last.index}, the keys are at {self._state.applied}")
+            raise ValueError(
+                f"stored log {index} to {last.index} contradicts the applied ({self._state.applied}) or commit index"
+            )
         return last
 
     def _apply(self, entry: Entry) -> None:

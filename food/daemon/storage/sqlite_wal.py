@@ -63,11 +63,11 @@ class _Wal:
         if not self._header_good:
             return 0
         frames = self.frames()
-        good_behind = False
+        valid_frame_follows = False
         for at in reversed(frames):
-            if good_behind and self._is_commit(at):
+            if valid_frame_follows and self._is_commit(at):
                 return next((early for early in frames if early <= at and not self.is_good(early)), None)
-            good_behind = good_behind or self.is_good(at)
+            valid_frame_follows = valid_frame_follows or self.is_good(at)
         return None
 
     def frames(self) -> range:

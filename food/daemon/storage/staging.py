@@ -2,7 +2,7 @@
 
 A snapshot's chunks are saved as they arrive, in separate tables that the state does not see. Once all have arrived, the
 tables are renamed in one short transaction, regardless of the number of keys. Anything staged before a restart is
-discarded, because the donor starts over.
+discarded, because the sender starts over.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Staging:
     def install(self, snapshot: SnapshotHeader) -> Segments:
         """Replace the state's tables with those of the fully received snapshot, and return the new table of keys."""
         staged, announced = (self._records, self._keys), (snapshot.records, snapshot.keys)
-        assert staged == announced, f"staged {staged} (sessions and leases, keys), announced {announced}"
+        assert staged == announced, f"snapshot has {staged} (sessions and leases, keys), but announced {announced}"
         self._discard_table("segments")
         self._db.execute("DROP TABLE sessions")
         self._segments.rename("segments")

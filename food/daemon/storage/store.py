@@ -157,7 +157,7 @@ class Store:
         if found not in FORMATS_READ:  # written by a newer version: the store is intact, so do not quarantine it
             newest = FORMATS_READ[-1]
             raise StoreBroken(
-                f"{self.path} has format {found}, this food reads 1 to {newest}: install the food that wrote it"
+                f"{self.path} has format {found}, but this version reads 1 to {newest}: install the one that wrote it"
             )
         if found < FORMAT:
             self._convert()
@@ -198,7 +198,10 @@ class Store:
         log, commit = self._recover_log(state.applied)
         base, applied = log.base.index, state.applied
         if not base <= applied <= commit <= log.last.index or promise.number < log.last.epoch.number:
-            raise ValueError(f"base {base}, applied {applied}, commit {commit}, {log.last}, promise {promise}")
+            raise ValueError(
+                f"inconsistent log positions: base {base}, applied {applied}, commit {commit}, last {log.last},"
+                f" promise {promise}"
+            )
         meta = {name: self._get(name) for (name,) in self._db.rows("SELECT name FROM meta")}  # verifies every row
         known_starts = {name.removeprefix(SEEN): tuple(at) for name, at in meta.items() if name.startswith(SEEN)}
         promotions = tuple(Promotion(*fields) for fields in meta.get(PROMOTIONS, ()))
@@ -213,7 +216,7 @@ class Store:
         for table in ("meta", "log", "sessions"):
             found = self._db.execute(f"PRAGMA quick_check({table})").fetchone()[0]
             if is_damage(self.path, found):
-                raise ValueError(f"table {table}: {found}")
+                raise ValueError(f"SQLite's check of table {table} failed: {found}")
 
     def _recover_log(self, applied: int) -> tuple[Log, int]:
         """Read the log from disk, and return it with the commit index.
@@ -242,7 +245,7 @@ class Store:
             verify(first, data, stored, f"log entries {first} to {last}")
             known, entries = _unpack_log_row(first, data)
             if entries[-1].index != last:
-                raise ValueError(f"log entries {first} to {entries[-1].index} are filed as {first} to {last}")
+                raise ValueError(f"the row for log entries {first} to {last} holds {first} to {entries[-1].index}")
             yield known, entries
 
     def _raise_format_for_entries(self, entries: Sequence[Entry]) -> None:
@@ -303,7 +306,7 @@ class Store:
 
         Raises StoreBroken, after which the process must exit.
         """
-        began = time.monotonic()
+        started_s = time.monotonic()
         if save.history:
             self.history.save(save.history, self.budget.history)
             self._db.feed_watchdog()
@@ -318,7 +321,7 @@ class Store:
         except ValueError as error:
             raise classify(self.path, error) from error
         self._db.uncheckpointed_bytes += SAVE_BYTES_MIN
-        self.saves.observe(time.monotonic() - began)
+        self.saves.observe(time.monotonic() - started_s)
 
     def _write(self, save: Save) -> None:
         for chunk in save.staged:
@@ -396,7 +399,7 @@ class Store:
     def _get(self, name: str) -> Any:
         row = self._db.execute("SELECT value, sum FROM meta WHERE name = ?", name).fetchone()
         if row is None:
-            raise ValueError(f"{name} is missing")
+            raise ValueError(f"the metadata row {name} is missing")
         verify(name, row[0], row[1], name)
         return msgpack.unpackb(row[0])
 
@@ -454,8 +457,8 @@ class Store:
         except (OSError, sqlite3.Error) as error:
             raise StoreBroken(f"measuring free space failed: {describe(self.path, error)}") from error
         free = found.f_bavail * found.f_frsize
-        owed = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
-        left = max(0, free + min(free, unused) - owed)
+        pending_bytes = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
+        left = max(0, free + min(free, unused) - pending_bytes)
         reserve = min(RESERVE_BYTES, found.f_blocks * found.f_frsize // RESERVE_PART)
         left += self.history.free_space(HISTORY_RESERVES * reserve - left)
         low = left < (reserve * RESERVE_HYSTERESIS if self._db.low_on_space else reserve)
@@ -489,7 +492,9 @@ class _Sample(Store):
             self._create_tables()
             self._write(Save(entries=entries, promise=epoch, changes=state.take_changes(), commit=state.applied))
             found = self._load("sample")
-        assert (found.log.members, found.state.rows, found.state.hash) == (members, state.rows, state.hash), "misread"
+        assert (found.log.members, found.state.rows, found.state.hash) == (members, state.rows, state.hash), (
+            "the sample store was read back with different content"
+        )
 
 
 def _require_sound_machine(directory: Path) -> None:
@@ -520,9 +525,7 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
     """
     _require_sound_machine(directory)
     try:
-        target = next(
-            place for n in range(100) if not (place := directory / f"{QUARANTINE_PREFIX}{stamp}-{n}").exists()
-        )
+        target = next(path for n in range(100) if not (path := directory / f"{QUARANTINE_PREFIX}{stamp}-{n}").exists())
         target.mkdir(mode=0o700)
         # The database goes first, and each move is synced. A database left behind without its write-ahead log would
         # open as an older version of this store, and vote; a new database must not find the old one's journals.
@@ -540,8 +543,8 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
 
 def latest_quarantined(directory: Path) -> Path | None:
     """Return the directory of the newest quarantined store that may hold data, or None."""
-    places = (place for place in directory.glob(f"{QUARANTINE_PREFIX}*") if not os.path.exists(place / WAS_EMPTY))
-    return max(places, default=None)
+    paths = (path for path in directory.glob(f"{QUARANTINE_PREFIX}*") if not os.path.exists(path / WAS_EMPTY))
+    return max(paths, default=None)
 
 
 def _record_name(number: int) -> str:

@@ -32,7 +32,7 @@ from food.daemon.storage.store import Store
 
 DISKS_OF_NEXT_RUN = 1.0
 FURTHER_RUNS = 0.2  # fraction of the stores with an undetected bit flip that get another run
-REMEDIES = ("make room", "replace the disk", "must be there")  # a daemon's exit reason must contain one of these
+REMEDIES = ("free disk space", "replace the disk", "must exist")  # a daemon's exit reason must contain one of these
 
 
 class Violation(Exception):

@@ -148,7 +148,11 @@ def test_refusing_node_is_retried_with_backoff() -> None:
             "do it in parts",
         ),
         (Request("w", "txn", ([], [["get", b"k"]] * 129, [])), TooLarge, "129 parts, the limit is 128"),
-        (Request("w", "cas", (b"k", 2**70, b"v")), BadRequest, "cas k: cannot be packed: Integer value out of range"),
+        (
+            Request("w", "cas", (b"k", 2**70, b"v")),
+            BadRequest,
+            "cas k: value cannot be encoded as msgpack: Integer value out of range",
+        ),
     ],
 )
 def test_invalid_request_is_never_sent(request_: Request, error: type[FoodError], text: str) -> None:

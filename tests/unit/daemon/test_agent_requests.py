@@ -420,9 +420,9 @@ def test_status_is_one_line_of_text(node: Node) -> None:
 
 
 NOISE = {
-    "noise": (b"\xc1\xff", "not what food speaks"),
-    "nothing": (b"", "not what food speaks"),
-    "a list": (pack([1, 2]), "a request is a map with v: 1"),
+    "noise": (b"\xc1\xff", "is not valid in food's msgpack protocol"),
+    "nothing": (b"", "is not valid in food's msgpack protocol"),
+    "a list": (pack([1, 2]), "expected a map with v: 1"),
     "another version": (pack({"v": 2, "action": "monitor", "timeout_ms": 1}), "of different versions"),
     "no timeout": (pack({"v": 1, "action": "monitor"}), "timeout_ms must be"),
     "a timeout of text": (pack({"v": 1, "action": "monitor", "timeout_ms": "1"}), "timeout_ms must be"),
@@ -607,7 +607,7 @@ def test_an_adopt_that_the_guardian_refuses_says_why(outside: Node) -> None:
     order = outside.packets[-1]["order"]
     outside.guardian_end.send(json.dumps({"done": order, "error": "the start has ended"}).encode())
     outside.turn()
-    assert reply == [{"v": 1, "rc": 1, "reason": "adopt was not carried out: the start has ended"}]
+    assert reply == [{"v": 1, "rc": 1, "reason": "cannot adopt the externally started daemon: the start has ended"}]
     assert outside.request("monitor")[0]["rc"] == 7
 
 
@@ -637,7 +637,9 @@ def test_a_release_that_the_guardian_does_not_carry_out_is_an_error(outside: Nod
     outside.confirming = False
     reply = outside.request("release")
     outside.wait_ms(9_600)
-    assert [answer["rc"] for answer in reply] == [1] and "release was not carried out" in reply[0]["reason"]
+    assert [answer["rc"] for answer in reply] == [1] and "cannot release the externally started daemon" in reply[0][
+        "reason"
+    ]
 
 
 def test_a_daemon_started_by_pacemaker_is_neither_adopted_nor_released(node: Node) -> None:
@@ -659,6 +661,6 @@ def test_demote_waits_for_the_handover_up_to_a_timeout(
         primary.request("promote")
     primary.wait_ms(400 if ends == "ready" else 900)
     assert primary.replica.role == ("primary" if ends == "promoted" else "backup")
-    assert any("the handover timed out" in line for line in primary.log) == (ends == "late")
+    assert any("the wait timed out" in line for line in primary.log) == (ends == "late")
     primary.wait_ms(HANDOVER_MS)
     assert ends == "promoted" or reply[0]["rc"] == 0

@@ -9,13 +9,13 @@ from food.core.messages import NO_EPOCH, START, Ack, Fetch, Heartbeat, Poll
 from food.core.peers import POLL_INTERVAL_MS
 from food.core.primary import HEARTBEAT_MS
 from food.daemon.ticks import (
-    GONE_MS,
-    HEARD_MS,
     IDLE_AFTER_MS,
+    IDLE_CHECK_MS,
+    IDLE_CHECK_MS_MAX,
     IDLE_TICK_MS,
     LIMIT_MS_MIN,
-    LOOK_MS,
-    LOOK_MS_MAX,
+    LONG_SILENCE_MS,
+    RECENT_CONTACT_MS,
     TICK_MS,
     TickScheduler,
 )
@@ -39,8 +39,8 @@ def sleep_ms(ticks):
 def test_a_member_that_hears_the_others_sleeps_long(size, name):
     sim = bootstrapped(size)
     ticks, now_ms = ticked(sim, name), sim.node(name).now
-    assert sleep_ms(ticks) == LOOK_MS_MAX
-    for later_ms in (LOOK_MS, 2 * LOOK_MS, IDLE_TICK_MS - 1, IDLE_TICK_MS):
+    assert sleep_ms(ticks) == IDLE_CHECK_MS_MAX
+    for later_ms in (IDLE_CHECK_MS, 2 * IDLE_CHECK_MS, IDLE_TICK_MS - 1, IDLE_TICK_MS):
         sim.run(100)
         ticks.begin_iteration(now_ms + later_ms)
         ticks.on_message(Ack(NO_EPOCH, 0, 0))
@@ -51,7 +51,7 @@ def test_new_lease_makes_a_tick_due():
     sim = bootstrapped(1, log_version=2)
     ticks, now_ms = ticked(sim, "n1"), sim.node("n1").now
     sim.send("n1", "grant", 7, 1_000)
-    ticks.begin_iteration(now_ms + LOOK_MS)
+    ticks.begin_iteration(now_ms + IDLE_CHECK_MS)
     assert ticks.is_due()
 
 
@@ -59,8 +59,8 @@ def test_new_lease_makes_a_tick_due():
 def test_silent_member_ends_idle_mode(silent, name):
     sim = bootstrapped(3)
     ticks, now_ms = ticked(sim, name), sim.node(name).now
-    sim.run(HEARD_MS + 50, *{*sim.names} - {silent})
-    ticks.begin_iteration(now_ms + HEARD_MS + 1)
+    sim.run(RECENT_CONTACT_MS + 50, *{*sim.names} - {silent})
+    ticks.begin_iteration(now_ms + RECENT_CONTACT_MS + 1)
     assert ticks.is_due()
     assert sleep_ms(ticked(sim, name)) == TICK_MS
 
@@ -68,7 +68,7 @@ def test_silent_member_ends_idle_mode(silent, name):
 @pytest.mark.parametrize(("size", "left"), [(2, ["n1"]), (2, ["n2"]), (3, ["n1", "n2"]), (3, ["n3"])])
 def test_member_becomes_idle_after_a_long_wait_for_peers(size, left):
     sim = bootstrapped(size)
-    sim.run(GONE_MS - 1_000, *left)
+    sim.run(LONG_SILENCE_MS - 1_000, *left)
     assert not ticked(sim, left[0]).idle
     sim.run(1_000, *left)
     assert ticked(sim, left[0]).idle
@@ -79,7 +79,7 @@ def test_a_member_that_starts_alone_asks_eagerly_only_for_a_while():
     sim.restart("n2")
     node = sim.node("n2")
     ticks, began_ms = TickScheduler(node.running, node.now), node.now
-    for later_ms, calm in ((GONE_MS - 1, False), (GONE_MS, True)):
+    for later_ms, calm in ((LONG_SILENCE_MS - 1, False), (LONG_SILENCE_MS, True)):
         ticks.begin_iteration(began_ms + later_ms)
         ticks.on_tick()
         assert ticks.idle == calm
@@ -99,7 +99,7 @@ def test_non_routine_message_suspends_idle_mode():
     ticks, began_ms = ticked(sim, "n1"), sim.node("n1").now
     ticks.on_message(Fetch(NO_EPOCH, 0))
     assert sleep_ms(ticks) == TICK_MS
-    for later_ms, expected_ms in ((IDLE_AFTER_MS - 1, TICK_MS), (IDLE_AFTER_MS, LOOK_MS_MAX)):
+    for later_ms, expected_ms in ((IDLE_AFTER_MS - 1, TICK_MS), (IDLE_AFTER_MS, IDLE_CHECK_MS_MAX)):
         ticks.begin_iteration(began_ms + later_ms)
         ticks.on_tick()
         assert sleep_ms(ticks) == expected_ms

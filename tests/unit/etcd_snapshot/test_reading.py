@@ -112,7 +112,7 @@ def test_other_meta_page_is_used_if_one_is_damaged(reading):
     data[40] ^= 1
     assert reading(data, need_hash=False).keys == 1
     data[PAGE + 40] ^= 1
-    with pytest.raises(InvalidSnapshot, match="first two pages"):
+    with pytest.raises(InvalidSnapshot, match="meta pages are unreadable"):
         reading(data, need_hash=False)
 
 
@@ -155,28 +155,28 @@ HOSTILE = {
     "page 4 is used twice": with_pages(branch(4, 4), EMPTY),
     "page 5 is used twice": changed(with_pages(branch(4, 5), EMPTY, EMPTY), 4 * PAGE + 12, b"\1"),
     "nested more than 32 deep": with_pages(*(branch(n + 1) for n in range(3, 40)), EMPTY),
-    "leads nowhere": with_pages(branch()),
-    "has no page 1": with_pages(branch(1)),
-    "has no page 18,446": with_pages(branch(2**64 - 1)),
+    "has no children": with_pages(branch()),
+    "page 1, which is out of range": with_pages(branch(1)),
+    "page 18,446.* out of range": with_pages(branch(2**64 - 1)),
     "page 3 has an invalid header": changed(with_pages(EMPTY), 3 * PAGE + 12, b"\xff\xff\xff\xff"),
     "page 4 has an invalid header": changed(with_pages(branch(4), EMPTY), 4 * PAGE, b"\7"),
-    "wrong kind": with_pages((16, 0, b"")),
+    "not the expected bbolt leaf": with_pages((16, 0, b"")),
     "more elements than fit in it": with_pages((LEAF, 65_535, b"")),
     "overlap": with_pages((LEAF, 1, LEAF_ELEMENT.pack(0, 0, 17, 0))),
     "end beyond": with_pages((LEAF, 1, LEAF_ELEMENT.pack(0, 16, 17, 2**32 - 1))),
     "out of order": bolt(key=[put(3, b"a"), put(2, b"a")], meta=[]),
-    "a revision is unreadable": bolt(key=[(place(2) + b"x", b"")], meta=[]),
-    "revision is unreadable": bolt(key=[], meta=[(b"finishedCompactRev", place(-1))]),
-    "revision 2 contradicts": bolt(key=[(place(2), put(3, b"a")[1])], meta=[]),
-    "revision 3 contradicts": bolt(key=[put(3, b"")], meta=[]),
-    "revision 4 contradicts": bolt(key=[(place(4), pack_row(b"a", b"", 4, 4, 0, 0))], meta=[]),
-    "record is not what etcd writes": bolt(key=[(place(2), b"\x0a\x7fk")], meta=[]),
-    "is not what etcd writes": bolt(key=[(place(2), b"\x10" + b"\xff" * 99)], meta=[]),
-    "not what etcd writes": bolt(key=[(place(2), b"\x08\x01")], meta=[]),
-    "what etcd writes": bolt(key=[(place(2), b"\x10\x01" * 99)], meta=[]),
-    "a lease has a wrong number": bolt(key=[], meta=[], lease=[(bytes(8), pack_lease(0, 5))]),
-    "whether users must log in": bolt(key=[], meta=[], auth=[(b"authEnabled", b"\2")]),
-    "neither to read nor to write": bolt(key=[], meta=[], authRoles=[(b"r", b"\x12\x02\x08\x03")]),
+    "a malformed revision": bolt(key=[(place(2) + b"x", b"")], meta=[]),
+    "malformed revision": bolt(key=[], meta=[(b"finishedCompactRev", place(-1))]),
+    "revision 2 has an invalid": bolt(key=[(place(2), put(3, b"a")[1])], meta=[]),
+    "revision 3 has an invalid": bolt(key=[put(3, b"")], meta=[]),
+    "revision 4 has an invalid": bolt(key=[(place(4), pack_row(b"a", b"", 4, 4, 0, 0))], meta=[]),
+    "record is not valid etcd protobuf": bolt(key=[(place(2), b"\x0a\x7fk")], meta=[]),
+    "is not valid etcd protobuf": bolt(key=[(place(2), b"\x10" + b"\xff" * 99)], meta=[]),
+    "not valid etcd protobuf": bolt(key=[(place(2), b"\x08\x01")], meta=[]),
+    "valid etcd protobuf": bolt(key=[(place(2), b"\x10\x01" * 99)], meta=[]),
+    "a lease's ID is 0": bolt(key=[], meta=[], lease=[(bytes(8), pack_lease(0, 5))]),
+    "authEnabled record is neither": bolt(key=[], meta=[], auth=[(b"authEnabled", b"\2")]),
+    "not read, write or readwrite": bolt(key=[], meta=[], authRoles=[(b"r", b"\x12\x02\x08\x03")]),
 }
 
 

@@ -320,7 +320,7 @@ def test_certificate_expiry_matches_openssl(tmp_path: Path) -> None:
     assert x509.expiry_times(b"".join(path.read_bytes() for path in paths)) == expected
     lines = paths[0].read_bytes().splitlines(keepends=True)
     for damaged in (b"", b"".join([lines[0], lines[-1]]), b"".join([*lines[:3], lines[-1]])):
-        with pytest.raises(ValueError, match=r"none in PEM|damaged"):
+        with pytest.raises(ValueError, match=r"no certificate in PEM|damaged"):
             x509.expiry_times(damaged)
 
 

@@ -307,7 +307,7 @@ BAD_BACKUPS = {
     "is compressed: unpack it with gzip -dc": lambda: gzip.compress(saved()),
     "is a zip archive: unpack it with unzip": lambda: zipped(saved()),
     "is a tar archive": lambda: tarfile.TarInfo("food.backup").tobuf() + saved(),
-    "SQLite: if it is a node's food.db, food salvage": lambda: b"SQLite format 3\0" + bytes(4080),
+    "SQLite database: if it is a node's food.db, `food salvage`": lambda: b"SQLite format 3\0" + bytes(4080),
     "is a web page": lambda: b"<!DOCTYPE html>\n<title>404</title>",
     "decrypt it with age -d": lambda: b"age-encryption.org/v1\n",
     '"food backup 3", and this foodctl reads up to': lambda: b'{"kind": "food backup 3"}\n',
@@ -456,7 +456,10 @@ def test_foodctl_reads_the_parameters_as_food_does(configured, agent, parameters
 
 @pytest.mark.parametrize(
     ("parameters", "cause"),
-    [({"key_file": "/nowhere"}, "key_file /nowhere is not there"), ({"config": "/dev/zero"}, "larger than the limit")],
+    [
+        ({"key_file": "/nowhere"}, "key_file /nowhere does not exist"),
+        ({"config": "/dev/zero"}, "larger than the limit"),
+    ],
 )
 def test_foodctl_says_why_it_cannot_ask_the_other_nodes(configured, parameters, cause):
     configured(parameters)

@@ -108,7 +108,10 @@ def test_a_member_list_is_answered_in_three_parts(node: Node) -> None:
 
 
 def test_only_local_clients_get_the_keys(node: Node) -> None:
-    assert node.ask([1, "k", None])[1:] == ["bad_request", {"text": "keys are given on a node's own client.sock only"}]
+    assert node.ask([1, "k", None])[1:] == [
+        "bad_request",
+        {"text": "encryption keys can be requested only on a node's local client.sock"},
+    ]
     number, status, found = node.ask([2, "k", None], node.local_clients)
     assert (number, status, found["secret"]) == (2, 0, KEYS.client)
 

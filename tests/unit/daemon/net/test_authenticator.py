@@ -118,7 +118,7 @@ def test_wrong_keys_are_refused_and_counted(run_dir: Path, port: int, keys: Clie
             text.replace(authenticator.UNKNOWN, HERE).replace("127.0.0.1", HERE) for text in node.authenticator.refused
         }
         if kind == ConnectionRefusal.NOT_ADMITTED:
-            whose = ", a client's" if keys == CLIENT else ""
+            whose = ", with the client key" if keys == CLIENT else ""
             assert text == f"from {HERE} on the {'clients' if port == CLIENTS else 'peers'}' ports{whose}: {kind}"
         else:
             assert text == f"from {HERE} on the {PORTS[port]}: {kind}"
@@ -149,7 +149,10 @@ def test_many_refused_addresses_take_bounded_memory(run_dir: Path) -> None:
         for number in range(3 * authenticator.KINDS_MAX):
             node.authenticator._count(ConnectionRefusal.NO_KEY, f"from 10.0.0.{number} on the log port")
         assert len(node.authenticator.refused) == authenticator.KINDS_MAX + 1
-        assert node.authenticator.refused[f"elsewhere: {ConnectionRefusal.NO_KEY}"] == 2 * authenticator.KINDS_MAX
+        assert (
+            node.authenticator.refused[f"from other addresses: {ConnectionRefusal.NO_KEY}"]
+            == 2 * authenticator.KINDS_MAX
+        )
         assert node.authenticator.recent_refusals == {ConnectionRefusal.NO_KEY: 3 * authenticator.KINDS_MAX}
 
 

@@ -82,7 +82,7 @@ def sockets(run_dir: Path) -> Iterator[tuple[Transport, Transport]]:
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transport, "BIND_PATIENCE_S", 0.1)
+    monkeypatch.setattr(transport, "BIND_TIMEOUT_S", 0.1)
 
 
 @pytest.fixture

@@ -102,11 +102,11 @@ def frame(*fields: Any, version: int = WIRE_VERSION, code: Any = 6) -> bytes:
 
 
 REFUSED = {
-    "version": (frame(version=2), "protocol version 2, this node speaks 1: update the older one"),
+    "version": (frame(version=2), "protocol version 2, this node 1: upgrade the older node"),
     "code": (frame(code=99), "not a message between food's daemons"),
     "a map": (pack({"a": 1}), "not a message"),
-    "nothing": (b"", "not what food speaks"),
-    "too few fields": (frame(E1, code=8), "message 8 of 'n1'"),
+    "nothing": (b"", "is not valid in food's msgpack protocol"),
+    "too few fields": (frame(E1, code=8), "message of type 8 from 'n1'"),
     "a negative index": (frame(E1, -1, 0, code=8), "-1 is not a valid whole number"),
     "true for one": (frame(E1, True, 0, code=8), "True is not a valid whole number"),
     "a list a thousand deep": (frame(E1, 0, 1, code=8)[:-1] + b"\x91" * 1_015 + b"\xc0", "is not a valid whole number"),
@@ -116,20 +116,23 @@ REFUSED = {
     ),
     "a fraction": (frame(E1, 1.0, 0, code=8), "1.0 is not a valid whole number"),
     "beyond what the store holds": (frame(E1, 2**63, 0, code=8), "is not a valid whole number"),
-    "an epoch without candidate": (frame([1], 1, 0, code=8), "message 8"),
-    "entries that are none": (frame(E1, [E1, 0], 7, 0), "message 6"),
-    "an entry of text": (frame(E1, [E1, 0], [[E1, [[0, "text"]]]], 0), "an entry's data is bytes"),
-    "an entry of an unknown kind": (frame(E1, [E1, 0], [[E1, [[9, b""]]]], 0), "message 6"),
-    "a kind that is a list": (frame(E1, [E1, 0], [[E1, [[[], b""]]]], 0), "message 6"),
-    "epochs that fall": (frame(E2, [E1, 0], [[E2, [[1, b""]]], [E1, [[1, b""]]]], 0), "epoch 1 after one of 2"),
-    "an epoch older than what it follows": (frame(E2, [E2, 4], [[E1, [[1, b""]]]], 0), "an epoch that they cannot"),
-    "an epoch newer than the sender's": (frame(E1, [E1, 4], [[E2, [[1, b""]]]], 0), "an epoch that they cannot"),
+    "an epoch without candidate": (frame([1], 1, 0, code=8), "message of type 8"),
+    "entries that are none": (frame(E1, [E1, 0], 7, 0), "message of type 6"),
+    "an entry of text": (frame(E1, [E1, 0], [[E1, [[0, "text"]]]], 0), "a log entry's data is not a byte string"),
+    "an entry of an unknown kind": (frame(E1, [E1, 0], [[E1, [[9, b""]]]], 0), "message of type 6"),
+    "a kind that is a list": (frame(E1, [E1, 0], [[E1, [[[], b""]]]], 0), "message of type 6"),
+    "epochs that fall": (frame(E2, [E1, 0], [[E2, [[1, b""]]], [E1, [[1, b""]]]], 0), "epoch 1 follows epoch 2"),
+    "an epoch older than what it follows": (frame(E2, [E2, 4], [[E1, [[1, b""]]]], 0), "older than the preceding"),
+    "an epoch newer than the sender's": (frame(E1, [E1, 4], [[E2, [[1, b""]]]], 0), "newer than its epoch"),
     "a hash that is none": (frame([[1, 2**64 - 1], [2, -1]], True, code=13), "-1 is not a valid hash"),
     "a hash of text": (frame([[1, "0"]], True, code=13), "is not a valid hash"),
-    "more marks than anybody keeps": (frame([[1, 1]] * 65, True, code=13), "65 marks: at most 64"),
+    "more marks than anybody keeps": (
+        frame([[1, 1]] * 65, True, code=13),
+        "65 state hashes in one message; the limit is 64",
+    ),
     "a member list that is none": (frame(E1, [E1, 0], [[E1, [[2, b"\x01"]]]], 0), "not a member list"),
     "a version of the log that is none": (frame(E1, [E1, 0], [[E1, [[3, b"two"]]]], 0), "not a version of the log"),
-    "a member list of noise": (frame(E1, [E1, 0], [[E1, [[2, b"\xc1"]]]], 0), "message 6"),
+    "a member list of noise": (frame(E1, [E1, 0], [[E1, [[2, b"\xc1"]]]], 0), "message of type 6"),
 }
 
 

@@ -59,7 +59,7 @@ def test_a_second_process_cannot_open_it(tmp_path: Path) -> None:
 
 
 def test_a_missing_directory_is_named(tmp_path: Path) -> None:
-    with pytest.raises(StoreBroken, match=r"gone/food\.db: unable to open database file: the directory must be there"):
+    with pytest.raises(StoreBroken, match=r"gone/food\.db: unable to open database file: the directory must exist"):
         Store(tmp_path / "gone", "n1")
 
 
@@ -81,7 +81,7 @@ def test_a_read_only_directory_is_named(tmp_path: Path) -> None:
     directory.mkdir()
     try:
         directory.chmod(0o555)
-        with nobody(), pytest.raises(StoreBroken, match="unable to open database file: the directory must be there"):
+        with nobody(), pytest.raises(StoreBroken, match="unable to open database file: the directory must exist"):
             Store(directory, "n1")
     finally:
         directory.rmdir()
@@ -91,7 +91,7 @@ def test_a_full_disk_is_fatal_and_named(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         pages = store._db.execute("PRAGMA page_count").fetchone()[0]
         store._db.execute(f"PRAGMA max_page_count={pages + 1}")
-        with pytest.raises(StoreBroken, match=r"saving failed: .*food\.db: database or disk is full: make room"):
+        with pytest.raises(StoreBroken, match=r"saving failed: .*food\.db: database or disk is full: free disk space"):
             store.save(Save(entries=[Entry(1, ONE, Kind.COMMAND, bytes(100_000))]))
 
 
@@ -133,7 +133,7 @@ def test_a_flipped_byte_in_the_database_is_noticed_or_harmless(tmp_path: Path, n
 def test_an_unknown_write_version_is_corruption(tmp_path: Path) -> None:
     save_and_reopen(tmp_path, applied(3)[1])
     overwrite_byte(tmp_path / "food.db", 18, 66)
-    assert "its header names write version 42" in corruption_of(tmp_path)
+    assert "unknown write version 42" in corruption_of(tmp_path)
 
 
 def fails_as_corrupt(*_: Any) -> None:

@@ -100,14 +100,14 @@ def test_a_restores_temporary_grant_is_left_out(tmp_path: Path, lease: int, role
         assert Reader(file, "it").users.users["shared"].roles == roles
 
 
-@pytest.mark.parametrize("trouble", ["does not exist", "another process", "did not write", "already exists"])
+@pytest.mark.parametrize("trouble", ["does not exist", "another process", "is corrupt", "already exists"])
 def test_salvage_errors_name_the_cause(tmp_path: Path, trouble: str, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "out" / "backup"
     file.parent.mkdir()
     if trouble != "does not exist":
         with closing(Store(tmp_path, "n1")) as store:
             store.save(applied(10)[1])
-    if trouble == "did not write":
+    if trouble == "is corrupt":
         overwrite_byte(tmp_path / "food.db", (tmp_path / "food.db").read_bytes().index(b"v7"), 0)
     if trouble == "already exists":
         file.touch()

@@ -245,7 +245,7 @@ def test_a_failed_save_leaves_nothing(tmp_path: Path) -> None:
     [
         ("UPDATE log SET data = CAST(data || x'00' AS BLOB)", "checksum of log entries 1 to 10"),
         ("UPDATE log SET first = 2", "checksum of log entries 2"),
-        ("UPDATE log SET last = 2", "log entries 1 to 10 are filed as 1 to 2"),
+        ("UPDATE log SET last = 2", "the row for log entries 1 to 2 holds 1 to 10"),
         ("DELETE FROM log", "commit 10"),
         ("UPDATE segments SET data = x'90'", "checksum of segment 1 of the state"),
         ("UPDATE segments SET number = 2", "checksum of segment 2 of the state"),
@@ -282,14 +282,14 @@ def test_row_missing_from_its_page_is_detected(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "food.db")) as db:
         page = db.execute("SELECT rootpage FROM sqlite_master WHERE name = 'sessions'").fetchone()[0]
     overwrite_byte(tmp_path / "food.db", (page - 1) * 4096 + 4, 2)  # the page has three rows, and says two
-    assert "table sessions: " in corruption_of(tmp_path)
+    assert "table sessions failed: " in corruption_of(tmp_path)
 
 
 def test_an_unknown_format_is_refused_with_the_remedy(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         store._put("format", 99)
     with pytest.raises(
-        StoreBroken, match="has format 99, this food reads 1 to 6: install the food that wrote it"
+        StoreBroken, match="has format 99, but this version reads 1 to 6: install the one that wrote it"
     ) as caught:
         Store(tmp_path, "n1")
     assert not isinstance(caught.value, StoreCorrupt), "the store is whole"

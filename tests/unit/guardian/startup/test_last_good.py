@@ -64,7 +64,7 @@ def test_a_file_of_another_user_is_not_read(directory: Path) -> None:
 
 
 def test_a_key_file_is_replaced_only_by_one_that_was_in_use(directory: Path) -> None:
-    with pytest.raises(KeyUnusable, match="/nowhere is not there"):
+    with pytest.raises(KeyUnusable, match="/nowhere does not exist"):
         chosen(directory, "key_file", key_file="/nowhere")
     with pytest.raises(InvalidParameter, match="must be an absolute path"):
         chosen(directory, "key_file", key_file="nowhere")
