@@ -311,7 +311,7 @@ class Promote(PendingAction):
     """
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        role, settled = agent.replica.role, late or agent.guardian.score_written
+        role, settled = agent.replica.role, late or agent.guardian.score_request_finished
         if role == Role.PRIMARY and settled:
             return OCF_SUCCESS, ""
         if late or (role == Role.BACKUP and settled):
@@ -334,7 +334,7 @@ class Demote(PendingAction):
         self.step_down_ms = now_ms + int(request.timeout_ms * HANDOVER_SHARE)
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        demoted = agent.replica.role == Role.BACKUP and agent.guardian.score_written
+        demoted = agent.replica.role == Role.BACKUP and agent.guardian.score_request_finished
         return (OCF_SUCCESS, "") if demoted or late else None
 
 

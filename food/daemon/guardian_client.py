@@ -94,8 +94,12 @@ class GuardianClient:
         self._score = None
 
     @property
-    def score_written(self) -> bool:
-        """Whether the latest request to write the promotion score to Pacemaker has finished, even with an error."""
+    def score_request_finished(self) -> bool:
+        """Whether the latest request to write the promotion score to Pacemaker has finished, even with an error.
+
+        The guardian retries a failed write by itself. Callers must not wait for that: a failing Pacemaker CLI would
+        hold up a promote or demote until its timeout, and a deposed primary would never be reported.
+        """
         return not self._pipe.is_pending(self._score_request)
 
     def send_changes(self, now_ms: int, acting: bool) -> None:
@@ -270,7 +274,7 @@ class GuardianClient:
 
         A deposed primary clears its score at once, which should normally cause the demote.
         """
-        if not self._replica.deposed or acting or not self.score_written:
+        if not self._replica.deposed or acting or not self.score_request_finished:
             self._deposed_ms = None
         elif self._deposed_ms is None:
             self._deposed_ms = now_ms

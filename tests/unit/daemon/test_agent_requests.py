@@ -188,6 +188,17 @@ def test_demote_is_answered_once_nothing_is_left_to_confirm(node: Node) -> None:
     assert reply == [{"v": 1, "rc": 0, "reason": ""}]
 
 
+def test_a_failed_score_write_does_not_hold_up_a_promote(node: Node) -> None:
+    node.confirming = False
+    reply = node.request("promote")
+    node.turn(20)
+    assert reply == []
+    newest = [packet["order"] for packet in node.packets if "score" in packet][-1]
+    node.guardian_end.send(json.dumps({"done": newest, "error": "crm_attribute failed"}).encode())
+    node.turn()
+    assert reply == [{"v": 1, "rc": 0, "reason": ""}]
+
+
 def test_a_healthy_node_lowers_its_score_after_the_demote(primary: Node) -> None:
     reply = primary.request("demote")
     primary.turn(2)
