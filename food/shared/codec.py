@@ -65,14 +65,14 @@ def unpack(frame: bytes, limit_bytes: int, items_max: int = ITEMS_MAX) -> Any:
 def unpack_request(frame: bytes) -> Any:
     """Decode a client's request, or raise InvalidFrame.
 
-    Maps are rejected: requests have none, and checking 2 MiB of empty ones would take seconds.
+    Maps with content are rejected, because requests have none. So no map needs the check for duplicate keys, which
+    would take seconds for 2 MiB of empty ones.
     """
     try:
         return _unpack(frame, FRAME_BYTES_MAX, _REQUEST)
     except InvalidFrame as error:
-        if "max_map_len" in str(error):
-            raise InvalidFrame("a request is [id, kind, body], without any map") from None
-        raise
+        # msgpack has no exception type for an exceeded limit, so every failure states the rule.
+        raise InvalidFrame(f"{error}; a request is [id, kind, body], without any map") from None
 
 
 def _unpack(frame: bytes, limit_bytes: int, options: Mapping[str, Any]) -> Any:

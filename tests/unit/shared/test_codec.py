@@ -80,3 +80,15 @@ def test_failed_pack_leaves_no_residue_and_large_buffer_is_dropped() -> None:
     kept = len(codec._idle_packers)
     pack(bytes(codec.PACKER_BYTES_MAX))
     assert len(codec._idle_packers) == kept - 1
+
+
+def test_a_request_with_a_map_is_explained_whatever_msgpack_says(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise ValueError("another wording")
+
+    frame = pack([7, "i", {"a": 1}])
+    with pytest.raises(InvalidFrame, match="without any map"):
+        codec.unpack_request(frame)
+    monkeypatch.setattr(codec, "unpackb", refuse)
+    with pytest.raises(InvalidFrame, match=r"another wording; .* without any map"):
+        codec.unpack_request(frame)
