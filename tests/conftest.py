@@ -21,8 +21,8 @@ from support.resume import Resume
 if TYPE_CHECKING:
     from support.daemons import Cluster
 
-GIVEN = pytest.StashKey[ProcessorTime]()
-LONG_S = 1.0  # a test that fails faster than this did not fail because the machine was busy
+PROCESSOR_TIME = pytest.StashKey[ProcessorTime]()
+REPORT_LOAD_AFTER_S = 1.0  # a test that fails faster than this did not fail because the machine was busy
 STAGES = {"core", "simulator", "modules", "processes", "cluster", "machines"}
 STAGE_OF_FOLDER = {
     "unit/core": "core",
@@ -44,15 +44,15 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Yield three daemons on the test module's PORT, with n1 promoted."""
     from support.daemons import Cluster
 
-    with Cluster(3, request.module.PORT) as raised:
-        raised.promote("n1")
-        yield raised
+    with Cluster(3, request.module.PORT) as started:
+        started.promote("n1")
+        yield started
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    text = "how long a test may compute, and each process that it starts, however long that takes on a busy machine"
+    text = "CPU time limit for a test and for each process that it starts; independent of the machine's load"
     parser.addoption("--processor-time", type=int, metavar="SECONDS", help=text)
-    text = "leaves out the tests that this file lists, and adds those that pass"
+    text = "skip the tests listed in FILE, and append those that pass"
     parser.addoption("--passed", type=Path, metavar="FILE", help=text)
 
 
@@ -69,7 +69,7 @@ def pytest_report_header() -> str:
 
 @pytest.hookimpl(tryfirst=True)  # before -m looks at the markers
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    kept, too_long = [], []
+    kept, deselected = [], []
     for item in items:
         folder = "/".join(os.path.relpath(item.path.parent, ROOT / "tests").split("/")[:2])
         marks = {mark.name for mark in item.iter_markers()}
@@ -77,11 +77,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(STAGE_OF_FOLDER.get(folder, "modules"))
         if folder in QUICK_FOLDERS:
             item.add_marker("quick")
-        left_out = ("long" in marks and not LONG) or ("release" in marks and not RELEASE)
-        left_out |= folder == "machines" and config.getoption("markexpr") != "machines"  # they need the whole machine
-        (too_long if left_out else kept).append(item)
+        is_deselected = ("long" in marks and not LONG) or ("release" in marks and not RELEASE)
+        is_deselected |= (
+            folder == "machines" and config.getoption("markexpr") != "machines"
+        )  # they need the whole machine
+        (deselected if is_deselected else kept).append(item)
     items[:] = kept
-    config.hook.pytest_deselected(items=too_long)
+    config.hook.pytest_deselected(items=deselected)
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -97,7 +99,7 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
-    item.stash[GIVEN] = ProcessorTime()
+    item.stash[PROCESSOR_TIME] = ProcessorTime()
     yield
 
 
@@ -105,5 +107,5 @@ def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
 def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     outcome: Any = yield
     report = outcome.get_result()
-    if report.failed and item.stash[GIVEN].passed_s > LONG_S:
-        report.sections.append(("the machine", str(item.stash[GIVEN])))
+    if report.failed and item.stash[PROCESSOR_TIME].passed_s > REPORT_LOAD_AFTER_S:
+        report.sections.append(("machine load", str(item.stash[PROCESSOR_TIME])))

@@ -22,11 +22,11 @@ from support.paths import ROOT
 from support.process_tree import descendants
 
 RECORDS = ROOT / ".pytest_cache" / "runs"
-APART = ROOT / "tests" / "support" / "python-apart"
+PYTHON_IN_NAMESPACE = ROOT / "tests" / "support" / "python-apart"
 PYTHON = sys.executable
-POLL_S, PROGRESS_S, END_S = 1.0, 300.0, 20.0
+POLL_S, PROGRESS_S, STOP_TIMEOUT_S = 1.0, 300.0, 20.0
 # Per-test timeout by depth: a test that takes longer is considered hung.
-HANGS_S = {"quick": 600, "plain": 900, "long": 1800, "release": 14_400, "kubernetes": 1800, "machines": 2400}
+TEST_TIMEOUT_S = {"quick": 600, "plain": 900, "long": 1800, "release": 14_400, "kubernetes": 1800, "machines": 2400}
 FOOD_LONG = {"long": "yes", "release": "release"}
 NO_TESTS = 5  # pytest's exit code
 
@@ -41,9 +41,9 @@ class Stage:
     name: str
     markers: str = ""
     folders: tuple[str, ...] = ()
-    commands: tuple[str, ...] = ()  # modules of Python with their arguments, after the tests
+    commands: tuple[str, ...] = ()  # Python modules with their arguments, to run after the tests
     covered: bool = False
-    workers: int = 0  # as root, each in a network of its own
+    workers: int = 0  # xdist workers, each in its own network namespace; needs root
 
 
 def cluster(name: str, markers: str) -> Stage:
@@ -64,11 +64,11 @@ OTHER_CLUSTERS = cluster("own-clusters", f"{OWN_CLUSTERS.markers} and not doctor
 KUBERNETES = cluster("kubernetes", "kubernetes")
 MACHINES = Stage("machines", "machines", ("tests/machines",))
 
-COMPUTING = [STYLE, CORE, MODULES, SIMULATOR]
+CPU_BOUND = [STYLE, CORE, MODULES, SIMULATOR]
 LANES = {
     "quick": [[STYLE], [QUICK]],
     "plain": [[STYLE, MODULES], [PROCESSES], [THREE_NODES, OWN_CLUSTERS, SIMULATOR], [TWO_NODES, CORE]],
-    "long": [COMPUTING, [THREE_NODES, DOCTOR], [PROCESSES, TWO_NODES], [OTHER_CLUSTERS]],
+    "long": [CPU_BOUND, [THREE_NODES, DOCTOR], [PROCESSES, TWO_NODES], [OTHER_CLUSTERS]],
     "kubernetes": [[KUBERNETES]],
     "machines": [[MACHINES]],
 }
@@ -80,15 +80,28 @@ def commands(stage: Stage, depth: str, passed: Path) -> list[list[str]]:
     found = [[PYTHON, "-m", *command.split()] for command in stage.commands]
     if not stage.markers:
         return found
-    pytest = ["-m", "pytest", "-q", "--durations=5", f"--timeout={HANGS_S[depth]}", "-m", stage.markers, *stage.folders]
+    pytest = [
+        "-m",
+        "pytest",
+        "-q",
+        "--durations=5",
+        f"--timeout={TEST_TIMEOUT_S[depth]}",
+        "-m",
+        stage.markers,
+        *stage.folders,
+    ]
     if stage.covered:  # coverage needs all its tests in one run
         return [[PYTHON, "-m", "coverage", "run", *pytest], *found]
     if stage.workers and os.geteuid() == 0:
-        pytest += ["--dist=loadfile", "--max-worker-restart=0", f"--tx={stage.workers}*popen//python={APART}"]
+        pytest += [
+            "--dist=loadfile",
+            "--max-worker-restart=0",
+            f"--tx={stage.workers}*popen//python={PYTHON_IN_NAMESPACE}",
+        ]
     return [[PYTHON, *pytest, f"--passed={passed}"], *found]
 
 
-class Running:
+class StageRun:
     """A stage that is running or has finished."""
 
     def __init__(self, stage: Stage, depth: str, records: Path) -> None:
@@ -97,7 +110,7 @@ class Running:
         self.passed, self.failed = records / f"{stage.name}.passed", records / f"{stage.name}.failed"
         self.failed.unlink(missing_ok=True)
         self.status: int | None = None
-        self.took_s = self.used_s = 0.0
+        self.elapsed_s = self.cpu_s = 0.0
         self._began_s = time.monotonic()
         self._resumed = self.passed.exists()
         self._commands = commands(stage, depth, self.passed)
@@ -108,21 +121,21 @@ class Running:
         self._seen_s = 0.0
         with self.log.open("a") as log:
             argv = self._commands.pop(0)
-            # Linux may share the processors among sessions, of which a cluster has many. So each stage gets its own.
+            # Linux may divide the CPUs among sessions, of which a cluster has many. So each stage gets its own.
             self.process = subprocess.Popen(
                 argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Update the CPU time, and start the next command or record the result if the current one has exited.
 
         CPU time is sampled before reaping, because the processes of a powered-off node are never reaped.
         """
-        ended = os.waitid(os.P_PID, self.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        exited = os.waitid(os.P_PID, self.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
         seen_s = sum(descendants(self.process.pid).values())
-        self.used_s += max(0.0, seen_s - self._seen_s)
-        self._seen_s, self.took_s = seen_s, time.monotonic() - self._began_s
-        if not ended:
+        self.cpu_s += max(0.0, seen_s - self._seen_s)
+        self._seen_s, self.elapsed_s = seen_s, time.monotonic() - self._began_s
+        if not exited:
             return
         status = self.process.wait()
         if status == NO_TESTS and self._resumed:
@@ -139,44 +152,44 @@ class Running:
             return f"{self.name}: FAILING, see {os.path.relpath(self.failed)}"
         return f"{self.name}: {len(self.passed.read_text().splitlines())} passed" if self.passed.exists() else self.name
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Stop the stage: first with SIGINT, which lets pytest tear down its clusters, then with SIGKILL."""
         for number in (signal.SIGINT, signal.SIGKILL):
             with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
                 os.killpg(self.process.pid, number)
-                self.process.wait(END_S)
+                self.process.wait(STOP_TIMEOUT_S)
 
     def __str__(self) -> str:
         verdict = "FAILED" if self.status else "passed"
-        return f"{self.name:<13} {verdict}  {self.took_s:5.0f} s, {self.used_s:5.0f} s of processor time"
+        return f"{self.name:<13} {verdict}  {self.elapsed_s:5.0f} s, {self.cpu_s:5.0f} s of CPU time"
 
 
-def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[Running]:
+def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[StageRun]:
     """Run the lanes in parallel, print each stage's output when it finishes, and return the finished stages."""
-    running: dict[int, Running] = {}
-    ended: list[Running] = []
-    told_s = time.monotonic()
+    running: dict[int, StageRun] = {}
+    finished: list[StageRun] = []
+    last_progress_s = time.monotonic()
     try:
         while running or any(lanes):
             for number, lane in enumerate(lanes):
                 if lane and number not in running:
-                    running[number] = Running(lane.pop(0), depth, records)
+                    running[number] = StageRun(lane.pop(0), depth, records)
             time.sleep(POLL_S)
             for number, stage in list(running.items()):
-                stage.look()
+                stage.poll()
                 if stage.status is not None:
                     print(f"\n== {stage}\n{stage.log.read_text(errors='replace')}", end="", flush=True)
-                    ended.append(running.pop(number))
-            if running and time.monotonic() - told_s > PROGRESS_S:
-                told_s = time.monotonic()
-                print(f"\n== under way: {', '.join(stage.progress() for stage in running.values())}", flush=True)
+                    finished.append(running.pop(number))
+            if running and time.monotonic() - last_progress_s > PROGRESS_S:
+                last_progress_s = time.monotonic()
+                print(f"\n== running: {', '.join(stage.progress() for stage in running.values())}", flush=True)
     finally:
         for stage in running.values():
-            stage.end()
-    return ended
+            stage.stop()
+    return finished
 
 
-def options() -> argparse.Namespace:
+def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tests/run")
     depths = parser.add_mutually_exclusive_group()
     for option in ("--quick", "--long", "--release", "--kubernetes", "--machines", "--etcd-suite"):
@@ -188,7 +201,7 @@ def options() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def begin(depth: str, resume: bool) -> Path:
+def prepare_run(depth: str, resume: bool) -> Path:
     """Set the tests' environment, and return the directory for the run's records."""
     records = RECORDS / depth
     os.environ |= {"FOOD_LONG": FOOD_LONG.get(depth, "no"), "FOOD_KUBERNETES": "yes" if depth == "kubernetes" else "no"}
@@ -199,51 +212,51 @@ def begin(depth: str, resume: bool) -> Path:
         records.mkdir(parents=True)
         (records / "seed").write_text(str(SEED))
     elif not (records / "seed").exists():
-        sys.exit(f"there is no {depth} run to resume: leave --resume out")
+        sys.exit(f"there is no {depth} run to resume: omit --resume")
     os.environ["FOOD_SEED"] = (records / "seed").read_text()
     print(f"FOOD_SEED={os.environ['FOOD_SEED']}; the stages write to {records.relative_to(ROOT)}", flush=True)
     return records
 
 
 def main() -> int:
-    given, began_s = options(), time.monotonic()
-    if given.depth == "etcd-suite":  # Go's tests, which pytest cannot run
-        os.execv(PYTHON, [PYTHON, str(ROOT / "tests" / "etcd_suite" / "run"), *["--resume"] * given.resume])
-    for number in (signal.SIGINT, signal.SIGTERM):  # a shell ignores the first for what it runs in the background
+    args, began_s = parse_arguments(), time.monotonic()
+    if args.depth == "etcd-suite":  # Go's tests, which pytest cannot run
+        os.execv(PYTHON, [PYTHON, str(ROOT / "tests" / "etcd_suite" / "run"), *["--resume"] * args.resume])
+    for number in (signal.SIGINT, signal.SIGTERM):  # a shell starts background jobs with SIGINT ignored
         signal.signal(number, signal.default_int_handler)
-    records, lanes = begin(given.depth, given.resume), LANES[given.depth]
-    if given.case:
-        os.environ["PYTEST_ADDOPTS"] = shlex.join(["-k", given.case])
+    records, lanes = prepare_run(args.depth, args.resume), LANES[args.depth]
+    if args.case:
+        os.environ["PYTEST_ADDOPTS"] = shlex.join(["-k", args.case])
     stages = [stage for lane in lanes for stage in lane]
     clusters = [stage for stage in stages if stage == MACHINES or "tests/cluster" in stage.folders]
-    left_out = clusters if given.fast or os.geteuid() != 0 else []
-    anew = (STYLE, MACHINES)  # the last run may have had only one --case
-    earlier = [stage for stage in stages if stage not in anew and (records / f"{stage.name}.done").exists()]
-    lanes = [[stage for stage in lane if stage not in (*left_out, *earlier)] for lane in lanes]
-    if os.geteuid() != 0 and given.depth != "quick":  # without networks of their own, stages would share ports
+    skipped = clusters if args.fast or os.geteuid() != 0 else []
+    always_run = (STYLE, MACHINES)  # the last run may have had only one --case
+    earlier = [stage for stage in stages if stage not in always_run and (records / f"{stage.name}.done").exists()]
+    lanes = [[stage for stage in lane if stage not in (*skipped, *earlier)] for lane in lanes]
+    if os.geteuid() != 0 and args.depth != "quick":  # without network namespaces, stages would share ports
         lanes = [[stage for lane in lanes for stage in lane]]
-    again = " ".join(["tests/run", *(word for word in sys.argv[1:] if word != "--resume"), "--resume"])
+    resume_command = " ".join(["tests/run", *(arg for arg in sys.argv[1:] if arg != "--resume"), "--resume"])
     try:
-        ended = run(lanes, given.depth, records)
+        finished = run(lanes, args.depth, records)
     except KeyboardInterrupt:
-        print(f"\n!! INTERRUPTED. To go on: {again}")
+        print(f"\n!! INTERRUPTED. To resume: {resume_command}")
         return 130
-    print("\n== all stages", *(f"{stage.name:<13} passed earlier" for stage in earlier), *ended, sep="\n")
-    took = f"{time.monotonic() - began_s:.0f} s, {sum(stage.used_s for stage in ended):.0f} s of processor time"
-    if failed := [stage.name for stage in ended if stage.status]:
-        print(f"\n!! FAILED: {', '.join(failed)} ({took}). To repeat only what failed: {again}")
-    elif left_out and not given.fast:
+    print("\n== all stages", *(f"{stage.name:<13} passed earlier" for stage in earlier), *finished, sep="\n")
+    took = f"{time.monotonic() - began_s:.0f} s, {sum(stage.cpu_s for stage in finished):.0f} s of CPU time"
+    if failed := [stage.name for stage in finished if stage.status]:
+        print(f"\n!! FAILED: {', '.join(failed)} ({took}). To repeat only what failed: {resume_command}")
+    elif skipped and not args.fast:
         print("\n!! The real-cluster tests DID NOT RUN: they need root. Nothing shows that food works under Pacemaker.")
     else:
-        print(f"\n== PASSED{caveat(given)} ({took})")
+        print(f"\n== PASSED{caveat(args)} ({took})")
         return 0
     return 1
 
 
-def caveat(given: argparse.Namespace) -> str:
-    if given.depth in ("quick", "kubernetes", "machines"):
-        return f", but most tests DID NOT RUN (--{given.depth})"
-    return (", WITHOUT the real cluster" if given.fast else "") + (", in several goes" if given.resume else "")
+def caveat(args: argparse.Namespace) -> str:
+    if args.depth in ("quick", "kubernetes", "machines"):
+        return f", but most tests DID NOT RUN (--{args.depth})"
+    return (", WITHOUT the real cluster" if args.fast else "") + (", over several resumed runs" if args.resume else "")
 
 
 if __name__ == "__main__":

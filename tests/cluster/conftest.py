@@ -17,13 +17,13 @@ from cluster.operations import RESOURCE, Cluster
 from lab import Lab, LabError
 from support.long import RELEASE, SEED, size
 
-FIGURES: list[str] = []
-SHARE = 3  # --long runs one in this many of a test's long cases
+MEASUREMENTS: list[str] = []
+SAMPLE_ONE_IN = 3  # --long runs one in this many of a test's long cases
 
 
 @pytest.fixture(scope="session")
 def figures() -> Callable[..., None]:
-    return lambda what, value, unit="ms": FIGURES.append(f"{what}: {value:g} {unit}")
+    return lambda what, value, unit="ms": MEASUREMENTS.append(f"{what}: {value:g} {unit}")
 
 
 @pytest.fixture(scope="session")
@@ -50,7 +50,7 @@ def two_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Provide two nodes with fencing, food and two links between them.
 
     A guardian that does not run for a token's time considers its node paused, so a busy machine needs a longer token
-    than the one with which --release measures Patroni's figures.
+    than the one with which --release measures Patroni's failover times.
     """
     with Lab("two-nodes-tests", 2, token_ms=size(1000, 1000, 500), install=True, links=2) as lab:
         found = Cluster(lab)
@@ -84,10 +84,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     cluster = next((value for value in values if isinstance(value, Cluster)), None)
     if report.failed and cluster:
         with contextlib.suppress(LabError):  # after a failed teardown the lab may be gone
-            report.sections.append(("the cluster then", "\n".join(cluster.picture())))
+            report.sections.append(("cluster state at the failure", "\n".join(cluster.diagnostics())))
 
 
-def left_for_other_seeds(items: list[pytest.Item]) -> Iterator[pytest.Item]:
+def cases_skipped_by_seed(items: list[pytest.Item]) -> Iterator[pytest.Item]:
     """Yield the long cases that this seed skips.
 
     The cases of one test repeat a kind of fault, and each takes half a minute, so the seed selects a share of them.
@@ -98,14 +98,14 @@ def left_for_other_seeds(items: list[pytest.Item]) -> Iterator[pytest.Item]:
         if {"cluster", "long"} <= marks and "release" not in marks:
             cases.setdefault(item.nodeid.partition("[")[0], []).append(item)
     for same in cases.values():
-        step = min(SHARE, len(same))
+        step = min(SAMPLE_ONE_IN, len(same))
         yield from (item for number, item in enumerate(same) if (number + SEED) % step)
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m looks at the markers
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not RELEASE and config.getoption("--passed"):  # a stage of tests/run; a test that is named runs whole
-        later = set(left_for_other_seeds(items))
+    if not RELEASE and config.getoption("--passed"):  # a stage of tests/run; a test selected by name runs all its cases
+        later = set(cases_skipped_by_seed(items))
         items[:] = [item for item in items if item not in later]
         config.hook.pytest_deselected(items=list(later))
     for item in items:
@@ -122,6 +122,6 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
     if skipped and os.geteuid() != 0:
         text = f"!! {len(skipped)} real-cluster tests DID NOT RUN: they need root"
         terminalreporter.write_line(text, red=True, bold=True)
-    if FIGURES:
-        terminalreporter.section("figures")
-        terminalreporter.write_line("\n".join(FIGURES))
+    if MEASUREMENTS:
+        terminalreporter.section("measurements")
+        terminalreporter.write_line("\n".join(MEASUREMENTS))

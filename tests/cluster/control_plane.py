@@ -28,14 +28,14 @@ from support.kubernetes_programs import API_SERVER, CONTROLLER_MANAGER, SCHEDULE
 from support.paths import ROOT
 
 PAGE = ROOT / "deploy" / "handbook" / "kubernetes.md"
-WRITTEN_SUBNET = "192.0.2"
+DOCUMENTED_SUBNET = "192.0.2"
 CONFIG, MANIFESTS = "/etc/kubernetes", "/etc/kubernetes/manifests"
 API_PORT = 6443
-PATIENCE_S = 300.0  # an API server computes for 10 s before it serves, which takes long on a busy machine
+TIMEOUT_S = 300.0  # an API server needs 10 s of CPU time before it serves, which takes long on a busy machine
 CLONE_NEWNET = 0x40000000
 ELECTED = CONTROLLER_MANAGER, SCHEDULER
 LEASES = collection("leases", "kube-system", "coordination.k8s.io/v1")
-AUTHORITIES = "ca.crt ca.key sa.key sa.pub front-proxy-ca.crt front-proxy-ca.key"  # what `kubeadm join` brings along
+AUTHORITIES = "ca.crt ca.key sa.key sa.pub front-proxy-ca.crt front-proxy-ca.key"  # what `kubeadm join` copies
 LOG_LINES_SHOWN = 15
 
 
@@ -48,7 +48,7 @@ def steps(heading: str) -> list[list[tuple[str, str]]]:
 
 
 def in_the_lab(text: str) -> str:
-    return text.replace(f"{WRITTEN_SUBNET}.", f"{layout.SUBNETS[0]}.")
+    return text.replace(f"{DOCUMENTED_SUBNET}.", f"{layout.SUBNETS[0]}.")
 
 
 class ControlPlane:
@@ -103,7 +103,7 @@ class ControlPlane:
         others = [Path(found).parent for name in ("etcd", "etcdctl") if (found := shutil.which(name))]
         path = [self.programs, *([] if command.startswith("kubeadm") else [*others, ENVIRONMENT["PATH"]])]
         line = f"cd {self.home(node)}; export HOME=$PWD PATH={':'.join(map(str, path))}; {command}"
-        return self.lab.run(node, ["sh", "-ec", line], check=check, timeout_s=PATIENCE_S)
+        return self.lab.run(node, ["sh", "-ec", line], check=check, timeout_s=TIMEOUT_S)
 
     def generate(self, *phases: str, config: str = "kubeadm.yaml") -> None:
         """Generate the files that `kubeadm init` writes on the first node, and `kubeadm join` on the second."""
@@ -118,10 +118,10 @@ class ControlPlane:
                 self.type(node, f"kubeadm init phase {phase} --config {config}")
         self.apis = self.apis or self._connect()
 
-    def etcdctl(self, node: str, words: str) -> Any:
+    def etcdctl(self, node: str, arguments: str) -> Any:
         """Run etcdctl with the options of the page's backup command, and return its parsed JSON."""
         options = steps("Backup")[0][0][1].partition(" snapshot save")[0]
-        return json.loads(self._shell(node, f"{options} --command-timeout=60s -w json {words}").stdout)
+        return json.loads(self._shell(node, f"{options} --command-timeout=60s -w json {arguments}").stdout)
 
     def stored(self, node: str, prefix: str) -> dict[str, int]:
         """Return each key's mod_revision, read from food because an API server would answer from its cache."""
@@ -218,16 +218,16 @@ class ControlPlane:
 
     def assert_running(self) -> None:
         """Assert that no program has exited, which would need a restart by the kubelet."""
-        ended = [key for key, process in self.processes.items() if process.poll() is not None]
-        assert not ended, "\n".join([f"ended: {ended}", *self.last_words(ended)])
+        exited = [key for key, process in self.processes.items() if process.poll() is not None]
+        assert not exited, "\n".join([f"exited: {exited}", *self.log_tails(exited)])
 
     def wait(self, condition: Any, what: str) -> float:
-        return self.cluster.wait(lambda: self.assert_running() or condition(), what, PATIENCE_S)
+        return self.cluster.wait(lambda: self.assert_running() or condition(), what, TIMEOUT_S)
 
     def log(self, node: str, name: str) -> Path:
         return self.cluster.directory / f"{node}-{name}.log"
 
-    def last_words(self, keys: list[tuple[str, str]]) -> Iterator[str]:
+    def log_tails(self, keys: list[tuple[str, str]]) -> Iterator[str]:
         for key in keys:
             yield f"--- {self.log(*key)}"
             yield from self.log(*key).read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]

@@ -13,10 +13,10 @@ DOCTOR_S = 120.0
 
 def findings(cluster: Cluster, *options: str, node: str = "n1") -> list[Finding]:
     done = cluster.lab.run(node, ["foodctl", "doctor", "--output", "json", *options], check=False, timeout_s=DOCTOR_S)
-    answer = json.loads(done.stdout)
-    found = [Finding(**fields) for fields in answer["findings"]]
+    document = json.loads(done.stdout)
+    found = [Finding(**fields) for fields in document["findings"]]
     safe = all(finding.level != DANGER for finding in found)
-    assert (done.returncode, answer["safe"]) == (0 if safe else 1, safe)
+    assert (done.returncode, document["safe"]) == (0 if safe else 1, safe)
     return found
 
 
@@ -37,6 +37,9 @@ def assert_silent(cluster: Cluster) -> None:
     Wait for old health conditions to clear first, because food-state is updated with a delay.
     """
     for node in cluster.on():
-        cluster.wait(lambda node=node: all(one.name != "trouble" for one in findings(cluster, node=node)), "no trouble")
+        cluster.wait(
+            lambda node=node: all(one.name != "trouble" for one in findings(cluster, node=node)),
+            "health conditions to clear",
+        )
         done = cluster.lab.run(node, ["foodctl", "doctor"], check=False, timeout_s=DOCTOR_S)
         assert (done.returncode, done.stdout + done.stderr) == (0, ""), f"{node}: {done.stdout}{done.stderr}"

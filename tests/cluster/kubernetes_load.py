@@ -102,7 +102,7 @@ class Watcher:
     """Caches objects like a Kubernetes informer: it lists once, and again only after "410 Gone"."""
 
     def __init__(self, api: Api, path: str):
-        self.picture: dict[str, int] = {}  # each object's resourceVersion
+        self.cache: dict[str, int] = {}  # each object's resourceVersion
         self.lists = self.streams = 0
         self._api, self._path = api, path
         self._after = ""
@@ -115,26 +115,26 @@ class Watcher:
         try:
             if not self._after:
                 listed = self._api.get(self._path)
-                self.picture, self._after = versions(listed["items"]), listed["metadata"]["resourceVersion"]
+                self.cache, self._after = versions(listed["items"]), listed["metadata"]["resourceVersion"]
                 self.lists += 1
             for event in self._api.watch(self._path, self._after, self._opened):
-                self._take(event["type"], event["object"])
+                self._on_event(event["type"], event["object"])
         except Refused as refused:
             if refused.status == GONE:
                 self._after = ""
         except NO_ANSWER:
             pass
 
-    def _take(self, kind: str, one: Any) -> None:
+    def _on_event(self, kind: str, one: Any) -> None:
         if kind == "ERROR":
             raise Refused(one["code"], one["message"])
         name, version = one["metadata"]["name"], one["metadata"]["resourceVersion"]
         assert int(version) > int(self._after), f"{name} at {version} came after {self._after}"
-        assert (kind == "ADDED") == (name not in self.picture), f"{kind} {name} at {version}: an event is missing"
+        assert (kind == "ADDED") == (name not in self.cache), f"{kind} {name} at {version}: an event is missing"
         if kind == "DELETED":
-            del self.picture[name]
+            del self.cache[name]
         else:
-            self.picture[name] = int(version)
+            self.cache[name] = int(version)
         self._after = version
 
     def _opened(self, opened: socket.socket) -> None:

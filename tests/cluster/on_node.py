@@ -20,7 +20,7 @@ from food.daemon.net import wire
 from food.shared.curve import encrypt_connection, public_key_of
 from food.shared.encryption_keys import ClientKeys, derive, read_secret
 
-GIVES_UP_S = 1.0
+CHANGE_TIMEOUT_S = 1.0
 FLOOD_S = 10.0
 SEND_MS = 10_000
 
@@ -35,14 +35,14 @@ def change(number: str, op: str, node: str, store: str) -> None:
 
     The primary refuses a change 1.5 s after a link was cut, and foodctl may need longer than that to start.
     """
-    with Client(timeout_s=GIVES_UP_S) as client:
+    with Client(timeout_s=CHANGE_TIMEOUT_S) as client:
         client.status()
         wait_for_the_test()
         try:
             client.change_members(int(number), op, node, store)
         except OutcomeUnknown:
             return
-    sys.exit("the change did not wait")
+    sys.exit("the membership change did not block")
 
 
 def flood(count: str) -> None:
@@ -57,7 +57,7 @@ def flood(count: str) -> None:
         assert all(isinstance(write.exception(), OutcomeUnknown) for write in writes)
 
 
-def ask(endpoint: str, resource: str, cluster: str, node: str, store: str, start: str) -> None:
+def send_poll(endpoint: str, resource: str, cluster: str, node: str, store: str, start: str) -> None:
     """Send a daemon a poll in the name of another node's process.
 
     TCP can deliver a poll late, but a test cannot make it do so.

@@ -27,9 +27,9 @@ FIRST_ACKS = 20
 RATE = 10  # requests per client and second; at 50, a cluster takes half a core
 WAIT_S = 120.0  # Pacemaker itself may wait for an action's timeout and a cluster-delay of 60 s
 LOAD_S_MAX = 7 * 24 * 3600  # the test ends its load, and a soak may take many hours
-LOAD_END_S = 240.0
+LOAD_STOP_TIMEOUT_S = 240.0
 LOG_LINES_SHOWN = 40
-REPORTED = "Simulated failure"
+REPORTED = "Simulated failure"  # Pacemaker's fixed exit reason for crm_resource --fail
 THROTTLE_LINES = 2_000  # of Pacemaker's log: one or two minutes of a failover
 _STAMP = re.compile(
     r"(\w{3} \d\d [\d:.]+) (\S+) pacemaker-controld .*?Requesting local execution of (\w+) operation for (\S+)"
@@ -85,17 +85,17 @@ class Load:
     def end(self) -> None:
         self._process.terminate()
         try:
-            self._process.wait(LOAD_END_S)
+            self._process.wait(LOAD_STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
         if self._process.returncode not in (0, 1):
             log = self.path.with_suffix(".log").read_text()[-500:]
-            raise LabError(f"load {self.name} ended with {self._process.returncode}: {log}")
+            raise LabError(f"load {self.name} exited with code {self._process.returncode}: {log}")
 
 
 def check_loads(*loads: Load, skipped_revisions: int = 0) -> Verdict:
-    """Return the verdict on loads that have ended. `skipped_revisions` is by how much food raised its revision."""
+    """Check the histories of stopped loads. `skipped_revisions` is by how much food raised its revision."""
     final, histories = load.Final(), []
     for one in loads:
         history, rest = load.read_history(one.path)
@@ -154,7 +154,7 @@ class Cluster(Operator):
             running.end()
 
     @contextlib.contextmanager
-    def by_hand(self, name: str, port: int) -> Iterator[dict[str, str]]:
+    def unmanaged_instance(self, name: str, port: int) -> Iterator[dict[str, str]]:
         """Start a second food instance on all nodes without Pacemaker. Yield the environment for its agent."""
         env = {"OCF_RESOURCE_INSTANCE": name, "OCF_RESKEY_port": str(port), "OCF_ROOT": "/usr/lib/ocf"}
         try:
@@ -270,9 +270,9 @@ class Cluster(Operator):
     def wait(self, predicate: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> None:
         self.lab.wait(predicate, timeout_s, what)
 
-    def wait_state(self, node: str, words: str) -> None:
-        """Wait until the node's food-state contains these words."""
-        self.wait(lambda: words in self.states().get(node, ""), f"{words!r} in the state of {node}")
+    def wait_state(self, node: str, text: str) -> None:
+        """Wait until the node's food-state contains `text`."""
+        self.wait(lambda: text in self.states().get(node, ""), f"{text!r} in the state of {node}")
 
     def wait_alone(self, node: str) -> None:
         """Wait until `node` continues alone, without its peer."""
@@ -289,7 +289,7 @@ class Cluster(Operator):
                 found = self.primary()
             return found not in ("", *nodes)
 
-        self.wait(elsewhere, f"the role on another node than {', '.join(nodes)}")
+        self.wait(elsewhere, f"a primary other than {', '.join(nodes)}")
         return found
 
     def wait_restarted(self, node: str, pid: int) -> int:
@@ -302,7 +302,7 @@ class Cluster(Operator):
                     return found
             return None
 
-        self.wait(new, f"another daemon on {node}")
+        self.wait(new, f"a restarted daemon on {node}")
         return self.daemon(node)
 
     def repair(self) -> None:
@@ -353,10 +353,10 @@ class Cluster(Operator):
     def throttled(self) -> bool:
         """Return whether Pacemaker has recently throttled actions because of high load. It logs that every 30 s."""
         paths = [self.lab.path(node, PACEMAKER_LOG) for node in self.lab.nodes]
-        lately = [line for path in paths for line in path.read_text(errors="replace").splitlines()[-THROTTLE_LINES:]]
-        return any("High CPU load detected" in line for line in lately)
+        recent = [line for path in paths for line in path.read_text(errors="replace").splitlines()[-THROTTLE_LINES:]]
+        return any("High CPU load detected" in line for line in recent)
 
-    def picture(self) -> Iterator[str]:
+    def diagnostics(self) -> Iterator[str]:
         """Yield crm_mon's output and the end of every node's logs, for the report of a failed test."""
         on = self.on()
         yield self.lab.run(on[0], ["crm_mon", "-A1"], check=False).stdout if on else "all nodes are off"
@@ -366,7 +366,7 @@ class Cluster(Operator):
                 yield from path.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
             path = self.lab.path(node, PACEMAKER_LOG)
             lines = path.read_text(errors="replace").splitlines() if path.exists() else []
-            yield f"--- {node}: {path}, without what is mere information"
+            yield f"--- {node}: {path}, without info lines"
             yield from [line for line in lines if "info:" not in line][-LOG_LINES_SHOWN:]
 
 

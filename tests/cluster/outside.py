@@ -25,8 +25,8 @@ class Units:
     def _cgroup(self, node: str) -> str:
         return f"food-{self.lab.settings.name}-{node}"
 
-    def systemctl(self, node: str, *words: str, check: bool = True) -> str:
-        return self.lab.run(node, ["systemctl", "--user", *words], env=HOME, check=check).stdout
+    def systemctl(self, node: str, *arguments: str, check: bool = True) -> str:
+        return self.lab.run(node, ["systemctl", "--user", *arguments], env=HOME, check=check).stdout
 
     def start(self, node: str) -> None:
         if node not in self.running:
@@ -61,7 +61,7 @@ def started_outside(cluster: Cluster) -> Iterator[Units]:
     cluster.operator("pcs", "resource", "delete", RESOURCE)
     with contextlib.ExitStack() as undo:  # also after a failure: later tests need the clone
         undo.callback(cluster.create)
-        undo.callback(cluster.wait, lambda: not any(map(guardians, cluster.lab.nodes)), "the units' end")
+        undo.callback(cluster.wait, lambda: not any(map(guardians, cluster.lab.nodes)), "the units' processes to exit")
         undo.callback(found.close)
         for node in cluster.lab.nodes:
             found.start(node)

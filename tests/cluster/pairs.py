@@ -11,13 +11,13 @@ from cluster import on_node
 from cluster.operations import FOOD_LOG, Cluster, Load
 from lab import packages
 
-WAITS_S = 4.0  # long enough for many peer checks
+BLOCKED_WRITES_S = 4.0  # long enough for many peer checks
 LEADS = "role: candidate -> primary"  # in food's log
 
 
-def times_logged(cluster: Cluster, node: str, words: str) -> int:
-    """Return how often these words occur in food's log on this node. The node may be off."""
-    return cluster.lab.path(node, FOOD_LOG).read_text().count(words)
+def times_logged(cluster: Cluster, node: str, text: str) -> int:
+    """Return how often `text` occurs in food's log on this node. The node may be off."""
+    return cluster.lab.path(node, FOOD_LOG).read_text().count(text)
 
 
 def other(cluster: Cluster, node: str) -> str:
@@ -38,16 +38,16 @@ def wait_served(cluster: Cluster, load: Load) -> None:
 def assert_writes_wait(cluster: Cluster, load: Load, why: str = "") -> None:
     """Assert that no write is acknowledged and, if `why` is given, that a node's state contains it."""
     since = time.monotonic()
-    time.sleep(WAITS_S)
+    time.sleep(BLOCKED_WRITES_S)
     if why:
         cluster.wait(lambda: why in " ".join(cluster.states().values()), f"{why!r} in a node's state")
-    assert not load.acknowledged(since), "acknowledged by one node although the other one may go on, too"
+    assert not load.acknowledged(since), "a node acknowledged a write alone, although its peer may also continue alone"
 
 
 @contextlib.contextmanager
-def right_after(cluster: Cluster, node: str, *words: str) -> Iterator[None]:
+def right_after(cluster: Cluster, node: str, *arguments: str) -> Iterator[None]:
     """Start an on_node.py command that connects before the body, and sends its requests right after it."""
-    argv = [packages.PYTHON, on_node.__file__, *words]
+    argv = [packages.PYTHON, on_node.__file__, *arguments]
     with cluster.lab.popen(node, argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as command:
         assert command.stdout and command.stdout.readline() == "ready\n"
         yield

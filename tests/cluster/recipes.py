@@ -14,7 +14,7 @@ from cluster.operations import WAIT_S, Cluster
 from lab import Lab, LabError, baselines, layout
 
 RECIPES = layout.REPOSITORY / "deploy" / "recipes"
-VIP_WRITTEN = "192.0.2.100"  # the example in the recipes
+DOCUMENTED_VIP = "192.0.2.100"  # the example in the recipes
 VIP = f"{layout.SUBNETS[0]}.100"
 DEFAULT_TOKEN_MS = 3_000  # Corosync's; the recipe for a short consensus refuses less
 SETUPS = ("two-nodes", "quorum-device", "three-nodes")
@@ -22,13 +22,13 @@ SETUPS = ("two-nodes", "quorum-device", "three-nodes")
 
 def shell(name: str) -> list[str]:
     """Return the commands of a shell recipe, with the addresses of the lab's network."""
-    lines = (RECIPES / name).read_text().replace(VIP_WRITTEN, VIP).splitlines()
+    lines = (RECIPES / name).read_text().replace(DOCUMENTED_VIP, VIP).splitlines()
     return [line for line in lines if line and not line.startswith("#")]
 
 
 def crmsh(name: str, directory: Path) -> list[str]:
     """Return the commands at the top of a crmsh recipe. Write the file that they load, with the lab's addresses."""
-    text = (RECIPES / name).read_text().replace(VIP_WRITTEN, VIP)
+    text = (RECIPES / name).read_text().replace(DOCUMENTED_VIP, VIP)
     copy = directory / name
     copy.write_text(text)
     commands = [line.removeprefix("#   ") for line in text.splitlines() if line.startswith("#   crm ")]
@@ -87,13 +87,16 @@ def wait_vip(cluster: Cluster) -> None:
     cluster.wait(there, "the virtual IP on the primary's node, and nowhere else")
 
 
-def wait_heard_everywhere(cluster: Cluster) -> None:
+def wait_listening_on_vip(cluster: Cluster) -> None:
     """Wait until all nodes listen on the virtual IP.
 
     That can take until the next monitor: Pacemaker can lose the reload when the recipe's next command makes it replan.
     """
     argv = ["ss", "-ltnH", "src", f"{VIP}:{cluster.client_port}"]
-    cluster.wait(lambda: all(cluster.lab.run(node, argv).stdout for node in cluster.on()), "every node's listening")
+    cluster.wait(
+        lambda: all(cluster.lab.run(node, argv).stdout for node in cluster.on()),
+        "every node to listen on the virtual IP",
+    )
 
 
 @contextlib.contextmanager

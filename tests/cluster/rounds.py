@@ -21,7 +21,7 @@ from collections.abc import Callable
 AGENT = "/usr/lib/ocf/resource.d/food/food"
 OK, NOT_RUNNING, PROMOTED = 0, 7, 8
 BUDGET_S = 30.0
-ALONE_S = 60.0  # a daemon whose guardian has died has long exited by then
+ORPHAN_TIMEOUT_S = 60.0  # a daemon whose guardian has died has long exited by then
 MISSED_MAX = 20  # kills in a row that were too early or too late
 ACTIONS = ("start", "promote", "demote", "stop")
 VICTIMS = (("guardian",), ("daemon",), ("guardian", "daemon"))
@@ -61,17 +61,17 @@ class Rounds:
     def call(self, action: str, *expected: int) -> int:
         status, errors = self.end(self.begin(action))
         if expected and status not in expected:
-            self.problems.append(f"{action}: status {status}, and not {expected}: {errors}")
+            self.problems.append(f"{action}: status {status}, expected {expected}: {errors}")
         return status
 
     # --- The processes ---
 
     def guardians(self) -> list[int]:
-        return [pid for pid, words in processes() if self.name in words and "--id" in words and "--clear" not in words]
+        return [pid for pid, argv in processes() if self.name in argv and "--id" in argv and "--clear" not in argv]
 
     def daemons(self) -> list[int]:
         lock = f"/run/food/{self.name}/daemon.lock"
-        found = [pid for pid, words in processes() if any("food.daemon" in word for word in words)]
+        found = [pid for pid, argv in processes() if any("food.daemon" in argument for argument in argv)]
         return [pid for pid in found if lock in open_files(pid)]
 
     def kill(self, victim: tuple[str, ...]) -> int:
@@ -119,7 +119,7 @@ class Rounds:
             killed = self.kill(victim)
             status, reason = self.end(process)
             if status != OK and "ocf-exit-reason:" not in reason:
-                self.problems.append(f"{action} ended with {status} and gave no reason: {reason!r}")
+                self.problems.append(f"{action} exited with {status} without an exit reason: {reason!r}")
             if "Traceback" in reason or "Error:" in reason:
                 self.problems.append(f"{action}: {reason}")
             self.recover(action)
@@ -134,8 +134,8 @@ class Rounds:
         }
 
     def recover(self, action: str) -> None:
-        if not wait(lambda: bool(self.guardians()) or not self.daemons(), ALONE_S):
-            self.problems.append(f"an orphan: daemon {self.daemons()} lives {ALONE_S:.0f} s after its guardian")
+        if not wait(lambda: bool(self.guardians()) or not self.daemons(), ORPHAN_TIMEOUT_S):
+            self.problems.append(f"daemon {self.daemons()} outlived its guardian by {ORPHAN_TIMEOUT_S:.0f} s")
         if action in ("promote", "demote"):
             self.call("demote", OK)
         self.call("stop", OK)
@@ -143,11 +143,11 @@ class Rounds:
         left = {"guardian": self.guardians(), "daemon": self.daemons()}
         left |= {lock: [1] for lock in ("guardian.lock", "daemon.lock") if self.held(lock)}
         if any(left.values()):
-            self.problems.append(f"left after stop: {left}")
+            self.problems.append(f"left over after stop: {left}")
         self.call("start", OK)
         self.call("monitor", OK)
 
-    def rehearse(self) -> None:
+    def calibrate(self) -> None:
         """Measure how long each action takes without a kill, to choose the moments of the kills."""
         self.call("stop", OK)
         for action in ACTIONS:
@@ -178,9 +178,9 @@ def open_files(pid: int) -> list[str]:
 
 
 def wait(predicate: Callable[[], bool], limit_s: float) -> bool:
-    give_up = time.monotonic() + limit_s
+    deadline = time.monotonic() + limit_s
     while not predicate():
-        if time.monotonic() > give_up:
+        if time.monotonic() > deadline:
             return False
         time.sleep(0.02)
     return True
@@ -189,7 +189,7 @@ def wait(predicate: Callable[[], bool], limit_s: float) -> bool:
 def main() -> None:
     name, port, seed, count = sys.argv[1], *map(int, sys.argv[2:])
     rounds = Rounds(name, port, seed)
-    rounds.rehearse()
+    rounds.calibrate()
     print(json.dumps({"rehearsed_ms": {action: round(s * 1000) for action, s in rounds.took_s.items()}}), flush=True)
     for number in range(count):
         for action in ACTIONS:

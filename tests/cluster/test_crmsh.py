@@ -42,7 +42,7 @@ def test_crmsh_alone(by_crmsh: Cluster, tmp_path: Path) -> None:
     for command in recipes.crmsh("vip.crm", tmp_path):
         cluster.operator("sh", "-ec", command)
     recipes.wait_vip(cluster)
-    recipes.wait_heard_everywhere(cluster)
+    recipes.wait_listening_on_vip(cluster)
     cluster.settle()
     assert recipes.undisturbed(cluster) == before, "the recipe disturbed the clone"
     recipes.assert_sane(cluster)

@@ -12,7 +12,7 @@ import time
 import pytest
 from cluster import recipes
 from cluster.operations import FOOD_LOG, PACEMAKER_LOG, RESOURCE, Cluster, assert_clean
-from cluster.pairs import WAITS_S, assert_writes_wait, times_logged, victim_and_survivor, wait_served
+from cluster.pairs import BLOCKED_WRITES_S, assert_writes_wait, times_logged, victim_and_survivor, wait_served
 from lab import Lab
 from support.marks import only_long, only_release
 
@@ -280,7 +280,7 @@ def test_the_shortest_suspension_that_is_fenced_loses_nothing(bare, network):
             assert not times_logged(cluster, "n2", ALONE)
         else:  # n2's Pacemaker exits if it has heard of its own fencing
             cluster.wait(lambda: not lab.pids_of("n2", "^pacemakerd") or is_offline(cluster, "n1"), "n2's reaction")
-            time.sleep(WAITS_S)
+            time.sleep(BLOCKED_WRITES_S)
         assert times_logged(cluster, "n2", "this node was paused for")
         print(re.findall(r"this node was paused for \S+ s", lab.path("n2", FOOD_LOG).read_text())[0])
         if not lab.pids_of("n2", "^pacemakerd"):

@@ -30,7 +30,7 @@ SAFE_ADVICE = "start n2; only if its disk is lost for good, run foodctl member s
 def test_an_impatient_operator_makes_nothing_worse(tmp_path: Path, nodes: int, rounds: Iterable[int]) -> None:
     with operator(f"impatient-{nodes}", nodes, tmp_path) as impatient:
         outcomes = impatient.run(SEED, rounds)
-    violated = [outcome for outcome in outcomes if outcome.violated and not outcome.pacemakers_own]
+    violated = [outcome for outcome in outcomes if outcome.violated and not outcome.controller_crashed]
     assert not violated, f"timelines: {tmp_path}"
 
 
@@ -38,7 +38,7 @@ def test_rounds_are_deterministic_and_cover_every_kind() -> None:
     rounds = [plan.plan(7, number) for number in range(200)]
     assert rounds[40] == plan.plan(7, 40) != plan.plan(8, 40)
     words = "cleanup", "refresh", "restart", "disable", "standby", "maintenance", "unmanage", "move", "ban", "delete"
-    for word in (*words, plan.HARD, plan.SOFT, plan.SHUT_DOWN, plan.LOOK):
+    for word in (*words, plan.HARD, plan.SOFT, plan.SHUT_DOWN, plan.INSPECT):
         assert any(one.has(word) for one in rounds), word
     assert {one.lost for one in rounds} == {"", "primary", "backup"}
     assert {one.fault and one.fault.part for one in rounds} == {None, "daemon", "guardian"}

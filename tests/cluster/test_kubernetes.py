@@ -81,7 +81,7 @@ def wait_seen(plane: ControlPlane, watchers: dict[str, Watcher], path: str, pref
 
         def equal(node: str = node, watcher: Watcher = watcher) -> bool:
             with contextlib.suppress(Refused):
-                return watcher.picture == versions(plane.apis[node].get(path)["items"]) == plane.stored(node, prefix)
+                return watcher.cache == versions(plane.apis[node].get(path)["items"]) == plane.stored(node, prefix)
             return False
 
         plane.wait(equal, f"the same objects in food, in the API server of {node}, and at its watcher")
@@ -210,7 +210,7 @@ def test_objects_of_up_to_one_and_a_half_mib_are_stored(running: ControlPlane) -
             second.call("PUT", f"{path}/it", made | {"data": new})
             assert first.get(f"{path}/it")["data"] == new
             wait_seen(running, watchers, path, f"/registry/{prefix}/large/")
-            assert all("it" in watcher.picture and watcher.lists == 1 for watcher in watchers.values())
+            assert all("it" in watcher.cache and watcher.lists == 1 for watcher in watchers.values())
     with pytest.raises(Refused, match="etcdserver: request is too large"):
         first.call("POST", blobs, named("more", data={"v": "a" * (3 * MIB // 2 + 1024)}, **blob))
 
@@ -248,7 +248,7 @@ def test_a_restart_of_food_cancels_no_watch(running: ControlPlane) -> None:
         assert not {*enumerate(daemons)} & {*enumerate(map(running.cluster.daemon, running.nodes))}
         running.apis["n2"].call("POST", path, named("after"))
         wait_seen(running, watchers, path, "/registry/configmaps/restart/")
-        assert all({"before", "after"} <= watcher.picture.keys() for watcher in watchers.values())
+        assert all({"before", "after"} <= watcher.cache.keys() for watcher in watchers.values())
         for node in running.nodes:  # a list waits until the cache's watch is back and has reported its progress
             for resource in ("pods", "secrets", "nodes", "services", "namespaces", "serviceaccounts"):
                 running.wait(lambda: running.apis[node].has(f"/api/v1/{resource}"), f"a list of {resource}")  # noqa: B023  # called at once

@@ -32,7 +32,7 @@ def test_a_virtual_ip_follows_the_primary(without_vip: Cluster) -> None:
         for line in recipes.shell("vip.pcs.sh"):
             cluster.operator("sh", "-ec", line)
         recipes.wait_vip(cluster)
-        recipes.wait_heard_everywhere(cluster)
+        recipes.wait_listening_on_vip(cluster)
         cluster.settle()
         assert recipes.undisturbed(cluster) == before, "the recipe disturbed the clone"
     assert_clean(load)

@@ -35,7 +35,7 @@ def runs(cluster: Cluster, node: str, part: str, count: int) -> bool:
 
 def test_a_kill_at_any_instant_of_an_action(settled: Cluster) -> None:
     """Without Pacemaker, so that the kill can come at any moment. Two other members run, so that promotes succeed."""
-    with settled.by_hand(NAME, PORT):
+    with settled.unmanaged_instance(NAME, PORT):
         argv = [packages.PYTHON, str(Path(rounds.__file__)), NAME, str(PORT), str(SEED), str(ROUNDS)]
         done = settled.lab.run("n1", argv, check=False, timeout_s=ROUND_LIMIT_S * ROUNDS)
     print(done.stdout)

@@ -37,9 +37,9 @@ def test_whatever_happens_nothing_is_lost(cluster_of_its_own: Cluster) -> None:
     try:
         report = soak.run(FAILOVERS)
     except BaseException:  # also if somebody interrupts the run
-        soak.keep(cluster_of_its_own.directory)
+        soak.save_artifacts(cluster_of_its_own.directory)
         raise
     print(text(report))
     if not report.clean:
-        soak.keep(cluster_of_its_own.directory)
+        soak.save_artifacts(cluster_of_its_own.directory)
     assert report.clean, f"history and logs: {cluster_of_its_own.directory}"

@@ -70,7 +70,7 @@ def test_status_shows_every_member(settled: Cluster) -> None:
 @only_long
 def test_ocf_tester_finds_nothing(settled: Cluster) -> None:
     """It tests a second food, whose other two members run as well, because otherwise a promote would fail."""
-    with settled.by_hand(TESTED, TESTED_PORT):
+    with settled.unmanaged_instance(TESTED, TESTED_PORT):
         argv = ["ocf-tester", "-n", TESTED, "-o", f"port={TESTED_PORT}", AGENT]
         done = settled.lab.run("n1", argv, check=False, timeout_s=240)
         assert not settled.lab.pids_of("n1", f"--id {TESTED}"), "a process is left"

@@ -23,8 +23,8 @@ from cluster.nemesis.soak import Soak, text
 from cluster.operations import AGENT, CLONE, RESOURCE, Cluster, Load, assert_clean
 from cluster.outside import started_outside
 from cluster.pairs import (
+    BLOCKED_WRITES_S,
     LEADS,
-    WAITS_S,
     assert_writes_wait,
     other,
     right_after,
@@ -237,7 +237,7 @@ def test_late_poll_from_the_former_primary_does_not_let_the_backup_lead(loaded: 
     try:
         cluster.operator("kill", "-KILL", str(cluster.daemon(primary)), node=primary)
         cluster.wait_state(backup, f"in sync; {primary} is silent")
-        time.sleep(WAITS_S)
+        time.sleep(BLOCKED_WRITES_S)
         for action in ("stop", "start"):
             cluster.lab.run(primary, [AGENT, action], env=BY_HAND)
         why = f"no answer from {primary}, which may have written alone"
@@ -245,7 +245,7 @@ def test_late_poll_from_the_former_primary_does_not_let_the_backup_lead(loaded: 
         cluster.lab.cut(primary, links="food")
         sender = former["cluster"], primary, former["self"]["store"], str(former["self"]["starts"])
         endpoint = f"{cluster.lab.address(backup)}:{port}"
-        cluster.lab.run(backup, [packages.PYTHON, on_node.__file__, "ask", endpoint, RESOURCE, *sender])
+        cluster.lab.run(backup, [packages.PYTHON, on_node.__file__, "send_poll", endpoint, RESOURCE, *sender])
         assert_writes_wait(cluster, load, why)
     finally:
         cluster.lab.run(primary, ["nft", "delete table inet deaf"])
@@ -424,7 +424,7 @@ def an_old_fencing_arrives_late(cluster: Cluster, load: Load) -> bool:
     booted, primary = boot_beside_a_primary_that_was_fenced(cluster)
     with suspended(cluster, primary, cluster.lab.pid_of(primary, "pacemaker-controld")):
         # On the primary, crm_mon may hang while the controller is suspended.
-        cluster.wait(lambda: "in sync" in cluster.states(asked=booted).get(booted, ""), f"{booted} in sync")
+        cluster.wait(lambda: "in sync" in cluster.states(from_node=booted).get(booted, ""), f"{booted} in sync")
         in_time = not knows_of_fencing(cluster, booted, primary)
     cluster.wait(lambda: knows_of_fencing(cluster, booted, primary), f"the old fencing in the history of {booted}")
     cluster.settle()
@@ -662,7 +662,7 @@ def test_survivor_dies_just_after_food_starts_on_its_peer(
     taken_in = times_logged(cluster, survivor, member) > returns
     assert not (cut and taken_in)
     cluster.lab.wait_fenced(survivor)
-    time.sleep(WAITS_S)  # until then the state may be one of before the death
+    time.sleep(BLOCKED_WRITES_S)  # until then the state may be one of before the death
     alone, waits = f"ALONE ({survivor} fenced)", f"no answer from {survivor}, which may have written alone"
     # A member that had not yet seen the survivor's process in Pacemaker cannot prove its termination.
     outcomes = [alone, waits, f"writes wait: {survivor} is silent"] if taken_in else [waits]
@@ -768,7 +768,7 @@ def test_the_other_disk_is_lost_for_good(two_nodes: Cluster, back: bool) -> None
         cluster.lab.start(survivor)
         cluster.lab.wait_online()
         cluster.wait(lambda: cluster.states().get(survivor), f"food on {survivor}")
-        time.sleep(WAITS_S)
+        time.sleep(BLOCKED_WRITES_S)
         cluster.show()
     assert [times_logged(cluster, node, LEADS) for node in cluster.hosts] == led, "a node led without the command"
     assert cluster.lab.run(left, ["foodctl", "--timeout", "2", "put", "early", "1"], check=False).returncode == 3

@@ -1,7 +1,7 @@
 """A real Pacemaker cluster on one machine, for tests, benchmarks and the demonstration.
 
 The lab changes nothing on the machine: nodes are namespaces, their files are in one private directory, and everything
-ends with the process that asked for it. Nothing here knows food's protocol.
+is removed when its owner process exits. Nothing here knows food's protocol.
 """
 
 from lab.cluster import Lab

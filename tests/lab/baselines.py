@@ -1,7 +1,7 @@
 """Measure Pacemaker's share of a failover, using an agent that does nothing (ocf:pacemaker:Stateful).
 
 Times are wall-clock milliseconds. A failover ends when a promote action succeeds, according to the agent's action log
-(guest/Stateful) rather than to polling Pacemaker. "Floor" in names means baseline.
+(guest/Stateful) rather than to polling Pacemaker.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from lab.cluster import Lab
 from lab.errors import LabError
 
 AGENT = "ocf:lab:Stateful"
+RESOURCE = "floor"  # the default ID of the baseline clone
 ACTIONS_LOG = "/var/log/actions.log"
 PROMOTED_TIMEOUT_S = 30.0
 SETTLE_TIMEOUT_S = 60.0
@@ -45,7 +46,7 @@ class Baseline:
     promoted: str
 
 
-def create(lab: Lab, resource: str = "floor") -> None:
+def create(lab: Lab, resource: str = RESOURCE) -> None:
     """Create a promotable clone of the recording agent, and wait until it is promoted."""
     lab.run(lab.nodes[0], ["pcs", "resource", "create", resource, AGENT, "promotable"])
     settle(lab, resource)
@@ -66,9 +67,9 @@ def events(lab: Lab, resource: str, since_ms: int = 0) -> list[Event]:
     return sorted(found, key=lambda event: event.at_ms)
 
 
-def promoted_node(lab: Lab, resource: str, asked: str | None = None) -> str | None:
+def promoted_node(lab: Lab, resource: str, from_node: str | None = None) -> str | None:
     """Return the node on which crm_mon shows the clone as promoted, or None."""
-    tree = lab.crm_mon(asked)
+    tree = lab.crm_mon(from_node)
     return None if tree is None else promoted_in(tree, resource)
 
 
@@ -87,11 +88,11 @@ def settle(lab: Lab, resource: str) -> str:
     lab.wait(lambda: promoted_node(lab, resource), PROMOTED_TIMEOUT_S, f"a promoted {resource}")
     node = promoted_node(lab, resource)
     if node is None:
-        raise LabError(f"{resource} lost its promoted instance while nothing was done")
+        raise LabError(f"{resource} lost its promoted instance although no fault was injected")
     return node
 
 
-def floor_move(lab: Lab, resource: str = "floor") -> Baseline:
+def measure_move(lab: Lab, resource: str = RESOURCE) -> Baseline:
     """Time `pcs resource move --promoted`.
 
     pcs takes half a second to start, which counts in `ms` but not in `actions_ms`.
@@ -105,7 +106,7 @@ def floor_move(lab: Lab, resource: str = "floor") -> Baseline:
     )
 
 
-def floor_score_deleted(lab: Lab, resource: str = "floor") -> Baseline:
+def measure_score_deleted(lab: Lab, resource: str = RESOURCE) -> Baseline:
     """Time the failover after deleting the promoted node's score, as food's guardian does when the daemon dies.
 
     Stateful's demote sets a score again, so the same node may be promoted. The actions and their duration are the same.
@@ -115,17 +116,17 @@ def floor_score_deleted(lab: Lab, resource: str = "floor") -> Baseline:
     return time_promotion(lab, resource, lab.nodes, lambda: lab.run(old, argv))
 
 
-def floor_power_off(lab: Lab, resource: str = "floor") -> Baseline:
+def measure_power_off(lab: Lab, resource: str = RESOURCE) -> Baseline:
     """Time the failover after the promoted node loses power, then boot it and wait for the cluster to settle."""
     old = settle(lab, resource)
-    floor = time_promotion(lab, resource, [node for node in lab.nodes if node != old], lambda: lab.kill(old))
+    baseline = time_promotion(lab, resource, [node for node in lab.nodes if node != old], lambda: lab.kill(old))
     lab.wait_fenced(old)
     lab.start(old)
     settle(lab, resource)
-    return floor
+    return baseline
 
 
-def floor_all_off(lab: Lab, resource: str = "floor") -> Baseline:
+def measure_all_off(lab: Lab, resource: str = RESOURCE) -> Baseline:
     """Time the first promotion after all nodes lose power at once and boot again."""
     settle(lab, resource)
 
@@ -133,33 +134,38 @@ def floor_all_off(lab: Lab, resource: str = "floor") -> Baseline:
         lab.kill(*lab.nodes)
         lab.start(*lab.nodes)
 
-    floor = time_promotion(lab, resource, lab.nodes, cycle)
+    baseline = time_promotion(lab, resource, lab.nodes, cycle)
     settle(lab, resource)
-    return floor
+    return baseline
 
 
 BASELINES: dict[str, Callable[[Lab, str], Baseline]] = {
-    "move": floor_move,
-    "kill": floor_score_deleted,
-    "power_off": floor_power_off,
-    "all_off": floor_all_off,
+    "move": measure_move,
+    "kill": measure_score_deleted,
+    "power_off": measure_power_off,
+    "all_off": measure_all_off,
 }
 
 
 def measure_all(
-    lab: Lab, resource: str = "floor", rounds: int = 5, names: Collection[str] = tuple(BASELINES)
+    lab: Lab, resource: str = RESOURCE, rounds: int = 5, names: Collection[str] = tuple(BASELINES)
 ) -> dict[str, list[Baseline]]:
     """Measure each named baseline `rounds` times, creating the clone if necessary."""
     if lab.run(lab.nodes[0], ["crm_resource", "--resource", resource, "--query-xml"], check=False).returncode:
         create(lab, resource)
-    return {name: [floor(lab, resource) for _ in range(rounds)] for name, floor in BASELINES.items() if name in names}
+    return {
+        name: [measure(lab, resource) for _ in range(rounds)] for name, measure in BASELINES.items() if name in names
+    }
 
 
 def table(measured: dict[str, list[Baseline]]) -> str:
     """Format the medians and ranges as a Markdown table, in milliseconds."""
-    lines = ["| what | from the trigger, ms | from its first action, ms |", "|---|---|---|"]
-    for name, floors in measured.items():
-        cells = (_summary([floor.ms for floor in floors]), _summary([floor.actions_ms for floor in floors]))
+    lines = ["| event | from the trigger, ms | from the first action, ms |", "|---|---|---|"]
+    for name, samples in measured.items():
+        cells = (
+            _summary([baseline.ms for baseline in samples]),
+            _summary([baseline.actions_ms for baseline in samples]),
+        )
         lines.append(f"| {name} | {' | '.join(cells)} |")
     return "\n".join(lines)
 

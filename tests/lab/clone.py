@@ -18,7 +18,7 @@ RESOURCE = "food"
 CLONE = f"{RESOURCE}-clone"
 CLIENT_PORT = 10001
 SETTLE_S = 120.0
-COMMAND_S = 240.0  # longer than any --wait=N, so that pcs can say what it waited for
+COMMAND_S = 240.0  # longer than any --wait=N, so that pcs can report what it waited for
 
 
 class Failure(NamedTuple):
@@ -55,6 +55,7 @@ class Operator:
         self._began = time.monotonic()
 
     def log(self, text: str) -> None:
+        """Print a progress line with the elapsed time."""
         self._print_progress(f"{time.monotonic() - self._began:6.1f} s  {text}")
 
     def operator(self, *argv: str, node: str | None = None) -> str:
@@ -64,6 +65,7 @@ class Operator:
         return self.lab.run(node, argv, timeout_s=COMMAND_S).stdout
 
     def on(self) -> list[str]:
+        """Return the nodes that are powered on."""
         return [node for node in self.lab.nodes if self.lab.on(node)]
 
     @property
@@ -85,8 +87,8 @@ class Operator:
         """Write the client key to a file in `directory`, and return the environment for a remote client."""
         path = directory / f"client-key-{self.resource.encode().hex()}"
         path.touch(0o600)
-        giver = next(node for node in self.hosts if self.lab.on(node))
-        path.write_text(self.lab.run(giver, ["foodctl", "--id", self.resource, "client-key"]).stdout)
+        source_node = next(node for node in self.hosts if self.lab.on(node))
+        path.write_text(self.lab.run(source_node, ["foodctl", "--id", self.resource, "client-key"]).stdout)
         return {"FOOD_KEY_FILE": str(path)}
 
     def primary(self) -> str:
@@ -98,7 +100,7 @@ class Operator:
     def settle(self) -> None:
         """Wait until one node is promoted, all others are in sync, and Pacemaker is idle."""
         try:
-            self.lab.wait(self.healthy, SETTLE_S, "one primary, all others in sync and nothing under way")
+            self.lab.wait(self.healthy, SETTLE_S, "one primary, all other nodes in sync and Pacemaker idle")
         except LabError:
             self.show()
             raise
@@ -121,9 +123,9 @@ class Operator:
             return False
         return "S_IDLE" in self.lab.run(dc, ["crmadmin", "--status", dc], check=False).stdout
 
-    def states(self, asked: str | None = None) -> dict[str, str]:
-        """Return each node's state attribute as seen from the node `asked`, or {} if Pacemaker does not respond."""
-        return self._states(self.lab.crm_mon(asked or self.on()[0]))
+    def states(self, from_node: str | None = None) -> dict[str, str]:
+        """Return each node's state attribute as seen from the node `from_node`, or {} if Pacemaker does not respond."""
+        return self._states(self.lab.crm_mon(from_node or self.on()[0]))
 
     def _states(self, tree: ElementTree.Element | None) -> dict[str, str]:
         found = {}
@@ -134,7 +136,7 @@ class Operator:
 
     def _settled(self, tree: ElementTree.Element | None) -> bool:
         states = {node: state.removesuffix(", at its quota") for node, state in self._states(tree).items()}
-        whole = f"{len(self.hosts)} of {len(self.hosts)} in sync"
+        all_in_sync = f"{len(self.hosts)} of {len(self.hosts)} in sync"
         # Trust Pacemaker: a dead primary's attribute still says "primary" and all in sync until it restarts.
         promoted = None if tree is None else baselines.promoted_in(tree, self.resource)
         primary = states.get(promoted or "", "")
@@ -142,7 +144,7 @@ class Operator:
         return (
             len(states) == len(self.hosts)
             and primary.startswith("primary")
-            and primary.endswith(whole)
+            and primary.endswith(all_in_sync)
             and all(state.startswith("backup") and state.endswith("in sync") for state in others)
         )
 
@@ -163,14 +165,14 @@ class Operator:
 
     def daemon(self, node: str) -> int:
         """Return the daemon's PID inside the node, from its lock file."""
-        return self._holder(node, "daemon")
+        return self._lock_holder_pid(node, "daemon")
 
     def guardian(self, node: str) -> int:
-        return self._holder(node, "guardian")
+        return self._lock_holder_pid(node, "guardian")
 
-    def _holder(self, node: str, part: str) -> int:
+    def _lock_holder_pid(self, node: str, part: str) -> int:
         text = self.lab.run(node, ["cat", f"/run/food/{self.resource}/{part}.lock"]).stdout
         found = re.search(r"\d+", text)
         if not found:
-            raise LabError(f"{node}: no {part}'s pid in its lock file")
+            raise LabError(f"{node}: the {part}'s lock file contains no PID")
         return int(found[0])

@@ -1,6 +1,6 @@
 """The `Lab` class, used by tests, benchmarks and the demo.
 
-It sends requests to the supervisor process ("warden" in some names), and enters nodes with nsenter.
+It sends requests to the supervisor process, and enters nodes with nsenter.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ from lab.initial_files import FENCE_DEVICE
 from lab.layout import Settings
 
 ONLINE_TIMEOUT_S = 120.0
-REST, REST_S_MAX = 3, 0.4  # sleep this multiple of a failed poll's duration: most polls start subprocesses
+# After a failed poll, sleep this multiple of its duration, because most polls start subprocesses.
+POLL_SLEEP_FACTOR, POLL_SLEEP_S_MAX = 3, 0.4
 PROGRESS_EVERY_S = 5.0
 REQUEST_TIMEOUT_S = 120.0
 DOWN_TIMEOUT_S = 30.0
@@ -54,7 +55,7 @@ class Lab:
         name: str = "food",
         nodes: int = 3,
         fencing: bool = True,
-        token_ms: int = 1000,  # a busy machine can hold a process up for half a second
+        token_ms: int = 1000,  # a busy machine can delay a process for half a second
         *,
         install: bool = False,
         reboot: bool = False,
@@ -105,7 +106,7 @@ class Lab:
         return self.settings.node_names
 
     def address(self, node: str) -> str:
-        self._known(node)
+        self._require_known_host(node)
         return layout.address_of(node)
 
     def path(self, node: str, inside: str) -> Path:
@@ -113,13 +114,13 @@ class Lab:
 
         /usr and /etc contain only what this node has changed. Do not write there while it runs.
         """
-        self._known(node)
+        self._require_known_host(node)
         for top, target in {**layout.PERSISTENT, "usr": "/usr", "etc": "/etc"}.items():
             if inside == target or inside.startswith(target + "/"):
                 path = self.directory / "hosts" / node / top / inside.removeprefix(target).lstrip("/")
                 small = top == layout.DISK and self.settings.disk_mib
-                return Path(f"/proc/{self.status()['warden']}/root{path}") if small else path
-        raise LabError(f"{inside} is not on {node}'s own disk; read it with run({node!r}, ['cat', ...])")
+                return Path(f"/proc/{self.status()['supervisor']}/root{path}") if small else path
+        raise LabError(f"{inside} is not on {node}'s persistent disk; read it with run({node!r}, ['cat', ...])")
 
     def up(self) -> None:
         """Start the lab; with `wait`, return when the cluster is online. On any failure nothing remains."""
@@ -133,7 +134,7 @@ class Lab:
         try:
             self._start_supervisor()
             self._print_progress(
-                f"lab {self.settings.name}: {len(self.nodes)} nodes boot ({time.monotonic() - started:.1f} s)"
+                f"lab {self.settings.name}: booting {len(self.nodes)} nodes ({time.monotonic() - started:.1f} s)"
             )
             if self._wait:
                 self.wait_online()
@@ -162,7 +163,7 @@ class Lab:
         """Return a command line that runs `argv` inside a host, for exec or for passing to another program."""
         pid = layout.read_pid(self.directory / "hosts" / host / "pid")
         if pid is None:
-            self._known(host)
+            self._require_known_host(host)
             raise LabError(f"{host} is off; start it with lab.start({host!r}) or: deploy/lab start {host}")
         return argv_inside(pid, list(argv))
 
@@ -187,7 +188,7 @@ class Lab:
                 out, err = process.communicate(input or "", timeout_s)
             except subprocess.TimeoutExpired as error:
                 process.kill()
-                raise LabError(f"{node}: {' '.join(argv)}: not done after {timeout_s:g} s") from error
+                raise LabError(f"{node}: {' '.join(argv)}: timed out after {timeout_s:g} s") from error
             except BaseException:
                 process.kill()
                 raise
@@ -235,8 +236,8 @@ class Lab:
         """
         done = self.run(node, ["kill", f"-{name}", *map(str, pids)], check=False)
         errors = done.stderr.splitlines()  # one for each process that did not get it
-        only_some_ended = 0 < len(errors) < len(pids) and all("No such process" in error for error in errors)
-        if done.returncode != 0 and not only_some_ended:
+        only_some_exited = 0 < len(errors) < len(pids) and all("No such process" in error for error in errors)
+        if done.returncode != 0 and not only_some_exited:
             raise LabError(f"{node}: {' '.join(done.args)}: {done.stderr.strip()}")
 
     def on(self, node: str) -> bool:
@@ -307,24 +308,24 @@ class Lab:
             )
 
     def status(self) -> dict[str, Any]:
-        """Return the power state: {"nodes": {"n1": {"on", "pid", "boots", "cuts"}}, "client": pid, "warden": pid}."""
+        """Return {"nodes": {"n1": {"on", "pid", "boots", "cuts"}}, "client": pid, "supervisor": pid}."""
         return self._request("status")
 
     def wait(
         self, predicate: Callable[[], object], timeout_s: float = HANG_TIMEOUT_S, what: str = "the condition"
     ) -> None:
         """Poll `predicate` until it is true, printing progress; raise LabError on timeout."""
-        started = told = time.monotonic()
+        started = last_progress = time.monotonic()
 
         def poll() -> bool:
-            nonlocal told
+            nonlocal last_progress
             began = time.monotonic()
             if predicate():
                 return True
-            if began - told >= PROGRESS_EVERY_S:
-                told = began
+            if began - last_progress >= PROGRESS_EVERY_S:
+                last_progress = began
                 self._print_progress(f"lab {self.settings.name}: waiting for {what} ({began - started:.0f} s)")
-            time.sleep(min(REST * (time.monotonic() - began), REST_S_MAX))
+            time.sleep(min(POLL_SLEEP_FACTOR * (time.monotonic() - began), POLL_SLEEP_S_MAX))
             return False
 
         try:
@@ -351,10 +352,10 @@ class Lab:
 
     def crm_mon(self, node: str | None = None) -> ElementTree.Element | None:
         """Return crm_mon's XML output from `node` (default: the first powered node), or None if it is unavailable."""
-        asked = node or next(iter(self._powered()), None)
-        if asked is None:
+        queried = node or next(iter(self._powered()), None)
+        if queried is None:
             return None
-        done = self.run(asked, ["crm_mon", "-1", "--output-as=xml"], check=False)
+        done = self.run(queried, ["crm_mon", "-1", "--output-as=xml"], check=False)
         if done.returncode != 0:
             return None
         return ElementTree.fromstring(done.stdout)
@@ -362,9 +363,9 @@ class Lab:
     def _is_online(self, nodes: Sequence[str]) -> bool:
         lost = [node for node in nodes if node not in self._powered()]
         if lost and not self.settings.reboot:
-            raise LabError(f"lab {self.settings.name}: {', '.join(lost)} lost power meanwhile, most likely to fencing")
-        for asked in nodes:
-            tree = self.crm_mon(asked)
+            raise LabError(f"lab {self.settings.name}: {', '.join(lost)} lost power, most likely through fencing")
+        for queried in nodes:
+            tree = self.crm_mon(queried)
             dc = tree.find("summary/current_dc") if tree is not None else None
             if tree is None or dc is None or dc.get("present") != "true" or dc.get("with_quorum") != "true":
                 return False
@@ -373,9 +374,9 @@ class Lab:
                 state = states.get(node)
                 if state is None or state.get("online") != "true" or state.get("pending") == "true":
                     return False
-            # In maintenance mode, nobody starts a device again that ran on a node which was lost.
+            # In maintenance mode, Pacemaker does not restart a fence device that ran on a lost node.
             maintained = tree.find("summary/cluster_options[@maintenance-mode='true']") is not None
-            if self.settings.fencing and asked == nodes[0] and not maintained:
+            if self.settings.fencing and queried == nodes[0] and not maintained:
                 device = tree.find(f".//resource[@id='{FENCE_DEVICE}']")
                 if device is not None and device.get("active") != "true":
                     return False
@@ -388,7 +389,7 @@ class Lab:
         texts = (self.run(node, ["crm_mon", "-1"], check=False) for node in self._powered()[:1])
         return "\n".join((text.stdout + text.stderr).strip() for text in texts)
 
-    def _known(self, host: str) -> None:
+    def _require_known_host(self, host: str) -> None:
         if host not in (*self.nodes, layout.CLIENT):
             raise LabError(f"no node {host!r} in lab {self.settings.name}; it has {', '.join(self.nodes)}")
 
@@ -397,7 +398,7 @@ class Lab:
 
         The supervisor tears the lab down when its standard input, a pipe from this process, is closed.
         """
-        # In a mount namespace of its own, because it mounts the nodes' small disks.
+        # Use a private mount namespace, because it mounts the nodes' small disks.
         private = ["unshare", "--mount"] if self.settings.disk_mib else []
         self._supervisor = subprocess.Popen(
             [*private, sys.executable, "-m", "lab.supervisor", str(self.directory)],
@@ -412,15 +413,15 @@ class Lab:
         assert self._supervisor.stdin and self._supervisor.stdout
         self._supervisor.stdin.write(self.settings.to_json() + "\n")
         self._supervisor.stdin.flush()
-        said: list[str] = []
+        output: list[str] = []
         for line in self._supervisor.stdout:
             if line == "ready\n":
                 break
-            said.append(line.strip())
+            output.append(line.strip())
             if not line.startswith("error "):
                 self._print_progress(f"lab {self.settings.name}: {line.strip()}")
         else:
-            last = said[-1].removeprefix("error ") if said else "no reason given"
+            last = output[-1].removeprefix("error ") if output else "no reason given"
             raise LabError(f"lab {self.settings.name} did not start: {last}")
         self._supervisor.stdout.close()
 
@@ -440,7 +441,7 @@ class Lab:
         try:
             self._supervisor.wait(DOWN_TIMEOUT_S)
         except subprocess.TimeoutExpired:
-            self._supervisor.kill()  # the nodes end with it
+            self._supervisor.kill()  # this also kills the nodes
             self._supervisor.wait()
         self._supervisor = None
 
@@ -448,13 +449,13 @@ class Lab:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(REQUEST_TIMEOUT_S)
             try:
-                connection.connect(str(self.directory / "warden.sock"))
+                connection.connect(str(self.directory / "supervisor.sock"))
                 connection.sendall(json.dumps({"do": action, **arguments}).encode() + b"\n")
                 with connection.makefile() as stream:
                     reply = stream.readline()
             except OSError as error:
-                raise LabError(f"lab {self.settings.name} does not answer ({error}); is it up?") from error
-        answer: dict[str, Any] = json.loads(reply) if reply else {"error": "the warden ended while it was asked"}
-        if "error" in answer:
-            raise LabError(f"lab {self.settings.name}: {action}: {answer['error']}")
-        return answer
+                raise LabError(f"lab {self.settings.name} does not respond ({error}); is it up?") from error
+        result: dict[str, Any] = json.loads(reply) if reply else {"error": "the supervisor exited before it replied"}
+        if "error" in result:
+            raise LabError(f"lab {self.settings.name}: {action}: {result['error']}")
+        return result

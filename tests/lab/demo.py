@@ -26,26 +26,26 @@ from lab.clone import CLIENT_PORT, CLONE, RESOURCE, SETTLE_S, Operator
 from lab.cluster import Lab
 from lab.errors import LabError
 
-BEFORE_S = 3.0
+WARM_UP_S = 3.0
 WATCH_S = 30.0  # minimum time after an event in which to search for the write gap
 WRITERS, READERS, RATE = 4, 2, 100
-EXPLAINED = {
+EVENT_DESCRIPTIONS = {
     "move": "pcs resource move",
     "kill": "kill -9 of the primary",
     "stop": "SIGSTOP of the primary",
     "links_cut": "its links cut",
     "power_off": "its node loses power",
-    "backup_off": "a backup's node loses power",
+    "backup_off": "a backup node loses power",
     "fence_race": "all its links cut",
-    "fence_fails": "its power and fencing fail",
+    "fence_fails": "power loss while fencing is broken",
     "all_off": "every node loses power",
 }
 EVENTS = ("move", "kill", "stop", "links_cut", "power_off", "all_off")
 # With two nodes, the survivor continues alone. If only food's links are cut neither can, so that event is omitted.
-EVENTS_OF_TWO = ("move", "kill", "power_off", "backup_off", "fence_fails", "fence_race", "all_off")
-ONLY_TWO = {"fence_fails", "fence_race"}
+TWO_NODE_EVENTS = ("move", "kill", "power_off", "backup_off", "fence_fails", "fence_race", "all_off")
+TWO_NODE_ONLY = {"fence_fails", "fence_race"}
 # The Pacemaker baseline that each event is compared with (tests/lab/baselines.py).
-FLOOR_OF = {
+BASELINE_OF = {
     "move": "move",
     "kill": "kill",
     "stop": "kill",
@@ -54,7 +54,7 @@ FLOOR_OF = {
     "backup_off": "power_off",
     "all_off": "all_off",
 }
-FENCE_DEVICE = "/run/food-lab.sock"  # through which the lab's fence agent switches nodes off
+FENCE_DEVICE = "/run/food-lab.sock"  # through which the lab's fence agent powers nodes off
 
 
 @contextlib.contextmanager
@@ -115,7 +115,7 @@ class Demo(Operator):
                 argv, env=self.client_env(self.history.parent), stdout=output, stderr=output
             )
             try:
-                time.sleep(BEFORE_S)
+                time.sleep(WARM_UP_S)
                 yield
             finally:
                 self._load.terminate()
@@ -124,7 +124,7 @@ class Demo(Operator):
                 except subprocess.TimeoutExpired:
                     self._load.kill()
         if self._load.returncode not in (0, 1):
-            raise LabError(f"the load ended with {self._load.returncode}: {log.read_text()[-500:]}")
+            raise LabError(f"the load generator exited with code {self._load.returncode}: {log.read_text()[-500:]}")
 
     # --- The events ---
 
@@ -145,7 +145,9 @@ class Demo(Operator):
         self.settle()
         seconds = time.monotonic() - watched
         event.to_node = self.primary()
-        self.log(f"{name}: {event.to_node} is primary, all in sync ({seconds:.0f} s after the watch)")
+        self.log(
+            f"{name}: {event.to_node} is primary, all nodes in sync ({seconds:.0f} s after the observation period)"
+        )
         if event.name not in ("move", "all_off"):
             self.show()
             event.notes += self._failures()
@@ -176,8 +178,8 @@ class Demo(Operator):
             watch.kill()
             watch.wait()
             if seen.read_text().split()[-3:] != ["PUT", "lamp", "off"]:
-                raise LabError(f"etcdctl watch lamp shows {seen.read_text()!r}")
-            self.events[-1].notes.append("etcdctl went on writing and watching")
+                raise LabError(f"etcdctl watch lamp missed the last write; its output is {seen.read_text()!r}")
+            self.events[-1].notes.append("etcdctl kept writing and watching")
             lamp = json.loads(self.lab.run(other, ["etcdctl", "get", "lamp", "--write-out=json"]).stdout)["kvs"][0]
             self.written_by_etcdctl = lamp["version"]
 
@@ -196,13 +198,13 @@ class Demo(Operator):
         self._begin("links_cut", node)
         event = self.events[-1]
         self.lab.cut(node, links="food")
-        self.log(f"food's links of {node} are cut, Corosync's are not")
+        self.log(f"cut {node} off from food's peers; Corosync traffic still passes")
 
         def heal() -> None:
             self.lab.heal(node)
             same = self.daemon(node) == pid
             event.notes.append("the role moved without a restart" if same else "the daemon was restarted")
-            self.log(f"healed; the daemon on {node} is {'the same as before' if same else 'another one'}")
+            self.log(f"network restored; the daemon on {node} {'kept running' if same else 'was restarted'}")
 
         return heal
 
@@ -212,21 +214,23 @@ class Demo(Operator):
     def _power_off(self, node: str, event: str = "power_off") -> Callable[[], None]:
         self._begin(event, node)
         self.lab.kill(node)
-        self.log(f"{node} has lost its power")
-        return lambda: self._switch_on(node)
+        self.log(f"{node} lost power")
+        return lambda: self._power_on(node)
 
-    def _switch_on(self, node: str) -> None:
+    def _power_on(self, node: str) -> None:
         self.lab.wait_fenced(node)
         # Until the fencing, crm_mon showed the dead node as promoted.
         self.lab.wait(lambda: baselines.promoted_node(self.lab, RESOURCE), SETTLE_S, "a primary")
         primary, pid = self.primary(), self.daemon(self.primary())
         self.lab.start(node)
-        self.log(f"{node} is switched on again")
+        self.log(f"{node} is powered on again")
         self.lab.wait_online()
         self.settle()
         disturbed = (self.primary(), self.daemon(self.primary())) != (primary, pid)
         self.events[-1].notes.append(
-            "the primary was disturbed by the return" if disturbed else "the return did not disturb the primary"
+            "the primary changed or restarted when the node rejoined"
+            if disturbed
+            else "the node rejoined without disturbing the primary"
         )
 
     def _fence_fails(self, node: str) -> Callable[[], None]:
@@ -254,26 +258,26 @@ class Demo(Operator):
         self.settle()
         self._begin("fence_race", node)
         self.lab.cut(node)
-        self.log(f"all links of {node} are cut")
+        self.log(f"cut all network links of {node}")
         self.lab.wait(lambda: len(self.on()) < len(self.lab.nodes), SETTLE_S, "the fencing")
         fenced = next(one for one in self.lab.nodes if not self.lab.on(one))
         self.log(f"{fenced} was fenced")
 
         def heal() -> None:
             self.lab.heal(node)
-            self._switch_on(fenced)
+            self._power_on(fenced)
 
         return heal
 
     def _all_off(self, node: str) -> None:
         self._begin("all_off", node)
         self.lab.kill(*self.lab.nodes)
-        self.log("every node has lost its power")
+        self.log("all nodes lost power")
         self.lab.start(*self.lab.nodes)
-        self.log("every node is switched on again")
+        self.log("all nodes are powered on again")
         self.lab.wait_online()
 
-    # --- The verdict ---
+    # --- The report ---
 
     def verdict(self, measured: dict[str, int]) -> dict[str, Any]:
         """Check the load's history, and return the report of the run.
@@ -289,7 +293,7 @@ class Demo(Operator):
         for event in self.events:
             event.write_gap_ms = round(load.write_gap_ms(history, event.at, after_s=event.watched_s))
             event.promoted_ms = self._promoted_ms(event)
-            event.pacemaker_ms = measured.get(FLOOR_OF.get(event.name, ""))
+            event.pacemaker_ms = measured.get(BASELINE_OF.get(event.name, ""))
         times = [event.at for event in self.events]
         acks = [write.end for write in history.writes if write.outcome == "ack"]
         between = [sum(a <= ack < b for ack in acks) for a, b in itertools.pairwise(times)]
@@ -328,7 +332,7 @@ class Demo(Operator):
                 event.name,
                 event.at,
                 load.write_gap(history, event.at, after_s=event.watched_s),
-                EXPLAINED[event.name] + (f": {event.from_node} → {event.to_node}" if event.to_node else ""),
+                EVENT_DESCRIPTIONS[event.name] + (f": {event.from_node} → {event.to_node}" if event.to_node else ""),
             )
             for event in self.events
         ]
@@ -348,13 +352,12 @@ def table(report: dict[str, Any]) -> str:
     """Format the report as a text table."""
     lines = ["", f"{'event':<12}{'role moved':<14}{'write gap':>12}{'promoted':>12}{'Pacemaker alone':>18}   notes"]
     for event in report["events"]:
-        floor = "-" if event["pacemaker_ms"] is None else f"{event['pacemaker_ms']} ms"
+        baseline = "-" if event["pacemaker_ms"] is None else f"{event['pacemaker_ms']} ms"
         moved = "no" if event["name"] == "backup_off" else f"{event['from']} -> {event['to']}"
         gap = f"{event['write_gap_ms']} ms"
         promoted = "-" if event["promoted_ms"] is None else f"{event['promoted_ms']} ms"
-        lines.append(
-            f"{event['name']:<12}{moved:<14}{gap:>12}{promoted:>12}{floor:>18}   {'; '.join(event['notes'])}".rstrip()
-        )
+        notes = "; ".join(event["notes"])
+        lines.append(f"{event['name']:<12}{moved:<14}{gap:>12}{promoted:>12}{baseline:>18}   {notes}".rstrip())
     lines += [
         "",
         f"acknowledged {report['acknowledged']}   unknown {report['unknown']}   lost {report['lost']}   "
@@ -363,41 +366,41 @@ def table(report: dict[str, Any]) -> str:
     return "\n".join(lines + [f"  {problem}" for problem in report.get("problems", [])])
 
 
-def measure_floors(demo: Demo, events: Sequence[str], rounds: int) -> dict[str, int]:
+def measure_baselines(demo: Demo, events: Sequence[str], rounds: int) -> dict[str, int]:
     """Measure how long Pacemaker alone needs for the same events, using an agent that does nothing."""
-    lab, names = demo.lab, {FLOOR_OF[event] for event in events if event in FLOOR_OF}
-    demo.log("measuring Pacemaker's own share with ocf:pacemaker:Stateful")
+    lab, names = demo.lab, {BASELINE_OF[event] for event in events if event in BASELINE_OF}
+    demo.log("measuring Pacemaker's failover times without food (ocf:pacemaker:Stateful)")
     measured = baselines.measure_all(lab, rounds=rounds, names=names)
     for line in baselines.table(measured).splitlines():
         demo.log(line)
-    lab.run(lab.nodes[0], ["pcs", "resource", "delete", "floor"], timeout_s=90)
+    lab.run(lab.nodes[0], ["pcs", "resource", "delete", baselines.RESOURCE], timeout_s=90)
     return {
         name: statistics.median_high(pacemaker_share_ms(name, one) for one in found) for name, found in measured.items()
     }
 
 
-def pacemaker_share_ms(name: str, floor: baselines.Baseline) -> int:
+def pacemaker_share_ms(name: str, baseline: baselines.Baseline) -> int:
     """Return Pacemaker's share of a failover, in milliseconds.
 
     For a move, it counts from the first action, to exclude the startup time of pcs.
     """
-    return floor.actions_ms if name == "move" else floor.ms
+    return baseline.actions_ms if name == "move" else baseline.ms
 
 
 def run(
     directory: Path,
     name: str,
     events: Sequence[str] = EVENTS,
-    floor_rounds: int = 0,
+    baseline_rounds: int = 0,
     keep: bool = False,
-    picture: Path | None = None,
+    plot_path: Path | None = None,
     nodes: int = 3,
     watch_s: float = WATCH_S,
 ) -> dict[str, Any]:
     """Run the whole demo, and return the report.
 
-    `keep` leaves the cluster up. `picture` is an SVG file to write. `floor_rounds` is the number of times to measure
-    Pacemaker's baseline for each event.
+    `keep` leaves the cluster up. `plot_path` is an SVG file to write. `baseline_rounds` is the number of times to
+    measure Pacemaker's baseline for each event.
     """
     lab = Lab(name, nodes, token_ms=500, install=True, background=keep)
     with contextlib.ExitStack() as stack:
@@ -406,21 +409,21 @@ def run(
         else:
             stack.enter_context(lab)
         demo = Demo(lab, directory, watch_s)
-        measured = measure_floors(demo, events, floor_rounds) if floor_rounds else {}
+        measured = measure_baselines(demo, events, baseline_rounds) if baseline_rounds else {}
         demo.create("etcd_port=2379", "etcd_local=group")
         demo.show()
         with demo.load():
             for event in events:
                 demo.run(event)
-            demo.log("stopping the load, reading everything back")
+            demo.log("stopping the load and verifying every acknowledged write")
         report = demo.verdict(measured)
         print(table(report), flush=True)
-        if picture:
-            picture.write_text(demo.picture())
+        if plot_path:
+            plot_path.write_text(demo.picture())
         if keep:
             here = Path(sys.argv[0]).with_name("lab")
             print(f"\nThe cluster is still up. Enter a node:  {here} --name {name} exec n1 -- bash")
-            print(f"Then try: crm_mon -A, foodctl status.   Take it down:  {here} --name {name} down")
+            print(f"Then try: crm_mon -A, foodctl status.   Tear it down:  {here} --name {name} down")
         return report
 
 

@@ -31,7 +31,7 @@ def child_of(pid: int) -> int | None:
 class HostProcess(subprocess.Popen[Any]):
     """Popen of a program inside a host. `pid` is nsenter's; send_signal, terminate and kill reach the program.
 
-    If nsenter itself were killed, only the machine's first process could reap the program, and the node could not end
+    If nsenter itself were killed, only the machine's init process could reap the program, and the node could not exit
     before that.
     """
 

@@ -1,7 +1,7 @@
-"""The first process of a node: it mounts private directories, waits for the network, and runs Corosync and Pacemaker.
+"""The init process of a node: it mounts private directories, waits for the network, and runs Corosync and Pacemaker.
 
 Runs alone inside the namespaces (standard library only, nothing of the package): `init.py SPEC.json`, where SPEC
-is what nodes.py wrote. On standard output it says `ready`, or `error` and the reason; on standard input it waits for
+is what nodes.py wrote. On standard output it prints `ready`, or `error` and the reason; on standard input it waits for
 `go`, which the supervisor sends when the network is ready. SIGTERM is an orderly shutdown, SIGKILL a power failure.
 """
 
@@ -113,7 +113,7 @@ def run_cluster(services: dict[int, str]) -> None:
     deadline = time.monotonic() + COROSYNC_READY_S
     while not corosync_is_ready():
         if reap(os.WNOHANG, services) == "corosync":
-            log_line("corosync ended before it was ready; see /var/log/corosync/corosync.log")
+            log_line("corosync exited before it was ready; see /var/log/corosync/corosync.log")
             return
         if time.monotonic() > deadline:
             log_line(f"corosync is not ready after {COROSYNC_READY_S:.0f} s")
@@ -132,7 +132,7 @@ def reap(flags: int, services: dict[int, str]) -> str | None:
         return None
     name = services.pop(pid, None)
     if name is not None:
-        log_line(f"{name} ended: {os.waitstatus_to_exitcode(status)}")
+        log_line(f"{name} exited with code {os.waitstatus_to_exitcode(status)}")
     return name
 
 

@@ -53,4 +53,4 @@ def run(lab: Path, print_progress: Callable[[str], object]) -> None:
         timeout=INSTALL_TIMEOUT_S,
     )
     if done.returncode != 0:
-        raise LabError(f"deploy/install failed with {done.returncode}: {done.stdout.strip()}")
+        raise LabError(f"deploy/install failed with exit code {done.returncode}: {done.stdout.strip()}")

@@ -1,4 +1,4 @@
-"""Finds a directory that can carry the nodes' overlay file systems, by trying to mount one."""
+"""Finds a directory that can hold the nodes' overlay file systems, by trying to mount one."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ def choose_base() -> Path:
     """Return the first of layout.BASES that can be an overlay's upper layer, or raise LabError with the reasons."""
     reasons = []
     for base in layout.BASES:
-        reason = _try(base)
+        reason = _try_overlay(base)
         if not reason:
             return base
         reasons.append(f"{base}: {reason}")
     raise LabError(
-        "no directory can carry an overlay file system, which the nodes need over /usr and /etc "
+        "no directory can hold an overlay file system, which the nodes need over /usr and /etc "
         f"({'; '.join(reasons)}); run as root outside of containers, or in a privileged one, on a kernel with overlay"
     )
 
 
-def _try(base: Path) -> str:
+def _try_overlay(base: Path) -> str:
     """Try an overlay mount over /etc in a private mount namespace; return the error, or "" on success."""
     try:
         base.mkdir(exist_ok=True)

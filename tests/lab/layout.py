@@ -2,10 +2,10 @@
 
 A lab's directory:
 
-    warden.sock       requests from `Lab` and deploy/lab
+    supervisor.sock   requests from `Lab` and deploy/lab
     fence.sock        requests from the fence agents inside the nodes (bind-mounted there)
     lab.json          the `Settings` it was started with
-    warden.log        the supervisor's output after startup
+    supervisor.log    the supervisor's output after startup
     layer/{usr,etc}   files that every node sees: fence agent, the lab's agents, corosync.conf
     install/...       what deploy/install wrote, a read-only layer of every node
     hosts/NAME/       one node: its disk (upper layers, log, food, pacemaker, corosync), `pid`, `init.json`
@@ -24,7 +24,7 @@ from lab.errors import LabError
 PACKAGE = Path(__file__).resolve().parent
 REPOSITORY = PACKAGE.parents[1]
 
-# A real disk first, so that an fsync in a node costs what it costs. /dev/shm is for machines whose disk is itself
+# A real disk first, so that an fsync in a node has a realistic cost. /dev/shm is for machines whose disk is itself
 # an overlay (containers): an overlay cannot be the upper layer of another.
 BASES = (Path("/var/lib/food-lab"), Path("/dev/shm/food-lab"))
 
@@ -71,9 +71,9 @@ class Settings:
         if not 2 <= self.nodes <= MAX_NODES:
             raise LabError(f"nodes={self.nodes}: a lab has 2 to {MAX_NODES} nodes")
         if not 0 <= self.spare <= self.nodes - 2:
-            raise LabError(f"spare={self.spare}: a cluster begins with two nodes or more")
+            raise LabError(f"spare={self.spare}: at least two nodes must not be spare")
         if not 1 <= self.links <= len(SUBNETS):
-            raise LabError(f"links={self.links}: a lab has 1 or {len(SUBNETS)}")
+            raise LabError(f"links={self.links}: a lab has 1 or {len(SUBNETS)} links")
 
     @property
     def node_names(self) -> list[str]:

@@ -1,6 +1,6 @@
 """The network between the hosts: a bridge in the client host's network namespace, and a veth pair for each node.
 
-Everything is created inside namespaces and ends with them: no name in /run/netns, no interface on the machine.
+Everything is created inside namespaces and disappears with them: no name in /run/netns, no interface on the machine.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ BRIDGE = "lab"
 _COMMAND_TIMEOUT_S = 15.0
 
 
-def in_network_of(pid: int, argv: Sequence[str], text: str) -> None:
+def run_in_network(pid: int, argv: Sequence[str], text: str) -> None:
     """Run a command in the network namespace of `pid`, with `text` on its standard input; LabError if it fails."""
     done = subprocess.run(
         ["nsenter", "--target", str(pid), "--net", "--", *argv],
@@ -26,14 +26,14 @@ def in_network_of(pid: int, argv: Sequence[str], text: str) -> None:
         timeout=_COMMAND_TIMEOUT_S,
     )
     if done.returncode != 0:
-        raise LabError(f"{' '.join(argv)} in the lab's network failed: {done.stderr.strip()} (given: {text.strip()})")
+        raise LabError(f"{' '.join(argv)} in the lab's network failed: {done.stderr.strip()} (input: {text.strip()})")
 
 
 def _ip(pid: int, lines: Sequence[str]) -> None:
-    in_network_of(pid, ["ip", "-batch", "-"], "".join(line + "\n" for line in lines))
+    run_in_network(pid, ["ip", "-batch", "-"], "".join(line + "\n" for line in lines))
 
 
-def lay_bridge(client_pid: int) -> None:
+def create_bridge(client_pid: int) -> None:
     _ip(
         client_pid,
         [
@@ -53,7 +53,7 @@ def port_of(node: str, boot: int) -> str:
     return f"{node}-{boot}"
 
 
-def plug(client_pid: int, node: str, node_pid: int, boot: int, links: int) -> None:
+def connect_node(client_pid: int, node: str, node_pid: int, boot: int, links: int) -> None:
     """Connect a node that just booted. Its hardware address never changes, so that peers' ARP entries stay right.
 
     All links share an interface: faults.py tells them apart by their addresses.
@@ -77,7 +77,7 @@ def plug(client_pid: int, node: str, node_pid: int, boot: int, links: int) -> No
     )
 
 
-def silence(client_pid: int, ports: Sequence[str]) -> None:
+def disconnect_ports(client_pid: int, ports: Sequence[str]) -> None:
     """Disconnect nodes at the bridge.
 
     This precedes a power failure, so that peers do not see the killed processes close their connections.

@@ -1,4 +1,4 @@
-"""One host of the lab (a node, or the client host): its directory, its namespaces, its first process.
+"""One host of the lab (a node, or the client host): its directory, its namespaces, its init process.
 
 Only the supervisor uses this. It is every host's parent: when it dies, the kernel kills them all
 (setpriv --pdeathsig, then unshare --kill-child, then the end of the pid namespace).
@@ -21,7 +21,7 @@ from lab.host_process import child_of
 from lab.layout import Settings
 
 BOOT_TIMEOUT_S = 20.0
-DEATH_TIMEOUT_S = 15.0
+EXIT_TIMEOUT_S = 15.0
 POLL_S = 0.002
 ISOLATION = ("--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--mount-proc", "--kill-child")
 SPAWN = ("setpriv", "--pdeathsig", "KILL", "unshare", *ISOLATION, "--")
@@ -51,7 +51,7 @@ class Host:
         return network.port_of(self.name, self.boots)
 
     def boot(self) -> None:
-        """Start the host's init process and wait until its mounts are done, or raise LabError. Call `go` next."""
+        """Start the init process and wait for its mounts, or raise LabError. Call `start_services` next."""
         self.boots += 1
         self._process = subprocess.Popen(
             [*SPAWN, sys.executable, "-IS", str(layout.PACKAGE / "init.py"), str(self.disk / "init.json")],
@@ -69,7 +69,7 @@ class Host:
             raise
         layout.write_pid(self.pid_file, self.pid)
 
-    def go(self) -> None:
+    def start_services(self) -> None:
         """Tell the init process that the network is ready, so that it starts the services."""
         assert self._process is not None and self._process.stdin and self._process.stdout
         self._process.stdin.write("go\n")
@@ -86,8 +86,8 @@ class Host:
                     os.kill(pid, signal.SIGKILL)
                 except ProcessLookupError:
                     continue
-                self._await_end(self._process)
-        self._await_end(self._process)
+                self._await_exit(self._process)
+        self._await_exit(self._process)
         for pipe in (self._process.stdin, self._process.stdout):
             if pipe:
                 pipe.close()
@@ -99,12 +99,12 @@ class Host:
         if self.on:
             os.kill(self.pid, signal.SIGTERM)
 
-    def _await_end(self, process: subprocess.Popen[str]) -> None:
+    def _await_exit(self, process: subprocess.Popen[str]) -> None:
         try:
-            process.wait(DEATH_TIMEOUT_S)
+            process.wait(EXIT_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             raise LabError(
-                f"{self.name} (pid {self.pid}) was killed {DEATH_TIMEOUT_S:.0f} s ago and still has processes: "
+                f"{self.name} (pid {self.pid}) was killed {EXIT_TIMEOUT_S:.0f} s ago and still has processes: "
                 "one hangs in the kernel, or one that entered with nsenter waits for its parent to reap it"
             ) from None
 
@@ -116,9 +116,9 @@ class Host:
         if line != "ready\n":
             text = (line + (process.stdout.read() if process.poll() is not None else "")).strip()
             raise LabError(f"{self.name} did not boot: {text or 'no reason given'}")
-        self.pid = self._first_process(process.pid)
+        self.pid = self._init_pid(process.pid)
 
-    def _first_process(self, unshare_pid: int) -> int:
+    def _init_pid(self, unshare_pid: int) -> int:
         """Return the host machine's PID for the node's init process, the only child of unshare."""
         deadline = time.monotonic() + BOOT_TIMEOUT_S
         while time.monotonic() < deadline:
@@ -126,7 +126,7 @@ class Host:
             if child is not None:
                 return child
             time.sleep(POLL_S)
-        raise LabError(f"{self.name} has no first process")
+        raise LabError(f"{self.name} has no init process")
 
     def _write_disk(self, settings: Settings) -> None:
         self.disk.mkdir(parents=True)

@@ -47,7 +47,7 @@ def is_live(directory: Path) -> bool:
 def remove_stale(directory: Path) -> None:
     """Clean up after a killed supervisor; raise LabError if it is still running."""
     if is_live(directory):
-        raise LabError(f"lab {directory.name} is up; end it with: deploy/lab --name {directory.name} down")
+        raise LabError(f"lab {directory.name} is up; stop it with: deploy/lab --name {directory.name} down")
     for pid_file in directory.glob("hosts/*/pid"):
         pid = layout.read_pid(pid_file)
         if pid is not None:  # rare: the kernel kills the nodes with their supervisor

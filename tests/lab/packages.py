@@ -80,7 +80,7 @@ SEARCH_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 def require_root() -> None:
     if os.geteuid() != 0:
-        raise LabError("the lab makes namespaces and mounts: run it as root")
+        raise LabError("the lab creates namespaces and mounts: run it as root")
 
 
 def require_tools() -> None:
@@ -100,13 +100,13 @@ def missing(packages: Sequence[str]) -> list[str]:
         raise LabError(f"this is not Debian (no dpkg-query): install what provides {', '.join(packages)} by hand")
     absent = []
     for package in packages:
-        asked = subprocess.run(
+        query = subprocess.run(
             ["dpkg-query", "--show", "--showformat", "${db:Status-Status}", package],
             capture_output=True,
             text=True,
             check=False,
         )
-        if asked.stdout != "installed":
+        if query.stdout != "installed":
             absent.append(package)
     return absent
 

@@ -172,10 +172,10 @@ def _groups(canvas: Canvas, frame: Frame, groups: Sequence[Group], series: Mappi
     def y_of(value: float) -> float:
         return frame.bottom - value / most * frame.height
 
-    room = frame.width / len(groups)
-    bar_width = min(46.0, room * 0.86 / len(series))
+    slot_width = frame.width / len(groups)
+    bar_width = min(46.0, slot_width * 0.86 / len(series))
     for number, group in enumerate(groups):
-        middle = frame.left + (number + 0.5) * room
+        middle = frame.left + (number + 0.5) * slot_width
         x = middle - bar_width * len(series) / 2
         for name, colour in series.items():
             bar, center = group.bars[name], x + bar_width / 2
@@ -235,11 +235,11 @@ def timeline(
     left = MARGIN + 46
     frame = Frame(left, HEAD + 34, WIDTH - left - MARGIN, OVERVIEW_HEIGHT)
     _overview(canvas, frame, times, marks)
-    room = (WIDTH - MARGIN - left + 46) / COLUMNS
+    slot_width = (WIDTH - MARGIN - left + 46) / COLUMNS
     for number, mark in enumerate(shown):
         row, column = divmod(number, COLUMNS)
         top = frame.bottom + 84 + row * (CLOSE_HEIGHT + 78)
-        _close(canvas, Frame(left + column * room, top, room - 46, CLOSE_HEIGHT), times, mark)
+        _close_up(canvas, Frame(left + column * slot_width, top, slot_width - 46, CLOSE_HEIGHT), times, mark)
     _notes(canvas, notes)
     return canvas.svg(title)
 
@@ -251,7 +251,7 @@ def _median_marks(marks: Sequence[Mark]) -> list[Mark]:
     return [sorted(same, key=lambda mark: mark.gap[1] - mark.gap[0])[len(same) // 2] for same in by_name.values()]
 
 
-STRIP_S, STRIP_STEP_S, STRIP_HEIGHT, STRIP_ROOM = 120.0, 0.5, 60, 104
+STRIP_S, STRIP_STEP_S, STRIP_HEIGHT, STRIP_PITCH = 120.0, 0.5, 60, 104
 
 
 def strips(title: str, subtitle: str, times: Sequence[float], marks: Sequence[Mark], notes: Sequence[str] = ()) -> str:
@@ -259,12 +259,12 @@ def strips(title: str, subtitle: str, times: Sequence[float], marks: Sequence[Ma
     times = sorted(times)
     begin = times[0]
     count = math.ceil((times[-1] - begin) / STRIP_S)
-    canvas = Canvas(HEAD + 24 + count * STRIP_ROOM + len(notes) * LINE + 12)
+    canvas = Canvas(HEAD + 24 + count * STRIP_PITCH + len(notes) * LINE + 12)
     _heading(canvas, title, subtitle)
     left = MARGIN + 46
     most = max(curve(times, begin, times[-1], STRIP_STEP_S).rates)
     for number in range(count):
-        frame = Frame(left, HEAD + 34 + number * STRIP_ROOM, WIDTH - left - MARGIN, STRIP_HEIGHT)
+        frame = Frame(left, HEAD + 34 + number * STRIP_PITCH, WIDTH - left - MARGIN, STRIP_HEIGHT)
         _strip(canvas, frame, times, marks, begin, number, most)
     _notes(canvas, notes)
     return canvas.svg(title)
@@ -319,7 +319,7 @@ def _overview(canvas: Canvas, frame: Frame, times: Sequence[float], marks: Seque
     _seconds(canvas, frame, 0.0, end - begin)
 
 
-def _close(canvas: Canvas, frame: Frame, times: Sequence[float], mark: Mark) -> None:
+def _close_up(canvas: Canvas, frame: Frame, times: Sequence[float], mark: Mark) -> None:
     """Draw a close-up of one event, with times relative to it."""
     gap = mark.gap[1] - mark.gap[0]
     begin = mark.at - BEFORE_S

@@ -30,12 +30,12 @@ from lab.layout import Settings
 from lab.nodes import Host
 from lab.ownership import owned
 
-Answer = dict[str, Any]
+Reply = dict[str, Any]
 REQUEST_TIMEOUT_S = 5.0
 MAX_REQUEST_BYTES = 65536
-QUIET = ("status", "list")
+UNLOGGED_REQUESTS = ("status", "list")  # read-only, and polled often
 # These errors are returned to the sender, and the lab keeps running.
-EXPECTED = (LabError, OSError, subprocess.SubprocessError, ValueError, TypeError, KeyError, AttributeError)
+REQUEST_ERRORS = (LabError, OSError, subprocess.SubprocessError, ValueError, TypeError, KeyError, AttributeError)
 
 
 class Supervisor:
@@ -48,7 +48,7 @@ class Supervisor:
         self._power_on_at: dict[str, float] = {}  # by node: the monotonic time at which a rebooting node powers on
         self.client = Host(directory, layout.CLIENT, settings)
         self.nodes = {node: Host(directory, node, settings) for node in settings.node_names}
-        self.requests: dict[str, Callable[..., Answer]] = {
+        self.requests: dict[str, Callable[..., Reply]] = {
             "kill": self.kill,
             "start": self.start,
             "shutdown": self.shut_down,
@@ -56,7 +56,7 @@ class Supervisor:
             "heal": self.heal,
             "status": self.status,
         }
-        self.fence_requests: dict[str, Callable[..., Answer]] = {
+        self.fence_requests: dict[str, Callable[..., Reply]] = {
             "off": lambda node: self.kill([node]),
             "on": lambda node: self.start([node]),
             "reboot": self.reboot,
@@ -66,11 +66,11 @@ class Supervisor:
 
     def power_up(self) -> None:
         self.client.boot()
-        network.lay_bridge(self.client.pid)
-        self.client.go()
+        network.create_bridge(self.client.pid)
+        self.client.start_services()
         self.start(self._settings.first_names)
 
-    def start(self, nodes: list[str]) -> Answer:
+    def start(self, nodes: list[str]) -> Reply:
         """Boot those of the nodes that are off. Network cuts persist across boots."""
         booting = [host for host in map(self._host, nodes) if not host.on]
         for node in nodes:
@@ -79,38 +79,38 @@ class Supervisor:
             host.kill()  # clean up after a node that exited by itself
             host.boot()
         for host in booting:
-            network.plug(self.client.pid, host.name, host.pid, host.boots, self._settings.links)
+            network.connect_node(self.client.pid, host.name, host.pid, host.boots, self._settings.links)
             if self._cuts[host.name]:
                 self._load_cuts(host)
         for host in booting:
-            host.go()
+            host.start_services()
         return {}
 
-    def kill(self, nodes: list[str]) -> Answer:
+    def kill(self, nodes: list[str]) -> Reply:
         """Simulate a power failure: disconnect the network, so that peers see no FIN, then kill all processes."""
         running = [host for host in map(self._host, nodes) if host.on]
         for node in nodes:
             self._power_on_at.pop(node, None)
         if running:
-            network.silence(self.client.pid, [host.port for host in running])
+            network.disconnect_ports(self.client.pid, [host.port for host in running])
         for host in running:
             host.kill()
         return {}
 
-    def reboot(self, node: str) -> Answer:
+    def reboot(self, node: str) -> Reply:
         self.kill([node])
         if self._settings.reboot:
             self._power_on_at[node] = time.monotonic() + self._settings.reboot_delay_s
         return {}
 
-    def shut_down(self, nodes: list[str]) -> Answer:
+    def shut_down(self, nodes: list[str]) -> Reply:
         for node in nodes:
             self._host(node).shut_down()
         return {}
 
     def cut(
         self, node: str, links: str, direction: str, percent: int, peers: list[str], link: int | None = None
-    ) -> Answer:
+    ) -> Reply:
         for peer in peers:
             self._host(peer)
         host = self._host(node)
@@ -119,19 +119,19 @@ class Supervisor:
             self._load_cuts(host)
         return {}
 
-    def heal(self, node: str) -> Answer:
+    def heal(self, node: str) -> Reply:
         host = self._host(node)
         self._cuts[node].clear()
         if host.on:
             self._load_cuts(host)
         return {}
 
-    def status(self) -> Answer:
+    def status(self) -> Reply:
         nodes = {
             name: {"on": host.on, "pid": host.pid, "boots": host.boots, "cuts": [vars(cut) for cut in self._cuts[name]]}
             for name, host in self.nodes.items()
         }
-        return {"nodes": nodes, "client": self.client.pid, "warden": os.getpid()}
+        return {"nodes": nodes, "client": self.client.pid, "supervisor": os.getpid()}
 
     def next_timer(self) -> float | None:
         """Return the seconds until the next rebooting node is due to power on, or None."""
@@ -143,8 +143,8 @@ class Supervisor:
         if due:
             try:
                 self.start(due)
-            except EXPECTED as error:
-                note(f"power on {due}: {error}")
+            except REQUEST_ERRORS as error:
+                log_line(f"power on {due}: {error}")
 
     def power_down(self) -> None:
         for host in (*self.nodes.values(), self.client):
@@ -160,16 +160,16 @@ class Supervisor:
 
     def _load_cuts(self, host: Host) -> None:
         rules = faults.ruleset(host.name, list(self.nodes), self._cuts[host.name], self._settings.links)
-        network.in_network_of(host.pid, ["nft", "-f", "-"], rules)
+        network.run_in_network(host.pid, ["nft", "-f", "-"], rules)
 
 
-def answer(connection: socket.socket, requests: dict[str, Callable[..., Answer]]) -> str:
+def handle_request(connection: socket.socket, requests: dict[str, Callable[..., Reply]]) -> str:
     """Read one request, execute it and reply. Return its name, so that the caller can detect `down`."""
     name = ""
     request: Any = None
     connection.settimeout(REQUEST_TIMEOUT_S)
     with connection, contextlib.suppress(OSError):
-        reply: Answer
+        reply: Reply
         try:
             with connection.makefile("rb") as stream:
                 request = json.loads(stream.readline(MAX_REQUEST_BYTES))
@@ -177,15 +177,15 @@ def answer(connection: socket.socket, requests: dict[str, Callable[..., Answer]]
             if name not in requests:
                 raise LabError(f"unknown request {name!r}")
             reply = requests[name](**request)
-        except EXPECTED as error:
+        except REQUEST_ERRORS as error:
             reply = {"error": str(error)}
-        if name not in QUIET:
-            note(f"{name} {request} {reply.get('error', 'done')}")
+        if name not in UNLOGGED_REQUESTS:
+            log_line(f"{name} {request} {reply.get('error', 'done')}")
         connection.sendall(json.dumps(reply).encode() + b"\n")
     return name
 
 
-def note(text: str) -> None:
+def log_line(text: str) -> None:
     """Write a timestamped line to the lab's log."""
     now_ms = time.time_ns() // 1_000_000
     print(f"{time.strftime('%H:%M:%S', time.localtime(now_ms // 1000))}.{now_ms % 1000:03} {text}", flush=True)
@@ -199,23 +199,23 @@ def listen(path: Path) -> socket.socket:
     return listener
 
 
-def serve(warden: Supervisor, listeners: list[tuple[socket.socket, dict[str, Callable[..., Answer]]]]) -> None:
+def serve(supervisor: Supervisor, listeners: list[tuple[socket.socket, dict[str, Callable[..., Reply]]]]) -> None:
     """Serve requests until `down`, or until standard input ends without a `background` line."""
     with selectors.DefaultSelector() as selector:
         for listener, requests in listeners:
             selector.register(listener, selectors.EVENT_READ, requests)
         selector.register(sys.stdin, selectors.EVENT_READ)
         while True:
-            for key, _ in selector.select(warden.next_timer()):
+            for key, _ in selector.select(supervisor.next_timer()):
                 if key.data is None:
                     if sys.stdin.readline() != "background\n":
                         return
                     selector.unregister(sys.stdin)
                     continue
                 assert isinstance(key.fileobj, socket.socket)
-                if answer(key.fileobj.accept()[0], key.data) == "down":
+                if handle_request(key.fileobj.accept()[0], key.data) == "down":
                     return
-            warden.run_timers()
+            supervisor.run_timers()
 
 
 def run(directory: Path, settings: Settings) -> None:
@@ -225,15 +225,15 @@ def run(directory: Path, settings: Settings) -> None:
         initial_files.write_shared_layer(directory / "layer", settings)
         if settings.install:
             install.run(directory, print)
-        control = stack.enter_context(listen(directory / "warden.sock"))
+        control = stack.enter_context(listen(directory / "supervisor.sock"))
         fence = stack.enter_context(listen(directory / "fence.sock"))
-        warden = Supervisor(directory, settings)
-        stack.callback(warden.power_down)
-        warden.power_up()
-        down: dict[str, Callable[..., Answer]] = {"down": lambda: {"warden": os.getpid()}}
+        supervisor = Supervisor(directory, settings)
+        stack.callback(supervisor.power_down)
+        supervisor.power_up()
+        down: dict[str, Callable[..., Reply]] = {"down": lambda: {"supervisor": os.getpid()}}
         print("ready", flush=True)
-        detach_output(directory / "warden.log")
-        serve(warden, [(control, warden.requests | down), (fence, warden.fence_requests)])
+        detach_output(directory / "supervisor.log")
+        serve(supervisor, [(control, supervisor.requests | down), (fence, supervisor.fence_requests)])
 
 
 def detach_output(path: Path) -> None:

@@ -119,24 +119,24 @@ def test_invalid_cut_is_refused(bad: dict[str, Any]) -> None:
         Cut(**bad)
 
 
-def ask(request: bytes) -> dict[str, Any]:
+def send_request(request: bytes) -> dict[str, Any]:
     """Send one request to a supervisor that supports only `add`, and return the reply."""
     ours, theirs = socket.socketpair()
     with ours:
         ours.sendall(request)
-        supervisor.answer(theirs, {"add": lambda a, b: {"sum": a + b}})
+        supervisor.handle_request(theirs, {"add": lambda a, b: {"sum": a + b}})
         with ours.makefile() as stream:
             reply: dict[str, Any] = json.loads(stream.readline())
     return reply
 
 
 def test_a_request_is_carried_out() -> None:
-    assert ask(b'{"do": "add", "a": 1, "b": 2}\n') == {"sum": 3}
+    assert send_request(b'{"do": "add", "a": 1, "b": 2}\n') == {"sum": 3}
 
 
 @pytest.mark.parametrize("request_", [b'{"do": "x"}\n', b"[]\n", b"{}\n", b"\xff\n", b'{"do": "add"}\n', b"1\n"])
 def test_invalid_request_gets_an_error_reply(request_: bytes) -> None:
-    assert ask(request_)["error"]
+    assert send_request(request_)["error"]
 
 
 def test_the_fence_agents_metadata_names_its_actions(capsys: pytest.CaptureFixture[str], monkeypatch: Any) -> None:
@@ -148,7 +148,7 @@ def test_the_fence_agents_metadata_names_its_actions(capsys: pytest.CaptureFixtu
 
 
 @pytest.mark.parametrize(
-    ("options", "reply", "asked", "code"),
+    ("options", "reply", "expected", "code"),
     [
         ("action=off\nport=n2\n", {}, {"do": "off", "node": "n2"}, 0),
         ("action=reboot\nplug=n2\n", {}, {"do": "reboot", "node": "n2"}, 0),
@@ -158,18 +158,18 @@ def test_the_fence_agents_metadata_names_its_actions(capsys: pytest.CaptureFixtu
     ],
 )
 def test_fence_agent_forwards_the_action_and_maps_the_reply_to_an_exit_code(
-    tmp_path: Path, monkeypatch: Any, options: str, reply: dict[str, Any], asked: dict[str, str], code: int
+    tmp_path: Path, monkeypatch: Any, options: str, reply: dict[str, Any], expected: dict[str, str], code: int
 ) -> None:
     agent = fence_agent()
     monkeypatch.setattr(agent, "SOCKET", str(tmp_path / "fence.sock"))
     monkeypatch.setattr(sys, "argv", ["fence_lab"])
     monkeypatch.setattr(sys, "stdin", options.splitlines())
-    heard: list[Any] = []
+    received: list[Any] = []
 
     def serve(listener: socket.socket) -> None:
         connection = listener.accept()[0]
         with connection, connection.makefile() as stream:
-            heard.append(json.loads(stream.readline()))
+            received.append(json.loads(stream.readline()))
             connection.sendall(json.dumps(reply).encode() + b"\n")
 
     with supervisor.listen(tmp_path / "fence.sock") as listener:
@@ -177,10 +177,10 @@ def test_fence_agent_forwards_the_action_and_maps_the_reply_to_an_exit_code(
         server.start()
         assert agent.main() == code
         server.join()
-    if asked["do"] == "list":
-        heard[0].pop("node")
-        asked = {"do": "list"}
-    assert heard == [asked]
+    if expected["do"] == "list":
+        received[0].pop("node")
+        expected = {"do": "list"}
+    assert received == [expected]
 
 
 def test_lab_directory_is_locked_and_removed_on_exit(tmp_path: Path) -> None:
@@ -234,8 +234,8 @@ def test_the_record_of_actions_is_read_in_order(tmp_path: Path) -> None:
     ]
 
 
-@pytest.mark.parametrize("words", [["--name", "x", "status"], ["status", "--name", "x"]])
-def test_name_option_is_accepted_before_or_after_the_action(words: list[str]) -> None:
-    command = [str(layout.REPOSITORY / "deploy" / "lab"), *words]
+@pytest.mark.parametrize("argv", [["--name", "x", "status"], ["status", "--name", "x"]])
+def test_name_option_is_accepted_before_or_after_the_action(argv: list[str]) -> None:
+    command = [str(layout.REPOSITORY / "deploy" / "lab"), *argv]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert "no lab x" in done.stderr

@@ -1,4 +1,4 @@
-"""The tests of one module share the cluster that its SETUP makes, until one of them fails."""
+"""The tests of one module share the cluster that its SETUP creates, until one of them fails."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ import pytest
 from lab import LabError
 from machines.scenarios import Machines
 
-FIGURES: list[str] = []
+MEASUREMENTS: list[str] = []
 
 
-class Shared(contextlib.ExitStack):
+class SharedCluster(contextlib.ExitStack):
     cluster: Machines | None = None
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[Shared]:
-    with Shared() as found:
+def shared() -> Iterator[SharedCluster]:
+    with SharedCluster() as found:
         yield found
 
 
 @pytest.fixture
 def cluster(
-    request: pytest.FixtureRequest, shared: Shared, tmp_path_factory: pytest.TempPathFactory
+    request: pytest.FixtureRequest, shared: SharedCluster, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Machines]:
     shared.cluster = shared.cluster or shared.enter_context(request.module.SETUP(tmp_path_factory.mktemp("machines")))
     failed = request.session.testsfailed
@@ -40,8 +40,8 @@ def cluster(
 
 @pytest.fixture
 def figure(request: pytest.FixtureRequest) -> Callable[[str, float, str], None]:
-    """Provide a function that reports a time. Times are not judged, because they depend on the emulator."""
-    return lambda what, value, unit="s": FIGURES.append(f"{request.node.name}: {what}: {value:.1f} {unit}")
+    """Provide a function that reports a time. Times are not asserted, because they depend on the emulator."""
+    return lambda what, value, unit="s": MEASUREMENTS.append(f"{request.node.name}: {what}: {value:.1f} {unit}")
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -50,10 +50,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     report, cluster = outcome.get_result(), getattr(item, "funcargs", {}).get("cluster")
     if report.failed and isinstance(cluster, Machines):
         with contextlib.suppress(LabError):
-            report.sections.append(("the machines then", "\n".join(cluster.picture())))
+            report.sections.append(("machine state at the failure", "\n".join(cluster.diagnostics())))
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
-    if FIGURES:
-        terminalreporter.section("figures")
-        terminalreporter.write_line("\n".join(FIGURES))
+    if MEASUREMENTS:
+        terminalreporter.section("measurements")
+        terminalreporter.write_line("\n".join(MEASUREMENTS))

@@ -18,7 +18,7 @@ from lab import LabError, layout
 from machines import image
 from support.waiting import HANG_TIMEOUT_S, eventually
 
-STORE_SIZE = "320M"  # XFS takes no less than 300
+STORE_SIZE = "320M"  # XFS needs at least 300M
 FENCE_PORTS_FROM = 4440  # as in guest/usr/sbin/fence_hypervisor
 # The emulator translates code for each address anew, so random addresses double the time of a boot.
 KERNEL_OPTIONS = "console=ttyS0 quiet nokaslr norandmaps mitigations=off cryptomgr.notests systemd.show_status=false"
@@ -42,11 +42,11 @@ class Machine:
         self.node, self._number = node, layout.number_of(node)
         self._stem, self._enter, self._lines = directory / node, enter, lines
         self._boot_files = image.boot_files()
-        self._answers: queue.Queue[dict[str, Any]] = queue.Queue()
+        self._replies: queue.Queue[dict[str, Any]] = queue.Queue()
         self._login: subprocess.Popen[bytes] | None = None
         self._login_lock = threading.Lock()
-        self._listens = False  # its sshd
-        self._runs = True
+        self._sshd_listening = False
+        self._is_running = True
 
     def launch(self, root_disk: Path, file_system: str, memory_mib: int, shared_disk: Path) -> None:
         """Create the disks and start QEMU. A reset loses the page cache, but nothing that was written to a disk."""
@@ -82,9 +82,9 @@ class Machine:
         self._readers[0].start()
         eventually(f"{self.node}'s emulator, see {stem}.log", lambda: not self._monitor.connect_ex(f"{stem}.qmp"))
         self._readers[1].start()
-        self.order("qmp_capabilities")
+        self.qmp("qmp_capabilities")
 
-    def end(self) -> None:
+    def destroy(self) -> None:
         self._process.kill()
         self._process.wait()
         for reader in self._readers:
@@ -94,24 +94,24 @@ class Machine:
         for disk in ("root", "store"):
             Path(f"{self._stem}.{disk}").unlink()
 
-    def order(self, *commands: str) -> Any:
+    def qmp(self, *commands: str) -> Any:
         """Send commands to QEMU's monitor, and return the last one's result."""
         for command in commands:
             self._monitor.sendall(json.dumps({"execute": command}).encode())
-            answer = self._answers.get(timeout=HANG_TIMEOUT_S)
-            if "error" in answer:
-                raise LabError(f"{self.node}: {command}: {answer['error']}")
-        return answer["return"]
+            reply = self._replies.get(timeout=HANG_TIMEOUT_S)
+            if "error" in reply:
+                raise LabError(f"{self.node}: {command}: {reply['error']}")
+        return reply["return"]
 
     @property
-    def answers(self) -> bool:
+    def is_reachable(self) -> bool:
         """Return whether `shell` would work now. All commands share one login, because a new one takes a second."""
         with self._login_lock:
-            if self._runs and self._listens and (self._login is None or self._login.poll() is not None):
+            if self._is_running and self._sshd_listening and (self._login is None or self._login.poll() is not None):
                 options = "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "KexAlgorithms=curve25519-sha256"
                 argv = [*self._enter, *self._ssh(*options), "-MN", "-i", f"{self._boot_files}/key", self._account]
                 self._login = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-            return self._runs and self._listens and Path(f"{self._stem}.ssh").exists()
+            return self._is_running and self._sshd_listening and Path(f"{self._stem}.ssh").exists()
 
     def shell(self, argv: Sequence[str]) -> list[str]:
         """Return the command line that runs `argv` on the machine. It fails at once if the machine is unreachable."""
@@ -128,13 +128,13 @@ class Machine:
     def _log_out(self) -> None:
         """Close the ssh connection. A dead machine does not close it, so commands would hang."""
         with self._login_lock:
-            self._listens = False
+            self._sshd_listening = False
             if self._login:
                 self._login.kill()
                 self._login.wait()
             Path(f"{self._stem}.ssh").unlink(missing_ok=True)
 
-    def _note(self, text: str) -> None:
+    def _record(self, text: str) -> None:
         self._lines.append(Line(time.monotonic(), self.node, text))
         with open(f"{self._stem}.log", "a") as log:
             print(time.strftime("%T"), text, file=log)
@@ -144,19 +144,19 @@ class Machine:
             for data in console:
                 text = re.sub(r"^\[ *[\d.]+\] |\x1b\[[\d;:]*m", "", data.decode(errors="replace").strip())
                 if "Server listening on 0.0.0.0" in text:
-                    self._listens = True
+                    self._sshd_listening = True
                 elif "Kernel panic" in text or "Stopping ssh.service" in text:
                     self._log_out()
-                self._note(text)
+                self._record(text)
 
     def _read_monitor(self) -> None:
         with self._monitor.makefile() as monitor:
             for message in map(json.loads, monitor):
                 if event := message.get("event"):
                     if event in ("STOP", "RESUME"):
-                        self._runs = event == "RESUME"
+                        self._is_running = event == "RESUME"
                     elif event == "RESET":
                         self._log_out()
-                    self._note(f"emulator: {event} {message.get('data', {}).get('reason', '')}")
+                    self._record(f"emulator: {event} {message.get('data', {}).get('reason', '')}")
                 elif "QMP" not in message:
-                    self._answers.put(message)
+                    self._replies.put(message)

@@ -10,20 +10,20 @@ from machines.scenarios import FENCED, Machines
 VALUE = "written alone"
 
 
-def outlive(cluster: Machines, paused: str, other: str) -> float:
+def pause_until_peer_dies(cluster: Machines, paused: str, other: str) -> float:
     """Pause a node, let its peer write alone and die, then resume the node and wait until it fences the peer.
 
     Return the time at which it was resumed.
     """
-    room, began = cluster.lab, time.monotonic()
+    lab, began = cluster.lab, time.monotonic()
     cluster.operator("foodctl", "put", "pause", "before")
-    room.machines[paused].order("stop")
-    room.wait_for_journal(FENCED, began, other)
+    lab.machines[paused].qmp("stop")
+    lab.wait_for_journal(FENCED, began, other)
     cluster.operator("foodctl", "--timeout", "120", "put", "pause", VALUE, node=other)
-    room.kill(other)
+    lab.kill(other)
     resumed = time.monotonic()
-    room.machines[paused].order("cont")
-    room.wait_for_journal(FENCED, resumed, paused)
+    lab.machines[paused].qmp("cont")
+    lab.wait_for_journal(FENCED, resumed, paused)
     return resumed
 
 

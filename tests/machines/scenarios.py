@@ -10,7 +10,7 @@ from cluster.operations import Cluster, Load, assert_clean
 from machines.vm_lab import VmLab
 
 RESET = "emulator: RESET"
-GONE = "emulator: (RESET|SHUTDOWN)"
+RESET_OR_SHUTDOWN = "emulator: (RESET|SHUTDOWN)"
 FENCING = r"pacemaker-(schedulerd|controld).*(will be fenced|Requesting fencing|for fencing)"
 FENCED = r"pacemaker-controld.*Peer \S+ was terminated .*: OK"
 FAILED_ACTION = r"pacemaker-(schedulerd.*Unexpected result|controld.*Result of .* for food .*: (?i:error|timed out))"
@@ -22,9 +22,9 @@ DOCTOR_S = 600
 class Machines(Cluster):
     lab: VmLab
 
-    def __init__(self, room: VmLab) -> None:
-        super().__init__(room)
-        self.directory = room.directory
+    def __init__(self, lab: VmLab) -> None:
+        super().__init__(lab)
+        self.directory = lab.directory
 
     def roles(self) -> tuple[str, str]:
         """Return the primary and the other server."""
@@ -41,7 +41,7 @@ class Machines(Cluster):
         """Run a load during the body. Then check that the cluster recovers, accepts writes and has lost none."""
         with self.load("--timeout=900", *options, writers=writers, readers=1, rate=rate) as load:
             yield load
-            self.wait_whole()
+            self.wait_healthy()
             self.wait_written(load, time.monotonic())
         assert_clean(load)
 
@@ -50,26 +50,28 @@ class Machines(Cluster):
         self.wait(lambda: load.acknowledged(since), "an acknowledged write")
         return min(write.end for write in load.history().writes if write.outcome == "ack" and write.end > since)
 
-    def wait_whole(self) -> None:
+    def wait_healthy(self) -> None:
         """Wait until all nodes are in sync and ready for a failover, which the next test may cause at once."""
         self.lab.wait_booted(*self.hosts)
         self.wait(lambda: len(self.on()) == len(self.hosts) and self.healthy(), "all in sync")
-        self.wait(lambda: not self.lab.run("n1", ["foodctl", "check"], check=False).returncode, "a silent check")
+        self.wait(
+            lambda: not self.lab.run("n1", ["foodctl", "check"], check=False).returncode, "foodctl check to report OK"
+        )
 
     def settle(self) -> None:
-        self.wait_whole()
+        self.wait_healthy()
 
     def assert_doctor_silent(self, node: str) -> None:
         """Assert that the doctor reports nothing. It runs on one node only, because it takes half a minute here."""
         done = self.lab.run(node, ["foodctl", "doctor", "--timeout=60"], check=False, timeout_s=DOCTOR_S)
-        said = done.stdout + done.stderr
-        assert (done.returncode, said) == (0, ""), said
+        output = done.stdout + done.stderr
+        assert (done.returncode, output) == (0, ""), output
 
     def assert_undisturbed(self, since: float) -> None:
         assert not self.lab.journal_matches(FENCING, since)
         assert not self.lab.journal_matches(FAILED_ACTION, since)
 
-    def picture(self) -> Iterator[str]:
+    def diagnostics(self) -> Iterator[str]:
         for node in self.on()[:1]:
             yield self.lab.run(node, ["crm_mon", "-A1"], check=False).stdout
         yield f"--- the end of the journals in {self.directory}"

@@ -16,35 +16,35 @@ SHARED_DISK = "/dev/vdc"
 # Corosync's default is 3 s and sbd's 5 s. An emulator that shares its processor can stall for that long.
 TOKEN_MS, WATCHDOG_S = 5_000, 15
 # Three emulators share two processors, so a daemon may wait for the CPU longer than the default of 1.5 s.
-CROWDED = "isolation_ms=10000 watchdog_ms=30000"
+RELAXED_TIMEOUTS = "isolation_ms=10000 watchdog_ms=30000"
 
 
-def start_cluster(room: VmLab, *services: str) -> None:
+def start_cluster(lab: VmLab, *services: str) -> None:
     """Set up and start the cluster. Copy the files directly, because pcsd takes minutes to start here."""
-    conf, nodes = "/etc/corosync/corosync.conf", [f"{node} addr={room.address(node)}" for node in room.nodes]
+    conf, nodes = "/etc/corosync/corosync.conf", [f"{node} addr={lab.address(node)}" for node in lab.nodes]
     setup = f"pcs cluster setup machines {' '.join(nodes)} totem token={TOKEN_MS} --corosync_conf {conf} --overwrite"
-    text, key = room.sh("n1", f"{setup} >&2; cat {conf}"), os.urandom(128).hex()
-    for node in room.nodes:
+    text, key = lab.sh("n1", f"{setup} >&2; cat {conf}"), os.urandom(128).hex()
+    for node in lab.nodes:
         script = f"cat >{conf}; umask 077; printf {key} >/etc/corosync/authkey"
-        room.sh(node, f"{script}; systemctl enable corosync pacemaker {' '.join(services)}; sync", input=text)
-    for node in room.nodes:
-        room.sh(node, "systemctl start --no-block pacemaker")
-    room.wait_online()
+        lab.sh(node, f"{script}; systemctl enable corosync pacemaker {' '.join(services)}; sync", input=text)
+    for node in lab.nodes:
+        lab.sh(node, "systemctl start --no-block pacemaker")
+    lab.wait_online()
 
 
-def configure_sbd(room: VmLab, **settings: object) -> None:
+def configure_sbd(lab: VmLab, **settings: object) -> None:
     lines = "".join(f"SBD_{name}={value}\n" for name, value in {"WATCHDOG_TIMEOUT": WATCHDOG_S, **settings}.items())
-    for node in room.nodes:
-        room.sh(node, "cat >>/etc/default/sbd", input=lines)
+    for node in lab.nodes:
+        lab.sh(node, "cat >>/etc/default/sbd", input=lines)
 
 
-def with_food(room: VmLab, *commands: str) -> Machines:
-    cluster = Machines(room)
+def with_food(lab: VmLab, *commands: str) -> Machines:
+    cluster = Machines(lab)
     for command in commands:
         cluster.operator("sh", "-ec", command)
     cluster.settle()
-    for node in room.nodes:
-        room.sh(node, "sync")
+    for node in lab.nodes:
+        lab.sh(node, "sync")
     return cluster
 
 
@@ -54,27 +54,29 @@ def recipe_for_two() -> list[str]:
 
 @contextlib.contextmanager
 def two_with_power_fencing(directory: Path, commit: str = "") -> Iterator[Machines]:
-    with VmLab(directory, 2, commit) as room:
-        start_cluster(room)
-        yield with_food(room, "pcs stonith create power fence_hypervisor pcmk_host_list='n1 n2'", *recipe_for_two())
+    with VmLab(directory, 2, commit) as lab:
+        start_cluster(lab)
+        yield with_food(lab, "pcs stonith create power fence_hypervisor pcmk_host_list='n1 n2'", *recipe_for_two())
 
 
 @contextlib.contextmanager
 def two_with_a_shared_disk(directory: Path) -> Iterator[Machines]:
-    with VmLab(directory, 2) as room:
-        room.sh("n1", f"sbd -d {SHARED_DISK} -1 {WATCHDOG_S} -4 {2 * WATCHDOG_S} create")
-        configure_sbd(room, DEVICE=SHARED_DISK, DELAY_START="yes")
-        start_cluster(room, "sbd")
-        recipes.change_consensus(room.sh, room.nodes)
+    with VmLab(directory, 2) as lab:
+        lab.sh("n1", f"sbd -d {SHARED_DISK} -1 {WATCHDOG_S} -4 {2 * WATCHDOG_S} create")
+        configure_sbd(lab, DEVICE=SHARED_DISK, DELAY_START="yes")
+        start_cluster(lab, "sbd")
+        recipes.change_consensus(lab.sh, lab.nodes)
         device = f"pcs stonith create disk fence_sbd devices={SHARED_DISK}"
-        yield with_food(room, device, *recipe_for_two(), *recipes.shell("transition-delay.sh"))
+        yield with_food(lab, device, *recipe_for_two(), *recipes.shell("transition-delay.sh"))
 
 
 @contextlib.contextmanager
 def two_and_a_small_third(directory: Path) -> Iterator[Machines]:
-    with VmLab(directory, 3) as room:
-        configure_sbd(room)
-        start_cluster(room, "sbd")
+    with VmLab(directory, 3) as lab:
+        configure_sbd(lab)
+        start_cluster(lab, "sbd")
         third = (line.replace("=10s", f"={2 * WATCHDOG_S}s") for line in recipes.shell("third-machine.pcs.sh"))
-        clone = (line.replace(" promotable", f" {CROWDED} promotable") for line in recipes.shell("food.pcs.sh"))
-        yield with_food(room, *clone, *third)
+        clone = (
+            line.replace(" promotable", f" {RELAXED_TIMEOUTS} promotable") for line in recipes.shell("food.pcs.sh")
+        )
+        yield with_food(lab, *clone, *third)

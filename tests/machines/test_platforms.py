@@ -65,67 +65,67 @@ FINDINGS = {"fapolicyd", "firewall", "sbd-ignored-file", "sbd-no-start-delay"}
 
 
 @pytest.fixture
-def room(tmp_path):
+def lab(tmp_path):
     with VmLab(tmp_path, 2, absent=["n2"]) as found:
         yield found
 
 
-def harden(room):
+def harden(lab):
     """Replace food's package by a virtual environment, start the protections, and misconfigure sbd."""
-    assert "/usr/lib/firewalld/services/food.xml" in room.sh(NODE, "dpkg --listfiles food")
+    assert "/usr/lib/firewalld/services/food.xml" in lab.sh(NODE, "dpkg --listfiles food")
     checkout = subprocess.check_output(["tar", "-c", "--exclude=__pycache__", *image.PACKAGED], cwd=ROOT)
-    subprocess.run(room.argv(NODE, ["sh", "-c", "mkdir checkout && tar -xC checkout"]), input=checkout, check=True)
+    subprocess.run(lab.argv(NODE, ["sh", "-c", "mkdir checkout && tar -xC checkout"]), input=checkout, check=True)
     for script in ("dpkg --remove food", VIRTUAL_ENVIRONMENT, FIREWALLD, FAPOLICYD, SBD_IN_THE_OTHER_FILE):
-        room.sh(NODE, script)
-    room.wait_for_journal("Starting to listen for events", 0, NODE)
+        lab.sh(NODE, script)
+    lab.wait_for_journal("Starting to listen for events", 0, NODE)
 
 
-def trust(room, command, module):
+def trust(lab, command, module):
     """Check that the printed command is what lets the user food import the module."""
     argv = [*AS_FOOD, "/opt/food/bin/python", "-Ic", f"import {module}"]
-    assert "Operation not permitted" in room.run(NODE, argv, check=False, timeout_s=DOCTOR_S).stderr
-    room.sh(NODE, command)
+    assert "Operation not permitted" in lab.run(NODE, argv, check=False, timeout_s=DOCTOR_S).stderr
+    lab.sh(NODE, command)
     # fapolicyd reloads its list in the background.
-    room.wait(lambda: not room.run(NODE, argv, check=False, timeout_s=DOCTOR_S).returncode, what=f"{module}'s import")
+    lab.wait(lambda: not lab.run(NODE, argv, check=False, timeout_s=DOCTOR_S).returncode, what=f"{module}'s import")
 
 
-def findings(room):
-    done = room.run(NODE, ["foodctl", "doctor", "--timeout=1", "--output=json"], check=False, timeout_s=DOCTOR_S)
+def findings(lab):
+    done = lab.run(NODE, ["foodctl", "doctor", "--timeout=1", "--output=json"], check=False, timeout_s=DOCTOR_S)
     return {finding["name"]: finding for finding in json.loads(done.stdout)["findings"]}
 
 
-def reachable_ports(room):
-    connect = f'bash -c "</dev/tcp/{room.address(NODE)}/$port"'
-    return room.sh(layout.CLIENT, f"for port in {' '.join(PORTS)}; do ! {connect} || echo $port; done").split()
+def reachable_ports(lab):
+    connect = f'bash -c "</dev/tcp/{lab.address(NODE)}/$port"'
+    return lab.sh(layout.CLIENT, f"for port in {' '.join(PORTS)}; do ! {connect} || echo $port; done").split()
 
 
-def test_the_printed_remedies_make_a_hardened_node_work(room):
+def test_the_printed_remedies_make_a_hardened_node_work(lab):
     """One test for all of them, because each run of the doctor takes a minute here."""
-    harden(room)
-    refused = room.run(NODE, INSTALL, check=False, timeout_s=DOCTOR_S)
+    harden(lab)
+    refused = lab.run(NODE, INSTALL, check=False, timeout_s=DOCTOR_S)
     assert refused.returncode == 1 and "while fapolicyd does not trust its files" in refused.stderr, refused.stderr
-    assert not room.sh(NODE, "find /usr/local -name 'food*'")
-    trust(room, refused.stderr.partition("install again: ")[2], "zmq")
-    installed = room.run(NODE, INSTALL, timeout_s=DOCTOR_S).stdout
+    assert not lab.sh(NODE, "find /usr/local -name 'food*'")
+    trust(lab, refused.stderr.partition("install again: ")[2], "zmq")
+    installed = lab.run(NODE, INSTALL, timeout_s=DOCTOR_S).stdout
 
-    room.sh(NODE, ADD_A_LIBRARY)
-    room.sh(NODE, PACEMAKER, input=CIB)
-    room.wait(lambda: not room.run(NODE, ["cibadmin", "--query"], check=False).returncode, what="the CIB")
-    found = findings(room)
+    lab.sh(NODE, ADD_A_LIBRARY)
+    lab.sh(NODE, PACEMAKER, input=CIB)
+    lab.wait(lambda: not lab.run(NODE, ["cibadmin", "--query"], check=False).returncode, what="the CIB")
+    found = findings(lab)
     assert found.keys() >= FINDINGS, found
     assert f"ports {', '.join(PORTS)} for n2 in the zone public" in found["firewall"]["text"]
     assert all(found[name]["command"] in installed for name in ("firewall", "fapolicyd")), installed
     assert "/uvloop, so food cannot start" in found["fapolicyd"]["text"]
-    trust(room, found["fapolicyd"]["command"], "uvloop")
+    trust(lab, found["fapolicyd"]["command"], "uvloop")
     for name in ("firewall", "sbd-no-start-delay"):
-        room.sh(NODE, found[name]["command"])
-    assert not findings(room).keys() & FINDINGS
+        lab.sh(NODE, found[name]["command"])
+    assert not findings(lab).keys() & FINDINGS
 
-    room.sh(NODE, START_FOOD)
-    assert reachable_ports(room) == PORTS
-    room.sh(NODE, "firewall-cmd --reload")
-    assert reachable_ports(room) == PORTS
-    room.sh(NODE, "firewall-cmd --remove-port=9999-10001/tcp; firewall-cmd --add-service=food-client")
-    assert reachable_ports(room) == PORTS[2:]
-    room.sh(NODE, "firewall-cmd --add-service=food")
-    assert reachable_ports(room) == PORTS
+    lab.sh(NODE, START_FOOD)
+    assert reachable_ports(lab) == PORTS
+    lab.sh(NODE, "firewall-cmd --reload")
+    assert reachable_ports(lab) == PORTS
+    lab.sh(NODE, "firewall-cmd --remove-port=9999-10001/tcp; firewall-cmd --add-service=food-client")
+    assert reachable_ports(lab) == PORTS[2:]
+    lab.sh(NODE, "firewall-cmd --add-service=food")
+    assert reachable_ports(lab) == PORTS

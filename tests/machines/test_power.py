@@ -4,7 +4,7 @@ import time
 
 import pytest
 from machines import pausing
-from machines.scenarios import FENCED, FENCING, GONE, RESET
+from machines.scenarios import FENCED, FENCING, RESET, RESET_OR_SHUTDOWN
 from machines.setups import two_with_power_fencing
 
 from food.daemon.ticks import LONG_SILENCE_MS
@@ -22,7 +22,7 @@ def shut_down(cluster, verb, *nodes):
     began = time.monotonic()
     for node in nodes:
         cluster.lab.run(node, ["systemctl", verb], check=False)  # the ssh connection may close first
-    return max(cluster.lab.wait_for_journal(GONE, began, node).at for node in nodes)
+    return max(cluster.lab.wait_for_journal(RESET_OR_SHUTDOWN, began, node).at for node in nodes)
 
 
 def panic(cluster, *nodes):
@@ -110,7 +110,7 @@ def test_both_crash_at_once_under_load(cluster, how):
 def test_a_paused_machine_does_not_serve_without_the_others_writes(cluster, role):
     paused, other = cluster.node_as(role)
     with cluster.writing("--shared") as load:
-        resumed = pausing.outlive(cluster, paused, other)
+        resumed = pausing.pause_until_peer_dies(cluster, paused, other)
         cluster.wait_state(paused, f"{other} may have written alone")
         assert pausing.read(cluster, paused).returncode > 1, "neither the value nor its absence"
         assert not load.acknowledged(resumed)
@@ -211,7 +211,7 @@ def test_daemon_that_waits_for_its_peer_uses_little_cpu(cluster, figure):
     time.sleep(LONG_SILENCE_MS / 1000)
     waiting = share(first)
     cluster.operator("crm_resource", "--clear", "--resource", cluster.clone)
-    cluster.wait_whole()
+    cluster.wait_healthy()
     figure("an idle backup", in_company, "% of its processor")
     figure("one that waits", waiting, "% of its processor")
     assert waiting < 1.5 * in_company

@@ -10,5 +10,5 @@ SETUP = functools.partial(two_with_power_fencing, commit=RELEASE)
 
 def test_a_paused_machine_serves_without_the_others_writes(cluster):
     paused, other = cluster.roles()
-    pausing.outlive(cluster, paused, other)
+    pausing.pause_until_peer_dies(cluster, paused, other)
     assert pausing.read(cluster, paused, timeout_s=300).stdout.strip() == "before"

@@ -16,8 +16,8 @@ from machines import image
 from machines.emulator import Line, Machine
 from support.waiting import eventually
 
-SLOWER = 4  # the limits of the lab's waits, times this
-REST_S = 1.0
+TIMEOUT_FACTOR = 4  # multiplies the timeouts of the lab's waits
+POLL_SLEEP_S = 1.0
 MEMORY_MIB = {"n1": 1024, "n2": 1024, "n3": 640}
 FILE_SYSTEMS = {"n1": "ext4", "n2": "xfs", "n3": "ext4"}
 
@@ -50,7 +50,7 @@ class VmLab(Lab):
         namespace = f"/proc/{self._network.pid}/ns/net"
         eventually("the network", lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"))
         self._enter = ["nsenter", f"--net={namespace}", "setpriv", "--pdeathsig", "KILL"]
-        network.lay_bridge(self._network.pid)
+        network.create_bridge(self._network.pid)
         root_disk, shared_disk = image.root_disk(self._commit), self.directory / "shared-disk"
         image.run("truncate", "--size=8M", shared_disk)
         for node in self._present:
@@ -63,7 +63,7 @@ class VmLab(Lab):
 
     def down(self) -> None:
         while self.machines:
-            self.machines.popitem()[1].end()
+            self.machines.popitem()[1].destroy()
         self._network.communicate()
 
     # --- Commands ---
@@ -78,27 +78,27 @@ class VmLab(Lab):
     def sh(self, node: str, script: str, **keywords: Any) -> str:
         return self.run(node, ["sh", "-ec", script], **{"timeout_s": 600, **keywords}).stdout
 
-    # --- Power and wires ---
+    # --- Power and network ---
 
     def on(self, node: str) -> bool:
-        return self.machines[node].answers
+        return self.machines[node].is_reachable
 
     def _powered(self) -> list[str]:
         return [node for node in self._present if self.on(node)]
 
     def kill(self, *nodes: str) -> None:
-        self._order(nodes, "stop", "system_reset")
+        self._qmp(nodes, "stop", "system_reset")
 
     def start(self, *nodes: str) -> None:
-        self._order(nodes, "system_reset", "cont")
+        self._qmp(nodes, "system_reset", "cont")
 
     def reset(self, *nodes: str) -> None:
-        self._order(nodes, "stop", "system_reset", "cont")
+        self._qmp(nodes, "stop", "system_reset", "cont")
 
-    def _order(self, nodes: Sequence[str], *commands: str) -> None:
+    def _qmp(self, nodes: Sequence[str], *commands: str) -> None:
         for command in commands:
             for node in nodes:
-                self.machines[node].order(command)
+                self.machines[node].qmp(command)
 
     def partition(self, *nodes: str, isolated: str = "on") -> None:
         """Cut the links between these nodes. They still reach the clients and the hypervisor."""
@@ -113,14 +113,14 @@ class VmLab(Lab):
     def wait(self, predicate: Callable[[], object], timeout_s: float = 120.0, what: str = "the condition") -> None:
         """Wait for a condition, sleeping between polls: crm_mon takes the machine's only CPU for most of a second."""
 
-        def look() -> bool:
+        def poll() -> bool:
             began = time.monotonic()
             if predicate():
                 return True
-            time.sleep(REST_S + 2 * (time.monotonic() - began))
+            time.sleep(POLL_SLEEP_S + 2 * (time.monotonic() - began))
             return False
 
-        super().wait(look, SLOWER * timeout_s, what)
+        super().wait(poll, TIMEOUT_FACTOR * timeout_s, what)
 
     def wait_booted(self, *nodes: str) -> None:
         self.wait(lambda: {*nodes} <= {*self._powered()}, what=f"the boot of {', '.join(nodes)}")

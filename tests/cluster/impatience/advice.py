@@ -62,7 +62,7 @@ LOSSLESS = (Action.START_NODES, Action.RETURN_DISKS, Action.RESTORE_FILES)
 
 class Remedy(NamedTuple):
     action: Action
-    words: str  # as printed; for most actions, a shell command
+    text: str  # as printed; for most actions, a shell command
     node: str = ""  # where to run it, if the text says so
 
 

@@ -1,4 +1,4 @@
-"""Collects what `foodctl status`, `check` and `doctor` print during an outage, and judges it against the truth."""
+"""Collects what `foodctl status`, `check` and `doctor` print during an outage, and checks it against the truth."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ class Diagnosis(NamedTuple):
         lines = [self.check_text, *self.status_text.splitlines(), *(finding.line() for finding in self.findings)]
         return [line for line in lines if line]
 
-    def judge(self, off: set[str]) -> None:
+    def verify(self, off: set[str]) -> None:
         """Raise Violated unless `check` and the doctor both report an outage, and name the same cause.
 
         `off` holds the present names of the nodes that are off.

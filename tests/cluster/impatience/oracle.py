@@ -16,12 +16,12 @@ from lab import LabError
 
 from food.core.replica_state import LOST_REVISIONS
 
-TOLD_WITHIN_S = 30.0
+DIAGNOSIS_TIMEOUT_S = 30.0
 CRITICAL = 2
 NO_CAUSE = re.compile(r"nobody is primary(; \S+: \??)*$")
-COUNTED = rf"Setting fail-count-{RESOURCE}#(\w+\[\w+\])[^:]*: \S+ -> (?:[1-9]|INFINITY)"
+FAIL_COUNT_SET = rf"Setting fail-count-{RESOURCE}#(\w+\[\w+\])[^:]*: \S+ -> (?:[1-9]|INFINITY)"
 CRASHED = r"(Could not initiate start) action for resource"
-FORGOTTEN = r"Result of monitor operation for \S+ on (\w+): .*the parameters have changed"
+RESTART_FORGOTTEN = r"Result of monitor operation for \S+ on (\w+): .*the parameters have changed"
 NO_MAJORITY = r"Result of promote operation for \S+ on (\w+): .*isolated: no answer from ([\w, ]+) \("
 
 
@@ -43,40 +43,40 @@ class Oracle:
         self.cluster, self.lab, self.load, self.timeline = cluster, cluster.lab, load, timeline
         self.off: set[str] = set()  # the nodes that the round itself has turned off
 
-    def nobody_is_fenced(self) -> None:
+    def check_no_node_fenced(self) -> None:
         if fenced := {*self.lab.nodes} - {*self.cluster.on()} - self.off:
             raise Violated("fenced", ", ".join(sorted(fenced)))
 
     def wait(self, kind: str, what: str, condition: Callable[[], object], limit_s: float = WAIT_S) -> None:
         try:
-            self.lab.wait(lambda: self.nobody_is_fenced() or condition(), limit_s, what)
+            self.lab.wait(lambda: self.check_no_node_fenced() or condition(), limit_s, what)
         except LabError as error:
-            self.nobody_is_fenced()
+            self.check_no_node_fenced()
             raise Violated(kind, f"{error}; {self.cluster.states()}") from None
 
-    def pacemaker_rests(self) -> None:
-        self.wait("restless", "an idle Pacemaker", self.cluster.idle)
+    def wait_pacemaker_idle(self) -> None:
+        self.wait("not idle", "an idle Pacemaker", self.cluster.idle)
 
-    def writes_go_on_or_check_says_why(self) -> None:
+    def wait_write_or_diagnosis(self) -> None:
         since = time.monotonic()
 
-        def told() -> bool:
+        def written_or_diagnosed() -> bool:
             if self.load is None or self.load.acknowledged(since):
                 return True
             done = self.lab.run(self.cluster.on()[0], ["foodctl", "check"], check=False)
             self.timeline.log(f"foodctl check -> {done.returncode} {done.stdout.strip()}")
             return done.returncode == CRITICAL and not NO_CAUSE.search(done.stdout.partition(" | ")[0].strip())
 
-        self.wait("silent", "a write, or CRITICAL with a cause", told, TOLD_WITHIN_S)
+        self.wait("silent", "a write, or CRITICAL with a cause", written_or_diagnosed, DIAGNOSIS_TIMEOUT_S)
 
-    def writes_go_on(self) -> None:
+    def wait_writes_resume(self) -> None:
         """Wait until writes resume without an operator's help."""
-        self.writes_go_on_or_check_says_why()
+        self.wait_write_or_diagnosis()
         since = time.monotonic()
         if load := self.load:
             self.wait("stopped", "an acknowledged write", lambda: load.acknowledged(since))
 
-    def all_are_back(self) -> None:
+    def wait_all_in_sync(self) -> None:
         """Wait until one node is primary and all are in sync, running with the latest parameter value."""
 
         def back() -> bool:
@@ -96,7 +96,7 @@ class Oracle:
         wanted = found.stdout.strip()
         return [node for node in self.lab.nodes if wanted.isdigit() and wanted != self.cluster.runs_with(node, HARD)]
 
-    def no_action_failed_without_a_fault(self, played: Round, victim: str) -> None:
+    def check_no_unexplained_failure(self, played: Round, victim: str) -> None:
         """Check that the round's fault explains every failure. Reads the log, since a cleanup erases fail counts.
 
         After a refresh, Pacemaker may forget the restart for a new parameter: Stateful then keeps the old value, and
@@ -105,25 +105,25 @@ class Oracle:
         If the operator stops a second node of three before the killed one has recovered, no majority is left.
         Pacemaker has already chosen the last node by then, and that promote must fail.
         """
-        excused = {victim, *(self.timeline.found(FORGOTTEN) if played.has("refresh") else ())}
-        counted = self.timeline.found(COUNTED)
+        excused = {victim, *(self.timeline.found(RESTART_FORGOTTEN) if played.has("refresh") else ())}
+        counted = self.timeline.found(FAIL_COUNT_SET)
         for node, silent in self.timeline.found(NO_MAJORITY):
             if len(self.lab.nodes) > 2 and victim in silent.split(", "):
                 counted.discard(f"promote_0[{node}]")
         if failed := sorted(one for one in counted if one.partition("[")[2].rstrip("]") not in excused):
             raise Violated("failed", f"{failed}; {self.cluster.failures()}")
 
-    def wait_returns(self) -> None:
+    def check_wait_returns(self) -> None:
         """Check that `crm_resource --wait` returns.
 
         Only Pacemaker 2.1.7 to 3.0.1 waits for pending actions, so check those separately.
         """
-        self.wait("wait", "the end of what is pending", lambda: not self.cluster.pending())
+        self.wait("wait", "pending actions to finish", lambda: not self.cluster.pending())
         argv = ["crm_resource", "--wait", f"--timeout={WAIT_S:.0f}"]
         if self.lab.run(self.cluster.on()[0], argv, check=False, timeout_s=2 * WAIT_S).returncode:
             raise Violated("wait", "crm_resource --wait does not return")
 
-    def failover_is_ready(self) -> None:
+    def wait_failover_ready(self) -> None:
         def ready() -> bool:
             return "Failover: ready" in self.lab.run(self.cluster.on()[0], ["foodctl", "status"], check=False).stdout
 
@@ -135,7 +135,7 @@ class Oracle:
         return bool(self.timeline.found(CRASHED))
 
 
-def nothing_is_lost(load: Load, survivals: int) -> int:
+def check_no_write_lost(load: Load, survivals: int) -> int:
     """Return how many writes were acknowledged. `survivals` counts the confirmed `foodctl member survive` commands."""
     verdict = check_loads(load, skipped_revisions=survivals * LOST_REVISIONS)
     if verdict.lost or verdict.duplicated or verdict.stale or verdict.problems:

@@ -55,16 +55,16 @@ def is_outage(number: int) -> bool:
 
 
 def plan_outage(seed: int, number: int, nodes: int) -> Outage:
-    dice = random.Random(f"{seed}/{number}/outage")
+    rng = random.Random(f"{seed}/{number}/outage")
     kind = KINDS[number // 2 % len(KINDS)]
-    everyone = tuple(dice.sample(range(nodes), nodes))
+    everyone = tuple(rng.sample(range(nodes), nodes))
 
     def some(least: int, most: int) -> tuple[int, ...]:
-        return tuple(sorted(dice.sample(everyone, dice.randint(least, most))))
+        return tuple(sorted(rng.sample(everyone, rng.randint(least, most))))
 
     stale = some(0, 1)
     rest = tuple(node for node in everyone if node not in stale)
-    outage = Outage(kind, stale, rest, orderly=dice.random() < 0.3, console=dice.randrange(nodes))
+    outage = Outage(kind, stale, rest, orderly=rng.random() < 0.3, console=rng.randrange(nodes))
     if kind == LOST_QUORUM and nodes == 2:  # one of two keeps its quorum until it reboots
         outage = outage._replace(stale=everyone[:1], halted=everyone[1:], absent=everyone[:1])
     elif kind == LOST_QUORUM:
@@ -72,18 +72,18 @@ def plan_outage(seed: int, number: int, nodes: int) -> Outage:
     elif kind == COLD_START:
         outage = outage._replace(absent=some(0, nodes - 1) or some(0, nodes - 1))
     elif kind == REPLACED_DISK:
-        replaced = some(1, nodes if dice.random() < 0.4 else nodes - 1)
+        replaced = some(1, nodes if rng.random() < 0.4 else nodes - 1)
         intact = [node for node in everyone if node not in replaced]
-        outage = outage._replace(replaced=replaced, reinstalled=bool(intact) and dice.random() < 0.5)
-        if dice.random() < 0.25:  # the other nodes keep running
+        outage = outage._replace(replaced=replaced, reinstalled=bool(intact) and rng.random() < 0.5)
+        if rng.random() < 0.25:  # the other nodes keep running
             outage = outage._replace(stale=(), halted=replaced)
-        elif len(intact) > 1 and dice.random() < 0.5:
+        elif len(intact) > 1 and rng.random() < 0.5:
             outage = outage._replace(absent=(intact[0],))
     else:
         outage = outage._replace(stale=(), halted=everyone, orderly=True, renamed=some(1, nodes))
-        outage = dice.choice([outage, outage._replace(absent=some(1, 1)), outage._replace(replaced=some(1, 1))])
+        outage = rng.choice([outage, outage._replace(absent=some(1, 1)), outage._replace(replaced=some(1, 1))])
     fates = [Fate.AVAILABLE, *[Fate.DELAYED] * bool(outage.absent), *[Fate.LOST] * 2 * can_lose(outage, nodes)]
-    return outage._replace(fate=dice.choice(fates))
+    return outage._replace(fate=rng.choice(fates))
 
 
 def can_lose(outage: Outage, nodes: int) -> bool:

@@ -40,7 +40,7 @@ class OutageRound:
         return running[self.outage.console % len(running)]
 
     def play(self) -> None:
-        self._stage()
+        self._inject()
         self._end_outage()
         self._restore_redundancy()
         if self.outage.renamed:  # the other rounds need the original names
@@ -52,7 +52,7 @@ class OutageRound:
         # Without this, a doctor that always finds some danger would pass.
         self._wait("unsafe", "a doctor that says safe again", lambda: read_findings(self.machines, self.console)[0])
 
-    def _stage(self) -> None:
+    def _inject(self) -> None:
         outage, machines = self.outage, self.machines
         nodes = [self.cluster.primary(), *self.cluster.backups()]
         if outage.stale:
@@ -75,7 +75,7 @@ class OutageRound:
             if diagnosis is None:
                 return
             self.followed.append("+".join(sorted(diagnosis.causes)))
-            diagnosis.judge({self.machines.names[node] for node in self.machines.off})
+            diagnosis.verify({self.machines.names[node] for node in self.machines.off})
             for message in diagnosis.messages:
                 advice.check_risky_commands(message)
             self._follow(diagnosis)
@@ -103,9 +103,9 @@ class OutageRound:
         offered = list(dict.fromkeys(remedy for remedies in by_message for remedy in remedies))
         for remedy in offered:
             if remedy.action is Action.INSPECT:
-                self._inspect(remedy.words)
+                self._inspect(remedy.text)
             elif remedy.action is Action.RUN:
-                self._run(remedy.words)
+                self._run(remedy.text)
             elif remedy.action is Action.SURVIVE:
                 self._expect_confirmation_request(remedy)
         has_quorum = not diagnosis.causes & NO_QUORUM
@@ -120,8 +120,8 @@ class OutageRound:
         elif remedy.action is Action.RESTORE_FILES:
             self._restore_files(next(remedies for remedies in by_message if remedy in remedies))
         else:
-            flags = [flag for command, flag in CONFIRMATIONS.items() if command in remedy.words]
-            self._run(" ".join([remedy.words, *flags]), remedy.node)
+            flags = [flag for command, flag in CONFIRMATIONS.items() if command in remedy.text]
+            self._run(" ".join([remedy.text, *flags]), remedy.node)
             self.survivals += remedy.action is Action.SURVIVE
 
     def _is_possible(self, action: Action, has_quorum: bool) -> bool:
@@ -139,12 +139,12 @@ class OutageRound:
 
     def _expect_confirmation_request(self, remedy: Remedy) -> None:
         """Run `member survive` as printed. It must be refused, and only for the lack of --yes."""
-        output = self._run(remedy.words, remedy.node, (REFUSED,))
+        output = self._run(remedy.text, remedy.node, (REFUSED,))
         if "--yes" not in output:
-            raise Violated("command", f"{remedy.words} cannot work now: {output}")
+            raise Violated("command", f"{remedy.text} cannot work now: {output}")
 
     def _restore_files(self, remedies: list[Remedy]) -> None:
-        for command in dict.fromkeys(one.words for one in remedies if one.action is Action.RESTORE_FILES):
+        for command in dict.fromkeys(one.text for one in remedies if one.action is Action.RESTORE_FILES):
             for name in self.machines.names.values() if "/OLD" in command else [""]:
                 self._run(command.replace("/OLD", OLD_DATA_DIR), name)
         self.machines.replaced.clear()
@@ -166,8 +166,8 @@ class OutageRound:
                 machines.mark_joined()
                 return
             followed.update(steps)
-            for action, words, _ in steps:
-                command = "foodctl switchover" if action is Action.MOVE_ROLE else words
+            for action, text, _ in steps:
+                command = "foodctl switchover" if action is Action.MOVE_ROLE else text
                 self.followed.append(command.removeprefix("foodctl "))
                 self._run(command)
         raise Violated("advice", f"food is not healthy after {REMEDIES_MAX} remedies: {self.followed}")

@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 # Steps that are not shell commands:
 SHUT_DOWN, BOOT, CREATE = "shut down", "boot", "create"
-LOOK = "look"  # the operator waits until Pacemaker is idle, and asks `foodctl check` if writes wait
+INSPECT = "inspect"  # the operator waits until Pacemaker is idle, and runs `foodctl check` if writes are blocked
 
 WAIT = " --wait=180"
-TIDY = (
+CLEANUPS = (
     "pcs resource cleanup",
     "pcs resource cleanup food",
     "crm_resource --cleanup",
@@ -32,7 +32,7 @@ NO_CONSTRAINTS = "cibadmin --delete-all --force --xpath //rsc_location"
 AFTER_RESTART = "pcs resource enable food-clone; crm_resource --clear -r food-clone"  # what Ctrl-C leaves behind
 HARD, SOFT = "etcd_progress_s", "history_mib"  # a parameter that needs a restart, and one that is reloaded
 WEIGHTS = {
-    "tidy": 5,
+    "cleanup": 5,
     "restart": 1,
     "disable": 2,
     "standby": 2,
@@ -46,7 +46,8 @@ WEIGHTS = {
     "recreate": 1,
 }
 COMMANDS_MAX = 3
-TWICE, INTERRUPTED, UNDONE_AT_ONCE, LOOKED_AT, FAULTY, LOSES_A_NODE = 0.2, 0.12, 0.5, 0.4, 0.5, 0.3  # chances
+# Probabilities:
+TWICE, INTERRUPTED, UNDONE_AT_ONCE, INSPECTED, FAULTY, LOSES_A_NODE = 0.2, 0.12, 0.5, 0.4, 0.5, 0.3
 
 
 class Step(NamedTuple):
@@ -73,16 +74,16 @@ class Round(NamedTuple):
             texts.insert(self.fault.step, f"KILL the {self.fault.part} on {self.fault.node}")
         return "; ".join(texts + [f"the {self.lost} loses power"] * bool(self.lost))
 
-    def has(self, words: str) -> bool:
-        return any(words in step.command for step in self.steps)
+    def has(self, text: str) -> bool:
+        return any(text in step.command for step in self.steps)
 
 
 def plan(seed: int, number: int) -> Round:
-    dice = random.Random(f"{seed}/{number}")
+    rng = random.Random(f"{seed}/{number}")
     steps: list[Step] = []
     undo: list[str] = []
-    for kind in dice.choices([*WEIGHTS], [*WEIGHTS.values()], k=dice.randint(1, COMMANDS_MAX)):
-        *commands, back = _commands(kind, dice)
+    for kind in rng.choices([*WEIGHTS], [*WEIGHTS.values()], k=rng.randint(1, COMMANDS_MAX)):
+        *commands, back = _commands(kind, rng)
         if back in undo or (kind == "reboot" and any(step.command.startswith(SHUT_DOWN) for step in steps)):
             continue
         for command in commands:
@@ -90,34 +91,34 @@ def plan(seed: int, number: int) -> Round:
                 # Otherwise it might wait for something that an earlier command prevents.
                 command = command.removesuffix(WAIT)
             typed = command.startswith(("pcs", "crm"))
-            interrupt_s = round(dice.uniform(0.3, 4), 2) if typed and dice.random() < INTERRUPTED else 0.0
-            steps += [Step(_pause_s(dice), command, interrupt_s)] * (1 + (typed and dice.random() < TWICE))
+            interrupt_s = round(rng.uniform(0.3, 4), 2) if typed and rng.random() < INTERRUPTED else 0.0
+            steps += [Step(_pause_s(rng), command, interrupt_s)] * (1 + (typed and rng.random() < TWICE))
         undo += [back] if back else []
-        if undo and dice.random() < LOOKED_AT:
-            steps.append(Step(0, LOOK))
-        if undo and dice.random() < UNDONE_AT_ONCE:
-            steps.append(Step(_pause_s(dice), undo.pop()))
-    steps += [Step(_pause_s(dice), command) for command in reversed(undo)]
-    part = dice.choice(["daemon", "daemon", "guardian"])
-    fault = Fault(dice.randrange(len(steps)), round(dice.uniform(-1, 2), 2), dice.choice(["{P}", "{B}"]), part)
-    lost = dice.choice(["primary", "backup"]) if dice.random() < LOSES_A_NODE else ""
-    return Round(steps, fault if dice.random() < FAULTY else None, lost)
+        if undo and rng.random() < INSPECTED:
+            steps.append(Step(0, INSPECT))
+        if undo and rng.random() < UNDONE_AT_ONCE:
+            steps.append(Step(_pause_s(rng), undo.pop()))
+    steps += [Step(_pause_s(rng), command) for command in reversed(undo)]
+    part = rng.choice(["daemon", "daemon", "guardian"])
+    fault = Fault(rng.randrange(len(steps)), round(rng.uniform(-1, 2), 2), rng.choice(["{P}", "{B}"]), part)
+    lost = rng.choice(["primary", "backup"]) if rng.random() < LOSES_A_NODE else ""
+    return Round(steps, fault if rng.random() < FAULTY else None, lost)
 
 
-def _commands(kind: str, dice: random.Random) -> tuple[str, ...]:
+def _commands(kind: str, rng: random.Random) -> tuple[str, ...]:
     """Return the commands of one kind. The last item undoes them, or is empty."""
-    node, value, wait = dice.choice(["{P}", "{B}"]), dice.randrange(100, 200), dice.choice(["", "", WAIT])
+    node, value, wait = rng.choice(["{P}", "{B}"]), rng.randrange(100, 200), rng.choice(["", "", WAIT])
     whole_cluster = "pcs property set maintenance-mode=true", "pcs property set maintenance-mode=false"
     rolling = f"pcs node standby {{B}}{WAIT}", f"pcs node unstandby {{B}}{WAIT}", "pcs node standby {P}"
     return {
-        "tidy": (dice.choice(TIDY), ""),
-        "restart": (f"pcs resource restart food-clone{dice.choice(['', f' {node}'])}{WAIT}", AFTER_RESTART),
+        "cleanup": (rng.choice(CLEANUPS), ""),
+        "restart": (f"pcs resource restart food-clone{rng.choice(['', f' {node}'])}{WAIT}", AFTER_RESTART),
         "disable": (f"pcs resource disable food-clone{wait}", "pcs resource enable food-clone"),
         "standby": (f"pcs node standby {node}{wait}", f"pcs node unstandby {node}"),
         "rolling": (*rolling, "pcs node unstandby {P} {B}"),
-        "maintenance": dice.choice([whole_cluster, (f"pcs node maintenance {node}", f"pcs node unmaintenance {node}")]),
+        "maintenance": rng.choice([whole_cluster, (f"pcs node maintenance {node}", f"pcs node unmaintenance {node}")]),
         "unmanage": ("pcs resource unmanage food-clone", "pcs resource manage food-clone"),
-        "move": (dice.choice([*MOVES, f"pcs resource ban food-clone {node}"]), NO_CONSTRAINTS),
+        "move": (rng.choice([*MOVES, f"pcs resource ban food-clone {node}"]), NO_CONSTRAINTS),
         "update": (f"pcs resource update food {HARD}={value}{wait}", ""),
         "reload": (f"pcs resource update food {SOFT}={value}{wait}", ""),
         "reboot": (f"{SHUT_DOWN} {node}", f"{BOOT} {node}"),
@@ -125,5 +126,5 @@ def _commands(kind: str, dice: random.Random) -> tuple[str, ...]:
     }[kind]
 
 
-def _pause_s(dice: random.Random) -> float:
-    return round(dice.choice([0, dice.uniform(0, 0.5), dice.uniform(0, 3)]), 2)
+def _pause_s(rng: random.Random) -> float:
+    return round(rng.choice([0, rng.uniform(0, 0.5), rng.uniform(0, 3)]), 2)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from cluster.impatience import plan
 from cluster.impatience.machines import configure_fencing
-from cluster.impatience.oracle import Oracle, Violated, nothing_is_lost
+from cluster.impatience.oracle import Oracle, Violated, check_no_write_lost
 from cluster.impatience.outage_plan import Outage, is_outage, plan_outage
 from cluster.impatience.outages import OutageRound
 from cluster.impatience.timeline import Timeline
@@ -24,7 +24,7 @@ from lab.clone import COMMAND_S
 # No round stalls a process or cuts a link. So a busy machine must not look as if one had.
 TOKEN_MS = 3_000
 FOOD = "ocf:food:food watchdog_ms=15000 isolation_ms=15000"
-RATE = 5  # requests of each client in a second
+RATE = 5  # requests per client and second
 STATEFUL = "ocf:pacemaker:Stateful"
 KILL = "flock -n -s {0} true || {{ read pid rest <{0}; kill -KILL $pid; }}"
 KILL_STATEFUL = f"rm -f /run/Stateful-{RESOURCE}.state; crm_resource --fail -r {RESOURCE} -N $(uname -n)"
@@ -40,7 +40,7 @@ class Outcome(NamedTuple):
     number: int
     kind: str
     violated: Violated | None
-    pacemakers_own: bool  # its controller crashed in this round
+    controller_crashed: bool  # Pacemaker's controller crashed in this round, which excuses the violation
 
 
 @contextlib.contextmanager
@@ -74,11 +74,11 @@ class ImpatientOperator:
             for number in numbers:
                 outcomes.append(outcome := self._round(seed, number, load))
                 if outcome.violated and outcome.kind != COMMANDS:
-                    self.print_progress("the run ends here: a failed outage may leave disks and names in any state")
+                    self.print_progress("aborting the run: a failed outage may leave disks and names in any state")
                     raise outcome.violated
                 self._recover()
         if load:
-            self.print_progress(f"none of {nothing_is_lost(load, self._survivals)} acknowledged writes is lost")
+            self.print_progress(f"none of {check_no_write_lost(load, self._survivals)} acknowledged writes is lost")
         return outcomes
 
     def _round(self, seed: int, number: int, load: Load | None) -> Outcome:
@@ -96,7 +96,7 @@ class ImpatientOperator:
                     self._play(played, oracle)
             except LabError as error:
                 if not isinstance(played, Outage):
-                    oracle.nobody_is_fenced()  # the usual cause is a command on a fenced node
+                    oracle.check_no_node_fenced()  # the usual cause is a command on a fenced node
                 raise Violated("lab", str(error)) from None
         except Violated as error:
             violated = error
@@ -104,7 +104,7 @@ class ImpatientOperator:
         finally:
             (self.cluster.directory / f"{seed}-{number}.log").write_text(f"{played}\n{oracle.timeline}")
         own = bool(violated) and oracle.controller_crashed()
-        verdict = f"VIOLATED {violated}" + " (Pacemaker's controller crashed)" * own if violated else "holds"
+        verdict = f"VIOLATED {violated}" + " (Pacemaker's controller crashed)" * own if violated else "passed"
         self.print_progress(f"    {verdict} ({time.monotonic() - began:.0f} s) {followed}".rstrip())
         return Outcome(number, played.kind if isinstance(played, Outage) else COMMANDS, violated, own)
 
@@ -114,7 +114,7 @@ class ImpatientOperator:
         played = OutageRound(self.cluster, oracle.load, oracle.timeline, outage)
         played.play()
         self._survivals += played.survivals
-        oracle.writes_go_on()
+        oracle.wait_writes_resume()
         return " -> ".join(played.followed)
 
     def _play(self, played: plan.Round, oracle: Oracle) -> None:
@@ -129,25 +129,25 @@ class ImpatientOperator:
                     killer.start()
                     pause_s = max(0, fault.ahead_s)
                 time.sleep(pause_s)
-                oracle.nobody_is_fenced()
+                oracle.check_no_node_fenced()
                 self._step(step._replace(command=step.command.format(**names)), number, oracle)
         finally:
             if killer:
                 killer.join()
-        oracle.writes_go_on()
-        oracle.all_are_back()
-        oracle.failover_is_ready()
-        oracle.no_action_failed_without_a_fault(played, victim)
+        oracle.wait_writes_resume()
+        oracle.wait_all_in_sync()
+        oracle.wait_failover_ready()
+        oracle.check_no_unexplained_failure(played, victim)
         if played.lost:
             self._lose(self.cluster.primary() if played.lost == "primary" else self.cluster.backups()[0], oracle)
-            oracle.no_action_failed_without_a_fault(played, victim)
-        oracle.wait_returns()
+            oracle.check_no_unexplained_failure(played, victim)
+        oracle.check_wait_returns()
 
     def _step(self, step: plan.Step, number: int, oracle: Oracle) -> None:
         node = step.command.rpartition(" ")[2]
-        if step.command == plan.LOOK:
-            oracle.pacemaker_rests()
-            oracle.writes_go_on_or_check_says_why()
+        if step.command == plan.INSPECT:
+            oracle.wait_pacemaker_idle()
+            oracle.wait_write_or_diagnosis()
         elif step.command.startswith(plan.SHUT_DOWN):
             oracle.timeline.log(step.command)
             oracle.off.add(node)
@@ -156,9 +156,9 @@ class ImpatientOperator:
             self._boot(node, oracle)
         else:
             on = self.cluster.on()
-            self._type(on[number % len(on)], step, oracle.timeline)
+            self._run_command(on[number % len(on)], step, oracle.timeline)
 
-    def _type(self, node: str, step: plan.Step, timeline: Timeline) -> None:
+    def _run_command(self, node: str, step: plan.Step, timeline: Timeline) -> None:
         """Run a step's command on a node.
 
         It may fail, for example because an earlier one has deleted the resource, but it must not hang.
@@ -192,10 +192,10 @@ class ImpatientOperator:
         oracle.timeline.log(f"FAULT: {node} loses power, after Failover: ready")
         oracle.off.add(node)
         self.lab.kill(node)
-        oracle.writes_go_on()
+        oracle.wait_writes_resume()
         self.lab.wait_fenced(node)
         self._boot(node, oracle)
-        oracle.all_are_back()
+        oracle.wait_all_in_sync()
 
     def _recover(self) -> None:
         """Restore a healthy cluster without failed actions. Unlike a round, this may run a cleanup to help."""
@@ -208,12 +208,12 @@ class ImpatientOperator:
         self.lab.run(self.lab.nodes[0], ["sh", "-c", UNDO_ALL], check=False)
         if self.lab.run(self.lab.nodes[0], ["crm_resource", "-r", RESOURCE, "--query-xml"], check=False).returncode:
             self.lab.run(self.lab.nodes[0], ["sh", "-c", self._create])
-        oracle.pacemaker_rests()
+        oracle.wait_pacemaker_idle()
         counts = ["cibadmin", "--query", "--xpath", f"//nvpair[starts-with(@name, 'fail-count-{RESOURCE}')]"]
         if self.cluster.failures() or not self.lab.run(self.lab.nodes[0], counts, check=False).returncode:
             self.lab.run(self.lab.nodes[0], ["crm_resource", "--cleanup", "--resource", RESOURCE])
         if self.stateful:
-            oracle.all_are_back()
+            oracle.wait_all_in_sync()
         else:
             self.cluster.settle()
 

@@ -24,12 +24,12 @@ class Timeline:
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
         self._began = time.time()
-        self._said: list[tuple[float, str, str]] = []
+        self._actions: list[tuple[float, str, str]] = []
         paths = (lab.path(node, name) for node in lab.nodes for name in (PACEMAKER_LOG, FOOD_LOG))
         self._offsets = {path: path.stat().st_size for path in paths if path.exists()}
 
     def log(self, text: str) -> None:
-        self._said.append((time.time(), "", text))
+        self._actions.append((time.time(), "", text))
 
     def lines(self, node: str, log: str = PACEMAKER_LOG) -> list[str]:
         path = self._lab.path(node, log)
@@ -44,7 +44,9 @@ class Timeline:
         return {one for node in self._lab.nodes for one in re.findall(pattern, "\n".join(self.lines(node)))}
 
     def __str__(self) -> str:
-        rows = sorted([*self._said, *(row for node in self._lab.nodes for row in self._rows(node))], key=lambda r: r[0])
+        rows = sorted(
+            [*self._actions, *(row for node in self._lab.nodes for row in self._rows(node))], key=lambda r: r[0]
+        )
         return "".join(f"{at - self._began:8.3f} {node:2} {text}\n" for at, node, text in rows)
 
     def _rows(self, node: str) -> Iterator[tuple[float, str, str]]:

@@ -4,7 +4,7 @@
     tests/cluster/nemesis/applications.py ENDPOINTS FILE
 
 The lock holder repeatedly writes its token to one key with `only_if=term`. FILE records what the applications observe,
-one JSON array per line. SIGTERM stops them. `judge` then compares the file with the load's history.
+one JSON array per line. SIGTERM stops them. `check_records` then compares the file with the load's history.
 """
 
 from __future__ import annotations
@@ -32,23 +32,23 @@ SHOWN_MAX = 10
 Changes = dict[str, str | None]  # value by key, None if it was deleted
 
 
-# --- The verdict ---
+# --- Checking the records ---
 
 
 @dataclass
-class Told:
+class Observations:
     """Statistics of what the applications observed. `wrong` counts missing, repeated, reordered or torn events."""
 
     events: int = 0
-    began_anew: int = 0  # watch restarts after a compaction; the skipped changes do not count as missing
+    restarts: int = 0  # watch restarts after a compaction; the skipped changes do not count as missing
     wrong: int = 0
     terms: int = 0  # holders of the lock
-    fell: int = 0  # writes with a smaller token than an earlier one
+    token_regressions: int = 0  # writes with a smaller token than an earlier one
     problems: list[str] = field(default_factory=list)
 
     @property
     def clean(self) -> bool:
-        return bool(self.events and self.terms) and not (self.wrong or self.fell)
+        return bool(self.events and self.terms) and not (self.wrong or self.token_regressions)
 
     def problem(self, text: str) -> None:
         self.wrong += 1
@@ -56,12 +56,12 @@ class Told:
             self.problems.append(text)
 
 
-def judge(rows: Iterable[list[Any]], acknowledged: Iterable[tuple[int, Changes]]) -> Told:
+def check_records(rows: Iterable[list[Any]], acknowledged: Iterable[tuple[int, Changes]]) -> Observations:
     """Check the applications' records against the load's acknowledged changes.
 
     `acknowledged` holds (revision, changes). The load never writes the same value twice to one key.
     """
-    told, changes, at = Told(), dict[int, Changes](), 0
+    observed, changes, at = Observations(), dict[int, Changes](), 0
     spans: list[list[int]] = []  # nothing between the two revisions may be missing
     tokens: dict[int, int] = {}  # by revision
     seen = set[tuple[str, str]]()
@@ -70,30 +70,30 @@ def judge(rows: Iterable[list[Any]], acknowledged: Iterable[tuple[int, Changes]]
             case ["from", int(at)]:
                 spans.append([at, at])
             case ["event", str(key), value, int(revision)]:
-                told.events += 1
+                observed.events += 1
                 if revision != at + 1 and (revision != at or key in changes.get(at, {})):
-                    told.problem(f"{key} at revision {revision} was told after revision {at}")
+                    observed.problem(f"{key} at revision {revision} was delivered after revision {at}")
                 at = spans[-1][1] = revision
                 changes.setdefault(revision, {})[key] = value
                 if key == FENCED and value:
                     tokens[revision] = int(value)
                 elif value and not key.startswith("applications/") and value != "mark":
                     if (key, value) in seen:
-                        told.problem(f"{key} became {value} twice, the second time at revision {revision}")
+                        observed.problem(f"{key} became {value} twice, the second time at revision {revision}")
                     seen.add((key, value))
             case ["term", _]:
-                told.terms += 1
+                observed.terms += 1
             case ["fenced", int(token), int(revision)]:
                 tokens[revision] = token
-    told.began_anew = len(spans) - 1
+    observed.restarts = len(spans) - 1
     for revision, written in acknowledged:
         if any(since < revision <= until for since, until in spans) and changes.get(revision) != written:
-            told.problem(f"revision {revision} changed {written}, and {changes.get(revision)} was told")
+            observed.problem(f"revision {revision} changed {written}, but the watch delivered {changes.get(revision)}")
     greatest = 0
     for _, token in sorted(tokens.items()):
-        told.fell += token < greatest
+        observed.token_regressions += token < greatest
         greatest = max(greatest, token)
-    return told
+    return observed
 
 
 # --- The program ---
@@ -104,7 +104,7 @@ class Applications:
         self._endpoints = endpoints
         self._out = open(path, "w", encoding="utf-8")  # noqa: SIM115  # until the process ends
 
-    def tell(self, *row: Any) -> None:
+    def record(self, *row: Any) -> None:
         self._out.write(json.dumps(row) + "\n")
 
     async def run(self) -> None:
@@ -122,24 +122,24 @@ class Applications:
         self._out.close()
 
     async def watch(self, food: aio.Client) -> None:
-        after, gone = 0, True
+        after, must_restart = 0, True
         while True:
             try:
-                if gone:
+                if must_restart:
                     begin = (await food.changes()).revision
                     if begin <= after:  # this node lags behind the previous one
                         await asyncio.sleep(PAUSE_S)
                         continue
-                    after, gone = begin, False
-                    self.tell("from", after)
+                    after, must_restart = begin, False
+                    self.record("from", after)
                 async for event in food.watch(after=after):
                     value = None if event.value is None else event.value.decode()
-                    self.tell("event", event.key.decode(), value, event.revision)
+                    self.record("event", event.key.decode(), value, event.revision)
                     after = event.after
                     if event.key == END.encode():
                         return
             except Compacted:
-                gone = True
+                must_restart = True
             except FoodError:
                 await asyncio.sleep(PAUSE_S)
 
@@ -148,10 +148,10 @@ class Applications:
             while True:
                 try:
                     async with food.lease(TTL_S) as lease, food.lock(LOCK, lease, name) as term:
-                        self.tell("term", term.token)
+                        self.record("term", term.token)
                         for _ in range(WRITES):
                             revision = await food.put(FENCED, str(term.token), only_if=term)
-                            self.tell("fenced", term.token, revision)
+                            self.record("fenced", term.token, revision)
                             await asyncio.sleep(PAUSE_S)
                 except FoodError:
                     await asyncio.sleep(PAUSE_S)

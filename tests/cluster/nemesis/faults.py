@@ -1,7 +1,8 @@
 """Injects and ends each kind of fault. A fault that is not possible at the moment raises LabError.
 
 `Faults` has a generator for each of plan.KINDS: it causes the fault, yields while it lasts, and ends it. Commands that
-an operator has to undo (standby, a ban) are kept in `_owed` before they run, until the opposite command has succeeded.
+an operator has to undo (standby, a ban) have their opposite recorded in `_undo_commands` before they run. It stays
+there until it has succeeded.
 """
 
 from __future__ import annotations
@@ -22,19 +23,19 @@ from lab import LabError, packages
 
 MOVE_S_MAX = 40.0  # pcs may wait in vain while other faults last
 COMMAND_S = 60.0
-JOINS_S = 10.0
+JOIN_TIMEOUT_S = 10.0
 AGENT_WITHIN_S = 8.0  # after the beginning of a move: its last action has begun by then
 AGENT_RUNS_MS = 60.0
-PACEMAKER_ENDS_S = 60.0
+PACEMAKER_EXIT_S = 60.0
 RECOVER_S = 150.0
 ALONE_S_MAX = 3.0  # how long one of two nodes writes alone
-TROUBLE_S = 6.0  # by then, most faults have ended by themselves
+SELF_RECOVERY_S = 6.0  # by then, most faults have ended by themselves
 CLEANUP_EVERY_S = 15.0  # a failed start bans a node until a cleanup
 STUCK_S = 40.0  # a node that is on but not online for this long is power-cycled, as an operator would do
-CLEANED_UP, OFF_AND_ON = "cleaned up", "stayed offline: switched off and on"
+CLEANED_UP, POWER_CYCLED = "cleaned up", "stayed offline: power-cycled"
 PACEMAKER = "pacemaker(d|-based|-fenced|-execd|-attrd|-schedulerd|-controld)( |$)"
 PACEMAKER_START = "PCMK_logfacility=none setsid pacemakerd </dev/null >/dev/null 2>&1 &"
-LIE = "5000"  # higher than a primary's score
+FALSE_SCORE = "5000"  # higher than a primary's score
 DISK, FILLER, RESERVED_PART = "/var/lib/food", "/var/lib/food/filler", 8
 AS_DAEMON = ("setpriv", "--reuid=food", "--regid=food", "--clear-groups")  # root may lack CAP_SYS_RESOURCE
 FILE_BYTES = "1"  # file size limit for the daemon: every write to its store fails
@@ -43,7 +44,7 @@ Fault = Iterator[None]
 Begin = Callable[[str, random.Random], Fault]
 
 
-class Order(NamedTuple):
+class Command(NamedTuple):
     """A command, and the only node on which it can run, if there is just one."""
 
     argv: tuple[str, ...]
@@ -56,45 +57,45 @@ class Faults:
         self.lab = cluster.lab
         self.notes: list[str] = []  # text about this round for the report
         self.operator_helps = True  # if the cluster does not recover by itself
-        self._owed: list[Order] = []
+        self._undo_commands: list[Command] = []
         self._cleaned = 0.0
         self._offline_since: dict[str, float] = {}
 
     def begin(self, fault: plan.Fault) -> Fault:
         """Inject a fault, and return a generator whose next step ends it. Raise LabError if that is not possible."""
-        dice = fault.dice()
-        node = self._victim(fault.victim, dice)
-        self.notes.append(f"{fault.words} on {node}")
-        begun: Fault = getattr(self, fault.kind)(node, dice)
+        rng = fault.rng()
+        node = self._victim(fault.victim, rng)
+        self.notes.append(f"{fault.description} on {node}")
+        begun: Fault = getattr(self, fault.kind)(node, rng)
         next(begun)
         return begun
 
     # --- Commands of operators ---
 
-    def move(self, node: str, dice: random.Random) -> Fault:
-        with self._moving(node, dice.choice(self._others(node))):
+    def move(self, node: str, rng: random.Random) -> Fault:
+        with self._moving(node, rng.choice(self._others(node))):
             yield
 
-    def standby(self, node: str, dice: random.Random) -> Fault:
-        end = Order(("pcs", "node", "unstandby", node))
-        yield from self._for_a_while(Order(("pcs", "node", "standby", node)), end)
+    def standby(self, node: str, rng: random.Random) -> Fault:
+        end = Command(("pcs", "node", "unstandby", node))
+        yield from self._apply_then_undo(Command(("pcs", "node", "standby", node)), end)
 
-    def disable(self, node: str, dice: random.Random) -> Fault:
-        begin, end = (Order(("pcs", "resource", word, CLONE)) for word in ("disable", "enable"))
-        yield from self._for_a_while(begin, end)
+    def disable(self, node: str, rng: random.Random) -> Fault:
+        begin, end = (Command(("pcs", "resource", word, CLONE)) for word in ("disable", "enable"))
+        yield from self._apply_then_undo(begin, end)
 
-    def fail(self, node: str, dice: random.Random) -> Fault:
+    def fail(self, node: str, rng: random.Random) -> Fault:
         self._command("crm_resource", "--fail", "--resource", RESOURCE, "--node", node)
         yield
 
-    def score(self, node: str, dice: random.Random) -> Fault:
+    def score(self, node: str, rng: random.Random) -> Fault:
         """Set a false score, so that Pacemaker promotes this node. No data may be lost, whoever is promoted."""
-        self._command("crm_attribute", f"--promotion={RESOURCE}", "-N", node, "-l", "reboot", "-v", LIE)
+        self._command("crm_attribute", f"--promotion={RESOURCE}", "-N", node, "-l", "reboot", "-v", FALSE_SCORE)
         yield
 
-    def maintenance(self, node: str, dice: random.Random) -> Fault:
-        begin, end = (Order(("pcs", "property", "set", f"maintenance-mode={word}")) for word in ("true", ""))
-        held = self._for_a_while(begin, end)
+    def maintenance(self, node: str, rng: random.Random) -> Fault:
+        begin, end = (Command(("pcs", "property", "set", f"maintenance-mode={word}")) for word in ("true", ""))
+        held = self._apply_then_undo(begin, end)
         next(held)
         self.lab.signal_pids(node, "KILL", self.cluster.daemon(node))
         yield
@@ -102,22 +103,22 @@ class Faults:
 
     # --- Processes ---
 
-    def kill(self, node: str, dice: random.Random) -> Fault:
+    def kill(self, node: str, rng: random.Random) -> Fault:
         self.lab.signal_pids(node, "KILL", self.cluster.daemon(node))
         yield
 
-    def kill_guardian(self, node: str, dice: random.Random) -> Fault:
+    def kill_guardian(self, node: str, rng: random.Random) -> Fault:
         self.lab.signal_pids(node, "KILL", self.cluster.guardian(node))
         yield
 
-    def kill_both(self, node: str, dice: random.Random) -> Fault:
+    def kill_both(self, node: str, rng: random.Random) -> Fault:
         self.lab.signal_pids(node, "KILL", self.cluster.guardian(node), self.cluster.daemon(node))
         yield
 
-    def kill_agent(self, node: str, dice: random.Random) -> Fault:
-        action, delay_ms = dice.choice(plan.ACTIONS), dice.uniform(0.0, AGENT_RUNS_MS)
-        target = dice.choice(self._others(node))
-        where = {"promote": target, "demote": node, "notify": dice.choice([node, target])}[action]
+    def kill_agent(self, node: str, rng: random.Random) -> Fault:
+        action, delay_ms = rng.choice(plan.ACTIONS), rng.uniform(0.0, AGENT_RUNS_MS)
+        target = rng.choice(self._others(node))
+        where = {"promote": target, "demote": node, "notify": rng.choice([node, target])}[action]
         argv = [packages.PYTHON, str(Path(strike.__file__)), action, f"{delay_ms:.1f}", str(AGENT_WITHIN_S)]
         with self.lab.popen(where, argv, stdout=subprocess.PIPE, text=True) as striker:
             assert striker.stdout
@@ -128,13 +129,13 @@ class Faults:
             struck = striker.stdout.read() == "struck\n"
         self.notes.append(f"{action} on {where} {f'killed after {delay_ms:.0f} ms' if struck else 'was not caught'}")
 
-    def stop(self, node: str, dice: random.Random) -> Fault:
-        yield from self._still(node, self.cluster.daemon(node))
+    def stop(self, node: str, rng: random.Random) -> Fault:
+        yield from self._suspend(node, self.cluster.daemon(node))
 
-    def stop_guardian(self, node: str, dice: random.Random) -> Fault:
-        yield from self._still(node, self.cluster.guardian(node))
+    def stop_guardian(self, node: str, rng: random.Random) -> Fault:
+        yield from self._suspend(node, self.cluster.guardian(node))
 
-    def disk_error(self, node: str, dice: random.Random) -> Fault:
+    def disk_error(self, node: str, rng: random.Random) -> Fault:
         """Make the daemon's writes fail, as on a broken disk, although the file system reports free space."""
         limit = [*AS_DAEMON, "prlimit", "--pid", str(self.cluster.daemon(node))]
         self.lab.run(node, [*limit, f"--fsize={FILE_BYTES}:"])
@@ -142,66 +143,66 @@ class Faults:
         if self.lab.on(node):
             self.lab.run(node, [*limit, "--fsize=unlimited:"], check=False)
 
-    def disk_full(self, node: str, dice: random.Random) -> Fault:
+    def disk_full(self, node: str, rng: random.Random) -> Fault:
         """Fill the disk completely, or far enough that food refuses writes by itself."""
         found = self.lab.run(node, ["df", "--block-size=1M", "--output=avail", DISK]).stdout.split()
-        left = dice.choice((0, self.lab.settings.disk_mib // RESERVED_PART // 2))
+        left = rng.choice((0, self.lab.settings.disk_mib // RESERVED_PART // 2))
         self.notes.append(f"{left} MiB left")
         fill = f"head -c {int(found[-1]) + 1 - left}M /dev/zero > {FILLER} || true"
-        yield from self._for_a_while(Order(("sh", "-c", fill), node), Order(("rm", "-f", FILLER), node))
+        yield from self._apply_then_undo(Command(("sh", "-c", fill), node), Command(("rm", "-f", FILLER), node))
 
     # --- Pacemaker ---
 
-    def pacemaker(self, node: str, dice: random.Random) -> Fault:
+    def pacemaker(self, node: str, rng: random.Random) -> Fault:
         self.lab.signal(node, "^pacemakerd", "TERM")
         yield
         self._start_pacemaker(node)
 
-    def pacemakerd(self, node: str, dice: random.Random) -> Fault:
+    def pacemakerd(self, node: str, rng: random.Random) -> Fault:
         self.lab.signal(node, "^pacemakerd", "KILL")
         yield
         self._start_pacemaker(node)
 
-    def pacemaker_part(self, node: str, dice: random.Random) -> Fault:
-        part = dice.choice(("attrd", "controld"))
+    def pacemaker_part(self, node: str, rng: random.Random) -> Fault:
+        part = rng.choice(("attrd", "controld"))
         self.notes.append(f"it was {part}")
         self.lab.signal(node, f"pacemaker-{part}", "KILL")
         yield
 
-    def pacemaker_all(self, node: str, dice: random.Random) -> Fault:
+    def pacemaker_all(self, node: str, rng: random.Random) -> Fault:
         self.lab.signal(node, PACEMAKER, "KILL")
         yield
 
     # --- Links ---
 
-    def cut_food(self, node: str, dice: random.Random) -> Fault:
-        yield from self._cut(node, dice, "food", 100)
+    def cut_food(self, node: str, rng: random.Random) -> Fault:
+        yield from self._cut(node, rng, "food", 100)
 
-    def cut_corosync(self, node: str, dice: random.Random) -> Fault:
-        yield from self._cut(node, dice, "corosync", 100)
+    def cut_corosync(self, node: str, rng: random.Random) -> Fault:
+        yield from self._cut(node, rng, "corosync", 100)
 
-    def cut_all(self, node: str, dice: random.Random) -> Fault:
-        yield from self._cut(node, dice, "all", 100)
+    def cut_all(self, node: str, rng: random.Random) -> Fault:
+        yield from self._cut(node, rng, "all", 100)
 
-    def loss(self, node: str, dice: random.Random) -> Fault:
-        yield from self._cut(node, dice, dice.choice(("food", "food", "corosync", "all")), dice.randint(5, 40))
+    def loss(self, node: str, rng: random.Random) -> Fault:
+        yield from self._cut(node, rng, rng.choice(("food", "food", "corosync", "all")), rng.randint(5, 40))
 
     # --- Power and disks ---
 
-    def power_off(self, node: str, dice: random.Random) -> Fault:
+    def power_off(self, node: str, rng: random.Random) -> Fault:
         self.lab.kill(node)
         yield
 
-    def power_off_two(self, node: str, dice: random.Random) -> Fault:
-        self.lab.kill(node, dice.choice(self._others(node)))
+    def power_off_two(self, node: str, rng: random.Random) -> Fault:
+        self.lab.kill(node, rng.choice(self._others(node)))
         yield
 
-    def all_off(self, node: str, dice: random.Random) -> Fault:
+    def all_off(self, node: str, rng: random.Random) -> Fault:
         self.lab.kill(*self.lab.nodes)
         self.lab.start(*self.lab.nodes)
         yield
 
-    def disk_lost(self, node: str, dice: random.Random) -> Fault:
+    def disk_lost(self, node: str, rng: random.Random) -> Fault:
         """Destroy a node's data directory.
 
         All other nodes must be healthy, because only they hold the acknowledged writes.
@@ -219,37 +220,37 @@ class Faults:
 
     # --- Two nodes, one of which continues alone ---
 
-    def fence_race(self, node: str, dice: random.Random) -> Fault:
+    def fence_race(self, node: str, rng: random.Random) -> Fault:
         """Partition the two nodes. One or both are fenced, and only one may acknowledge writes meanwhile."""
         led = {one: self._times_led(one) for one in self.lab.nodes}
         self.lab.cut(node)
         self.cluster.wait(lambda: len(self.cluster.on()) < 2, "the fencing")
-        time.sleep(dice.uniform(0.0, ALONE_S_MAX))
+        time.sleep(rng.uniform(0.0, ALONE_S_MAX))
         on = self.cluster.on()
         self.notes.append(f"{self._others(on[0])[0] if on else 'both'} fenced")
-        went_on = [one for one in self.lab.nodes if self._times_led(one) > led[one]]
-        assert len(went_on) < 2, "cut off from each other, both went on"
+        continued = [one for one in self.lab.nodes if self._times_led(one) > led[one]]
+        assert len(continued) < 2, "split brain: both partitioned nodes continued alone"
         yield
 
-    def stale_first(self, node: str, dice: random.Random) -> Fault:
+    def stale_first(self, node: str, rng: random.Random) -> Fault:
         """Let `node` write alone and lose power. Its stale peer returns first, and has to wait for it."""
         stale = self._others(node)[0]
         self.lab.kill(stale)
         self.cluster.wait_alone(node)
-        time.sleep(dice.uniform(0.0, ALONE_S_MAX))
+        time.sleep(rng.uniform(0.0, ALONE_S_MAX))
         self.lab.kill(node)
         self.start_without_quorum(stale)
         self.cluster.wait_state(stale, f"no answer from {node}, which may have written alone")
         yield
 
-    def shut_down(self, node: str, dice: random.Random) -> Fault:
+    def shut_down(self, node: str, rng: random.Random) -> Fault:
         """Shut down `node`, then its peer, and start one of them. It may lead only if it was shut down last."""
         last = self._others(node)[0]
         self.lab.shut_down(node)
         self.cluster.wait_alone(last)
-        time.sleep(dice.uniform(0.0, ALONE_S_MAX))
+        time.sleep(rng.uniform(0.0, ALONE_S_MAX))
         self.lab.shut_down(last)
-        back = dice.choice((node, last))
+        back = rng.choice((node, last))
         self.notes.append(f"{back} returns first")
         self.start_without_quorum(back)
         if back == last:
@@ -258,7 +259,7 @@ class Faults:
             self.cluster.wait_state(node, f"no answer from {last}, which may have written alone")
         yield
 
-    def dies_at_return(self, node: str, dice: random.Random) -> Fault:
+    def dies_at_return(self, node: str, rng: random.Random) -> Fault:
         """Power-cycle the peer, and power off `node` shortly before or after the peer has rejoined."""
         returning = self._others(node)[0]
         self.lab.kill(returning)
@@ -267,7 +268,7 @@ class Faults:
         starts = self._times(returning, "food daemon: up: ")
         self.lab.start(returning)
         self.cluster.wait(lambda: self._times(returning, "food daemon: up: ") > starts, f"food on {returning}")
-        delay_s = dice.uniform(0.0, ALONE_S_MAX)
+        delay_s = rng.uniform(0.0, ALONE_S_MAX)
         time.sleep(delay_s)
         self.lab.kill(node)
         self.notes.append(f"{delay_s:.1f} s after food's start on {returning}")
@@ -298,28 +299,28 @@ class Faults:
 
         def recovered() -> bool:
             with contextlib.suppress(LabError):
-                in_trouble = self.operator_helps and time.monotonic() - began > TROUBLE_S
-                return self._put_right(in_trouble) and until()
+                needs_operator = self.operator_helps and time.monotonic() - began > SELF_RECOVERY_S
+                return self._repair(needs_operator) and until()
             return False
 
         self.cluster.wait(recovered, what, RECOVER_S)
 
-    def _put_right(self, in_trouble: bool) -> bool:
+    def _repair(self, needs_operator: bool) -> bool:
         """Take the recovery steps that an operator would take now. Return whether nothing is left to do."""
         on = self.cluster.on()
         off = [node for node in self.lab.nodes if node not in on]
-        view = self._view(on) if off or in_trouble else None
+        view = self._view(on) if off or needs_operator else None
         # If there is a quorum, a node must not start before the others have fenced it.
         fenced = named(view, online="false", unclean="false")
         if back := [node for node in off if not self._may_have_quorum(on) or node in fenced]:
             self.lab.start(*back)
-        if in_trouble:
-            self._free_the_stuck(on, named(view, online="true", pending="false"))
+        if needs_operator:
+            self._power_cycle_stuck_nodes(on, named(view, online="true", pending="false"))
         if off:
             return False
-        for order in list(self._owed):
-            self._pay(order)
-        if in_trouble and time.monotonic() - self._cleaned > CLEANUP_EVERY_S:
+        for command in list(self._undo_commands):
+            self._undo(command)
+        if needs_operator and time.monotonic() - self._cleaned > CLEANUP_EVERY_S:
             self._cleaned = time.monotonic()
             if self.cluster.failures():
                 self.notes.append(CLEANED_UP)
@@ -345,19 +346,19 @@ class Faults:
                 return tree
         return None
 
-    def _free_the_stuck(self, on: Sequence[str], online: Sequence[str]) -> None:
+    def _power_cycle_stuck_nodes(self, on: Sequence[str], online: Sequence[str]) -> None:
         now = time.monotonic()
         for node in self.lab.nodes:
             if node not in on or node in online:
                 self._offline_since.pop(node, None)
             elif now - self._offline_since.setdefault(node, now) > STUCK_S:
-                self.notes.append(f"{node} {OFF_AND_ON}")
+                self.notes.append(f"{node} {POWER_CYCLED}")
                 self.lab.kill(node)
                 del self._offline_since[node]
 
     # --- Helpers ---
 
-    def _victim(self, role: str, dice: random.Random) -> str:
+    def _victim(self, role: str, rng: random.Random) -> str:
         """Return a node with this role, or any running node if the primary is unknown at the moment."""
         on = self.cluster.on()
         if not on:
@@ -365,9 +366,9 @@ class Faults:
         try:
             primary = self.cluster.primary()
         except LabError:
-            return dice.choice(on)
+            return rng.choice(on)
         backups = [node for node in on if node != primary]
-        return primary if role == plan.PRIMARY or not backups else dice.choice(backups)
+        return primary if role == plan.PRIMARY or not backups else rng.choice(backups)
 
     def _others(self, node: str) -> list[str]:
         return [other for other in self.lab.nodes if other != node]
@@ -382,7 +383,7 @@ class Faults:
         """
         joined: list[str] = []
 
-        def look() -> list[str]:
+        def poll() -> list[str]:
             if not (on := self.cluster.on()):
                 raise LabError("every node is off, so none can run a command")
             for node in on:
@@ -395,24 +396,24 @@ class Faults:
                         break
             return joined
 
-        self.lab.wait(look, JOINS_S, "a node that has joined the cluster")
+        self.lab.wait(poll, JOIN_TIMEOUT_S, "a node that has joined the cluster")
         return joined[0]
 
-    def _pay(self, order: Order) -> None:
-        self._command(*order.argv, node=order.node)
-        self._owed.remove(order)
+    def _undo(self, command: Command) -> None:
+        self._command(*command.argv, node=command.node)
+        self._undo_commands.remove(command)
 
-    def _for_a_while(self, begin: Order, end: Order) -> Fault:
-        self._owed.append(end)
+    def _apply_then_undo(self, begin: Command, end: Command) -> Fault:
+        self._undo_commands.append(end)
         self._command(*begin.argv, node=begin.node)
         yield
-        self._pay(end)
+        self._undo(end)
 
     @contextlib.contextmanager
     def _moving(self, node: str, target: str) -> Iterator[None]:
         """Move the role with pcs while the body runs. If pcs fails, clear its constraint."""
-        end = Order(("pcs", "resource", "clear", CLONE))
-        self._owed.append(end)
+        end = Command(("pcs", "resource", "clear", CLONE))
+        self._undo_commands.append(end)
         argv = ["pcs", "resource", "move", CLONE, target, "--promoted"]
         with self.lab.popen(node, argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as pcs:
             try:
@@ -423,20 +424,20 @@ class Faults:
                 pcs.kill()
             status = pcs.wait()
         if status:
-            self.notes.append(f"pcs ended with {status}")
-            self._pay(end)
+            self.notes.append(f"pcs exited with {status}")
+            self._undo(end)
         else:
-            self._owed.remove(end)
+            self._undo_commands.remove(end)
 
-    def _still(self, node: str, pid: int) -> Fault:
+    def _suspend(self, node: str, pid: int) -> Fault:
         self.lab.signal_pids(node, "STOP", pid)
         yield
         if self.lab.on(node):
             self.lab.run(node, ["kill", "-CONT", str(pid)], check=False)
 
-    def _cut(self, node: str, dice: random.Random, links: str, percent: int) -> Fault:
-        direction = dice.choice(plan.DIRECTIONS)
-        peers = dice.choice([[], [], [dice.choice(self._others(node))]])
+    def _cut(self, node: str, rng: random.Random, links: str, percent: int) -> Fault:
+        direction = rng.choice(plan.DIRECTIONS)
+        peers = rng.choice([[], [], [rng.choice(self._others(node))]])
         share = "" if percent == 100 else f", {percent} % of {links}'s"
         self.notes.append(f"{direction}{share}" + (f", from {peers[0]} only" if peers else ""))
         self.lab.cut(node, links=links, direction=direction, percent=percent, peers=peers)
@@ -446,10 +447,10 @@ class Faults:
     def _start_pacemaker(self, node: str) -> None:
         """Start Pacemaker once the old one has exited, unless the node was fenced meanwhile."""
 
-        def ended() -> bool:
+        def has_exited() -> bool:
             return not self.lab.on(node) or not self.lab.pids_of(node, "^pacemakerd")
 
-        self.cluster.wait(ended, f"the end of {node}'s Pacemaker", PACEMAKER_ENDS_S)
+        self.cluster.wait(has_exited, f"Pacemaker on {node} to exit", PACEMAKER_EXIT_S)
         if self.lab.on(node):
             self.lab.run(node, ["sh", "-c", PACEMAKER_START])
 

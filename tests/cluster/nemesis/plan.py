@@ -21,14 +21,14 @@ ACTIONS = ("promote", "demote", "notify")  # of a move: the agent is killed whil
 class Kind(NamedTuple):
     """A kind of fault.
 
-    hold_s      how long it lasts, at least and at most
+    hold_s      its minimum and maximum duration
     alone       no other fault may happen at the same time
     small_disk  only for nodes that have a small disk, which can be filled
-    nodes       only for clusters of so many nodes
+    nodes       only for clusters of this size
     waits       it ends when Pacemaker has done something, which may need the end of other faults: so it ends last
     """
 
-    words: str
+    description: str
     weight: float
     hold_s: tuple[float, float] = (0.0, 0.0)
     victims: tuple[str, ...] = (PRIMARY, PRIMARY, BACKUP)
@@ -49,26 +49,26 @@ KINDS = {
     "cut_food": Kind("food's links cut", 7, (1.5, 4.0)),
     "cut_corosync": Kind("Corosync's links cut", 3, (1.5, 3.0)),
     "cut_all": Kind("all links cut", 3, (1.5, 3.0)),
-    "loss": Kind("packets lost", 4, (2.0, 4.0)),
+    "loss": Kind("packet loss", 4, (2.0, 4.0)),
     "power_off": Kind("power off", 4, victims=(PRIMARY, PRIMARY, BACKUP)),
     "power_off_two": Kind("two nodes power off", 1, (0.0, 3.0), (PRIMARY, BACKUP)),
     "all_off": Kind("all nodes power off", 1, victims=(PRIMARY,)),
-    "disk_error": Kind("the disk takes no more", 4, (1.0, 3.0)),
+    "disk_error": Kind("disk writes fail", 4, (1.0, 3.0)),
     "disk_full": Kind("disk full", 4, (1.0, 4.0), small_disk=True),
     "pacemaker": Kind("Pacemaker restarted", 3, waits=True),
     "pacemakerd": Kind("pacemakerd killed and started", 2, (0.0, 2.0)),
     "pacemaker_part": Kind("attrd or controld killed", 3, (0.5, 1.5)),
     "pacemaker_all": Kind("all of Pacemaker killed", 1),
-    "maintenance": Kind("a death in maintenance", 3, (0.5, 2.5)),
+    "maintenance": Kind("daemon killed in maintenance mode", 3, (0.5, 2.5)),
     "standby": Kind("standby", 4, (0.0, 2.0)),
     "disable": Kind("clone disabled and enabled", 2, (0.0, 2.0), (PRIMARY,)),
     "fail": Kind("crm_resource --fail", 4, (0.5, 1.5)),
-    "score": Kind("a score that lies", 5, (1.0, 3.0), (BACKUP,)),
+    "score": Kind("false promotion score", 5, (1.0, 3.0), (BACKUP,)),
     "disk_lost": Kind("disk lost and replaced", 1.5, victims=(PRIMARY, BACKUP), alone=True),
     "fence_race": Kind("each fences the other", 4, victims=(PRIMARY,), alone=True, nodes=2),
     "stale_first": Kind("both die, stale one returns first", 4, victims=(PRIMARY,), alone=True, nodes=2),
     "shut_down": Kind("both shut down, one returns first", 4, victims=(PRIMARY, BACKUP), alone=True, nodes=2),
-    "dies_at_return": Kind("survivor dies at the other's return", 4, victims=(PRIMARY,), alone=True, nodes=2),
+    "dies_at_return": Kind("survivor dies as its peer rejoins", 4, victims=(PRIMARY,), alone=True, nodes=2),
 }
 
 
@@ -88,12 +88,12 @@ class Fault:
     hold_s: float
     seed: int
 
-    def dice(self) -> random.Random:
+    def rng(self) -> random.Random:
         return random.Random(self.seed)
 
     @property
-    def words(self) -> str:
-        return KINDS[self.kind].words
+    def description(self) -> str:
+        return KINDS[self.kind].description
 
 
 @dataclass(frozen=True)
@@ -105,17 +105,17 @@ class Round:
 
 def plan(seed: int, number: int, kinds: tuple[str, ...] = tuple(KINDS)) -> Round:
     """Return the plan of one round, with faults of these kinds."""
-    dice = random.Random(f"{seed}/{number}")
-    first = _fault(dice, kinds, 0.0)
-    chance = dice.random()
+    rng = random.Random(f"{seed}/{number}")
+    first = _fault(rng, kinds, 0.0)
+    chance = rng.random()
     count = 1 if KINDS[first.kind].alone or chance >= TWO_AT_ONCE else 3 if chance < THREE_AT_ONCE else 2
     together = tuple(kind for kind in kinds if not KINDS[kind].alone)
-    rest = [_fault(dice, together, dice.uniform(0.0, APART_S_MAX)) for _ in range(count - 1)]
+    rest = [_fault(rng, together, rng.uniform(0.0, APART_S_MAX)) for _ in range(count - 1)]
     faults = sorted([first, *rest], key=lambda fault: fault.after_s)
-    return Round(number, tuple(faults), dice.random() < HASTY)
+    return Round(number, tuple(faults), rng.random() < HASTY)
 
 
-def _fault(dice: random.Random, kinds: tuple[str, ...], after_s: float) -> Fault:
-    (kind,) = dice.choices(kinds, [KINDS[kind].weight for kind in kinds])
-    victim = dice.choice(KINDS[kind].victims)
-    return Fault(kind, victim, after_s, dice.uniform(*KINDS[kind].hold_s), dice.getrandbits(32))
+def _fault(rng: random.Random, kinds: tuple[str, ...], after_s: float) -> Fault:
+    (kind,) = rng.choices(kinds, [KINDS[kind].weight for kind in kinds])
+    victim = rng.choice(KINDS[kind].victims)
+    return Fault(kind, victim, after_s, rng.uniform(*KINDS[kind].hold_s), rng.getrandbits(32))

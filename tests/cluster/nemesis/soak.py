@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from cluster.nemesis import applications, plan
-from cluster.nemesis.faults import CLEANED_UP, OFF_AND_ON, Fault, Faults
+from cluster.nemesis.faults import CLEANED_UP, POWER_CYCLED, Fault, Faults
 from cluster.operations import FOOD_LOG, PACEMAKER_LOG, Cluster, Load, Verdict, check_loads
 from lab import LabError, layout, packages, plot
 from support import linearizability as linear
@@ -93,7 +93,7 @@ class Gaps:
 
 
 @dataclass
-class Done:
+class RoundResult:
     """A finished round."""
 
     round: plan.Round
@@ -112,7 +112,7 @@ class Done:
     def kind(self) -> str:
         if len(self.round.faults) > 1:
             return "several at once"
-        return self.round.faults[0].words
+        return self.round.faults[0].description
 
 
 @dataclass
@@ -120,14 +120,14 @@ class Report:
     seed: int
     nodes: int
     began: float
-    rounds: list[Done] = field(default_factory=list)
+    rounds: list[RoundResult] = field(default_factory=list)
     took_s: float = 0.0
     verdict: Verdict | None = None
-    told: applications.Told | None = None
+    observed: applications.Observations | None = None
     touches: Counter[str] = field(default_factory=Counter)
     keys: int = 0
     operations: int = 0
-    not_linearizable: str = ""  # why
+    not_linearizable: str = ""  # the reason, if the check failed
     state: str = ""
 
     @property
@@ -136,8 +136,8 @@ class Report:
 
     @property
     def clean(self) -> bool:
-        found, told = self.verdict, self.told
-        if found is None or told is None or not told.clean:
+        found, observed = self.verdict, self.observed
+        if found is None or observed is None or not observed.clean:
             return False
         return not (found.lost or found.duplicated or found.stale or self.not_linearizable)
 
@@ -170,19 +170,19 @@ class Soak:
         with (
             self._unthrottled(),
             self.cluster.load(*load_options, writers=WRITERS, readers=READERS, rate=WRITES_A_SECOND) as running,
-            self._applications() as told,
+            self._applications() as observed,
         ):
             self.history = running.path
             gaps = Gaps(Tail(running.path).lines)
             number = first
             while (number - first < rounds if rounds else self.report.failovers < failovers) and not self.stop:
                 if not rounds and number - first >= ROUNDS_MAX * failovers + ROUNDS_SPARE:
-                    raise LabError(f"{number - first} rounds made only {self.report.failovers} failovers")
+                    raise LabError(f"{number - first} rounds caused only {self.report.failovers} failovers")
                 self._round(plan.plan(self.report.seed, number, self.kinds), gaps)
                 number += 1
-            self._from_disk(number, gaps)
-            self.log("the load ends, and everything is read back")
-        self.judge(running, told)
+            self._power_cycle_all(number, gaps)
+            self.log("stopping the load and verifying every acknowledged write")
+        self.check_results(running, observed)
         self.report.took_s = time.monotonic() - self.report.began
         return self.report
 
@@ -217,7 +217,7 @@ class Soak:
                 process.wait()
         if process.returncode:
             text = path.with_suffix(".log").read_text()[-500:]
-            raise LabError(f"the applications ended with {process.returncode}: {text}")
+            raise LabError(f"the applications exited with code {process.returncode}: {text}")
 
     def log(self, text: str) -> None:
         self._print_progress(f"{time.monotonic() - self.report.began:7.1f} s  {text}")
@@ -227,22 +227,22 @@ class Soak:
     def _round(self, wanted: plan.Round, gaps: Gaps) -> None:
         if any(plan.KINDS[fault.kind].alone for fault in wanted.faults):
             self.faults.recover()
-        done = Done(wanted, time.monotonic(), [])
+        done = RoundResult(wanted, time.monotonic(), [])
         self.faults.notes = done.notes
         gaps.begin(done.at)
-        self._break(done)
-        self._afterwards(wanted.hasty, gaps)
+        self._inject_faults(done)
+        self._wait_recovered(wanted.hasty, gaps)
         done.took_s = time.monotonic() - done.at
         done.gap = gaps.end(time.monotonic())
         done.failovers = self._promotions()
         self.report.rounds.append(done)
         self.log(
-            f"round {wanted.number}: {'; '.join(done.notes)}. {count(done.failovers, 'failover')} "
+            f"round {wanted.number}: {'; '.join(done.notes)}. {pluralize(done.failovers, 'failover')} "
             f"({self.report.failovers} so far), write gap {done.gap_s:.1f} s, "
             f"{'serves' if wanted.hasty else 'healthy'} after {done.took_s:.1f} s"
         )
 
-    def _break(self, done: Done) -> None:
+    def _inject_faults(self, done: RoundResult) -> None:
         """Inject each fault at its time, and end them in order. Those that wait for Pacemaker end last."""
         pending: list[tuple[bool, float, Fault]] = []
         for fault in done.round.faults:
@@ -250,7 +250,7 @@ class Soak:
             try:
                 begun = self.faults.begin(fault)
             except LabError as error:
-                done.notes.append(f"not done: {first_line(error)}")
+                done.notes.append(f"not injected: {first_line(error)}")
                 continue
             done.begun += 1
             pending.append((plan.KINDS[fault.kind].waits, time.monotonic() + fault.hold_s, begun))
@@ -259,9 +259,9 @@ class Soak:
             try:
                 next(begun, None)
             except LabError as error:
-                done.notes.append(f"not ended: {first_line(error)}")
+                done.notes.append(f"not undone: {first_line(error)}")
 
-    def _afterwards(self, hasty: bool, gaps: Gaps) -> None:
+    def _wait_recovered(self, hasty: bool, gaps: Gaps) -> None:
         """Wait for a successful write after the faults and, unless `hasty`, for a healthy cluster."""
         ended = time.monotonic()
 
@@ -270,7 +270,7 @@ class Soak:
 
         self.faults.recover(serves, "the cluster to serve again" if hasty else "the cluster to be healthy")
 
-    def _from_disk(self, number: int, gaps: Gaps) -> None:
+    def _power_cycle_all(self, number: int, gaps: Gaps) -> None:
         """Power-cycle all nodes, so that the final check sees what is on the disks."""
         self.faults.recover()
         fault = plan.Fault("all_off", plan.PRIMARY, 0.0, 0.0, 0)
@@ -279,13 +279,13 @@ class Soak:
     def _promotions(self) -> int:
         return sum(bool(_PROMOTED.search(line)) for log in self._logs for line in log.lines())
 
-    # --- The verdict ---
+    # --- Checking the results ---
 
-    def judge(self, running: Load, told: Path) -> None:
+    def check_results(self, running: Load, observed: Path) -> None:
         report = self.report
         report.verdict = check_loads(running)
         found = load.read_history(running.path)[0]
-        report.told = applications.judge(map(json.loads, told.read_text().splitlines()), changed(found))
+        report.observed = applications.check_records(map(json.loads, observed.read_text().splitlines()), changed(found))
         touches = found.touches
         report.touches = Counter(touch.op for touch in touches)
         report.keys = len({key for touch in touches for key in touch.key.split()})
@@ -298,7 +298,7 @@ class Soak:
         self.faults.recover()
         report.state = self.cluster.assert_converged()
 
-    def keep(self, directory: Path) -> None:
+    def save_artifacts(self, directory: Path) -> None:
         """Copy the history and every node's logs to `directory` for an investigation."""
         directory.mkdir(parents=True, exist_ok=True)
         if self.history:
@@ -324,52 +324,52 @@ def first_line(error: LabError) -> str:
     return str(error).splitlines()[0][:160]
 
 
-def count(number: int, what: str) -> str:
+def pluralize(number: int, what: str) -> str:
     return f"{number or 'no'} {what}{'' if number == 1 else 's'}"
 
 
 # --- The report as text ---
 
 
-def by_hand(rounds: Sequence[Done]) -> str:
+def interventions_text(rounds: Sequence[RoundResult]) -> str:
     """Summarize the faults and the interventions that an operator had to make."""
     planned, begun = sum(len(done.round.faults) for done in rounds), sum(done.begun for done in rounds)
     notes = Counter(note for done in rounds for note in done.notes)
-    off_and_on = sum(number for note, number in notes.items() if note.endswith(OFF_AND_ON))
+    power_cycled = sum(number for note, number in notes.items() if note.endswith(POWER_CYCLED))
     return (
-        f"faults {begun}, and {planned - begun} that found nothing to break; afterwards by hand: "
-        f"{count(notes[CLEANED_UP], 'cleanup')}, {count(off_and_on, 'node')} switched off and on"
+        f"faults {begun}, and {planned - begun} not applicable; operator interventions: "
+        f"{pluralize(notes[CLEANED_UP], 'cleanup')}, {pluralize(power_cycled, 'node')} power-cycled"
     )
 
 
-def table(rounds: Sequence[Done]) -> list[str]:
+def table(rounds: Sequence[RoundResult]) -> list[str]:
     """Return one row for each kind of fault, with the most failovers first."""
-    kinds: dict[str, list[Done]] = defaultdict(list)
+    kinds: dict[str, list[RoundResult]] = defaultdict(list)
     for done in rounds:
         kinds[done.kind].append(done)
-    head = f"{'what':<36}{'rounds':>7}{'failovers':>10}   {'write gap: median':>17}{'p99':>8}{'worst':>8}"
-    lines = [f"{head}   {'over after: median':>18}{'worst':>8}"]
+    header = f"{'fault':<36}{'rounds':>7}{'failovers':>10}   {'write gap: median':>17}{'p99':>8}{'worst':>8}"
+    lines = [f"{header}   {'round time: median':>18}{'worst':>8}"]
     for kind, found in sorted(kinds.items(), key=lambda entry: -sum(done.failovers for done in entry[1])):
         lines.append(row(kind, found))
     return [*lines, row("all", rounds)]
 
 
-def row(name: str, rounds: Sequence[Done]) -> str:
+def row(name: str, rounds: Sequence[RoundResult]) -> str:
     gaps = sorted(done.gap_s for done in rounds)
     took = sorted(done.took_s for done in rounds)
     failovers = sum(done.failovers for done in rounds)
-    waited = f"{part(gaps, 0.5):>15.1f} s{part(gaps, 0.99):>6.1f} s{gaps[-1]:>6.1f} s"
-    return f"{name:<36}{len(rounds):>7}{failovers:>10}   {waited}   {part(took, 0.5):>16.1f} s{took[-1]:>6.1f} s"
+    waited = f"{quantile(gaps, 0.5):>15.1f} s{quantile(gaps, 0.99):>6.1f} s{gaps[-1]:>6.1f} s"
+    return f"{name:<36}{len(rounds):>7}{failovers:>10}   {waited}   {quantile(took, 0.5):>16.1f} s{took[-1]:>6.1f} s"
 
 
-def picture(path: Path, report: Report) -> str:
+def svg_plot(path: Path, report: Report) -> str:
     """Plot the acknowledged writes over time as SVG."""
     marks = [
         plot.Mark("+".join(fault.kind for fault in done.round.faults), done.at, done.gap, "; ".join(done.notes))
         for done in report.rounds
     ]
     return plot.strips(
-        f"Acknowledged writes through {count(report.failovers, 'failover')}",
+        f"Acknowledged writes through {pluralize(report.failovers, 'failover')}",
         f"food on {report.nodes} Pacemaker nodes, {WRITERS} writers of {WRITES_A_SECOND} a second each (shown) and "
         f"{CONTENDERS} other clients; seed {report.seed}",
         [write.end for write in load.read_history(path)[0].writes if write.outcome == "ack"],
@@ -378,40 +378,41 @@ def picture(path: Path, report: Report) -> str:
     )
 
 
-def part(values: Sequence[float], share: float) -> float:
+def quantile(values: Sequence[float], share: float) -> float:
     """Return the `share` quantile of sorted values."""
     return values[min(len(values) - 1, int(len(values) * share))]
 
 
-def applications_text(told: applications.Told | None) -> list[str]:
-    if told is None:
+def applications_text(observed: applications.Observations | None) -> list[str]:
+    if observed is None:
         return []
-    anew = f" (began anew {told.began_anew} times, because changes were gone)" if told.began_anew else ""
+    anew = f" (restarted {observed.restarts} times after a compaction)" if observed.restarts else ""
     return [
-        f"a watch was told {told.events} events{anew}; missing, repeated, out of order or torn: {told.wrong}",
-        f"a lock had {told.terms} holders; writes with a smaller token than before: {told.fell}",
-        *told.problems,
+        f"the watch received {observed.events} events{anew}; missing, repeated, out of order or torn: {observed.wrong}",
+        f"the lock had {observed.terms} holders; "
+        f"writes with a smaller fencing token than before: {observed.token_regressions}",
+        *observed.problems,
     ]
 
 
 def text(report: Report) -> str:
     verdict = report.verdict
-    done = f"{count(report.failovers, 'failover')} in {count(len(report.rounds), 'round')}"
+    done = f"{pluralize(report.failovers, 'failover')} in {pluralize(len(report.rounds), 'round')}"
     lines = [
         f"food soak: {done}, {report.nodes} nodes, {report.took_s / 60:.1f} minutes, seed {report.seed}",
         "",
         *(table(report.rounds) if report.rounds else ()),
         "",
-        by_hand(report.rounds),
+        interventions_text(report.rounds),
     ]
     if verdict:
         calls = ", ".join(f"{number} {op}" for op, number in sorted(report.touches.items()))
         lines += [
             f"writes acknowledged {verdict.acknowledged}, unknown {verdict.unknown}, reads {verdict.reads}",
-            f"{CONTENDERS} clients on {report.keys} common keys: {calls}",
+            f"{CONTENDERS} clients on {report.keys} shared keys: {calls}",
             f"lost {verdict.lost}, duplicated {verdict.duplicated}, stale {verdict.stale}",
             *verdict.problems,
-            *applications_text(report.told),
+            *applications_text(report.observed),
             f"{report.operations} operations: "
             + (f"NOT linearizable: {report.not_linearizable}" if report.not_linearizable else "linearizable"),
         ]

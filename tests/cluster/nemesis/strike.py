@@ -2,7 +2,7 @@
 
     strike.py ACTION DELAY_MS LIMIT_S
 
-It prints `ready` when it has begun to look, and `struck` when it has killed one.
+It prints `ready` when it has begun to poll, and `struck` when it has killed one.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import sys
 import time
 
 AGENT = b"/usr/lib/ocf/resource.d/food/food"
-LOOK_EVERY_S = 0.003
+POLL_S = 0.003
 
 
 def running(action: bytes) -> int | None:
@@ -21,10 +21,10 @@ def running(action: bytes) -> int | None:
         if entry.isdigit():
             try:
                 with open(f"/proc/{entry}/cmdline", "rb") as file:
-                    words = file.read().split(b"\0")
+                    argv = file.read().split(b"\0")
             except OSError:
                 continue
-            if AGENT in words and action in words:
+            if AGENT in argv and action in argv:
                 return int(entry)
     return None
 
@@ -32,8 +32,8 @@ def running(action: bytes) -> int | None:
 def main() -> None:
     action, delay_s, limit_s = sys.argv[1].encode(), float(sys.argv[2]) / 1000, float(sys.argv[3])
     print("ready", flush=True)
-    give_up = time.monotonic() + limit_s
-    while time.monotonic() < give_up:
+    deadline = time.monotonic() + limit_s
+    while time.monotonic() < deadline:
         pid = running(action)
         if pid is not None:
             time.sleep(delay_s)
@@ -43,7 +43,7 @@ def main() -> None:
                 continue  # it has already exited: wait for the next one
             print("struck", flush=True)
             return
-        time.sleep(LOOK_EVERY_S)
+        time.sleep(POLL_S)
 
 
 if __name__ == "__main__":

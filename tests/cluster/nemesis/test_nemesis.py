@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 from cluster.nemesis import plan
-from cluster.nemesis.applications import FENCED, Told, judge
+from cluster.nemesis.applications import FENCED, Observations, check_records
 from cluster.nemesis.faults import Faults
-from cluster.nemesis.soak import Done, Gaps, Report, Tail, picture, text
+from cluster.nemesis.soak import Gaps, Report, RoundResult, Tail, svg_plot, text
 from cluster.operations import Verdict
 from support.load import Write
 
@@ -103,12 +103,12 @@ def test_gaps() -> None:
 def report(**verdict: int) -> Report:
     numbers = {"acknowledged": 1000, "unknown": 1, "lost": 0, "duplicated": 0, "stale": 0, "reads": 50} | verdict
     found = Report(SEED, 3, 0.0, verdict=Verdict(**numbers, problems=[]), took_s=90.0, state="all the same")
-    found.told = Told(events=5, terms=2)
+    found.observed = Observations(events=5, terms=2)
     for number, wanted in enumerate(itertools.islice(rounds(50), 20)):
         at = 1.0 + 10.0 * number
-        notes = ["what was done", "cleaned up", "n1 stayed offline: switched off and on"][: 1 + number % 3]
+        notes = ["what was done", "cleaned up", "n1 stayed offline: power-cycled"][: 1 + number % 3]
         found.rounds.append(
-            Done(wanted, at, notes, len(wanted.faults) - (number == 3), 1, (at, at + 0.5 + number / 10), 4)
+            RoundResult(wanted, at, notes, len(wanted.faults) - (number == 3), 1, (at, at + 0.5 + number / 10), 4)
         )
     return found
 
@@ -117,7 +117,7 @@ def test_the_report_shows_every_figure() -> None:
     shown = text(report())
     assert "20 failovers in 20 rounds, 3 nodes, 1.5 minutes, seed 7" in shown
     assert "lost 0, duplicated 0, stale 0" in shown and "linearizable" in shown and "all the same" in shown
-    assert "1 that found nothing to break; afterwards by hand: 13 cleanups, 6 nodes switched off and on" in shown
+    assert "1 not applicable; operator interventions: 13 cleanups, 6 nodes power-cycled" in shown
     (last,) = [line.split() for line in shown.splitlines() if line.startswith("all  ")]
     assert last[:9] == ["all", "20", "20", "1.5", "s", "2.4", "s", "2.4", "s"]
 
@@ -130,8 +130,8 @@ def test_a_report_with_an_error_is_not_clean(wrong: str) -> None:
     broken.not_linearizable = "key k: no order"
     assert not broken.clean and "NOT linearizable: key k: no order" in text(broken)
     broken = report()
-    broken.told = Told(events=5, terms=2, fell=1)
-    assert not broken.clean and "smaller token than before: 1" in text(broken)
+    broken.observed = Observations(events=5, terms=2, token_regressions=1)
+    assert not broken.clean and "smaller fencing token than before: 1" in text(broken)
     assert not Report(SEED, 3, 0.0).clean, "without a verdict it is no success"
     assert "no failovers in no rounds" in text(Report(SEED, 3, 0.0))
 
@@ -140,14 +140,14 @@ def test_the_picture_shows_each_round(tmp_path: Path) -> None:
     path = tmp_path / "history"
     path.write_text("".join(line + "\n" for line in written("a", *(n / 10 for n in range(1, 2000)))))
     found = report()
-    tree = ElementTree.fromstring(picture(path, found))
+    tree = ElementTree.fromstring(svg_plot(path, found))
     names = [element.text for element in tree.iter("{http://www.w3.org/2000/svg}text")]
     for done in found.rounds:
         assert "+".join(fault.kind for fault in done.round.faults) in names
     assert {"0 min", "2 min"} <= set(names)
 
 
-TOLD: list[list[Any]] = [
+RECORDS: list[list[Any]] = [
     ["from", 4],
     ["event", "k", "a:1", 5],
     ["term", 6],
@@ -162,22 +162,24 @@ CHANGED: list[tuple[int, dict[str, str | None]]] = [(3, {"k": "z"}), (5, {"k": "
 
 
 def test_correct_application_records_are_accepted() -> None:
-    told = judge(TOLD, CHANGED)
-    assert told.clean and (told.events, told.terms) == (6, 1)
-    assert judge([*TOLD, ["from", 20], ["event", "k", "a:3", 21]], CHANGED).clean, "what is gone is not missing"
+    observed = check_records(RECORDS, CHANGED)
+    assert observed.clean and (observed.events, observed.terms) == (6, 1)
+    assert check_records([*RECORDS, ["from", 20], ["event", "k", "a:3", 21]], CHANGED).clean, (
+        "what is gone is not missing"
+    )
 
 
 @pytest.mark.parametrize(
     ("wrong", "rows"),
     {
-        "missing": [*TOLD[:1], *TOLD[2:]],
-        "repeated": [*TOLD[:2], *TOLD[1:]],
-        "out of order": [*TOLD[:3], TOLD[5], TOLD[3], TOLD[4], *TOLD[6:]],
-        "torn": [*TOLD[:4], *TOLD[5:]],
-        "written twice": [*TOLD, ["event", "k", "a:1", 10]],
-        "an older token": [*TOLD, ["fenced", 6, 10]],
+        "missing": [*RECORDS[:1], *RECORDS[2:]],
+        "repeated": [*RECORDS[:2], *RECORDS[1:]],
+        "out of order": [*RECORDS[:3], RECORDS[5], RECORDS[3], RECORDS[4], *RECORDS[6:]],
+        "torn": [*RECORDS[:4], *RECORDS[5:]],
+        "written twice": [*RECORDS, ["event", "k", "a:1", 10]],
+        "an older token": [*RECORDS, ["fenced", 6, 10]],
         "no events": [],
     }.items(),
 )
 def test_wrong_application_records_are_rejected(wrong: str, rows: list[list[Any]]) -> None:
-    assert not judge(rows, CHANGED).clean, wrong
+    assert not check_records(rows, CHANGED).clean, wrong

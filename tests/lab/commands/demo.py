@@ -1,4 +1,4 @@
-"""deploy/demo: three nodes with fencing, a promotable clone, and one fault after another under load. Needs root."""
+"""deploy/demo: start a Pacemaker cluster with food, and inject one fault after another under load. Needs root."""
 
 from __future__ import annotations
 
@@ -15,33 +15,45 @@ from lab import LabError, packages
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="demo", description=__doc__)
-    parser.add_argument("--report", type=Path, metavar="FILE", help="write the figures as JSON")
-    parser.add_argument("--plot", type=Path, metavar="FILE", help="draw acknowledged writes over time, as SVG")
-    parser.add_argument("--nodes", type=int, default=3, help="2: the other one goes on alone (default: 3)")
-    parser.add_argument("--events", default="", metavar="A,B,…", help="only these, in this order")
-    parser.add_argument("--watch", type=float, default=30, metavar="SECONDS", help="for each event (default: 30)")
-    parser.add_argument("--floors", action="store_true", help="measure Pacemaker alone too; with --events, five times")
-    parser.add_argument("--keep", action="store_true", help="leave the cluster up at the end")
-    parser.add_argument("--name", default="demo", help="of the lab; two may run at once")
+    parser.add_argument("--report", type=Path, metavar="FILE", help="write the results to FILE as JSON")
+    parser.add_argument("--plot", type=Path, metavar="FILE", help="plot acknowledged writes over time as SVG")
+    parser.add_argument(
+        "--nodes", type=int, default=3, help="cluster size; with 2, the survivor continues alone (default: 3)"
+    )
+    parser.add_argument("--events", default="", metavar="A,B,…", help="inject only these events, in this order")
+    parser.add_argument(
+        "--watch", type=float, default=30, metavar="SECONDS", help="how long to observe each event (default: 30)"
+    )
+    parser.add_argument(
+        "--floors",
+        action="store_true",
+        help="also measure Pacemaker's failover times without food (five times each with --events)",
+    )
+    parser.add_argument("--keep", action="store_true", help="leave the cluster running at the end")
+    parser.add_argument(
+        "--name", default="demo", help="name of the lab; labs with different names can run at once (default: demo)"
+    )
     options = parser.parse_args()
     try:
         packages.require_root()
         packages.ensure((*packages.LAB, *packages.FOOD, "etcd-client"))
-        from lab import demo  # it needs pyzmq, which is there only now
+        from lab import demo  # imports pyzmq, which may have just been installed
 
-        usual = demo.EVENTS_OF_TWO if options.nodes == 2 else demo.EVENTS
-        events = [event for event in options.events.split(",") if event] or usual
-        if unknown := set(events) - set(demo.EXPLAINED):
-            parser.error(f"no event {', '.join(sorted(unknown))}; there are {', '.join(demo.EXPLAINED)}")
-        if options.nodes != 2 and (only := set(events) & demo.ONLY_TWO):
-            parser.error(f"{', '.join(sorted(only))}: only with --nodes 2")
-        floor_rounds = (5 if options.events else 1) if options.floors else 0
+        default_events = demo.TWO_NODE_EVENTS if options.nodes == 2 else demo.EVENTS
+        events = [event for event in options.events.split(",") if event] or default_events
+        if unknown := set(events) - set(demo.EVENT_DESCRIPTIONS):
+            parser.error(
+                f"unknown event {', '.join(sorted(unknown))}; choose from {', '.join(demo.EVENT_DESCRIPTIONS)}"
+            )
+        if options.nodes != 2 and (only := set(events) & demo.TWO_NODE_ONLY):
+            parser.error(f"{', '.join(sorted(only))}: requires --nodes 2")
+        baseline_rounds = (5 if options.events else 1) if options.floors else 0
         with tempfile.TemporaryDirectory(prefix="food-demo-") as directory:
             report = demo.run(
                 Path(directory),
                 options.name,
                 events,
-                floor_rounds,
+                baseline_rounds,
                 options.keep,
                 options.plot,
                 options.nodes,
@@ -54,7 +66,7 @@ def main() -> int:
         print(f"demo: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
-        print("demo: interrupted; everything was taken down", file=sys.stderr)
+        print("demo: interrupted; the cluster was torn down", file=sys.stderr)
         return 130
 
 

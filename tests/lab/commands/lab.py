@@ -1,4 +1,4 @@
-"""deploy/lab: a Pacemaker cluster on this machine, from the shell. A thin command over the package `lab`."""
+"""deploy/lab: control a Pacemaker cluster on this machine from the shell. A thin wrapper of the package `lab`."""
 
 from __future__ import annotations
 
@@ -63,62 +63,74 @@ def status(options: argparse.Namespace) -> None:
         print(f"{name} {lab.address(name)} {'on' if node['on'] else 'off'} boots={node['boots']} {cuts}".rstrip())
 
 
-def measure_floors(options: argparse.Namespace) -> None:
+def measure_baselines(options: argparse.Namespace) -> None:
     with Lab(options.name, options.nodes) as lab:
         print(baselines.table(baselines.measure_all(lab, rounds=options.rounds)))
 
 
 def install_packages(_options: argparse.Namespace) -> None:
     if not packages.ensure():
-        print("all packages are there")
+        print("all packages are already installed")
 
 
 def parser() -> argparse.ArgumentParser:
-    top = argparse.ArgumentParser(prog="lab", description="A real Pacemaker cluster in namespaces. Needs root.")
-    top.add_argument("--name", default="food", help="several labs can run at once (default: food)")
+    top = argparse.ArgumentParser(
+        prog="lab", description="Run a real Pacemaker cluster in Linux namespaces. Needs root."
+    )
+    top.add_argument("--name", default="food", help="name of the lab; several can run at once (default: food)")
     actions = top.add_subparsers(dest="action", required=True)
 
-    one = actions.add_parser("up", help="start a lab that runs until `down`")
-    one.add_argument("--nodes", type=int, default=3, help=f"2 to {layout.MAX_NODES} (default: 3)")
-    one.add_argument("--token-ms", type=int, default=500, help="Corosync's token timeout (default: 500)")
-    one.add_argument("--no-fencing", action="store_true", help="stonith-enabled=false, no fence device")
-    one.add_argument("--reboot", action="store_true", help="a fenced node boots again by itself")
-    one.add_argument("--install", action="store_true", help="run deploy/install for the nodes (not for this machine)")
-    one.set_defaults(call=up)
+    subparser = actions.add_parser("up", help="start a lab that runs until `down`")
+    subparser.add_argument(
+        "--nodes", type=int, default=3, help=f"number of nodes, 2 to {layout.MAX_NODES} (default: 3)"
+    )
+    subparser.add_argument("--token-ms", type=int, default=500, help="Corosync's token timeout (default: 500)")
+    subparser.add_argument("--no-fencing", action="store_true", help="stonith-enabled=false, no fence device")
+    subparser.add_argument("--reboot", action="store_true", help="reboot fenced nodes automatically")
+    subparser.add_argument(
+        "--install", action="store_true", help="run deploy/install for the nodes (not for this machine)"
+    )
+    subparser.set_defaults(call=up)
 
-    one = actions.add_parser("exec", help="run a command in a node, or in `client`; a shell without one")
-    one.add_argument("node")
-    one.add_argument("command", nargs=argparse.REMAINDER)
-    one.set_defaults(call=execute)
+    subparser = actions.add_parser("exec", help="run a command (default: a shell) on a node or on the host `client`")
+    subparser.add_argument("node")
+    subparser.add_argument("command", nargs=argparse.REMAINDER)
+    subparser.set_defaults(call=execute)
 
-    for name, text in (("kill", "pull the plug"), ("start", "boot again"), ("shutdown", "stop in order")):
-        one = actions.add_parser(name, help=text)
-        one.add_argument("node", nargs="+")
-        one.set_defaults(call=power)
+    for name, text in (
+        ("kill", "power nodes off abruptly"),
+        ("start", "power nodes on"),
+        ("shutdown", "shut nodes down cleanly"),
+    ):
+        subparser = actions.add_parser(name, help=text)
+        subparser.add_argument("node", nargs="+")
+        subparser.set_defaults(call=power)
 
-    one = actions.add_parser("cut", help="let a node drop packets from and to the other nodes")
-    one.add_argument("node")
-    one.add_argument("--links", choices=faults.LINKS, default="all", help="food is TCP, corosync UDP")
-    one.add_argument("--direction", choices=faults.DIRECTIONS, default="both")
-    one.add_argument("--percent", type=int, default=100, help="drop only some packets")
-    one.set_defaults(call=cut)
+    subparser = actions.add_parser("cut", help="drop the packets between a node and the other nodes")
+    subparser.add_argument("node")
+    subparser.add_argument(
+        "--links", choices=faults.LINKS, default="all", help="which traffic to drop: food (TCP), corosync (UDP) or all"
+    )
+    subparser.add_argument("--direction", choices=faults.DIRECTIONS, default="both")
+    subparser.add_argument("--percent", type=int, default=100, help="percentage of packets to drop (default: 100)")
+    subparser.set_defaults(call=cut)
 
-    one = actions.add_parser("heal", help="end the cuts of a node, or of all")
-    one.add_argument("node", nargs="*")
-    one.set_defaults(call=heal)
+    subparser = actions.add_parser("heal", help="undo `cut` for these nodes (default: all)")
+    subparser.add_argument("node", nargs="*")
+    subparser.set_defaults(call=heal)
 
-    one = actions.add_parser("floors", help="measure Pacemaker's own failover times, in a lab of their own")
-    one.add_argument("--nodes", type=int, default=3)
-    one.add_argument("--rounds", type=int, default=5)
-    one.set_defaults(call=measure_floors)
+    subparser = actions.add_parser("floors", help="measure Pacemaker's baseline failover times in a temporary lab")
+    subparser.add_argument("--nodes", type=int, default=3)
+    subparser.add_argument("--rounds", type=int, default=5)
+    subparser.set_defaults(call=measure_baselines)
 
     for name, call, text in (
-        ("status", status, "what is on"),
-        ("down", down, "take everything away"),
-        ("packages", install_packages, "install what the lab needs (Debian)"),
+        ("status", status, "show each node's address, power state and network cuts"),
+        ("down", down, "stop the lab and remove its files"),
+        ("packages", install_packages, "install the Debian packages that the lab needs"),
     ):
         actions.add_parser(name, help=text).set_defaults(call=call)
-    for action in actions.choices.values():  # --name may also stand behind the action
+    for action in actions.choices.values():  # --name may also follow the action
         action.add_argument("--name", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
     return top
 
