@@ -31,7 +31,7 @@ class Units:
     def start(self, node: str) -> None:
         if node not in self.running:
             self.running[node] = self.lab.popen(node, units.boot(self._cgroup(node)), env=HOME)
-            eventually("systemd", lambda: self.systemctl(node, *units.ANSWERS, check=False))
+            eventually("systemd", lambda: self.systemctl(node, *units.READY_PROBE, check=False))
         self.systemctl(node, "start", self._unit)
 
     def stop(self, node: str) -> None:
