@@ -162,9 +162,9 @@ class _Release:
         self.now()
 
 
-def _resolve(answer: asyncio.Future[Outcome], outcome: Outcome) -> None:
-    if not answer.done():
-        answer.set_result(outcome)
+def _resolve(future: asyncio.Future[Outcome], outcome: Outcome) -> None:
+    if not future.done():
+        future.set_result(outcome)
 
 
 def _call_if_alive(reference: weakref.WeakMethod[Callable[[], None]]) -> None:
@@ -200,11 +200,11 @@ class Channels:
 
     async def run(self, request: Request, timeout_s: float) -> Any:
         """Run a request and return the reply's value. Raise FoodError if it fails."""
-        answer: asyncio.Future[Outcome] = self._bind_loop().create_future()
-        done = partial(_resolve, answer)
+        future: asyncio.Future[Outcome] = self._bind_loop().create_future()
+        done = partial(_resolve, future)
         requester = self.start(request, timeout_s, done)
         try:
-            value, error = await answer
+            value, error = await future
         except BaseException:  # the task was cancelled or closed, so the request must not be sent again
             self.cancel(requester, done)
             raise
@@ -212,7 +212,7 @@ class Channels:
             try:
                 raise error
             finally:
-                del error, answer, done  # break the reference cycle through the error's traceback
+                del error, future, done  # break the reference cycle through the error's traceback
         return value
 
     def start(self, request: Request, timeout_s: float, done: Done) -> Requester:
@@ -258,7 +258,7 @@ class Channels:
     async def close(self) -> None:
         """Close the client's sessions on the servers if the primary replies soon, then close all sockets.
 
-        Pending requests fail with OutcomeUnknown.
+        Pending requests, including reads, fail with OutcomeUnknown.
         """
         if self._closed:
             return
@@ -295,7 +295,7 @@ class Channels:
             # Use a weak reference, or the loop would keep a client alive that the application has dropped.
             self._loop.add_reader(self._sockets.epoll, _call_if_alive, weakref.WeakMethod(self._receive))
         if self._loop is not asyncio.get_running_loop():
-            raise FoodError("a Client serves one event loop only: make a new one for each asyncio.run")
+            raise FoodError("this Client belongs to another event loop: create a new one for each asyncio.run")
         return self._loop
 
     def _new_requester(self) -> Requester:

@@ -115,13 +115,13 @@ class Client(Keys):
         Args:
             key: The key that represents the election.
             name: This candidate's name, which is the key's value while it leads.
-            lease: The lease that the leadership depends on.
+            lease: The lease that the leadership depends on. It is started if it is not held.
 
         Returns:
             An iterator of `Term`.
 
         Example:
-            Do one piece of work as the leader, then resign::
+            Run one task as the leader, then resign::
 
                 async with food.lease(ttl_s=40) as lease:
                     async for term in food.elect("cron/leader", "host1", lease):
@@ -194,13 +194,13 @@ class Client(Keys):
                 with suppress(FoodError):  # the member has failed since, or runs an older version
                     answers.append(await self._run(Request("s", "history", (), member.endpoint), HISTORY_S))
         try:
-            found = {promotion.epoch: promotion for answer in answers for promotion in parse_history(answer)}
+            found = {promotion.epoch: promotion for reply in answers for promotion in parse_history(reply)}
         except ValueError as error:
             raise ProtocolError(str(error)) from None
         return sorted(found.values())
 
     async def raise_revision(self, revision: int) -> int:
-        """Raise the store's revision without changing any key.
+        """Advance the store's revision to at least `revision`, without changing any key.
 
         Args:
             revision: The minimum revision. A store that has already reached it is left unchanged.
@@ -324,11 +324,11 @@ class Client(Keys):
         may_have_grant = not whole and not users.empty and ROOT in users.users[SHARED].roles
         has_grant = may_have_grant and RESTORE_GRANT_LEASE in await self._list("leases", (), stale)
         if await self.users(stale) != users:
-            raise Refused("users or roles were changed while the backup began: begin again")
+            raise Refused("users or roles changed while the backup was starting: start it again")
         return export, users.with_shared_as_root(False) if has_grant else users
 
     async def users(self, stale: bool = False) -> Users:
-        """Return all users and roles.
+        """Return all users and roles. A node older than food 0.2.0 reports only the built-in user.
 
         Args:
             stale: Let any node respond. The result may be out of date.

@@ -66,7 +66,7 @@ class Lease:
         Raise LeaseLost before `begin`: the number 0 means "no lease", so the key would never expire.
         """
         if not self.number:
-            raise LeaseLost("the lease has not begun: use it in a `with` block, or call `begin`")
+            raise LeaseLost("the lease was not started: use it in a `with` block, or call `begin`")
         return self.number
 
     async def __aenter__(self) -> Self:
@@ -92,7 +92,7 @@ class Lease:
         await self.renew_lost()
 
     async def renew_lost(self) -> None:
-        """Replace the lease with a new one if it was lost. Do nothing if it is held, or after `end`."""
+        """Replace a lost lease with a new one. Do nothing while it is held, before `begin`, or after `end`."""
         async with self._grant_lock:
             if self.held or self.stopped:
                 return
@@ -154,7 +154,7 @@ class Lease:
         sent = now_s()
         await self.food.renew(self, timeout_s)
         if now_s() >= until:
-            raise LeaseLost("the lease was renewed too late")
+            raise LeaseLost("the lease is lost: it expired before its renewal was confirmed")
         self._expires_at = sent + self.ttl_s
 
     async def _check_terms(self) -> None:
@@ -322,7 +322,7 @@ async def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = No
     `Client.elect` sets `elect`. A program that breaks out of an `elect` loop keeps the lock. If it starts another such
     loop while it still holds the lock, the existing `Term` is returned at once.
     """
-    food, began, which = lease.food, now_s(), (to_bytes(key), to_bytes(name))
+    food, started_s, which = lease.food, now_s(), (to_bytes(key), to_bytes(name))
     while True:
         left = lease.left.pop(which, None) if elect else None
         if left and left.held:
@@ -338,10 +338,10 @@ async def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = No
         while not deleted and not (elect and which in lease.left):
             if lease.stopped:
                 raise LeaseLost(f"{display_text(to_bytes(key))}: the lease was ended while waiting for the lock")
-            if wait_s is not None and now_s() - began >= wait_s:
+            if wait_s is not None and now_s() - started_s >= wait_s:
                 holder = found.answers[0] if found.answers else None
                 raise Taken(
-                    f"{display_text(to_bytes(key))} is taken by "
+                    f"{display_text(to_bytes(key))} is locked by "
                     f"{display_text(holder.value) if holder else 'another client'}"
                 )
             try:
@@ -427,7 +427,9 @@ class Job:
             raise
         kept = self._lease.held and self._lease.number == self.term.lease_number
         if not removed and not (self._maybe_done and kept and removed.answers == [None]):
-            raise LeaseLost(f"job {self.id} took longer than the lease was held: another worker has it")
+            raise LeaseLost(
+                f"job {self.id} cannot be marked done: its reservation was lost, so another worker may have it"
+            )
         self._maybe_done = False
         self.term.over()
 

@@ -291,13 +291,13 @@ class StatusQuery:
         answers = finder.replies_since(self._started)
         named = {answers[endpoint].get("node") for endpoint in finder.configured if endpoint in answers}
         # A node that is known by two addresses must count neither twice nor as unresponsive.
-        doubles = {one for one in finder.learned if one in answers and answers[one].get("node") in named}
-        answers = {endpoint: answer for endpoint, answer in answers.items() if endpoint not in doubles}
+        duplicates = {one for one in finder.learned if one in answers and answers[one].get("node") in named}
+        answers = {endpoint: answer for endpoint, answer in answers.items() if endpoint not in duplicates}
         nodes = {endpoint: parse(answer) for endpoint, answer in answers.items()}
         epochs = {e: -1 if node.epoch is None else node.epoch for e, node in nodes.items() if node.role == "primary"}
         leader = max(epochs, key=lambda endpoint: epochs[endpoint], default=None)
-        asked = {endpoint: answers.get(endpoint) for endpoint in finder.endpoints if endpoint not in doubles}
-        return Status(leader, asked, dict(finder.failed))
+        by_endpoint = {endpoint: answers.get(endpoint) for endpoint in finder.endpoints if endpoint not in duplicates}
+        return Status(leader, by_endpoint, dict(finder.failed))
 
 
 class Channels:
@@ -340,7 +340,7 @@ class Channels:
 
     def _acquire(self) -> Channel:
         if self._pid != os.getpid():
-            raise FoodError("a Client does not survive a fork: make a new one in the child")
+            raise FoodError("a Client cannot be used after a fork: create a new one in the child process")
         if self._closed:
             raise FoodError("the Client is closed")
         try:

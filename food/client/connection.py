@@ -29,8 +29,8 @@ from food.shared.encryption_keys import ClientKeys
 from food.shared.keepalive import enable_keepalive
 
 HANDSHAKE_MS, DEAD_MS = 8_000, 5_000  # the same as the servers' (food/daemon/net/transport.py)
-KEY_HINT = "foodctl client-key, run on a node, prints one for --key-file or FOOD_KEY_FILE"
-PORT_HINT = "A clone has three: `port` (9999) for its log, + 1 for messages between nodes, + 2 (10001) for clients"
+KEY_HINT = "create a key file with `foodctl client-key` on a node, and pass it with --key-file or FOOD_KEY_FILE"
+PORT_HINT = "Clients connect to the resource's `port` + 2 (10001 by default)"
 
 NOBLOCK, MORE = int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE)
 RETRIED = int(zmq.EVENT_CONNECT_RETRIED)
@@ -128,14 +128,14 @@ class Connection:
             if event & ADDRESS_FOUND:
                 self._unresolved, other_family = "", False
             elif event != RETRIED:
-                given_up = event in (FAILED_PROTOCOL, FAILED_AUTH) or (found is not None and found.permanent)
-                found = Failure(describe_handshake_failure(event, value, self.keys is not None), True, given_up)
+                is_permanent = event in (FAILED_PROTOCOL, FAILED_AUTH) or (found is not None and found.permanent)
+                found = Failure(describe_handshake_failure(event, value, self.keys is not None), True, is_permanent)
             elif not self._by_ipv6:
                 other_family = bool(self._unresolved)
             else:
                 other_family = time.monotonic() > self._connected_at + IPV4_AGAIN_S
                 if self._unresolved:
-                    found = Failure(f"this machine finds no address for the name {self._unresolved}", False)
+                    found = Failure(f"cannot resolve the host name {self._unresolved}", False)
         if other_family:
             self._try_other_family()
         return found
@@ -177,14 +177,14 @@ def describe_handshake_failure(event: int, value: int, has_key: bool) -> str:
     """
     if event == FAILED_PROTOCOL and value == MISMATCH:
         if has_key:
-            return "it answers in plaintext, and this client only speaks with a key: is plaintext set there?"
-        return f"it wants a key: {KEY_HINT}"
+            return "the node does not use encryption, but this client has a key: check the node's plaintext parameter"
+        return f"the node requires a key: {KEY_HINT}"
     if event == FAILED_AUTH:
-        return f"it does not admit this client's key: {KEY_HINT}. Or is it the wrong port? {PORT_HINT}"
+        return f"the node rejected this client's key: {KEY_HINT}. Also check the port. {PORT_HINT}"
     if event == FAILED_PROTOCOL and value == CRYPTOGRAPHIC:
-        return f"its key is not the one that this client expects: {KEY_HINT}"
+        return f"the node's public key is not the one that this client expects: {KEY_HINT}"
     # A node that sees the mismatch first closes before its own greeting is out, so MISMATCH's causes belong here, too.
-    closes, port = "it closes the connection in the handshake:", f"Or is it the wrong port? {PORT_HINT}"
+    closes, port = "the node closed the connection during the handshake:", f"Also check the port. {PORT_HINT}"
     if has_key:
-        return f"{closes} made for another key? {KEY_HINT}. Is plaintext set there? {port}"
-    return f"{closes} probably it wants a key: {KEY_HINT}. {port}"
+        return f"{closes} the key may be another cluster's: {KEY_HINT}. Check the node's plaintext parameter. {port}"
+    return f"{closes} it probably requires a key: {KEY_HINT}. {port}"

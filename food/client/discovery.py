@@ -33,8 +33,8 @@ def zmq_address(endpoint: str) -> str:
     host, _, port = bare.rpartition(":")
     if not _is_host(host) or not port.isascii() or not port.isdigit() or not 0 < int(port[:6]) < 65536:
         raise ValueError(
-            f"endpoint {endpoint!r}: host:port is expected (the port is the clone's `port` + 2, 10001 if it has "
-            "none), or the path of a client.sock"
+            f"endpoint {endpoint!r}: host:port is expected (the port is the resource's `port` + 2, 10001 by "
+            "default), or the path of a client.sock"
         )
     return f"tcp://{host}:{port}"
 
@@ -74,7 +74,7 @@ class PrimaryFinder:
 
     def __init__(self, endpoints: Sequence[str], probe_every_s: float = PROBE_EVERY_S):
         if isinstance(endpoints, str):
-            raise ValueError(f"endpoints are a list: write [{endpoints!r}]")
+            raise ValueError(f"endpoints must be a list, not a string: write [{endpoints!r}]")
         if not endpoints:
             raise ValueError("no endpoint given: name at least one node, as host:port")
         for endpoint in endpoints:
@@ -137,7 +137,7 @@ class PrimaryFinder:
         self._statuses[endpoint] = now, found
         named = found.node is not None and found.role is not None
         self._last_seen[endpoint] = LastSeen(
-            now, f"{found.node:.60} is {found.role:.20}" if named else "answers, unnamed"
+            now, f"{found.node:.60} is {found.role:.20}" if named else "replied without its name or role"
         )
         if found.role != "primary":
             self._not_primary(endpoint, now)

@@ -23,7 +23,7 @@ STORE_LOCATION_FILE = (
     "/etc/food/{}.place"  # written by the guardian for each clone; unlike RUN_DIR, it survives a reboot
 )
 PACEMAKER_CIB = "/var/lib/pacemaker/cib/cib.xml"
-ELSEWHERE = "use a container, or a client of etcd with food's etcd_port"
+ELSEWHERE = "use a container, or connect an etcd client to food's etcd_port"
 
 
 def require_linux() -> None:
@@ -106,7 +106,7 @@ def require_only_clone(running: str, run_dir: str) -> None:
     others = {os.path.basename(path.removesuffix(".place").rstrip("/")) for path in traces} - {running}
     if others and (stopped := sorted(without_deleted(others))):
         raise Unavailable(
-            f"this machine has several clones, and {running} runs but {', '.join(stopped)} does not: choose one with "
+            f"several food clones are on this machine ({running} running, {', '.join(stopped)} stopped): choose with "
             f"--id. If {stopped[0]} was deleted, remove {STORE_LOCATION_FILE.format(stopped[0])} and "
             f"{run_dir}/{stopped[0]}"
         )

@@ -68,7 +68,7 @@ class LeaseLost(FoodError):
 
 
 class Taken(FoodError):
-    """The lock was still held by someone else when `wait_s` ran out."""
+    """The lock was still held by someone else when the timeout `wait_s` of `Client.lock` ran out."""
 
 
 class Compacted(FoodError):
@@ -180,7 +180,7 @@ def error_from_reply(code: Any, text: str, fields: dict[Any, Any], endpoint: str
 
     `fields` holds the reply's other data, which is not validated yet. An unknown code gives a ProtocolError.
     """
-    error = _error_of(code, text or f"{endpoint} answered {short_repr(code)}, without a reason", fields, endpoint)
+    error = _error_of(code, text or f"{endpoint} returned error {short_repr(code)} without a message", fields, endpoint)
     error.code = code if isinstance(code, str) else ""
     reason, detail = fields.get("reason"), fields.get("detail")
     error.reason = reason if isinstance(reason, str) else refusal_reason(error.code, text)
@@ -193,7 +193,7 @@ def _error_of(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> Fo
         revision = fields.get("revision")
         if type(revision) is int:
             return CompareFailed(text, revision)
-        return ProtocolError(f"{endpoint} answered compare without a revision")
+        return ProtocolError(f"invalid reply from {endpoint}: a compare error lacks the key's revision")
     if code == "behind":
         entries = fields.get("behind")
         return Behind(text, entries if type(entries) is int else 0)
@@ -203,4 +203,6 @@ def _error_of(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> Fo
     if code == "refused" and isinstance(silent := fields.get("silent"), str):
         return Silent(text, silent)
     kind = _BY_CODE.get(code) if isinstance(code, str) else None
-    return kind(text) if kind else ProtocolError(f"{endpoint} answered {short_repr(code)}: {text}")
+    return (
+        kind(text) if kind else ProtocolError(f"{endpoint} returned the unknown error code {short_repr(code)}: {text}")
+    )

@@ -14,7 +14,7 @@ from food.shared.status import NodeStatus
 
 NAME_CHARS_MAX = 60
 NO_NODE_ANSWERS = (
-    "No node answers, so this client cannot tell whether a failover is under way: "
+    "No node responds, so this client cannot tell whether a failover is in progress: "
     "check the network, and that the endpoints include every node"
 )
 # One of two members has lost its peer, and Pacemaker's fencing will not end the wait.

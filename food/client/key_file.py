@@ -13,8 +13,8 @@ from food.shared.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable
 from food.shared.text_file import UnreadableFile, decode_text, read_bytes
 
 FILE_BYTES_MAX = 64 * 1024
-KEY_FILE_HINT = "foodctl client-key, run on a node, makes one"
-ONLY_ON_NODES = f"{KEY_FILE_HINT} (the cluster's own secret stays there)"
+KEY_FILE_HINT = "create one with `foodctl client-key` on a node"
+ONLY_ON_NODES = f"{KEY_FILE_HINT} (do not copy the cluster's secret to clients)"
 
 
 def format_key_file(keys: ClientKeys, comment: str, user: str = "") -> str:
@@ -39,7 +39,7 @@ def read_key_file(path: str) -> ClientKeys:
     except UnreadableFile as error:
         raise KeyUnusable(f"key file {path} cannot be read: {error}; {KEY_FILE_HINT}") from None
     if status.st_mode & 0o007:
-        raise KeyUnusable(f"key file {path} is open to everybody: chmod 0600 {path}")
+        raise KeyUnusable(f"key file {path} is accessible to all users: run chmod 0600 {path}")
     try:
         lines = decode_text(data, strict=False).splitlines()
     except UnreadableFile as error:

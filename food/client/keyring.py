@@ -84,14 +84,14 @@ def request_keys(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms
     """
     address = zmq_address(endpoint)
     if not is_listening(address.removeprefix("ipc://")):
-        raise Unavailable(f"nobody listens on {endpoint}")
+        raise Unavailable(f"cannot fetch the encryption keys: no daemon listens on {endpoint}")
     with context.socket(zmq.DEALER) as socket:
         socket.setsockopt(zmq.LINGER, 0)
         socket.setsockopt(zmq.MAXMSGSIZE, REPLY_BYTES_MAX)
         socket.connect(address)
         socket.send(pack([1, "k", None]))
         if not socket.poll(wait_ms or LOCAL_WAIT_MS):
-            raise Unavailable(f"food at {endpoint} does not answer")
+            raise Unavailable(f"cannot fetch the encryption keys: the daemon at {endpoint} does not reply")
         try:
             return parse_keys_reply(socket.recv())
         except InvalidFrame:
@@ -113,4 +113,4 @@ def parse_keys_reply(frame: bytes) -> ClientKeys | None:
         ):
             proof = more.get("proof")
             return ClientKeys(server, secret, proof if type(proof) is bytes and len(proof) == PROOF_BYTES else b"")
-    raise InvalidFrame("the reply contains no key")
+    raise InvalidFrame("the daemon's reply to the key request contains no valid keys")

@@ -282,8 +282,8 @@ class Keys:
                 if not result:
                     print("already owned by", result.answers[0].text)
         """
-        answer = self._run(Request("w", "txn", txn_args(when, then, otherwise)))
-        return parse_txn_reply(answer, then, otherwise)
+        reply = self._run(Request("w", "txn", txn_args(when, then, otherwise)))
+        return parse_txn_reply(reply, then, otherwise)
 
     def snapshot(self, prefix: Text = "") -> Snapshot:
         """Read all keys with a prefix at one revision, as the starting point for a watch.
@@ -445,10 +445,10 @@ class Keys:
                     print(item.id, item.text)
         """
         first, stop = span(prefix, start, end, limit)
-        most = sys.maxsize if limit is None else limit
+        items_max = sys.maxsize if limit is None else limit
         if at is None:
-            return self._items(first, stop, most, keys_only, stale)
-        return self._items_at(at, first, stop, most, keys_only, stale)
+            return self._items(first, stop, items_max, keys_only, stale)
+        return self._items_at(at, first, stop, items_max, keys_only, stale)
 
     def _items_at(
         self, revision: int, start: bytes, end: bytes, limit: int, keys_only: bool, stale: bool
@@ -507,8 +507,8 @@ class Keys:
                 return list(self.items(prefix, limit=limit, stale=True))
             return (self._read_consistently(first, stop, sys.maxsize if limit is None else limit)).items
         except OlderNode:  # during a rolling upgrade, use the legacy request if its result is complete
-            most = LEGACY_LIST_KEYS if limit is None else min(limit, LEGACY_LIST_KEYS)
-            rows = self._run(Request("s" if stale else "r", "range", (to_bytes(prefix), most)))
+            items_max = LEGACY_LIST_KEYS if limit is None else min(limit, LEGACY_LIST_KEYS)
+            rows = self._run(Request("s" if stale else "r", "range", (to_bytes(prefix), items_max)))
             items = parse_legacy_list(rows, limit)
             if items is None:
                 raise
@@ -556,8 +556,8 @@ class Keys:
                 page = self._page(page.next, end, DELETED_KEYS_MAX, keys_only=True)
                 if page.items:
                     keys = [page.items[0].key, page.items[-1].key + b"\0"]
-                    answer = self._run(Request("w", "txn", ([], [["del", *keys]], [])))
-                    deleted += sum(parse_txn_reply(answer, [Delete(prefix)], []).answers or [])
+                    reply = self._run(Request("w", "txn", ([], [["del", *keys]], [])))
+                    deleted += sum(parse_txn_reply(reply, [Delete(prefix)], []).answers or [])
         except Unavailable as error:  # Unavailable promises that nothing was changed
             if not deleted:
                 raise
@@ -681,11 +681,11 @@ class Keys:
         """
         timeout_s = WATCH_S + self.timeout_s  # the servers hold the request for WATCH_S if nothing changes
         while True:
-            began = time.monotonic()
+            started_s = time.monotonic()
             try:
                 return self._run(Request("e", "", args), timeout_s)
             except Unavailable:
-                if time.monotonic() - began < timeout_s + PAUSE_THRESHOLD_S:
+                if time.monotonic() - started_s < timeout_s + PAUSE_THRESHOLD_S:
                     raise  # otherwise this process was paused, and the nodes had no chance to reply
 
     # --- Basic lease operations; leases.py adds automatic renewal ---
@@ -732,7 +732,7 @@ class Keys:
         """
         ttl_ms = self._run(Request("r", "renew", (index(lease),)), timeout_s)
         if not ttl_ms:
-            raise LeaseLost(f"lease {index(lease)} has ended")
+            raise LeaseLost(f"lease {index(lease)} has expired or was revoked")
         return float(ttl_ms / 1000)
 
     def revoke(self, lease: SupportsIndex, timeout_s: float | None = None) -> int:
@@ -751,7 +751,7 @@ class Keys:
         return self._revision(Request("w", "revoke", (index(lease),)), timeout_s)
 
     def leases(self) -> list[int]:
-        """Return the numbers of all leases in the store."""
+        """Return the numbers (IDs) of all leases in the store."""
         match self._list("leases", (), False):
             case [*numbers] if all(type(number) is int for number in numbers):
                 return numbers
@@ -788,13 +788,14 @@ class Keys:
             found = row.revision if row else 0
             where = f"at revision {found}" if found else "absent"
             raise CompareFailed(
-                f"{display_text(to_bytes(op.key))}: refused, since {display_text(to_bytes(condition.key))} is {where}",
+                f"{display_text(to_bytes(op.key))}: condition failed: "
+                f"{display_text(to_bytes(condition.key))} is {where}",
                 found,
             )
         return done
 
     def _revision(self, request: Request, timeout_s: float | None = None) -> int:
-        """Run a request whose reply is a revision, and return that revision."""
+        """Run a request, and return its reply: an integer, usually a revision. Raise ProtocolError for other types."""
         revision = self._run(request, timeout_s)
         if type(revision) is not int:
             raise ProtocolError(f"invalid reply to {request}: expected a revision")
@@ -810,8 +811,8 @@ class Keys:
             return self._run(Request("s" if stale else "r", op, args))
         except BadRequest as error:  # `span` has validated the arguments, so the operation must be unknown
             raise OlderNode(
-                "the node that answered runs an older food, which cannot do this: restart food there with the new "
-                f"version (it says: {error})"
+                "the node runs an older version of food, which does not support this request: upgrade and restart it "
+                f"(its reply: {error})"
             ) from None
 
     def _run(self, request: Request, timeout_s: float | None = None) -> Any:

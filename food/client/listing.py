@@ -148,7 +148,7 @@ def span(prefix: Text, start: Text = b"", end: Text | None = None, limit: int | 
             finally:
                 del error  # break the reference cycle through the traceback
     if limit is not None and (type(limit) is not int or limit < 0):
-        raise BadRequest(f"items: the limit must be a whole number from 0 on, or None, not {short_repr(limit)}")
+        raise BadRequest(f"items: the limit must be a non-negative integer or None, not {short_repr(limit)}")
     return max(bytes(first), bytes(at)), prefix_end(first) if to is None else min(prefix_end(first), bytes(to))
 
 
@@ -157,8 +157,8 @@ def prefix_end(prefix: bytes) -> bytes:
     return bytes(prefix).ljust(KEY_BYTES_MAX + 1, b"\xff")  # longer than any key
 
 
-def parse_row(answer: Any) -> Row | None:
-    match answer:
+def parse_row(reply: Any) -> Row | None:
+    match reply:
         case None:
             return None
         case [bytes(value), int(revision)]:
@@ -166,23 +166,23 @@ def parse_row(answer: Any) -> Row | None:
     raise ProtocolError("invalid reply to get: expected a row or nil")
 
 
-def parse_page(answer: Any, start: bytes) -> Page:
+def parse_page(reply: Any, start: bytes) -> Page:
     """Parse a page of keys that begins at `start`.
 
     Raise ProtocolError if it is malformed, or if the next page would not advance, which would make paging endless.
     """
-    match answer:
+    match reply:
         case [[*rows], None | bytes() as following, int(revision)] if following is None or following > start:
             return Page(parse_items(rows), following, revision)
-    raise ProtocolError("invalid reply to rows: expected rows, the next key and a revision")
+    raise ProtocolError("invalid reply to a range read: expected rows, the next key and a revision")
 
 
-def parse_legacy_list(answer: Any, limit: int | None) -> list[Item] | None:
+def parse_legacy_list(reply: Any, limit: int | None) -> list[Item] | None:
     """Parse the reply to an old node's unpaged range query for at most `limit` keys.
 
     Return None if the node may have silently truncated the list at its own size limits.
     """
-    items = parse_items(answer)
+    items = parse_items(reply)
     size = sum(len(item.key) + len(item.value) for item in items)
     whole = len(items) == limit or (len(items) < LEGACY_LIST_KEYS and size <= LEGACY_LIST_BYTES)
     return items if whole else None
@@ -229,8 +229,8 @@ class LeaseInfo(NamedTuple):
     keys: list[bytes]
 
 
-def parse_lease_info(answer: Any) -> LeaseInfo | None:
-    match answer:
+def parse_lease_info(reply: Any) -> LeaseInfo | None:
+    match reply:
         case None:
             return None
         case [int(remaining_ms), int(ttl_ms), [*keys]] if all(type(key) is bytes for key in keys):
@@ -252,15 +252,15 @@ class Changes(NamedTuple):
     events: list[Event]
 
 
-def parse_changes(answer: Any, asked: str = "") -> Changes:
+def parse_changes(reply: Any, requested_cluster: str = "") -> Changes:
     """Parse the reply to a watch request, and compute the revision to resume from after each event.
 
-    `asked` is the cluster name that the request contained. If given, the result uses it instead of the reply's name,
+    `requested_cluster` is the cluster name in the request. If given, the result uses it instead of the reply's name,
     which may have changed while the request waited. Raise ProtocolError if the reply is malformed.
     """
-    match answer:
+    match reply:
         case [str(name), int(revision), [*rows]]:
-            cluster = asked or name
+            cluster = requested_cluster or name
             events = [_event(row) for row in rows]
             # Resuming in the middle of a transaction would miss its other changes, so resume from before it.
             ends = [*(one.revision < following.revision for one, following in pairwise(events)), True]

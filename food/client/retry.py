@@ -122,7 +122,7 @@ def is_reply(value: Any) -> bool:
 
 
 def check(request: Request) -> FoodError | None:
-    """Return the error for a request that any server would reject, or None if it is valid.
+    """Return the error for a request with an argument of the wrong type or size, or None.
 
     food/client/listing.py validates the bounds of range reads.
     """
@@ -151,7 +151,9 @@ def _check_parts(request: Request) -> FoodError | None:
             return check_key(op, "key", key, 1) or _check_value(op, key, value)
         case "txn", [_, *branches]:
             if (longest := max(map(len, request.args))) > TXN_PARTS_MAX:
-                return TooLarge(f"txn: a list has {longest} parts, the limit is {TXN_PARTS_MAX}: do it in several")
+                return TooLarge(
+                    f"txn has {longest} compares or operations in one list, the limit is {TXN_PARTS_MAX}: split it"
+                )
             parts = (
                 Request("w", op[0], tuple(op[1:])) for branch in branches for op in branch if not _is_valid_put(op)
             )
@@ -206,8 +208,6 @@ class Call:
     """
 
     __slots__ = (
-        "asked",
-        "asks",
         "attempts",
         "body",
         "compacted",
@@ -220,8 +220,10 @@ class Call:
         "last_attempt",
         "late_at",
         "maybe_executed",
+        "memory_requests",
         "open_attempts",
         "pause_until",
+        "requests_memory",
         "resend_after_s",
         "sent_at",
         "sent_to",
@@ -246,8 +248,8 @@ class Call:
         self.target_version = -1
         self.pause_until = 0.0
         self.is_large = kind == "w" and len(body) > LARGE_BYTES
-        self.asks = False  # the next attempt only requests memory for a large write
-        self.asked: dict[int, str] | None = None  # unanswered memory requests: endpoint by attempt
+        self.requests_memory = False  # the next attempt only requests memory for a large write
+        self.memory_requests: dict[int, str] | None = None  # unanswered memory requests: endpoint by attempt
         self.granted_at: str | None = None  # the endpoint that has granted memory for the next attempt
         self.resend_after_s = LARGE_RESEND_AFTER_S if self.is_large else RESEND_AFTER_S
         self.why = ""  # the text of the last refusal
@@ -290,18 +292,18 @@ class Call:
         if not self.attempts:  # fix the starting point: other requests change `last_responder`, which could skip a node
             self.first = finder.last_responder
         endpoints = finder.endpoints
-        turn = (self.first + self.attempts) % len(endpoints)
+        next_index = (self.first + self.attempts) % len(endpoints)
         if not self.compacted:
-            return endpoints[turn]
+            return endpoints[next_index]
         # After a "compacted" reply, query all other nodes concurrently: each may take a second, and some may be down.
-        asked = {*self.compacted.by_endpoint, *self.open_attempts.values()}
-        return next((one for one in endpoints[turn:] + endpoints[:turn] if one not in asked), None)
+        queried = {*self.compacted.by_endpoint, *self.open_attempts.values()}
+        return next((one for one in endpoints[next_index:] + endpoints[:next_index] if one not in queried), None)
 
     def on_sent(self, attempt: int, endpoint: str, now: float, finder: PrimaryFinder) -> None:
-        if self.asks:
-            self.asked = (self.asked or {}) | {attempt: endpoint}
+        if self.requests_memory:
+            self.memory_requests = (self.memory_requests or {}) | {attempt: endpoint}
         else:
-            self.open_attempts[attempt], self.granted_at, self.asked = endpoint, None, None
+            self.open_attempts[attempt], self.granted_at, self.memory_requests = endpoint, None, None
         self.attempts += 1
         self.last_attempt = attempt
         self.sent_to, self.sent_at, self.target_version = endpoint, now, finder.version
@@ -327,8 +329,8 @@ class Call:
         """
         endpoint = self.open_attempts.get(attempt)
         if endpoint is None:
-            if self.asked and attempt in self.asked:
-                self._on_memory_granted(self.asked.pop(attempt), attempt, code, result, now, finder)
+            if self.memory_requests and attempt in self.memory_requests:
+                self._on_memory_granted(self.memory_requests.pop(attempt), attempt, code, result, now, finder)
             return None
         if code == 0:
             if self.kind in ANYWHERE and not self.endpoint:
@@ -544,7 +546,7 @@ class Requester:
         call = self.call
         target = call.due(now, self.finder) if call else None
         if call and call.is_large:
-            call.asks = target != call.granted_at
+            call.requests_memory = target != call.granted_at
         return target
 
     def frame(self) -> bytes:
@@ -554,7 +556,7 @@ class Requester:
         """
         assert self.call
         self._attempts += 1
-        kind, body = ("i", len(self.call.body)) if self.call.asks else (self.call.kind, self.call.body)
+        kind, body = ("i", len(self.call.body)) if self.call.requests_memory else (self.call.kind, self.call.body)
         frame: bytes = pack([self._attempts, kind, body])
         return frame
 
@@ -582,7 +584,7 @@ class Requester:
         outcome = self.call.on_reply(attempt, code, result, now, self.finder)
         if outcome is None:
             return None
-        return self._write_ended(outcome) if self._phase == "write" else self._call_ended(outcome)
+        return self._on_write_outcome(outcome) if self._phase == "write" else self._on_call_outcome(outcome)
 
     def expire(self, now: float) -> Outcome | None:
         """End the current request with an error if its time is up, and return that outcome. Otherwise return None.
@@ -608,13 +610,18 @@ class Requester:
             if hint := self.finder.explain_timeout(now):
                 text += f". {hint}"
         if self._phase in ("write", "members") and self.call.uncertain:
-            return self._end(Outcome(None, OutcomeUnknown(f"{text}. It took effect once, still may, or never will")))
+            return self._end(
+                Outcome(
+                    None,
+                    OutcomeUnknown(f"{text}. Outcome unknown: the change took effect once, still may, or never will"),
+                )
+            )
         return self._end(Outcome(None, Unavailable(text)))
 
     def interrupt(self) -> None:
         """Abort the current request, for example after Ctrl-C. Its outcome is then unknown."""
         if self.call:
-            self._end(Outcome(None, OutcomeUnknown("interrupted")))
+            self._end(Outcome(None, OutcomeUnknown("the request was interrupted, so its outcome is unknown")))
 
     def _next_call(self) -> None:
         """Prepare the next message: close an abandoned session, open one for a write, or send the request itself."""
@@ -637,7 +644,7 @@ class Requester:
             self._phase = "write"
             self.call = Call("w", session.command(request))
 
-    def _call_ended(self, outcome: Outcome) -> Outcome | None:
+    def _on_call_outcome(self, outcome: Outcome) -> Outcome | None:
         """Handle the final reply to a read, a membership request, or the opening or closing of a session.
 
         Return the request's outcome, or None if another message, such as the write itself, must follow.
@@ -650,11 +657,15 @@ class Requester:
         elif type(outcome.value) is int and outcome.value > 0:
             session.opened(outcome.value)
         else:
-            return self._end(Outcome(None, ProtocolError(f"open answered {short_repr(outcome.value)}, not a session")))
+            return self._end(
+                Outcome(
+                    None, ProtocolError(f"invalid reply to opening a session: {short_repr(outcome.value)} is not an ID")
+                )
+            )
         self._next_call()
         return None if self.call else Outcome(None)
 
-    def _write_ended(self, outcome: Outcome) -> Outcome | None:
+    def _on_write_outcome(self, outcome: Outcome) -> Outcome | None:
         """Handle the final reply to a write. Return the outcome, or None if the write is retried in a new session.
 
         It is retried only if the servers have dropped the session and no attempt can have been executed.

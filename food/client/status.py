@@ -28,9 +28,9 @@ __all__ = [
 ]
 
 
-def parse(answer: Any) -> NodeStatus:
+def parse(reply: Any) -> NodeStatus:
     """Parse a node's status. Any input is accepted: what is missing or invalid becomes None or empty."""
-    return add_status_codes(from_wire(NodeStatus, answer))
+    return add_status_codes(from_wire(NodeStatus, reply))
 
 
 class Promotion(NamedTuple):
@@ -53,9 +53,9 @@ class Promotion(NamedTuple):
     unserved_ms: int
 
 
-def parse_history(answer: Any) -> list[Promotion]:
+def parse_history(reply: Any) -> list[Promotion]:
     """Parse a node's list of promotions. Raise ValueError if it is malformed."""
-    match answer:
+    match reply:
         case [*rows]:
             return [_promotion(row) for row in rows]
     raise ValueError("invalid promotion history: expected a list")
@@ -85,7 +85,7 @@ class Status:
     @cached_property
     def nodes(self) -> dict[str, NodeStatus]:
         """The parsed status of each node that replied, by endpoint."""
-        return {endpoint: parse(answer) for endpoint, answer in self.answers.items() if answer}
+        return {endpoint: parse(reply) for endpoint, reply in self.answers.items() if reply}
 
     @property
     def primary(self) -> NodeStatus | None:

@@ -114,22 +114,22 @@ def txn_args(
         raise BadRequest(f"txn takes conditions, and lists of Put, Delete and Get: {error}") from None
 
 
-def parse_txn_reply(answer: Any, then: Sequence[Operation], otherwise: Sequence[Operation]) -> Txn:
-    match answer:
+def parse_txn_reply(reply: Any, then: Sequence[Operation], otherwise: Sequence[Operation]) -> Txn:
+    match reply:
         case [int(revision), bool(succeeded), None]:
             return Txn(succeeded, revision, None)
         case [int(revision), bool(succeeded), [*answers]] if len(answers) == len(then if succeeded else otherwise):
             ran = then if succeeded else otherwise
-            return Txn(succeeded, revision, [_answer(op, one) for op, one in zip(ran, answers, strict=True)])
+            return Txn(succeeded, revision, [_parse_result(op, one) for op, one in zip(ran, answers, strict=True)])
     raise ProtocolError("invalid reply to txn: expected a revision, a success flag and one result per operation")
 
 
-def _answer(op: Operation, answer: Any) -> Any:
+def _parse_result(op: Operation, reply: Any) -> Any:
     if not isinstance(op, Get):
-        return answer
-    match answer:
+        return reply
+    match reply:
         case [rows, None | bytes() as following] if op.prefix:
             found = Found(parse_items(rows))
             found.next = following
             return found
-    return None if answer is None else parse_item(answer)
+    return None if reply is None else parse_item(reply)

@@ -76,9 +76,9 @@ class Users(NamedTuple):
 NO_USERS = Users(False, {SHARED: User(b"", [ROOT], [])}, {})
 
 
-def parse_users(answer: Any) -> Users:
+def parse_users(reply: Any) -> Users:
     """Parse the server's table of users and roles. Raise ProtocolError if it is malformed."""
-    match answer:
+    match reply:
         case [bool(enabled), int(), [*users], [*roles]]:
             return Users(enabled, {SHARED: NO_USERS.users[SHARED], **dict(map(_user, users))}, dict(map(_role, roles)))
     raise ProtocolError("invalid reply: expected a table of users and roles")

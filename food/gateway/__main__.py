@@ -1,4 +1,4 @@
-"""Entry point of the gateway process. The guardian starts it, and restarts it if it exits."""
+"""Entry point of the etcd gateway. The guardian (food's supervisor) starts it, and restarts it if it exits."""
 
 from __future__ import annotations
 
@@ -11,17 +11,24 @@ EXIT_ARGUMENTS, EXIT_INSTALLED = 2, 5
 
 
 def options() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="food.gateway", description="etcd's v3 API in front of food")
-    parser.add_argument("--daemons", required=True, help="this node's client.sock, and the others' HOST:PORT")
+    parser = argparse.ArgumentParser(prog="food.gateway", description="Serve etcd's v3 API on top of food's daemons.")
+    parser.add_argument(
+        "--daemons",
+        required=True,
+        help="comma-separated daemon endpoints: the local client.sock, then each peer's HOST:PORT",
+    )
     parser.add_argument("--addresses", default="", help="comma-separated addresses to listen on besides loopback")
     parser.add_argument("--port", type=int, default=2379, help="port for etcd's API; 0 disables it")
     parser.add_argument("--metrics-port", type=int, help="port that serves only /metrics and the health endpoints")
     parser.add_argument(
-        "--local", choices=("open", "group", "certificate"), default="open", help="which loopback clients to admit"
+        "--local",
+        choices=("open", "group", "certificate"),
+        default="open",
+        help="who may connect on loopback, as the etcd_local parameter",
     )
     parser.add_argument("--hosts", default="", help="comma-separated extra host names to accept on loopback")
     parser.add_argument("--progress-s", type=int, help="seconds between watch progress notifications (default 600)")
-    parser.add_argument("--cert", help="certificate (PEM)")
+    parser.add_argument("--cert", help="server certificate (PEM)")
     parser.add_argument("--key", help="the certificate's private key (PEM)")
     parser.add_argument("--ca", help="CA that signs the client certificates (PEM)")
     parser.add_argument("--crl", help="certificate revocation list (PEM or DER)")
@@ -30,9 +37,13 @@ def options() -> argparse.ArgumentParser:
         "--plaintext", action="store_true", help="disable TLS: anyone who reaches the port can read and write"
     )
     parser.add_argument(
-        "--beats", action="store_true", help="send heartbeats to the guardian, which reads standard error"
+        "--beats",
+        action="store_true",
+        help="write heartbeats and certificate expiry times to stderr for the supervising process",
     )
-    parser.add_argument("--check", action="store_true", help="load the modules and the certificates, and exit")
+    parser.add_argument(
+        "--check", action="store_true", help="check the required modules and the certificates, then exit"
+    )
     return parser
 
 

@@ -43,7 +43,7 @@ Streaming = Callable[[AsyncIterator[Message]], AsyncGenerator[Message, None]]
 Handler = Unary | Streaming
 
 # Hints for unsupported methods, keyed by a substring of the gRPC or JSON path.
-INSTEAD = {
+ALTERNATIVES = {
     "leader": "`foodctl switchover` or `pcs resource move` moves the primary",
     "/member": "`foodctl member` changes the member list",
 }
@@ -60,7 +60,7 @@ REQUIRED_ACCESS = {
 }
 BIDIRECTIONAL = ("Watch/Watch", "Lease/LeaseKeepAlive")  # the requests are a stream too
 WAITING = ("Watch/Watch", "Election/Observe", "Election/Campaign", "Lock/Lock")  # these block until another client acts
-PAGES_UNFINISHED_BYTES = 4 * 1024 * 1024
+MONITORING_BUFFER_BYTES_MAX = 4 * 1024 * 1024
 
 
 @dataclass(slots=True)
@@ -136,7 +136,7 @@ class Api:
         self.by_json_path: dict[str, Method] = {}  # without the /v3/
         if url_of is None:
             # A separate limit, so that unadmitted clients cannot use up the others' buffers.
-            self.request_buffers = RequestBuffers(PAGES_UNFINISHED_BYTES)
+            self.request_buffers = RequestBuffers(MONITORING_BUFFER_BYTES_MAX)
             return
         table: dict[str, Handler] = {  # gRPC's name, JSON's path, request, response
             "KV/Range kv/range RangeRequest RangeResponse": kv.range,
@@ -244,5 +244,5 @@ async def _call_if_authorized(logins: Logins, need: str, call: Unary, request: M
 def unknown_method_error(path: str) -> EtcdError:
     """Return the UNIMPLEMENTED error for an unknown API path, with a hint at the alternative."""
     default_hint = "food/gateway/README.md lists the supported methods"
-    instead = next((text for part, text in INSTEAD.items() if part in path.lower()), default_hint)
-    return EtcdError(UNIMPLEMENTED, f"food: {path} does not exist: {instead}")
+    instead = next((text for part, text in ALTERNATIVES.items() if part in path.lower()), default_hint)
+    return EtcdError(UNIMPLEMENTED, f"food: the method {path} is not supported: {instead}")

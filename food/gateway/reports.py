@@ -1,4 +1,4 @@
-"""Reports from the gateway to its guardian, as lines on standard error. guardian/gateway_process.py parses them."""
+"""Warnings and notices for the gateway's supervisor, as lines on stderr that guardian/gateway_process.py parses."""
 
 from __future__ import annotations
 

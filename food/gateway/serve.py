@@ -15,7 +15,7 @@ from food.gateway.backend.identity import Identity
 from food.gateway.listen.listeners import Listeners
 from food.gateway.reports import NOTICE_PREFIX, report
 
-BEAT_S = 1.0
+HEARTBEAT_INTERVAL_S = 1.0
 STDERR = 2
 # Net allocations between garbage collections. A few concurrent requests reach Python's default of 700, and the
 # collections then took 5% of the CPU time. 500 concurrent reads hold about 15,000 objects.
@@ -39,7 +39,7 @@ async def serve(args: argparse.Namespace) -> None:
     raise_open_file_limit()
     gc.set_threshold(GC_THRESHOLD)
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(live_with_parent(os.getppid(), args.beats))
+        tasks.create_task(monitor_parent(os.getppid(), args.beats))
         daemons = Daemons(args.daemons.split(","))
         listeners, identity = Listeners(args, tasks), Identity(daemons)
         await identity.wait_for_cluster()
@@ -54,10 +54,10 @@ async def serve(args: argparse.Namespace) -> None:
         tasks.create_task(listeners.renew_certificates(services))
         await listeners.open(services)
         if args.port and args.local == "open":
-            who = "whoever reaches it" if args.plaintext else "every local user"
+            who = "anyone who can connect" if args.plaintext else "every local user"
             report(
                 NOTICE_PREFIX,
-                f"port {args.port} is open: {who} can read and write every key; etcd_local=group restricts it",
+                f"etcd port {args.port} is unprotected: {who} can read and write every key; set etcd_local=group",
             )
 
 
@@ -79,14 +79,14 @@ def keep_threads_from_preempting() -> None:
                 os.sched_setscheduler(thread, os.SCHED_BATCH, os.sched_param(0))
 
 
-class ParentGone(Exception):
+class ParentExited(Exception):
     """The parent process, the guardian (food's supervisor), has exited, so this gateway must exit too.
 
     The next guardian starts its own gateway.
     """
 
 
-async def live_with_parent(parent: int, beats: bool) -> None:
+async def monitor_parent(parent: int, beats: bool) -> None:
     """Watch the parent process, and raise ParentGone when it exits.
 
     If `beats` is set, also send the parent a heartbeat every second: an empty line on standard error.
@@ -94,5 +94,5 @@ async def live_with_parent(parent: int, beats: bool) -> None:
     while os.getppid() == parent:
         if beats:
             os.write(STDERR, b"\n")
-        await asyncio.sleep(BEAT_S)
-    raise ParentGone(f"parent process {parent} has exited")
+        await asyncio.sleep(HEARTBEAT_INTERVAL_S)
+    raise ParentExited(f"the gateway exits because its parent process {parent} has exited")

@@ -70,7 +70,7 @@ def test_user_nobody_is_refused(local, tmp_path):
         with node.client() as client:
             eventually("the ends", lambda: evaluate_status(client.status()).perfdata.get("certificate_days") == 1)
             assert evaluate_status(client.status()).level == OK
-        assert "is open" not in node.log
+        assert "is unprotected" not in node.log
 
 
 def test_metrics_need_no_etcd_port(tmp_path):
@@ -91,7 +91,7 @@ def test_log_names_an_unprotected_port_and_validation_names_an_invalid_list(tmp_
         assert node("validate-all", **parameters(etcd_port=PORT, etcd_crl=tmp_path / "ca.pem", **files)) != 0
         assert f"etcd_crl {tmp_path}/ca.pem cannot be used: it has no revocation list" in node.errors
         node.up(**parameters(etcd_port=PORT))
-        eventually("the warning", lambda: f"port {PORT} is open: every local user can read" in node.log)
+        eventually("the warning", lambda: f"port {PORT} is unprotected: every local user can read" in node.log)
 
 
 PAGE = """<script>

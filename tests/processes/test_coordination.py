@@ -134,12 +134,12 @@ def test_a_dead_leader_is_followed_by_another_and_its_writes_are_refused(cluster
         second = next(iter(other.elect("leader", "host2", lease)))
         assert time.monotonic() - started > 1.9
         assert second.held and not first.held and second.token > first.token
-        with pytest.raises(CompareFailed, match=r"last: refused, since leader is at revision \d+"):
+        with pytest.raises(CompareFailed, match=r"last: condition failed: leader is at revision \d+"):
             one.put("last", "x", only_if=first)
         other.put("last", "y", only_if=second)
         with pytest.raises(LeaseLost):
             one.put("x", "y", lease=theirs)
-        with one.lease() as again, pytest.raises(Taken, match="leader is taken by host2"):
+        with one.lease() as again, pytest.raises(Taken, match="leader is locked by host2"):
             one.lock("leader", again, wait_s=0).__enter__()
 
 
@@ -175,7 +175,7 @@ def test_paused_leader_knows_at_once_that_its_term_has_expired(cluster: Cluster)
 
 def test_lease_is_usable_only_after_it_has_started(cluster: Cluster) -> None:
     with client(cluster) as food:
-        with pytest.raises(LeaseLost, match="has not begun"):
+        with pytest.raises(LeaseLost, match="was not started"):
             food.put("k", "v", lease=food.lease())
         assert food.get("k") is None
 
@@ -198,7 +198,7 @@ def test_transactions(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None
         again = food.txn(when=[job], then=[Delete(job.key)], otherwise=[Get(job.key), Get("taken/", prefix=True)])
         assert not again and again.answers and again.answers[0] is None and len(again.answers[1]) == 1
         assert food.put("new", "x", only_if=absent("jobs/7")) and food.delete("new", only_if=again.revision + 1)
-        with pytest.raises(CompareFailed, match="taken/7: refused, since taken/7 is at revision") as caught:
+        with pytest.raises(CompareFailed, match="taken/7: condition failed: taken/7 is at revision") as caught:
             food.delete("taken/7", only_if=1)
         assert caught.value.revision == took.revision
         monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 7)
@@ -222,7 +222,7 @@ def test_a_job_whose_worker_dies_is_given_to_another(cluster: Cluster) -> None:
         dying.end()
         again = next(jobs)
         assert again.text == "one"
-        with pytest.raises(LeaseLost, match="another worker has it"):
+        with pytest.raises(LeaseLost, match="another worker may have it"):
             begun.done()
         again.done()
         assert food.count("mail/") == 0
@@ -290,7 +290,7 @@ def test_terminated_foodctl_releases_the_lock_and_its_command_does_not_outlive_i
             if number == signal.SIGTERM:
                 taken = foodctl(cluster, "--output", "json", "lock", "--wait", "0", "backup", "true")
                 out, _ = taken.communicate(timeout=HANG_TIMEOUT_S)
-                assert taken.returncode == 1 and "backup is taken by" in json.loads(out)["error"]
+                assert taken.returncode == 1 and "backup is locked by" in json.loads(out)["error"]
             holder.send_signal(number)
             holder.communicate(timeout=HANG_TIMEOUT_S)
             eventually("the command ends", lambda pid=pid: not os.path.exists(f"/proc/{pid}"))

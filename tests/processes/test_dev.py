@@ -87,7 +87,7 @@ def test_clients_of_etcd_are_served_as_well(tmp_path: Path) -> None:
 def test_dev_server_fails_if_the_etcd_port_cannot_be_served(tmp_path, monkeypatch, capsys) -> None:
     with dev(tmp_path / "data", "--etcd-port", "23793") as process:
         assert process.stdout.readline()
-        eventually("the gateway", lambda: "is open" in process.stderr.readline())
+        eventually("the gateway", lambda: "is unprotected" in process.stderr.readline())
         monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "second"))
         assert main([str(tmp_path / "other"), "--etcd-port", "23793"]) == 1
         assert "--etcd-port 23793: Address already in use: choose another port" in capsys.readouterr().err

@@ -223,7 +223,7 @@ def test_clients_that_do_not_read_take_little_and_leave_nothing(alone, tmp_path)
     growth = Growth(gateway.process.pid)
     with unread_snapshot(gateway) as first, unread_snapshot(gateway):
         assert len(makers(gateway)) == CONCURRENT_MAX
-        assert "making 2 snapshots already" in gateway.call("maintenance/snapshot")["message"]
+        assert "already building 2 snapshots" in gateway.call("maintenance/snapshot")["message"]
         assert "header" in gateway.call("kv/put", key=b"k")
         os.kill(int(makers(gateway)[0]), signal.SIGKILL)
         *_, last = first

@@ -71,7 +71,7 @@ def test_timeout_names_the_failover_after_loss_of_the_primary(pair: Cluster, cap
 
     eventually("the asyncio client names the failover", asyncio_says_so)
     eventually("foodctl names the failover", foodctl_says_so)
-    only_lost_node = wait_for_error(pair, "cannot tell whether a failover is under way", "n1", timeout_s=1.3)
+    only_lost_node = wait_for_error(pair, "cannot tell whether a failover is in progress", "n1", timeout_s=1.3)
     assert type(only_lost_node) is Unavailable and "Waiting" not in str(only_lost_node)
 
 

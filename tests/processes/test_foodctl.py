@@ -41,9 +41,7 @@ def test_a_wrong_port_is_explained() -> None:
     def explained(port: int) -> bool:
         with Client([f"127.0.1.1:{port}"], timeout_s=1) as client, pytest.raises(Unavailable) as refused:
             client.get(b"k")
-        return "`port` (9999) for its log, + 1 for messages between nodes, + 2 (10001) for clients" in str(
-            refused.value
-        )
+        return "Clients connect to the resource's `port` + 2 (10001 by default)" in str(refused.value)
 
     with Cluster(1, PORT) as cluster:
         cluster.promote("n1")

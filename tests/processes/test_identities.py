@@ -162,7 +162,7 @@ def test_revoked_key_stops_working_on_an_open_connection(cluster):
     def is_told() -> bool:
         with pytest.raises(Unavailable) as refused:
             late("r", "get", b"app/k", timeout_s=1.0)
-        return "does not admit this client's key" in str(refused.value)
+        return "rejected this client's key" in str(refused.value)
 
     with closing(late):
         eventually("a new connection is refused with the reason", is_told)

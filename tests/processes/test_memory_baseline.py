@@ -37,7 +37,7 @@ TIGHT_LIMITS = (
     "from food.gateway.backend import connectivity, daemons; "
     " from food.gateway.services.watch import history; "
     f"daemons.TIMEOUT_S = history.FOLLOW_S = {SHORT_TIMEOUT_S}; "
-    "connectivity.OUTAGE_S_MAX = connectivity.CUT_OFF_S = 0"
+    "connectivity.OUTAGE_S_MAX = connectivity.ISOLATION_GRACE_S = 0"
 )
 # The event loop, and whether the gateway uses TLS.
 VARIANTS = [("uvloop", False), ("asyncio", True), ("asyncio", False), ("uvloop", True)]

@@ -223,12 +223,12 @@ def test_current_client_lists_all_keys_of_an_older_primary_or_reports_that_it_ca
             for number in range(8):
                 reader.put(b"large %d" % number, b"x" * 300_000)
             assert [item.key for item in reader.range(b"a")] == [b"a"]
-            with pytest.raises(ProtocolError, match="older food"):
+            with pytest.raises(ProtocolError, match="older version of food"):
                 reader.range(b"large")
         assert foodctl(["--endpoints", cluster["n1"].endpoint, "list", "a"]) == 0
         assert capsys.readouterr().out == "KEY  REVISION  VALUE\na    1         v\n"
         assert foodctl(["--endpoints", cluster["n1"].endpoint, "list"]) == 6, "the older primary would cut this list"
-        assert "restart food there with the new version" in capsys.readouterr().err
+        assert "upgrade and restart it" in capsys.readouterr().err
 
 
 @only_long

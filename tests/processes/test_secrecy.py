@@ -81,11 +81,17 @@ def write_key(path: Path, keys: ClientKeys) -> Path:
 @pytest.mark.parametrize(
     ("which", "words"),
     [
-        ("none", "it wants a key: foodctl client-key, run on a node, prints one for --key-file or FOOD_KEY_FILE"),
-        pytest.param(
-            "another cluster's", "it closes the connection in the handshake: made for another key?", marks=only_long
+        (
+            "none",
+            "requires a key: create a key file with `foodctl client-key` on a node, "
+            "and pass it with --key-file or FOOD_KEY_FILE",
         ),
-        ("its own", "it does not admit this client's key"),
+        pytest.param(
+            "another cluster's",
+            "closed the connection during the handshake: the key may be another cluster's",
+            marks=only_long,
+        ),
+        ("its own", "the node rejected this client's key"),
     ],
 )
 def test_a_client_without_the_right_key_is_told_so(
@@ -144,12 +150,12 @@ def test_foodctl_without_a_key_says_what_it_lacks(cluster: Cluster, tmp_path: Pa
     def explained(*words: str) -> bool:
         refused = foodctl(*endpoints, "--timeout", "1", *words)
         assert refused.returncode == 3
-        return "it wants a key: foodctl client-key" in refused.stderr
+        return "requires a key: create a key file with `foodctl client-key`" in refused.stderr
 
     eventually("get says it", lambda: explained("get", "k"))
     eventually("status says it", lambda: explained("status"))
     refused = foodctl(*endpoints, "--key-file", str(tmp_path / "gone"), "get", "k")
-    assert refused.returncode == 2 and "foodctl client-key, run on a node, makes one" in refused.stderr
+    assert refused.returncode == 2 and "create one with `foodctl client-key` on a node" in refused.stderr
     assert foodctl(*endpoints, "--key-file", str(cluster.key_file), "put", "k", "v").returncode == 0
     assert foodctl(*endpoints, "get", "k", FOOD_KEY_FILE=str(cluster.key_file)).stdout == "v"
 

@@ -24,7 +24,7 @@ from food.shared.queries import ROW_VALUE, Row
 KEYS_MAX, VALUE_BYTES_MAX = 128, 16 * 1024  # the daemons' limits for the `gets` query
 IN_FLIGHT_MAX = 2_000  # across all clients; each read may return a value
 LARGE_KEYS_KEPT = 10_000
-OLDER_S = 10.0  # how long batching stays off after a daemon rejected the query as unsupported
+UNSUPPORTED_BACKOFF_S = 10.0  # how long batching stays off after a daemon rejected the query as unsupported
 
 GetResult = tuple[list[Row], int]  # the key's row if there is one, and the store's revision
 GetCallback = Callable[[GetResult | EtcdError | None], None]  # None: repeat the read unbatched
@@ -37,7 +37,7 @@ class GetBatcher:
         self._in_flight = 0
         self._open: dict[tuple[bytes, bool], Group] = {}  # by (credential, stale)
         self._large: set[bytes] = set()  # keys whose values were too large when they were last read
-        self._older_until = 0.0
+        self._unsupported_until = 0.0
 
     def start(self, key: bytes, stale: bool, credential: bytes, on_result: GetCallback) -> bool:
         """Add a read of `key` to a batch, and return whether it was accepted.
@@ -49,7 +49,7 @@ class GetBatcher:
             return False
         group = self._open.get((credential, stale))
         if group is None or len(group[0]) == KEYS_MAX:
-            if self._older_until and time.monotonic() < self._older_until:
+            if self._unsupported_until and time.monotonic() < self._unsupported_until:
                 return False
             group = self._open[credential, stale] = [], []
             asyncio.get_running_loop().call_soon(self._send_batch, credential, stale, group)
@@ -59,7 +59,10 @@ class GetBatcher:
         return True
 
     async def get(self, key: bytes, stale: bool) -> GetResult:
-        """Read one key, in a batch if possible, and return its rows and the store's revision. Raises EtcdError."""
+        """Read one key, batched if possible. Return a list with its row if it exists, and the store's revision.
+
+        Raises EtcdError.
+        """
         reply: asyncio.Future[GetResult | EtcdError | None] = asyncio.get_running_loop().create_future()
         if self.start(key, stale, CALLER.get().credential, partial(_resolve, reply)) and (result := await reply):
             if isinstance(result, EtcdError):
@@ -103,7 +106,7 @@ class GetBatcher:
         keys, waiting = group
         self._in_flight -= len(keys)
         if is_unsupported := error.reason in UNSUPPORTED_REASONS:
-            self._older_until = time.monotonic() + OLDER_S
+            self._unsupported_until = time.monotonic() + UNSUPPORTED_BACKOFF_S
         applies_to_all = error.args == NO_LEADER or (len(keys) == 1 and not is_unsupported)
         for on_result in waiting:
             on_result(EtcdError(error.code, error.text, error.reason) if applies_to_all else None)

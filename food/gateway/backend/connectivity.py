@@ -20,7 +20,7 @@ from food.gateway.proto.errors import NO_LEADER, EtcdError, refuse_if
 # Grace period on top of the isolation_ms (1.5 s) after which a daemon reports isolation, which a busy machine can also
 # cause. It must be short: a 10 s lease has only 6.7 s left when the Go client renews it, and the client must find
 # another node in that time.
-CUT_OFF_S = 1.5
+ISOLATION_GRACE_S = 1.5
 # In a two-member cluster, the survivor has no majority during fencing, and its clients have no better node. On "no
 # leader" they drop their watches, and Kubernetes relists everything.
 FENCING_S = 30.0
@@ -36,7 +36,7 @@ class Reachable(Enum):
     MINORITY = auto()
 
 
-def reach_of(status: NodeStatus) -> Reachable:
+def _reachable_from(status: NodeStatus) -> Reachable:
     if status.reaches_primary:
         return Reachable.PRIMARY
     return Reachable.MAJORITY if status.reaches_majority else Reachable.MINORITY
@@ -67,7 +67,7 @@ class Connectivity:
         they are queried and the best of their statuses counts.
         """
         statuses = [own] if own.node else await self._daemons.statuses()
-        reachable = min(map(reach_of, statuses), key=lambda reaches: reaches.value, default=Reachable.MINORITY)
+        reachable = min(map(_reachable_from, statuses), key=lambda reaches: reaches.value, default=Reachable.MINORITY)
         self._members = sum(member.voting is True for member in own.members) or self._members
         self._seen = asyncio.get_running_loop().time()
         if reachable is not self.reaches:
@@ -84,7 +84,7 @@ class Connectivity:
         which gets extra time in a two-node cluster, so that it survives fencing.
         """
         if self.reaches is Reachable.MINORITY:
-            return self._seen - self._since >= (FENCING_S if waits and self._members <= 2 else CUT_OFF_S)
+            return self._seen - self._since >= (FENCING_S if waits and self._members <= 2 else ISOLATION_GRACE_S)
         return self.reaches is Reachable.MAJORITY and self._seen - self._since >= OUTAGE_S_MAX
 
     @asynccontextmanager
@@ -115,7 +115,7 @@ class Connectivity:
         """
         clock = asyncio.get_running_loop().time
         while True:
-            began = clock()
+            started_s = clock()
             try:
                 return await query()
             except (Unavailable, EtcdError) as error:
@@ -123,7 +123,7 @@ class Connectivity:
                     raise
                 await self._refresh(clock())
                 # If there was a primary throughout, others may be writing without this gateway noticing.
-                if self.is_isolated(waits=True) or (self.reaches is Reachable.PRIMARY and self._since <= began):
+                if self.is_isolated(waits=True) or (self.reaches is Reachable.PRIMARY and self._since <= started_s):
                     raise
             await asyncio.sleep(RETRY_S)
 

@@ -18,7 +18,7 @@ POLL_INTERVAL_S, POLL_RETRY_S, RETRY_S = 1.0, 0.2, 0.1
 FRESH_S = 0.2  # a status query takes longer only if the daemon is down or overloaded
 NO_SPACE = 1  # AlarmType
 ACTIVATE = 1  # AlarmAction
-NO_ALARM_BY_HAND = UNIMPLEMENTED, "food: alarms cannot be activated manually; to stop writes, disable the clone"
+NO_MANUAL_ALARM = UNIMPLEMENTED, "food: alarms cannot be activated manually; to stop writes, disable the clone"
 # The etcd version whose behavior this gateway matches. kubeadm requires at least 3.5.24.
 # tests/unit/gateway/backend/test_version.py lists what this number promises.
 VERSION = "3.5.30"
@@ -77,19 +77,19 @@ class Identity:
             self.health_changed.set()
             self.health_changed.clear()
         self.status = status
-        self._remember(status)
+        self._record_status(status)
         if self.cluster:
             await self.connectivity.on_status(status)
         if not status.cluster:
             return
         if status.cluster != self.cluster and self.cluster:
-            raise ClusterChanged(f"cluster {self.cluster} has become {status.cluster}")
+            raise ClusterChanged(f"cluster ID changed from {self.cluster} to {status.cluster}: the gateway restarts")
         self.cluster, self.node, self._members = status.cluster, status.node or "", status.stores
         self.epoch = max(self.epoch, status.epoch or 0)
         self.revision = max(self.revision, status.revision or 0)
         self._header_ids = {"cluster_id": etcd_id(self.cluster), "member_id": etcd_id(self.node)}
 
-    def _remember(self, status: NodeStatus) -> None:
+    def _record_status(self, status: NodeStatus) -> None:
         if status.node is not None:
             self._last_status = status
 
@@ -138,7 +138,7 @@ class Identity:
     async def describe(self, request: Message) -> Message:
         """Handle Maintenance.Status: report the version, database size, leader and errors."""
         status = await self._fresh_status()
-        self._remember(status)
+        self._record_status(status)
         known = self._last_status  # report the last known size while the daemon is down
         size = max(1, known.usage.size if known.usage else 0)  # etcdctl 3.6 divides by it
         last = known.last or 0
@@ -161,7 +161,7 @@ class Identity:
 
         The only alarm is NOSPACE. It cannot be disarmed, and clears by itself once there is space again.
         """
-        refuse_if(request["action"] == ACTIVATE, NO_ALARM_BY_HAND)
+        refuse_if(request["action"] == ACTIVATE, NO_MANUAL_ALARM)
         status = await self._fresh_status()
         refuse_if(status.node is None, STOPPED)  # an empty list would wrongly suggest a healthy node
         alarm = {"memberID": etcd_id(self.node), "alarm": NO_SPACE}

@@ -53,7 +53,7 @@ class ListenerPolicy:
         for connection in [*connections]:
             chain, name = self.certified[connection], connection.peer.common_name
             if (serial := self.trust.find_revoked(chain)) is not None:
-                self.refusals.add("revoked", f"etcd_crl lists serial {serial:X}, of {name!a}")
+                self.refusals.add("revoked", f"etcd_crl revokes serial {serial:X} in the chain of {name!a}")
                 connection.abort()
             elif not self.trust.is_anchored(chain):
                 self.refusals.add("revoked", f"etcd_ca no longer contains the CA of {name!a}", "etcd_ca")
@@ -118,7 +118,7 @@ class Connection(asyncio.Protocol):
             and policy.api.connections >= policy.api.budget.connections_max
         ):
             rejection = (
-                f"this node has {policy.api.connections} connections, the most that its memory allows: close some"
+                f"connection limit reached: this node's memory allows {policy.api.connections} clients; close some"
             )
             self.peer.over_capacity = True
         self.peer.rejection_reason = rejection

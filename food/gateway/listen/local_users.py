@@ -74,7 +74,7 @@ def check_kernel() -> None:
     raise OSError("etcd_local=group, but the kernel cannot report socket owners: it needs the module tcp_diag")
 
 
-def why_not(uid: int, gid: int) -> str:
+def check_group(uid: int, gid: int) -> str:
     """Return "" if user `uid` is in group `gid`, or else a refusal message. May block on a directory service."""
     name, group = str(uid), str(gid)
     with suppress(KeyError, OSError):
@@ -113,8 +113,8 @@ class LocalUsers:
         }
         if uid not in self._lookups:
             if len(self._lookups) >= USERS_MAX:
-                return f"etcd_local=group, and more than {USERS_MAX} users connect at once: try again"
-            result = asyncio.get_running_loop().run_in_executor(self._threads, why_not, uid, os.getegid())
+                return f"etcd_local=group, and more than {USERS_MAX} local users are connecting at once: try again"
+            result = asyncio.get_running_loop().run_in_executor(self._threads, check_group, uid, os.getegid())
             self._lookups[uid] = result, now + REMEMBER_S
         result = self._lookups[uid][0]
         return result.result() if result.done() else result

@@ -12,7 +12,7 @@ from collections import deque
 from contextvars import Context, ContextVar
 
 BYTES_MAX = 16 * 1024 * 1024
-FIRST_GUESS_BYTES = 2 * 1024 * 1024
+INITIAL_ESTIMATE_BYTES = 2 * 1024 * 1024
 # Maximum concurrent calls, because large responses may follow small ones. Writes wait for the disks, so they need more
 # concurrency.
 READS_MAX, WRITES_MAX = 24, 256
@@ -35,7 +35,7 @@ class ResponseMemory:
     def __init__(self, calls_max: int):
         self.bytes = 0
         self.paging_lock = asyncio.Lock()
-        self._estimate, self._estimate_min = FIRST_GUESS_BYTES, BYTES_MAX // calls_max
+        self._estimate, self._estimate_min = INITIAL_ESTIMATE_BYTES, BYTES_MAX // calls_max
         self._waiting: deque[tuple[Reservation, asyncio.Future[None]]] = deque()
 
     async def acquire(self, call: Reservation) -> None:
@@ -63,7 +63,7 @@ class ResponseMemory:
 
     def resize(self, call: Reservation, size: int) -> None:
         """Set the reservation to the response's actual size, and update the estimate for later calls."""
-        self._estimate = max(min(size, FIRST_GUESS_BYTES), self._estimate * 7 // 8, self._estimate_min)
+        self._estimate = max(min(size, INITIAL_ESTIMATE_BYTES), self._estimate * 7 // 8, self._estimate_min)
         self.bytes += size - call.bytes
         call.bytes = size
 

@@ -128,7 +128,7 @@ def to_etcd_error(error: FoodError | EtcdError) -> EtcdError:
 
 
 def internal_error(error: Exception) -> EtcdError:
-    """Return the client's error for an unexpected exception in the gateway.
+    """Convert an unexpected exception in the gateway to the error that the client receives.
 
     Except for a MemoryError, print the traceback, which the guardian logs.
     """

@@ -69,9 +69,9 @@ def merge_fields(fields: Sequence[Field]) -> dict[bytes, bytes]:
 def parse_headers(verb: bytes, target: bytes, host: bytes, headers: dict[bytes, bytes]) -> RequestHeaders:
     """Build RequestHeaders from a request's method, target, host and header fields. Raises HttpError."""
     if not TOKEN.fullmatch(verb):
-        raise HttpError(400, "the method is not a valid token")
+        raise HttpError(400, "the request's HTTP method contains invalid characters")
     if not target.startswith(b"/") and (verb, target) != (b"OPTIONS", b"*") and verb != b"CONNECT":
-        raise HttpError(400, "the path does not begin with /")
+        raise HttpError(400, "the request path does not begin with /")
     path, _, query = target.decode("latin-1").partition("?")
     path = unquote(path)
     version = next((version for version in VERSIONS if path.startswith(version)), path)
@@ -118,7 +118,7 @@ def parse_http2_headers(fields: tuple[Field, ...]) -> RequestHeaders:
     pseudo = next((at for at, (name, _) in enumerate(fields) if name not in PSEUDO), len(fields))
     check_http2_fields(fields[pseudo:])
     if any(HTTP2_BAD_VALUE.search(value) for _, value in fields[:pseudo]):
-        raise HttpError(400, "a header has a character that is not allowed")
+        raise HttpError(400, "a request header contains an invalid character")
     headers = merge_fields(fields)
     verb, scheme, path, authority = (headers.get(name, b"") for name in PSEUDO)
     if not (authority and not scheme and not path if verb == b"CONNECT" else scheme and path):
@@ -136,7 +136,7 @@ def check_http2_fields(fields: Sequence[Field]) -> None:
     _size(fields)
     for name, value in fields:
         if not HTTP2_NAME.fullmatch(name) or HTTP2_BAD_VALUE.search(value):
-            raise HttpError(400, "a header has a character that is not allowed")
+            raise HttpError(400, "a request header contains an invalid character")
         if name in ONLY_HTTP1 or (name == b"te" and value.lower() != b"trailers"):
             raise HttpError(400, f"HTTP/2 does not allow the header {name.decode()}")
 

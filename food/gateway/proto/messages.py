@@ -195,7 +195,7 @@ class ItemLimit:
     def take(self, items: int) -> None:
         self.left -= items
         if self.left < 0:
-            raise InvalidMessage(f"the message exceeds the limit of {ITEMS_MAX} items")
+            raise InvalidMessage(f"the message exceeds the limit of {ITEMS_MAX} items (fields and list elements)")
 
 
 # --- Protobuf ---
@@ -230,7 +230,7 @@ def decode(schema: Schema, data: bytes, begin: int = 0) -> Message:
     try:
         return _decode(schema, data, begin, len(data), ItemLimit(), None)
     except (IndexError, UnicodeDecodeError, RecursionError):
-        raise InvalidMessage(f"{schema.name} cannot be decoded") from None
+        raise InvalidMessage(f"{schema.name} cannot be decoded: invalid protobuf data") from None
 
 
 def _decode(schema: Schema, data: bytes, at: int, end: int, limit: ItemLimit, message: Message | None) -> Message:
@@ -412,7 +412,7 @@ def from_json(schema: Schema, given: Any, limit: ItemLimit | None = None) -> Mes
     """Convert a parsed JSON object into a message. Raises InvalidMessage."""
     limit = limit or ItemLimit()
     if type(given) is not dict:
-        raise InvalidMessage(f"{schema.name}: an object is expected")
+        raise InvalidMessage(f"{schema.name}: a JSON object is expected")
     message = schema.defaults.copy()
     for name, value in given.items():
         field = schema.by_json_name.get(name)

@@ -1,4 +1,4 @@
-"""A Prometheus histogram of call durations. The client library's own would add a fifteenth to a small call's cost."""
+"""A Prometheus histogram of etcd API call durations. prometheus_client's own would slow a small call by 7%."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from food.gateway.proto.messages import Message
 
 Unary = Callable[[Message], Awaitable[Message]]
 
-NAME, TEXT = "food_etcd_call_seconds", "Duration of unary etcd API calls by gRPC status code, in seconds."
+NAME, TEXT = "food_etcd_call_seconds", "Duration of unary etcd API calls, by method and gRPC status code, in seconds."
 BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, INF)
 
 

@@ -510,7 +510,7 @@ def txn_of(request: Message, old: Old) -> tuple[list[Any], list[Any], list[Any]]
 def translate_compare(compare: Message) -> list[Any]:
     target, result = compare["target"], compare["result"]
     if not (0 <= target < len(TARGETS) and 0 <= result < len(RELATIONS)):
-        raise EtcdError(INVALID_ARGUMENT, "food: unknown comparison")
+        raise EtcdError(INVALID_ARGUMENT, "food: unknown comparison in a transaction: invalid target or result")
     keys = span(compare) if compare["range_end"] else [compare["key"]]
     return [TARGETS[target], RELATIONS[result], compare[OPERANDS[target]], *keys]
 
@@ -564,7 +564,7 @@ def kind_of(op: Message) -> tuple[str, Message]:
     for name, request in op.items():
         if request is not None:
             return name, request
-    raise EtcdError(INVALID_ARGUMENT, "food: an operation is missing in the transaction")
+    raise EtcdError(INVALID_ARGUMENT, "food: a RequestOp in the transaction has no operation set")
 
 
 def check(request: Message, kind: str) -> None:

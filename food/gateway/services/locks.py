@@ -140,7 +140,8 @@ class Locks:
         """Acquire the lock or win the election `name`, and return a response header and the LeaderKey.
 
         Write a key with `value` under `name/`, attached to `lease` (a new one if 0), and wait until it is the oldest
-        key there. If the wait fails or is canceled, the key is removed again.
+        key there. If the wait fails or is canceled, the key is removed again, unless an earlier call
+        created it and this one never had to wait.
         """
         lease = lease or (await retry_during_outage(lambda: self._leases.grant({"TTL": LEASE_S, "ID": 0})))["ID"]
         key = b"%b/%x" % (name, lease)

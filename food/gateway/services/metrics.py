@@ -50,7 +50,9 @@ class Metrics:
         for name, (text, value) in gauges(self._identity.status, self._promotions).items():
             yield GaugeMetricFamily(f"food_{name}", text, value)
         refused = GaugeMetricFamily(
-            "food_refused_connections", "Connections recently refused by the daemon.", labels=["reason"]
+            "food_refused_connections",
+            "Connections that this node's daemon refused in the last 10 minutes.",
+            labels=["reason"],
         )
         for reason, count in {**dict.fromkeys(WRONG_KEYS, 0), **self._identity.status.refused}.items():
             if type(count) is int:
@@ -72,7 +74,9 @@ class Metrics:
 def admission(refusals: Mapping[str, int], expiries: Mapping[str, tuple[int, int]]) -> Iterator[Metric]:
     """Yield the gateway's refusal counters, and the renewal and expiry times of its certificates."""
     refused = CounterMetricFamily(
-        "food_etcd_refusals", "Total requests and certificates refused by the gateway.", labels=["reason"]
+        "food_etcd_refusals",
+        "Total requests, logins and TLS connections refused by the etcd gateway.",
+        labels=["reason"],
     )
     for reason, count in refusals.items():
         refused.add_metric([reason], count)
@@ -80,7 +84,9 @@ def admission(refusals: Mapping[str, int], expiries: Mapping[str, tuple[int, int
     for at, (name, text) in enumerate((("renewal", "should be renewed"), ("expiry", "expires"))):
         metric = f"food_etcd_certificate_{name}_timestamp_seconds"
         times = GaugeMetricFamily(
-            metric, f"Unix time at which a certificate of the etcd port {text}.", labels=["parameter"]
+            metric,
+            f"Unix time at which the certificate in `parameter` (etcd_cert or etcd_ca) {text}.",
+            labels=["parameter"],
         )
         for parameter, both in expiries.items():
             times.add_metric([parameter], both[at])
@@ -107,7 +113,9 @@ def legacy_conditions(status: NodeStatus) -> Metric:
     It covers all nodes that reply to this one, because a node's own gateway may be down.
     """
     found = GaugeMetricFamily(
-        "food_trouble", "Health conditions in the food-state of `node`, as text.", labels=["node", "kind", "why"]
+        "food_trouble",
+        "1 for each health warning of `node`, with its text in `why`; 0 if the node has none.",
+        labels=["node", "kind", "why"],
     )
     for member in status.stores:
         for kind, text in dict.fromkeys(member.troubles):
@@ -120,7 +128,9 @@ def legacy_conditions(status: NodeStatus) -> Metric:
 def conditions(status: NodeStatus) -> Metric:
     """Return the gauge food_condition: each node's current health warnings, labeled with a stable code and severity."""
     found = GaugeMetricFamily(
-        "food_condition", "Health conditions of `node`, by code.", labels=["node", "code", "severity"]
+        "food_condition",
+        "1 for each current health condition of `node`, by code and severity.",
+        labels=["node", "code", "severity"],
     )
     current = ((node, one.code, one.severity) for node, each in status.conditions.items() for one in each)
     for node, code, severity in dict.fromkeys(current):
@@ -141,15 +151,20 @@ def counters(status: NodeStatus) -> Iterator[Metric]:
     if status.denied is not None:
         yield CounterMetricFamily("food_denied", "Total requests denied by access control on this node.", status.denied)
     if status.failures is not None:
-        text = "Failures of food on this node since boot that Pacemaker had to recover from."
+        text = "Total failures of the food resource on this node since the machine booted."
         yield CounterMetricFamily("food_failures", text, status.failures)
 
 
 def latency_histograms(status: NodeStatus) -> Iterator[Metric]:
     """Yield the histograms of disk syncs and commits, unless the daemon is too old to send them."""
     for name, text, buckets, total in (
-        ("disk_sync", "Time to write and sync one transaction to this node's disk.", status.save_buckets, status.saves),
-        ("commit", "Time from receiving a write to acknowledging it.", status.write_buckets, status.writes),
+        (
+            "disk_sync",
+            "Time to write and sync one transaction to this node's disk, in seconds.",
+            status.save_buckets,
+            status.saves,
+        ),
+        ("commit", "Time from receiving a write to acknowledging it, in seconds.", status.write_buckets, status.writes),
     ):
         if buckets and total:
             bounds, counts = zip(*buckets, strict=True)
@@ -171,25 +186,34 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
         "revision": ("Latest revision of the store on this node.", status.revision),
         "members": ("Number of voting members.", len(voting) if voting else None),
         "members_in_sync": (
-            "Number of voting members that are in sync.",
+            "Number of voting members that are in sync with the primary.",
             sum(member.in_sync for member in voting) or None,
         ),
-        "members_differing": ("Number of nodes whose state differs from this node's.", len(status.differing)),
-        "alone": ("Whether one of two nodes continues alone, without replication.", bool(away) and len(voting) == 1),
+        "members_differing": (
+            "Number of nodes whose data has diverged from this node's at the same log position.",
+            len(status.differing),
+        ),
+        "alone": (
+            "Whether a two-node cluster runs on one node, so that writes are not replicated.",
+            bool(away) and len(voting) == 1,
+        ),
         "failover_ready": ("Whether writes would continue after the loss of any one node.", status.failover_ready),
         "users_on": ("Whether authentication is enabled.", status.users_on),
-        "lag_entries": ("Number of log entries by which this node lags.", own.lag if own else None),
+        "lag_entries": ("Number of log entries by which this node lags behind.", own.lag if own else None),
         "no_space": (
-            "Whether the disk is nearly full, so that only deletes are accepted.",
+            "Whether this node's disk is nearly full. As the primary, it then accepts only deletes.",
             status.no_space is not None,
         ),
         "size_bytes": ("Size of the store as counted for the quota, in bytes.", usage.size if usage else None),
         "quota_bytes": (
-            "Size above which writes that need more space are refused, in bytes.",
+            "Quota of the store, in bytes. Writes that would exceed it are refused.",
             usage.quota if usage else None,
         ),
         "full": ("Whether writes are being refused because the store is at its quota.", usage.full if usage else None),
-        "importing": ("Whether an import is unfinished, so that no key is served.", status.importing is not None),
+        "importing": (
+            "Whether the import of an etcd snapshot is unfinished, so that no key is served.",
+            status.importing is not None,
+        ),
         "memory_limit_bytes": ("Memory limit of this node's daemon, in bytes.", status.memory_limit_bytes),
         "role_seconds": ("Time since this node took its current role, in seconds.", own.since_s if own else None),
         "promotion_timestamp_seconds": ("Unix time of the last promotion.", last.at_ms / 1000 if last else None),

@@ -28,7 +28,7 @@ UNREAD_S_MAX = 60.0  # a snapshot is aborted if its client reads nothing for thi
 BLOB_BYTES = 256 * 1024
 TOO_MANY = (
     RESOURCE_EXHAUSTED,
-    f"food: this node is making {CONCURRENT_MAX} snapshots already: try again when one is done",
+    f"food: this node is already building {CONCURRENT_MAX} snapshots, the limit: try again when one is done",
 )
 UNREAD = RESOURCE_EXHAUSTED, f"food: the snapshot was aborted because the client read nothing for {UNREAD_S_MAX:g} s"
 

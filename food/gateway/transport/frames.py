@@ -44,19 +44,19 @@ def check_control(kind: int, flags: int, stream: int, payload: bytes) -> None:
     """
     size = len(payload)
     if kind in (PUSH_PROMISE, CONTINUATION):
-        raise Http2ConnectionError(PROTOCOL_ERROR, "PUSH_PROMISE, or CONTINUATION without HEADERS")
+        raise Http2ConnectionError(PROTOCOL_ERROR, "the client sent PUSH_PROMISE, or CONTINUATION without HEADERS")
     if kind in ((SETTINGS, PING, GOAWAY) if stream else (PRIORITY, RST_STREAM)):
-        raise Http2ConnectionError(PROTOCOL_ERROR, f"a frame of type {kind} on stream {stream}")
+        raise Http2ConnectionError(PROTOCOL_ERROR, f"HTTP/2 frame type {kind} is not allowed on stream {stream}")
     bad_settings = kind == SETTINGS and (size if flags & ACK else size % SETTING.size)
     if size != SIZES.get(kind, size) or bad_settings or (kind == GOAWAY and size < 8):
-        raise Http2ConnectionError(FRAME_SIZE_ERROR, f"a frame of type {kind} with {size} bytes")
+        raise Http2ConnectionError(FRAME_SIZE_ERROR, f"invalid size for HTTP/2 frame type {kind}: {size} bytes")
     if kind == PRIORITY:
         _check_priority(stream, payload)
 
 
 def _check_priority(stream: int, priority: bytes) -> None:
     if NUMBER.unpack_from(priority)[0] & LOW_31_BITS == stream:
-        raise Http2ConnectionError(PROTOCOL_ERROR, f"stream {stream} depends on itself")
+        raise Http2ConnectionError(PROTOCOL_ERROR, f"invalid HTTP/2 priority: stream {stream} depends on itself")
 
 
 def parse_settings(payload: bytes) -> dict[int, int]:
@@ -65,7 +65,7 @@ def parse_settings(payload: bytes) -> dict[int, int]:
     for name, value in SETTING.iter_unpack(payload):
         if name in SETTING_RANGES and value not in SETTING_RANGES[name]:
             code = FLOW_CONTROL_ERROR if name == SETTING_WINDOW else PROTOCOL_ERROR
-            raise Http2ConnectionError(code, f"setting {name} cannot be {value}")
+            raise Http2ConnectionError(code, f"HTTP/2 setting {name} cannot be {value}: out of range")
         settings[name] = value
     return settings
 
@@ -75,10 +75,10 @@ def strip_padding(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     padded, prioritized = bool(flags & PADDED), kind == HEADERS and bool(flags & PRIORITY_GIVEN)
     begin = padded + SIZES[PRIORITY] * prioritized
     if len(payload) < begin:
-        raise Http2ConnectionError(FRAME_SIZE_ERROR, "a frame is too short for what its flags announce")
+        raise Http2ConnectionError(FRAME_SIZE_ERROR, "an HTTP/2 frame is too short for its PADDED or PRIORITY flag")
     end = len(payload) - (payload[0] if padded else 0)
     if end < begin:
-        raise Http2ConnectionError(PROTOCOL_ERROR, "the padding is longer than its frame")
+        raise Http2ConnectionError(PROTOCOL_ERROR, "an HTTP/2 frame's padding is longer than its payload")
     if prioritized:
         _check_priority(stream, payload[padded:begin])
     return payload[begin:end]

@@ -43,8 +43,8 @@ GZIP = 16 + zlib.MAX_WBITS
 TOO_LONG = RESOURCE_EXHAUSTED, f"food: the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes"
 NO_ENCODING = INTERNAL, "food: the message is marked as compressed, but there is no header grpc-encoding"
 BAD_PREFIX = INTERNAL, "food: a gRPC message must begin with the byte 0 or 1"
-TRUNCATED_MESSAGE = INTERNAL, "food: the request ends in the middle of a message"
-NOT_ONE = UNIMPLEMENTED, "food: this call takes exactly one message"  # gRPC prescribes this code
+TRUNCATED_MESSAGE = INTERNAL, "food: the request ends in the middle of a gRPC message"
+NOT_ONE = UNIMPLEMENTED, "food: this gRPC method takes exactly one message"  # gRPC prescribes this code
 
 PREFIX = Struct(">BL")  # message prefix: compressed flag, length
 RESPONSE = b"\x88" + literal(b"content-type", b"application/grpc")  # 0x88: status 200
@@ -61,10 +61,10 @@ class FastPathCall:
     It takes the task's place in the stream, so that the call can be canceled.
     """
 
-    __slots__ = ("began", "calls", "stop", "stream")
+    __slots__ = ("calls", "started_s", "stop", "stream")
 
     def __init__(self, calls: GrpcCalls, stream: Stream):
-        self.calls, self.stream, self.began = calls, stream, monotonic()
+        self.calls, self.stream, self.started_s = calls, stream, monotonic()
         self.stop: Cancel | None = None  # set while the call is in flight
 
     def done(self, result: Message | bytes | EtcdError | None) -> None:
@@ -81,7 +81,7 @@ class FastPathCall:
     def _count(self, code: int | None) -> None:
         method = self.stream.method
         if method and method.count and code is not None:
-            method.count(code, monotonic() - self.began)
+            method.count(code, monotonic() - self.started_s)
 
 
 class GrpcCalls:

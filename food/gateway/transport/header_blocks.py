@@ -66,7 +66,7 @@ class BlockDecoder:
                     field, timeout = TIMEOUT_PLACEHOLDER, field[1]
                 fields.append(field)
         except IndexError:
-            raise Http2ConnectionError(COMPRESSION_ERROR, "the headers cannot be decoded") from None
+            raise Http2ConnectionError(COMPRESSION_ERROR, "the request headers are not valid HPACK") from None
         return tuple(fields), timeout
 
     def _resize(self, block: bytes, at: int, size: int) -> int:

@@ -97,7 +97,7 @@ class RequestParser:
         while (begin := buffer.find(b"\n", 0, CHUNK_LINE_BYTES_MAX) + 1) or len(buffer) >= CHUNK_LINE_BYTES_MAX:
             line = CHUNK_LINE.fullmatch(buffer, 0, begin)
             if line is None:
-                raise HttpError(400, "a chunk does not begin with its size")
+                raise HttpError(400, "invalid chunked request body: a chunk does not begin with its size")
             size = int(line[1], 16)
             if size == 0:
                 return self._take_trailers(begin - 1)
@@ -109,7 +109,7 @@ class RequestParser:
             if len(buffer) < end + 2:
                 return None
             if buffer[end : end + 2] != b"\r\n":
-                raise HttpError(400, "a chunk is longer than its size")
+                raise HttpError(400, "invalid chunked request body: a chunk is longer than its declared size")
             self._body += buffer[begin:end]
             self._chunks += 1
             del buffer[: end + 2]
@@ -145,12 +145,12 @@ def _parse_header(text: bytes) -> Request:
         host, target = absolute[1], (absolute[2] or b"/") + (absolute[3] or b"")
     parsed, is_http10 = parse_headers(verb, target, host, headers), minor == b"0"
     if major != b"1":
-        raise HttpError(505, "this is neither HTTP/1 nor the preface of HTTP/2")
+        raise HttpError(505, "unsupported HTTP version: use HTTP/1, or HTTP/2 with its connection preface")
     if b"expect" in headers and not parsed.expects_continue:
-        raise HttpError(417, "the only supported expectation is 100-continue")
+        raise HttpError(417, "the only supported value of the Expect header is 100-continue")
     coding = headers.get(b"transfer-encoding")
     if coding is not None and is_http10:
-        raise HttpError(400, "HTTP/1.0 has no Transfer-Encoding")
+        raise HttpError(400, "HTTP/1.0 does not allow Transfer-Encoding: send Content-Length")
     if coding is not None and coding.lower() != b"chunked":
         raise HttpError(501, "the only supported Transfer-Encoding is chunked")
     closes = b"close" in (option.strip() for option in headers.get(b"connection", b"").lower().split(b","))

@@ -131,7 +131,9 @@ class Http2:
             high, low, kind, flags, stream_id = FRAME_HEADER.unpack_from(data, at)
             length = high << 8 | low
             if length > FRAME_BYTES_MAX:
-                raise Http2ConnectionError(FRAME_SIZE_ERROR, f"the frame exceeds the limit of {FRAME_BYTES_MAX} bytes")
+                raise Http2ConnectionError(
+                    FRAME_SIZE_ERROR, f"an HTTP/2 frame exceeds the limit of {FRAME_BYTES_MAX} bytes"
+                )
             end = at + 9 + length
             if end > size:
                 break
@@ -151,18 +153,20 @@ class Http2:
     def _read_preface(self, data: bytes) -> int:
         """Validate the connection preface, and return the offset of the first frame, or 0 if more data is needed."""
         if not PREFACE.startswith(data[: len(PREFACE)]):
-            raise Http2ConnectionError(PROTOCOL_ERROR, "this is not the preface of HTTP/2")
+            raise Http2ConnectionError(PROTOCOL_ERROR, "the client sent an invalid HTTP/2 connection preface")
         if len(data) < len(PREFACE) + FRAME_HEADER.size:
             return 0
         _, _, kind, flags, _ = FRAME_HEADER.unpack_from(data, len(PREFACE))
         if kind != SETTINGS or flags & ACK:
-            raise Http2ConnectionError(PROTOCOL_ERROR, "the first frame must be SETTINGS")
+            raise Http2ConnectionError(PROTOCOL_ERROR, "the client's first HTTP/2 frame must be SETTINGS")
         self._begun = True
         return len(PREFACE)
 
     def _check_was_opened(self, stream_id: int) -> None:
         if stream_id > self._last_stream_id or not stream_id & 1:
-            raise Http2ConnectionError(PROTOCOL_ERROR, f"stream {stream_id} was never opened")
+            raise Http2ConnectionError(
+                PROTOCOL_ERROR, f"received a frame for HTTP/2 stream {stream_id}, which was never opened"
+            )
 
     # --- Requests ---
 
@@ -170,7 +174,7 @@ class Http2:
         assert self._headers
         first_flags, first_stream_id, block = self._headers
         if kind != CONTINUATION or stream_id != first_stream_id:
-            raise Http2ConnectionError(PROTOCOL_ERROR, "another frame interrupts the headers")
+            raise Http2ConnectionError(PROTOCOL_ERROR, "expected a CONTINUATION frame for the unfinished header block")
         if len(block) + len(payload) > HEADER_BYTES_MAX:
             raise Http2ConnectionError(ENHANCE_YOUR_CALM, f"the headers exceed the limit of {HEADER_BYTES_MAX} bytes")
         self._headers = None
@@ -223,7 +227,7 @@ class Http2:
             if streams.ignores(stream_id, True):
                 return None
             code = STREAM_CLOSED if stream_id and stream_id == self._last_stream_id else PROTOCOL_ERROR
-            raise Http2ConnectionError(code, f"a new stream needs an odd number above {self._last_stream_id}")
+            raise Http2ConnectionError(code, f"a new HTTP/2 stream needs an odd ID above {self._last_stream_id}")
         if stream.ended:
             return streams.reset(stream_id, STREAM_CLOSED)
         try:
@@ -295,7 +299,8 @@ class Http2:
             streams.window += increment
             if not increment or streams.window > WINDOW_LIMIT:
                 raise Http2ConnectionError(
-                    FLOW_CONTROL_ERROR if increment else PROTOCOL_ERROR, f"the window cannot grow by {increment}"
+                    FLOW_CONTROL_ERROR if increment else PROTOCOL_ERROR,
+                    f"invalid HTTP/2 WINDOW_UPDATE increment: {increment}",
                 )
         elif stream := streams.open.get(stream_id):
             stream.credit += increment
@@ -314,6 +319,8 @@ class Http2:
         if self._initial_window_changed:
             credit = max((stream.credit for stream in streams.open.values()), default=0)
             if streams.initial_window + credit > WINDOW_LIMIT:
-                raise Http2ConnectionError(FLOW_CONTROL_ERROR, "the new setting makes a stream's window too large")
+                raise Http2ConnectionError(
+                    FLOW_CONTROL_ERROR, "SETTINGS_INITIAL_WINDOW_SIZE overflows a stream's window"
+                )
         self._window_changed = self._initial_window_changed = False
         streams.send_blocked()

@@ -23,7 +23,7 @@ from food.gateway.transport.peer import Peer
 from food.shared.text_file import encoding_of
 
 MESSAGES_MAX = 1_000  # in one body
-ONLY_MONITORING = NOT_FOUND, "food: metrics_port has only /metrics and the health endpoints: use etcd_port"
+ONLY_MONITORING = NOT_FOUND, "food: metrics_port serves only /metrics and the health endpoints: use etcd_port"
 DECODER = json.JSONDecoder(parse_float=Decimal)  # a float would round 7.000000000000000001 to a whole number
 
 

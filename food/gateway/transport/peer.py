@@ -50,7 +50,10 @@ class Peer:
             return self._refused("origin", "the request has the header Origin: web pages may not use this port")
         if host != self._good_host and self.loopback:
             if not is_local_host(host, self.hosts):
-                text = f"{host[:SHOWN_CHARS_MAX]!a} is not a name of this node: use 127.0.0.1, or add it to etcd_hosts"
+                text = (
+                    f"the Host header {host[:SHOWN_CHARS_MAX]!a} is not a name of this node: "
+                    "use 127.0.0.1, or add it to etcd_hosts"
+                )
                 return self._refused("host", text)
             self._good_host = host
         return None

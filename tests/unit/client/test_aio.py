@@ -186,7 +186,7 @@ def test_close_fails_pending_status_request(cluster: FakeCluster, monkeypatch: p
 def test_use_from_another_event_loop_raises_clear_error(cluster: FakeCluster) -> None:
     food = aio.Client(cluster.endpoints)
     asyncio.run(food.get("k"))
-    with pytest.raises(FoodError, match=r"make a new one for each asyncio\.run"):
+    with pytest.raises(FoodError, match=r"create a new one for each asyncio\.run"):
         asyncio.run(food.get("k"))
     asyncio.run(food.close())
     assert food._channels._sockets.closed

@@ -123,7 +123,7 @@ def test_invalid_only_if_and_endpoints_arguments_are_explained(client: Client) -
     client.put(b"k", b"v")
     with pytest.raises(BadRequest, match="only_if takes a revision, a Term, an Item or a condition, not Row"):
         client.put(b"k", b"w", only_if=client.get(b"k"))  # type: ignore[arg-type]  # deliberately invalid
-    with pytest.raises(ValueError, match=re.escape("endpoints are a list: write ['n1:10001']")):
+    with pytest.raises(ValueError, match=re.escape("endpoints must be a list, not a string: write ['n1:10001']")):
         Client("n1:10001")
 
 
@@ -493,7 +493,7 @@ def test_status_also_asks_the_primary_that_a_backup_names(cluster: FakeCluster) 
 @pytest.mark.parametrize("kind", ["client", "pool"])
 def test_a_host_without_an_address_is_named(kind: str) -> None:
     unknown = f"{'x' * 64}.invalid"  # a DNS label has at most 63 characters, so no query is sent
-    text = f"this machine finds no address for the name {unknown}"
+    text = f"cannot resolve the host name {unknown}"
     failed = timing_out(lambda asking: asking.finder.failed)
     if kind == "client":
         with failed, Client([f"{unknown}:1", "127.0.0.1:1"], HANG_TIMEOUT_S) as client:
@@ -584,7 +584,7 @@ def test_client_without_id_does_not_substitute_another_clone_for_stopped_one(
     if taken:
         assert default_endpoints(None, run_dir) == [f"{tmp_path}/{own}"]
     else:
-        with pytest.raises(Unavailable, match=r"kv runs but \w+ does not: choose one with --id"):
+        with pytest.raises(Unavailable, match=r"\(kv running, \w+ stopped\): choose with --id"):
             default_endpoints(None, run_dir)
 
 
@@ -679,7 +679,7 @@ def test_wrong_bounds_of_a_list_are_named_at_once(client: Client, cluster: FakeC
     wrong: list[tuple[dict[str, object], str]] = [
         ({"start": 7}, "items: the start must be str or bytes, not int"),
         ({"end": 7.5}, "items: the end must be str or bytes, not float"),
-        ({"limit": -1}, "the limit must be a whole number from 0 on, or None, not -1"),
+        ({"limit": -1}, "the limit must be a non-negative integer or None, not -1"),
         ({"limit": 2.5}, "not 2.5"),
     ]
     for arguments, text in wrong:
@@ -694,7 +694,7 @@ def test_unknown_query_is_reported_as_legacy_node(client: Client, cluster: FakeC
     client.put(b"k", b"v")
     for ask in (lambda: list(client.items()), client.count):
         cluster.faults.append("bad_request")
-        with pytest.raises(ProtocolError, match="runs an older food, which cannot do this"):
+        with pytest.raises(ProtocolError, match="runs an older version of food, which does not support"):
             ask()
 
 
@@ -719,5 +719,5 @@ def test_listing_from_legacy_node_is_complete_or_refused(client: Client, cluster
     cluster.faults.append("bad_request")
     assert [item.key for item in client.range(b"1")] == [b"1"]
     cluster.faults.append("bad_request")
-    with pytest.raises(ProtocolError, match="runs an older food"):
+    with pytest.raises(ProtocolError, match="runs an older version of food"):
         client.range(b"")

@@ -15,18 +15,23 @@ from food.client.connection import describe_handshake_failure
 from food.client.errors import Unavailable
 from food.shared.curve import CRYPTOGRAPHIC, FAILED_AUTH, FAILED_OTHERWISE, FAILED_PROTOCOL, MISMATCH
 
-PORT = "`port` (9999) for its log, + 1 for messages between nodes, + 2 (10001) for clients"
+PORT = "Clients connect to the resource's `port` + 2 (10001 by default)"
 
 
 @pytest.mark.parametrize(
     ("event", "value", "has_key", "texts"),
     [
-        (FAILED_PROTOCOL, MISMATCH, False, ["it wants a key: foodctl client-key"]),
-        (FAILED_PROTOCOL, MISMATCH, True, ["it answers in plaintext"]),
-        (FAILED_PROTOCOL, CRYPTOGRAPHIC, True, ["its key is not the one that this client expects"]),
-        (FAILED_AUTH, 400, True, ["it does not admit this client's key", "wrong port", PORT]),
-        (FAILED_OTHERWISE, 0, True, ["made for another key?", "plaintext", "wrong port", PORT]),
-        (FAILED_OTHERWISE, 0, False, ["it closes the connection", "it wants a key: foodctl client-key", PORT]),
+        (FAILED_PROTOCOL, MISMATCH, False, ["requires a key: create a key file with `foodctl client-key`"]),
+        (FAILED_PROTOCOL, MISMATCH, True, ["does not use encryption"]),
+        (FAILED_PROTOCOL, CRYPTOGRAPHIC, True, ["public key is not the one that this client expects"]),
+        (FAILED_AUTH, 400, True, ["the node rejected this client's key", "check the port", PORT]),
+        (FAILED_OTHERWISE, 0, True, ["another cluster's", "plaintext", "check the port", PORT]),
+        (
+            FAILED_OTHERWISE,
+            0,
+            False,
+            ["closed the connection", "requires a key: create a key file with `foodctl client-key`", PORT],
+        ),
     ],
 )
 def test_a_failed_handshake_is_explained(event: int, value: int, has_key: bool, texts: list[str]) -> None:

@@ -31,14 +31,14 @@ def test_the_file_is_read_back(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "mode", "words"),
     [
-        (None, 0o600, "cannot be read: No such file or directory; foodctl client-key, run on a node, makes one"),
+        (None, 0o600, "cannot be read: No such file or directory; create one with `foodctl client-key` on a node"),
         (b"", 0o600, "is not a client's key file"),
         (bytes(range(256)), 0o600, "it is binary"),
         (b"server-public 00\nclient-secret 00\n", 0o600, "is not a client's key file"),
         (b"server-public " + b"0" * 64 + b"\n", 0o600, "is not a client's key file"),
         (b"server-public " + b"x" * 64 + b"\nclient-secret " + b"0" * 64, 0o600, "is not a client's key file"),
-        (b"\0" * 4096, 0o600, "the cluster's own secret stays there"),
-        (format_key_file(ClientKeys(SECRET[:32], SECRET[32:]), "x").encode(), 0o644, "open to everybody: chmod 0600"),
+        (b"\0" * 4096, 0o600, "do not copy the cluster's secret"),
+        (format_key_file(ClientKeys(SECRET[:32], SECRET[32:]), "x").encode(), 0o644, "all users: run chmod 0600"),
     ],
 )
 def test_invalid_key_file_is_refused(tmp_path: Path, content: bytes | None, mode: int, words: str) -> None:

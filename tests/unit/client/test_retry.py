@@ -85,12 +85,12 @@ def test_change_of_unknown_outcome_is_retried_and_stays_unknown_on_timeout() -> 
     ("code", "fields", "error", "text"),
     [
         ("compare", {"text": "why", "revision": 7}, CompareFailed, "why"),
-        ("compare", {"text": "why"}, ProtocolError, "a:1 answered compare without a revision"),
+        ("compare", {"text": "why"}, ProtocolError, "invalid reply from a:1: a compare error lacks the key's revision"),
         ("no_space", {"text": "why"}, NoSpace, "why"),
         ("too_large", {"text": "why"}, TooLarge, "why"),
-        ("new_code", {"text": "why"}, ProtocolError, "a:1 answered 'new_code': why"),
-        (["a", "list"], None, ProtocolError, "a:1 answered ['a', 'list']: no text"),
-        (7, "x", ProtocolError, "a:1 answered 7: no text"),
+        ("new_code", {"text": "why"}, ProtocolError, "a:1 returned the unknown error code 'new_code': why"),
+        (["a", "list"], None, ProtocolError, "a:1 returned the unknown error code ['a', 'list']: no text"),
+        (7, "x", ProtocolError, "a:1 returned the unknown error code 7: no text"),
     ],
 )
 def test_every_code_becomes_an_exception(code: Any, fields: Any, error: type[FoodError], text: str) -> None:
@@ -147,7 +147,11 @@ def test_refusing_node_is_retried_with_backoff() -> None:
             TooLarge,
             "do it in parts",
         ),
-        (Request("w", "txn", ([], [["get", b"k"]] * 129, [])), TooLarge, "129 parts, the limit is 128"),
+        (
+            Request("w", "txn", ([], [["get", b"k"]] * 129, [])),
+            TooLarge,
+            "129 compares or operations in one list, the limit is 128",
+        ),
         (
             Request("w", "cas", (b"k", 2**70, b"v")),
             BadRequest,

@@ -279,7 +279,7 @@ def test_an_unknown_outcome_has_its_own_code(foodctl: Foodctl, cluster: FakeClus
     with timing_out(lambda _: not cluster.faults):
         result = foodctl("put", "k", "v")
     assert result.code == 4
-    assert "It took effect once, still may, or never will" in result.err
+    assert "Outcome unknown: the change took effect once, still may, or never will" in result.err
 
 
 def test_a_command_that_was_done_in_part_does_not_claim_that_nothing_was_changed(

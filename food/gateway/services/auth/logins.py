@@ -28,11 +28,11 @@ from food.shared.codec import pack
 
 PENALTY_S = 0.5  # also long enough for this node to learn of a user that was just created
 WAITING_MAX = 200  # queued hash computations: 10 s of work
-RIGHT_MAX = 10_000  # cached successful password checks: the Go client logs in for each new stream
+VERIFIED_MAX = 10_000  # cached successful password checks: the Go client logs in for each new stream
 REFRESH_EVERY_S = 5.0  # for token expiries and the cluster's secret, which may change at run time
-BUSY = UNAVAILABLE, "food: too many passwords wait to be checked: try again"  # clients retry only on this code
-CHECK_S = 0.5
-NO_KEYS = UNAVAILABLE, "food: logins need the cluster's keys, and this gateway has none: is plaintext set?"
+BUSY = UNAVAILABLE, "food: too many password checks are queued: try again"  # clients retry only on this code
+AUTHORIZE_TIMEOUT_S = 0.5
+NO_KEYS = UNAVAILABLE, "food: logins need the cluster's keys, and the gateway has none: check the plaintext parameter"
 
 Found = TypeVar("Found")
 
@@ -81,7 +81,7 @@ class Logins:
         With authentication disabled, this succeeds even if no daemon replies.
         """
         try:
-            async with asyncio.timeout(None if self._users_on else CHECK_S):
+            async with asyncio.timeout(None if self._users_on else AUTHORIZE_TIMEOUT_S):
                 self._users_on = await self._daemons.query(queries.authorize(need), stale=True)
         except (EtcdError, TimeoutError) as error:
             self._users_on |= error.args in DENIALS or bool(self._identity.status.users_on)
@@ -163,7 +163,7 @@ class Logins:
     def _on_checked(self, key: bytes, check: asyncio.Task[bool]) -> None:
         del self._checks[key]
         if not check.cancelled() and not check.exception() and check.result():
-            if len(self._verified) >= RIGHT_MAX:
+            if len(self._verified) >= VERIFIED_MAX:
                 self._verified.clear()
             self._verified.add(key)
 

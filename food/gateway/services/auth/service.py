@@ -87,7 +87,7 @@ class Auth:
         return {"header": self._identity.header(), "roles": user.roles}
 
     async def list_users(self, request: Message) -> Message:
-        """List the users, except the built-in one: programs assume that they created every user in the list."""
+        """List the users, except the built-in "shared": programs assume that they created every user in the list."""
         return {"header": self._identity.header(), "users": sorted((await self._table()).users.keys() - {SHARED})}
 
     async def delete_user(self, request: Message) -> Message:

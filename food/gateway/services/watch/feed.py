@@ -181,7 +181,7 @@ class Feed:
     ) -> None:
         """Queue a batch's events on the stream of each watch for which `is_served` is true, and advance that watch.
 
-        If a watch's stream has no room, call `if_full` with the watch and queue nothing for it. Without `if_full`,
+        If a watch's response queue is full, call `if_full` with the watch and queue nothing for it. Without `if_full`,
         queue the events regardless.
         """
         work = 0
@@ -207,7 +207,7 @@ class Feed:
     async def _run_own_query(self, watcher: Watcher) -> None:
         """Query the changes that one lagging watch has missed, and deliver them or cancel the watch as compacted.
 
-        The watch then joins the up-to-date watches, or goes on catching up. Any other error ends its stream.
+        The watch then joins the up-to-date watches, or keeps catching up. Any other error ends its stream.
         """
         stream = watcher.stream
         CALLER.set(stream.caller)  # this task may have been started for another client

@@ -16,7 +16,7 @@ from food.gateway.services.kv import Span
 from food.gateway.services.watch.feed import Feed
 from food.shared import queries
 
-AT_ONCE = 64  # concurrent authorization queries
+CONCURRENT_MAX = 64  # concurrent authorization queries
 
 
 class Denial(str):
@@ -59,8 +59,8 @@ class Permissions:
         watchers = [watcher for stream in self._feed.streams for watcher in stream.watchers.values()]
         checks = [*{(watcher.stream.caller, watcher.keys) for watcher in watchers}]
         reasons: list[str] = []
-        for at in range(0, len(checks), AT_ONCE):
-            reasons += await asyncio.gather(*(self._authorize(*one) for one in checks[at : at + AT_ONCE]))
+        for at in range(0, len(checks), CONCURRENT_MAX):
+            reasons += await asyncio.gather(*(self._authorize(*one) for one in checks[at : at + CONCURRENT_MAX]))
         by_check = dict(zip(checks, reasons, strict=True))
         for watcher in watchers:
             if not watcher.closed and (reason := by_check[watcher.stream.caller, watcher.keys]):

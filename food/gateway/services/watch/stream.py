@@ -77,7 +77,7 @@ class Stream:
             await self._dequeued.wait()
 
     def admits(self, batch: Batch) -> bool:
-        """Return whether this client's response queue has room for a batch of watch events.
+        """Return whether this client's response queue can accept a batch of watch events.
 
         Once a batch is accepted for one watch of the stream, it is accepted for all, because they share its values.
         """

@@ -189,7 +189,7 @@ def test_client_beyond_connection_limit_gets_explanation(monkeypatch):
 
     def client(port):
         with connect(port):
-            assert "the most that its memory allows" in str(once(connect(port)))
+            assert "connection limit reached" in str(once(connect(port)))
 
     visit(client)
 

@@ -40,9 +40,9 @@ def zipped(value_bytes):
     [
         ([], b"", "12", "exactly one message"),
         ([], prefixed(KEY) * 2, "12", "exactly one message"),
-        ([], prefixed(KEY)[:-1], "13", "in the middle of a message"),
-        ([], b"\0\0", "13", "in the middle of a message"),
-        ([], prefixed(KEY) + b"\0", "13", "in the middle of a message"),
+        ([], prefixed(KEY)[:-1], "13", "in the middle of a gRPC message"),
+        ([], b"\0\0", "13", "in the middle of a gRPC message"),
+        ([], prefixed(KEY) + b"\0", "13", "in the middle of a gRPC message"),
         ([], prefixed(b"\n\5a"), "13", "cannot be decoded"),
         ([], b"\0" + NUMBER.pack(MESSAGE_BYTES_MAX + 1), "8", "limit of 4194304 bytes"),
         ([], prefixed(KEY, 1), "13", "no header grpc-encoding"),
