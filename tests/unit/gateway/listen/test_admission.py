@@ -419,7 +419,7 @@ def test_revocation_lists_are_read_as_openssl_reads_them(files, tmp_path):
     certificate = (files / "ca.pem").read_text()
     others = (certificate.encode(), ssl.PEM_cert_to_DER_cert(certificate), empty + pem[:-30], der + der)
     for wrong in (*others, *(der[:size] for size in range(len(der)))):
-        with pytest.raises(ValueError, match="no revocation list"):
+        with pytest.raises(ValueError, match=r"(no|not a certificate) revocation list"):
             x509.revoked_serials(wrong)
 
 
