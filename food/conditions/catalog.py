@@ -78,7 +78,7 @@ class Code(Enum):
         doc="Start the peer, and enable fencing.")
     PEER_SILENT_FENCING_FAILED = Entry(Kind.ROLE, WARNING, f"{_SILENT}; its fencing failed", _CONFIRM,
         doc="Confirm the fencing only when the peer is really off. Otherwise acknowledged writes can be lost.")
-    PEER_SILENT_FENCING_UNPROVEN = Entry(Kind.ROLE, WARNING, f"{_SILENT}; its fencing proves nothing", _CONFIRM,
+    PEER_SILENT_FENCING_UNPROVEN = Entry(Kind.ROLE, WARNING, f"{_SILENT}; its fencing report is doubtful", _CONFIRM,
         doc=f"The peer never left Corosync, or answered after it was reported as fenced. {_TWO_NODES}")
     PEER_SILENT_PACEMAKER_STOPPED = Entry(Kind.ROLE, WARNING,
         f"{_SILENT}; Pacemaker does not run there, and will not fence it", "pcs stonith fence {node}",
@@ -93,19 +93,19 @@ class Code(Enum):
         "{node} may hold newer writes: it does not answer, and is not known to be down", "start {node}",
         doc="This node was ALONE before it restarted. If you cannot start the peer, see"
             " [two nodes](two-nodes.md#if-the-other-node-cannot-be-started).")
-    PEER_IS_NEWER = Entry(Kind.ROLE, WARNING, "{node} knows a newer member list",
+    PEER_IS_NEWER = Entry(Kind.ROLE, WARNING, "{node} has a newer member list, so this node cannot be promoted",
         doc="This node was ALONE, but the other node has continued since. It catches up once that node is promoted.")
-    REJOINING = Entry(Kind.ROLE, WARNING, "catching up: a member again once it holds everything",
+    REJOINING = Entry(Kind.ROLE, WARNING, "catching up: rejoins as a voter once it has all writes",
         doc="The peer continued alone. This node rejoins by itself.")
     SURVIVING = Entry(Kind.ROLE, WARNING, "continues without the other members, as an operator requested",
         doc="An operator ran `foodctl member survive`. Pacemaker promotes this node next.")
     SPLIT_BRAIN = Entry(Kind.ROLE, WARNING, "split brain: this node and {node} have both written alone",
         "move one data directory away, which loses the writes that only it holds",
         doc="See [after a split brain](two-nodes.md#after-a-split-brain).")
-    FALSE_FENCING_REPORT = Entry(Kind.FENCING, WARNING, "{node} was reported as fenced while its food ran",
+    FALSE_FENCING_REPORT = Entry(Kind.FENCING, WARNING, "{node} was reported as fenced while food ran there",
         "{restart}check the fence device, and never suspend a node",
         doc="The fence device cannot be trusted. See [a false fencing report](two-nodes.md#a-false-fencing-report).")
-    FALSE_STOP_REPORT = Entry(Kind.FENCING, WARNING, "{node} was reported as stopped while its food ran",
+    FALSE_STOP_REPORT = Entry(Kind.FENCING, WARNING, "{node} was reported as stopped while food ran there",
         "{restart}see the log there", doc="Pacemaker showed food as stopped on a node where it still answered.")
 
     # --- A node that cannot be promoted ---
@@ -130,29 +130,30 @@ class Code(Enum):
         "start food on {silent}, or put the old data directory back on {nodes}; only if all of these are lost for good,"
         " run foodctl member survive on {here}, which loses any writes that {here} lacks",
         doc="The silent nodes are not in this node's member list, but they may have joined while this node was off.")
-    REMOVAL_PENDING = Entry(Kind.ROLE, WARNING, "isolated: member list {number} waits for the member that it removes",
+    REMOVAL_PENDING = Entry(Kind.ROLE, WARNING,
+        "isolated: member list {number} needs the member that it removes; start that node",
         doc="A `foodctl member remove` was interrupted. Start the node that was being removed.")
     MEMBER_LIST_OUTDATED = Entry(Kind.ROLE, WARNING, "catching up: {node} knows a newer member list",
         doc="The node can be promoted again once it has received that list.")
     LEARNER = Entry(Kind.ROLE, WARNING, "learner: this store is not in member list {number}", "{command}",
         doc="The node receives all data but does not vote ([members](members.md)). The command needs a primary, so it"
             " is shown only while there is one.")
-    YIELDING = Entry(Kind.ROLE, WARNING, "its entries reached no majority: another node goes first",
+    YIELDING = Entry(Kind.ROLE, WARNING, "gave up the primary role because it could not commit writes",
         doc="The node gave up the primary role because its commits stalled. This ends after 10 s.")
-    PROMOTION_LOST = Entry(Kind.ROLE, WARNING, "failed in epoch {epoch}: {cause}",
+    PROMOTION_LOST = Entry(Kind.ROLE, WARNING, "promotion failed or lost in epoch {epoch}: {cause}",
         doc="The promotion failed, or another node has taken over. Pacemaker moves the role.")
     NOT_ADOPTED = Entry(Kind.ROLE, WARNING, "not adopted by Pacemaker",
         doc="With `external=true`: let Pacemaker start the resource on this node.")
-    FOREIGN_STORE = Entry(Kind.ROLE, WARNING, "this store is of another cluster than that of {nodes}",
+    FOREIGN_STORE = Entry(Kind.ROLE, WARNING, "this data directory is from a different cluster than {nodes}",
         doc="Move its data directory away. The node then starts again as a learner.")
-    MISPLACED_STORE = Entry(Kind.ROLE, WARNING, "this is the store of {node}",
-        "bring it back there, or move it away if {node} has it, too",
+    MISPLACED_STORE = Entry(Kind.ROLE, WARNING, "this data directory belongs to {node}",
+        "return it there, or move it away if {node} has a copy",
         doc="Disks or node names were swapped, or a data directory was copied. Return the store: it may be the only one"
             " with the newest writes. Move it away only if `foodctl member list` does not name it (its id is in"
             " `food-store`), or if the other node has the same store.")
-    DIVERGED = Entry(Kind.ROLE, WARNING, "the state differs from {primary}'s {difference}: not voting",
+    DIVERGED = Entry(Kind.ROLE, WARNING, "the data differs from {primary}'s {difference}: not voting",
         "move the data directory away, then foodctl member replace {node}", doc=_DIVERGED)
-    PEERS_DIVERGED = Entry(Kind.DIFFERS, WARNING, "the state of {nodes} differs", doc=_DIVERGED)
+    PEERS_DIVERGED = Entry(Kind.DIFFERS, WARNING, "the data on {nodes} has diverged", doc=_DIVERGED)
 
     # --- A node that could be promoted, but is not ---
 
@@ -178,13 +179,13 @@ class Code(Enum):
     EMPTY_AWAITING_LOG = Entry(Kind.ROLE, WARNING, "empty: waiting for the log from {node}",
         doc="This node is empty, and the others have data. Wait until it is a learner.")
     EMPTY_AWAITING_PRIMARY = Entry(Kind.ROLE, WARNING, "empty: {node} has data, but cannot be primary",
-        "see its food-state", doc="This node is empty, and only a primary can send it the data.")
+        "see its food-state in crm_mon -A1", doc="This node is empty, and only a primary can send it the data.")
     EMPTY_AWAITING_PEERS = Entry(Kind.ROLE, WARNING,
         "empty, but had a store: waiting for {missing}, which may have the data",
         doc="Start these nodes. This node then copies the data by itself.")
-    EMPTY_PEER_HAD_STORE = Entry(Kind.ROLE, WARNING, "empty, and {node} had a store: not founding",
-        "see its food-state", doc="This node is new, and the other node has lost its store.")
-    ALL_STORES_LOST = Entry(Kind.ROLE, WARNING, "no node has data, but {node} had a store: not founding",
+    EMPTY_PEER_HAD_STORE = Entry(Kind.ROLE, WARNING, "empty, and {node} had a store: not bootstrapping",
+        "see its food-state in crm_mon -A1", doc="This node is new, and the other node has lost its store.")
+    ALL_STORES_LOST = Entry(Kind.ROLE, WARNING, "no node has data, but {node} had a store: not bootstrapping",
         "to bring the data back from /OLD: {recovery}. Only if it is lost for good, begin empty:"
         " `foodctl member bootstrap {nodes}`. To restore a backup: begin empty, then `foodctl restore FILE`",
         doc="See [when all stores are gone](recovery.md#when-all-stores-are-gone).")
@@ -198,7 +199,8 @@ class Code(Enum):
             " itself after `catching up`.")
     AWAY_MEMBER_DEPARTED = Entry(Kind.MEMBERS, WARNING, "{node} left Corosync", "foodctl member remove {node}",
         doc="The node cannot rejoin, because it is not in Corosync's node list.")
-    MEMBER_DEPARTED = Entry(Kind.MEMBERS, WARNING, "{node} left Corosync, still counts", "foodctl member remove {node}",
+    MEMBER_DEPARTED = Entry(Kind.MEMBERS, WARNING, "{node} left Corosync, but is still a voter",
+        "foodctl member remove {node}",
         doc="The node counts towards the majority until you remove it.")
     MEMBER_RENAMED = Entry(Kind.MEMBERS, WARNING, "{node} is listed as {former}",
         "{first}foodctl member remove {former}, then foodctl member add {node}",
@@ -214,7 +216,7 @@ class Code(Enum):
             " [when a disk fills](size.md#when-a-disk-fills).")
     FEW_INODES = Entry(Kind.INODES, WARNING, "hardly any inodes are left for {directory}",
         "delete files there, or food may not start again", doc="`df -i` counts the inodes.")
-    LOW_MEMORY = Entry(Kind.MEMORY, WARNING, "short of memory, so it keeps little history and log",
+    LOW_MEMORY = Entry(Kind.MEMORY, WARNING, "short of memory, so it keeps less watch history and log",
         "delete keys, or give it more memory", doc="See [sizing](size.md).")
     IMPORT_UNFINISHED = Entry(Kind.IMPORT, CRITICAL, "import unfinished",
         doc="No key is served. Wait for `foodctl restore`. If it has exited,"
@@ -230,7 +232,7 @@ class Code(Enum):
     RESOURCE_MISCONFIGURED = Entry(Kind.RESOURCE, WARNING, _DETAIL,
         doc="The Pacemaker resource is wrong, for example `not a promotable clone`. Run the command shown.")
     AGENT_BROKEN = Entry(Kind.RESOURCE, WARNING, "the agent cannot promote, demote or restart food here: {detail}",
-        "if Python was changed, switch back; otherwise reinstall them",
+        "if Python was changed, switch back; otherwise reinstall the libraries",
         doc="The node's Python or its libraries changed. The daemon keeps running, but [the role cannot"
             " move](failover.md#when-python-changes-under-a-running-daemon). After a repair, it ends by itself.")
     LINK_UNUSED = Entry(Kind.LINKS, WARNING, "{detail}, and restart food here",
@@ -261,14 +263,15 @@ class Code(Enum):
 
     # --- Another node, as a status shows it ---
 
-    PEER_NEVER_ANSWERED = Entry(Kind.PEER, WARNING, "never answered this process",
+    PEER_NEVER_ANSWERED = Entry(Kind.PEER, WARNING, "has not answered since this daemon started",
         doc="The node has not answered since the reporting daemon started.")
     PEER_UNREACHABLE = Entry(Kind.PEER, WARNING, "no answer for {seconds} s",
         doc="Start food there, or check the network and the firewall.")
     PEER_RECEIVING_SNAPSHOT = Entry(Kind.PEER, WARNING, "{state}: snapshot, {progress}",
         doc="The node is too far behind for the log, and copies the whole store.")
-    PEER_DIVERGED = Entry(Kind.PEER, WARNING, "the state differs at entry {entry}: {there}, here {here}", doc=_DIVERGED)
-    PEER_AWAY = Entry(Kind.PEER, WARNING, "away, {state}: a member again once it has caught up",
+    PEER_DIVERGED = Entry(Kind.PEER, WARNING, "its data differs at entry {entry}: hash {there}, here {here}",
+        doc=_DIVERGED)
+    PEER_AWAY = Entry(Kind.PEER, WARNING, "away, {state}: rejoins once it has caught up",
         doc="The primary continued without this node.")
     PEER_DEPARTED = Entry(Kind.PEER, WARNING, "away, left Corosync", "foodctl member remove {node}",
         doc="The node cannot rejoin, because it is not in Corosync's node list.")
@@ -283,21 +286,23 @@ class Code(Enum):
         doc="One of two nodes is ALONE. Bring its peer back.")
     BLOCKED_SILENT = Entry(Kind.FAILOVER, WARNING, "{node} does not answer", doc="Start food there, or open its ports.")
     BLOCKED_CATCHING_UP = Entry(Kind.FAILOVER, WARNING, "{node} is still catching up", doc="Wait.")
-    BLOCKED_DEPARTED = Entry(Kind.FAILOVER, WARNING, "{node} left Corosync, but still counts",
+    BLOCKED_DEPARTED = Entry(Kind.FAILOVER, WARNING, "{node} left Corosync, but is still a voter",
         "foodctl member remove {node}", doc="Run that command. It is shown only while the primary has a majority.")
     BLOCKED_NEW_STORE = Entry(Kind.FAILOVER, WARNING, "{node} has a new store, which does not vote", "{command}",
         doc="Run that command. It is shown only while the primary has a majority.")
-    BLOCKED_DIVERGED = Entry(Kind.FAILOVER, WARNING, "{node} does not vote, because its state differs",
-        "see its food-state", doc=_DIVERGED)
-    BLOCKED_NO_SCORE = Entry(Kind.FAILOVER, WARNING, "{node} has no promotion score", "see its food-state",
+    BLOCKED_DIVERGED = Entry(Kind.FAILOVER, WARNING, "{node} does not vote, because its data has diverged",
+        "see its food-state in crm_mon -A1", doc=_DIVERGED)
+    BLOCKED_NO_SCORE = Entry(Kind.FAILOVER, WARNING, "{node} has no promotion score",
+        "see its food-state in crm_mon -A1",
         doc="No backup node may be promoted.")
-    BLOCKED_NO_SPACE = Entry(Kind.FAILOVER, WARNING, "{node} has no space, and would take only deletes",
-        "make room there", doc="Free disk space on that backup node.")
+    BLOCKED_NO_SPACE = Entry(Kind.FAILOVER, WARNING, "{node} is out of disk space, and would accept only deletes",
+        "free some space there", doc="Free disk space on that backup node.")
     BLOCKED_NOT_ADOPTED = Entry(Kind.FAILOVER, WARNING, "{node} is not adopted by Pacemaker",
         doc="With `external=true`: let Pacemaker start the resource there.")
     BLOCKED_AGENT_BROKEN = Entry(Kind.FAILOVER, WARNING, "the agent on {node} cannot use its Python libraries",
-        "see its food-state", doc="Promote and demote would fail there. See `agent_broken`.")
-    BLOCKED_NEVER_LEADS = Entry(Kind.FAILOVER, WARNING, "{node} never leads",
+        "see its food-state in crm_mon -A1",
+        doc="Promote and demote would fail there. See `agent_broken`.")
+    BLOCKED_NEVER_LEADS = Entry(Kind.FAILOVER, WARNING, "{node} is deliberately banned from promotion",
         doc="That is the [small third machine](third-machine.md). The text also says what the other server lacks.")
     BLOCKED_BANNED = Entry(Kind.FAILOVER, WARNING, "{constraint} bans {node}, see pcs constraint; to lift it",
         "{command}", doc="A constraint, often left by a move, keeps the role from the backup node. Run the command.")
@@ -307,7 +312,8 @@ class Code(Enum):
         "the cluster is in maintenance mode, so Pacemaker would fence and promote nobody", doc="End the maintenance.")
     BLOCKED_FENCING_DISABLED = Entry(Kind.FAILOVER, WARNING, "fencing is disabled",
         "pcs property set stonith-enabled=true", doc="Two nodes need fencing.")
-    BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING, "{node} is not paired with {peer} yet{cause}",
+    BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING,
+        "{node} cannot continue alone until {peer} confirms the member list{cause}",
         doc="This is normal for a second after a start. If it persists, the peer runs a version without two-node mode.")
     BLOCKED_RESTART_PENDING = Entry(Kind.FAILOVER, WARNING,
         "food has failed on {node}, and Pacemaker is about to restart it",
@@ -320,7 +326,7 @@ class Code(Enum):
     BLOCKED_PACEMAKER_STOPPED = Entry(Kind.FAILOVER, WARNING,
         "Pacemaker does not run on {peer}, so nobody would fence it", "pcs cluster start {peer}",
         doc="Start the cluster there.")
-    BLOCKED_RENAMED = Entry(Kind.FAILOVER, WARNING, "{node} cannot go on alone while it is listed as {former}",
+    BLOCKED_RENAMED = Entry(Kind.FAILOVER, WARNING, "{node} cannot continue alone while it is listed as {former}",
         doc="One of two nodes was renamed. Run the commands that `foodctl status` names.")
 
     # --- Why Pacemaker does not run or promote food. foodctl finds these when root runs it on a node. ---

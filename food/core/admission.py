@@ -57,21 +57,21 @@ class Admission:
         """Return a refusal if a validated command does not fit the quota or the disk, else None.
 
         If the result is None, the caller must append the command. Passing the check adds the write's growth to the
-        size estimate that later checks use.
+        size estimate that later checks use. A retry of a write that may have been executed always passes.
         """
         if (no_space := self._local.environment.no_space) and needs_space(op, args):
             self._recount()
             return None if self._is_repeated(command) else Result("no_space", {"text": no_space})
-        most = self._size_bound + growth.upper_bound(op, args)
-        if most <= self._quota.limit.bytes:  # far from the quota, every write ends here
-            self._size_bound = self._full_at = most
+        new_bound = self._size_bound + growth.upper_bound(op, args)
+        if new_bound <= self._quota.limit.bytes:  # far from the quota, every write ends here
+            self._size_bound = self._full_at = new_bound
             return None
-        return None if most == self._size_bound else self._check_near_quota(command, op, args)
+        return None if new_bound == self._size_bound else self._check_near_quota(command, op, args)
 
     def check_import(self, args: list[Any]) -> Result | None:
         """Return a refusal if the total size that an import announces does not fit now, else None.
 
-        The import's rows are also checked later, one command at a time.
+        An import is the restore of an etcd snapshot. Its rows are also checked later, one command at a time.
         """
         wanted, limit = growth.of_import(args), self._quota.limit
         if no_space := self._local.environment.no_space:
@@ -175,7 +175,8 @@ def _write_digest(session: int, seq: int, done: int, op: str, args: list[Any]) -
     """Return a digest of a write's session, sequence number, operation and arguments, to recognize its retries.
 
     The digest omits `done`, the last sequence number whose result the client has received, because that can differ
-    between retries. It covers the arguments because retries are exempt from the quota. If only sequence numbers were
-    compared, a large write could be mistaken for a retry of a small one that arrived out of order.
+    between retries. It covers the arguments because retries are exempt from the quota. A write that is in the log out
+    of order fails without using its sequence number. A larger write with that number would be executed, so it must not
+    count as a retry.
     """
     return blake2b(msgpack.packb([session, seq, op, args]), digest_size=16).digest()

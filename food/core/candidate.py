@@ -35,7 +35,7 @@ DONOR_TIMEOUT_MS = 700  # try another donor after this long without progress
 NO_PROOF = {
     FencingOutlook.DISABLED: "; fencing is disabled",
     FencingOutlook.FAILED: "; its fencing failed",
-    FencingOutlook.UNPROVEN: "; its fencing proves nothing",
+    FencingOutlook.UNPROVEN: "; its fencing report is doubtful",
 }
 
 
@@ -83,15 +83,15 @@ class Candidate:
         for node in self._local.peers():
             self._local.outbox.send(node, Poll(self._local.incarnation, self._round))
 
-    def on_poll_reply(self, sender: Member, answer: PollReply, now_ms: int) -> None:
-        if self.epoch is None and answer.incarnation == self._local.incarnation and answer.round >= self._round:
+    def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
+        if self.epoch is None and reply.incarnation == self._local.incarnation and reply.round >= self._round:
             if sender.store not in self._replies:
-                self._debug(f"{sender.node} answered, promised epoch {answer.promise.number}")
+                self._debug(f"{sender.node} answered, promised epoch {reply.promise.number}")
             self._members[sender.store] = sender
-            self._replies[sender.store] = answer
-            self._highest = max(self._highest, answer.promise.number, answer.last.epoch.number)
-            if self._local.log.members is None and answer.last != START:
-                self.failed = f"this store is empty, and {sender.node} has a log: it must catch up first"
+            self._replies[sender.store] = reply
+            self._highest = max(self._highest, reply.promise.number, reply.last.epoch.number)
+            if self._local.log.members is None and reply.last != START:
+                self.failed = f"this node is empty, but {sender.node} has data: it must catch up before it is promoted"
             else:
                 self._seal_if_answered(now_ms)
 
@@ -192,14 +192,14 @@ class Candidate:
         after voting: the first membership lists the store IDs that voted, so the new disk does not count as a member.
         """
         local = self._local
-        sealed = {self._members[store]: answer for store, answer in self._sealed.items()}
-        if any(answer.last != START for answer in sealed.values()):
+        sealed = {self._members[store]: reply for store, reply in self._sealed.items()}
+        if any(reply.last != START for reply in sealed.values()):
             return
-        if former := next((m.node for m, answer in sorted(sealed.items()) if answer.nodes == HAD_STORE), None):
-            self.failed = f"{former} had a store: not bootstrapping an empty cluster; see its food-state"
+        if former := next((m.node for m, reply in sorted(sealed.items()) if reply.nodes == HAD_STORE), None):
+            self.failed = f"{former} had a store: not bootstrapping an empty cluster; see crm_mon -A1"
             return
         nodes = local.bootstrap.nodes
-        different = next((m.node for m, answer in sorted(sealed.items()) if answer.nodes != nodes), None)
+        different = next((m.node for m, reply in sorted(sealed.items()) if reply.nodes != nodes), None)
         if different:
             self.failed = f"{different} has another node list than {', '.join(nodes)}: not bootstrapping"
             return
@@ -259,7 +259,7 @@ class Candidate:
     # --- Time ---
 
     def tick(self, now_ms: int) -> None:
-        # Check the promotion's timeouts and resend requests that have no reply.
+        # Check the promotion's timeouts, and resend requests that have no reply.
         awaits_checks = self._pair.can_take_over() or self._pair.awaits_peer_check(self.started_ms)
         if awaits_checks or (self.epoch and self._may_proceed({*self._sealed}, now_ms)):
             self._majority_ms = now_ms
@@ -269,7 +269,7 @@ class Candidate:
             self.failed = f"promotion timed out: {self.describe_wait()}"
         elif now_ms - self._majority_ms >= self._isolation_ms:
             # Pacemaker restarts daemons that died only after this promote has ended: do not wait for them.
-            self.failed = f"isolated: {self._unanswered()}"
+            self.failed = f"isolated: {self._describe_missing_replies()}"
         elif now_ms - self._sent_ms >= RESEND_MS:
             if (missing := self.describe_wait()) != self._logged_missing:
                 self._logged_missing = missing
@@ -284,9 +284,9 @@ class Candidate:
         """Describe what the promotion is waiting for: a voter's newer log, or replies from named members."""
         if self._fetcher:
             return f"the newer log of {self._fetcher.source.node} did not arrive"
-        return self._unanswered()
+        return self._describe_missing_replies()
 
-    def _unanswered(self) -> str:
+    def _describe_missing_replies(self) -> str:
         local = self._local
         if waits := self._pair.leadership_blocker(self.started_ms):
             return waits.text
@@ -294,7 +294,7 @@ class Candidate:
         names = {self._members[store].node for store in answered if store in self._members}
         wanted = {m.node for m in local.log.members.members} if local.log.members else set(local.bootstrap.nodes)
         silent = ", ".join(sorted(wanted - names))
-        step = "sealing" if self.epoch else "asking"
+        step = "vote" if self.epoch else "pre-vote"
         no_proof = NO_PROOF.get(self._pair.fencing, "")
         return f"no answer from {silent} ({step}){no_proof}" if silent else f"waiting for a majority ({step})"
 
@@ -307,4 +307,4 @@ def _describe(position: Position) -> str:
 
 
 def _unlisted(members: MemberList) -> str:
-    return f"this store is not in member list {members.number}: it cannot be primary"
+    return f"this store is not in member list {members.number}: only a voting member can be primary"

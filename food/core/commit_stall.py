@@ -67,7 +67,7 @@ class CommitStall:
             self.why = Code.ENTRIES_NOT_DELIVERED(nodes=names)
             if self._yielded_ms is not None and now_ms - self._yielded_ms >= FORGET_MS:
                 self._offer_ms, self._yielded_ms = STALL_MS, None
-            self.offers_role = idle_ms >= self._offer_ms and self._has_successor(now_ms)
+            self.offers_role = idle_ms >= self._offer_ms and self._is_replaceable(now_ms)
 
     def _heard_ms(self, primary: Primary, store: str) -> int:
         peer = self._peers.known.get(store)
@@ -77,7 +77,7 @@ class CommitStall:
         peer, members = self._peers.known.get(store), self._local.log.members
         return peer.member.node if peer else members.node_of(store) if members else store
 
-    def _has_successor(self, now_ms: int) -> bool:
+    def _is_replaceable(self, now_ms: int) -> bool:
         """Return whether Pacemaker could promote another member that has a majority without this node."""
         replies = (peer.reply for peer in self._peers.recent(now_ms, STALL_MS).values())
         return any(reply.score is not None and not reply.failover_blocker and reply.independent for reply in replies)
@@ -97,4 +97,4 @@ class CommitStall:
         That is the case for YIELD_MS (10 s) after such a demote, provided that another member could take over.
         """
         is_recent = self._yielded_ms is not None and now_ms - self._yielded_ms < YIELD_MS
-        return is_recent and self._has_successor(now_ms)
+        return is_recent and self._is_replaceable(now_ms)

@@ -21,7 +21,7 @@ from food.core.replica_state import ReplicaState
 HASHES_SENT = 8  # several recent hashes, so that a slightly lagging receiver shares an index
 RECENT_MS = 1_500  # an older digest does not count
 TIEBREAK_TIMEOUT_MS = 1_000  # a third member has this long to decide between a backup and its primary
-# Do not give a store up before Pacemaker has recorded this process's start as successful. It does not repeat a failed
+# Do not quarantine a store before Pacemaker has recorded this process's start as successful. It never repeats a failed
 # start, so the node would not come back as an empty learner until an operator cleans up.
 START_MS = 2_000
 
@@ -40,13 +40,13 @@ class Difference(NamedTuple):
     there: int
 
     def __str__(self) -> str:
-        return f"at entry {self.index}: here {self.here:016x}, there {self.there:016x}"
+        return f"at entry {self.index}: hash here {self.here:016x}, there {self.there:016x}"
 
 
 class Divergence:
     def __init__(self, local: ReplicaState, now_ms: int):
         self._local = local
-        self._began_ms = now_ms
+        self._started_ms = now_ms
         self.reason: Condition | None = None  # why this member does not vote: its state diverged
         self.differing: dict[str, Difference] = {}  # by node: every other member whose state differs from ours
         self._digests: dict[str, PeerDigest] = {}  # recent ones, by node
@@ -106,20 +106,22 @@ class Divergence:
             self.differing.pop(node, None)
         else:
             if node not in self.differing:
-                self._local.outbox.log("error", f"the state of {node} differs {difference}")
+                self._local.outbox.log("error", f"divergence detected: the data on {node} differs {difference}")
             self.differing[node] = difference
 
     def _agrees(self) -> None:
         self._differs_ms = None
         if self.reason:
-            self._local.outbox.log("notice", "the state no longer differs: this member votes again")
+            self._local.outbox.log(
+                "notice", "divergence resolved: the data no longer differs, so this member votes again"
+            )
             self.reason = None
 
     def _outvoted(self, difference: Difference, there: dict[Member, int], now_ms: int) -> str | None:
-        if now_ms - self._began_ms < START_MS:
+        if now_ms - self._started_ms < START_MS:
             return None
         names = ", ".join(sorted(member.node for member, found in there.items() if found == difference.there))
-        return f"the state differs from that of {names} {difference}"
+        return f"the data differs from that of {names} {difference}"
 
     def _differs_from_primary(self, primary: Member, difference: Difference, now_ms: int) -> None:
         if self._differs_ms is None:

@@ -26,7 +26,7 @@ READER_TIMEOUT_MS = 1_000  # a reader that is silent this long loses its place t
 BACKPRESSURE_TIMEOUT_MS = 5_000  # writes stop waiting for a reader that is silent this long; its iterations can be slow
 CAUGHT_UP_MS = 700  # a lagging reader fetches again sooner than this, whenever it hears from the primary
 SOURCE_IDLE_MS = 10_000  # this long after the last request, close the snapshot and stop retaining the log
-HELD_COMMAND_BYTES = 1024  # smaller commands are never delayed: a snapshot outruns them, and failovers need them
+DELAYED_COMMAND_BYTES_MIN = 1024  # smaller commands are never delayed: a snapshot outruns them, and failovers need them
 
 NOBODY = ("", -READER_TIMEOUT_MS)
 
@@ -43,7 +43,7 @@ class Donor:
         self._waiting: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
         self.throttle = CatchUpThrottle(local)
         self._links: dict[str, ReaderLink] = {}  # by store
-        self._holding = False  # writes may have to wait for the reader
+        self._backpressure = False  # writes may have to wait for the reader
         self._installing: int | None = None  # the snapshot's index, from its last chunk until it is installed
         self._allowed_bytes: int | None = None  # after the install: the limit for `Log.appended_bytes`
         self._sent_bytes = 0  # size of the last FetchReply to the reader
@@ -86,13 +86,13 @@ class Donor:
         Large writes are delayed while a backup catches up from a snapshot. That ends once it has installed the
         snapshot, and has either reached the end of the log or stopped fetching.
         """
-        if not self._holding or store != self._reader:
+        if not self._backpressure or store != self._reader:
             return
         if self._installing is not None and matched >= self._installing:
             self._end_installing()
         if self._allowed_bytes is not None:
-            _, asked_ms = self._positions[store]
-            self._holding = matched < self._local.log.last.index and now_ms - asked_ms <= CAUGHT_UP_MS
+            _, requested_ms = self._positions[store]
+            self._backpressure = matched < self._local.log.last.index and now_ms - requested_ms <= CAUGHT_UP_MS
 
     def _needs_snapshot(self, after: int) -> bool:
         """Return whether a catching-up node needs a snapshot instead of the log entries after index `after`.
@@ -132,7 +132,7 @@ class Donor:
             self._opened_ms, chunk = now_ms, source.chunk(fetch.epoch, 0)
             self._local.outbox.log("debug", f"catch-up: sending a snapshot at {source.at.index} to {sender.node}")
         assert chunk is not None, "chunk 0 is always available"
-        self._read_ms, self._holding, self._allowed_bytes = now_ms, True, None
+        self._read_ms, self._backpressure, self._allowed_bytes = now_ms, True, None
         self._installing = chunk.at.index if chunk.final else None
         self._record_progress((chunk.at, chunk.number), now_ms)
         self.throttle.spend(source.cost)
@@ -162,16 +162,16 @@ class Donor:
         reading = unfinished and now_ms - self._read_ms < self._timeout_ms
         if reading and store == self._reader:
             return True
-        first, asked_ms = self._next
-        others_turn = first != store and now_ms - asked_ms < READER_TIMEOUT_MS
-        if reading or others_turn:
-            if not others_turn:
+        first, requested_ms = self._next
+        other_is_next = first != store and now_ms - requested_ms < READER_TIMEOUT_MS
+        if reading or other_is_next:
+            if not other_is_next:
                 self._next = (store, now_ms)
             return False
         if store != self._reader:  # back off, or two slow readers would restart each other forever
             self._timeout_ms = min(2 * self._timeout_ms, SOURCE_IDLE_MS) if unfinished else READER_TIMEOUT_MS
             self._close()
-            self._reader, self._next, self._holding = store, NOBODY, False
+            self._reader, self._next, self._backpressure = store, NOBODY, False
         return True
 
     def _open(self) -> SnapshotSender:
@@ -191,11 +191,11 @@ class Donor:
         self._positions[store] = (index, now_ms)
         self._local.keep_after = min(after for after, _ in self._positions.values())
 
-    def _record_progress(self, asked: object, now_ms: int) -> bool:
+    def _record_progress(self, request: object, now_ms: int) -> bool:
         """Record what the snapshot's receiver requested, and return whether the request is new and not a retry."""
-        advanced = asked != self._advanced[0]
+        advanced = request != self._advanced[0]
         if advanced:
-            self._advanced = asked, now_ms
+            self._advanced = request, now_ms
         return advanced
 
     def _on_readers_fetch(self, fetch: Fetch, now_ms: int) -> None:
@@ -219,14 +219,16 @@ class Donor:
         end. While the node then fetches the log after the snapshot, clients may write half as many bytes as it
         receives.
         """
-        if not self._holding or len(command) < HELD_COMMAND_BYTES:
+        if not self._backpressure or len(command) < DELAYED_COMMAND_BYTES_MIN:
             return False
-        source, (_, asked_ms) = self._source, self._positions[self._reader]
-        if self._now_ms - asked_ms > BACKPRESSURE_TIMEOUT_MS or self._now_ms - self._advanced[1] > SOURCE_IDLE_MS:
+        source, (_, requested_ms) = self._source, self._positions[self._reader]
+        if self._now_ms - requested_ms > BACKPRESSURE_TIMEOUT_MS or self._now_ms - self._advanced[1] > SOURCE_IDLE_MS:
             return False
         if self._allowed_bytes is not None:
             return self._local.log.appended_bytes > self._allowed_bytes
-        return source is not None and self._used(source) > 0.25 + 0.5 * (source.sent_keys + 1) / (source.keys + 1)
+        return source is not None and self._retention_usage(source) > 0.25 + 0.5 * (source.sent_keys + 1) / (
+            source.keys + 1
+        )
 
     def tick(self, now_ms: int) -> None:
         self._now_ms = now_ms
@@ -235,10 +237,10 @@ class Donor:
             del self._links[store]
         if self._source and now_ms - self._read_ms > SOURCE_IDLE_MS:
             self._close()
-        for store in [s for s, (_, asked_ms) in self._positions.items() if now_ms - asked_ms > SOURCE_IDLE_MS]:
+        for store in [s for s, (_, requested_ms) in self._positions.items() if now_ms - requested_ms > SOURCE_IDLE_MS]:
             del self._positions[store]
             if store == self._reader:
-                self._holding = False
+                self._backpressure = False
             self._local.keep_after = min((after for after, _ in self._positions.values()), default=None)
 
     # --- Byte budget ---
@@ -273,9 +275,9 @@ class Donor:
         source = self._source
         if source is None or source.finished:
             return False
-        return self._used(source) * source.keys > source.sent_keys
+        return self._retention_usage(source) * source.keys > source.sent_keys
 
-    def _used(self, source: SnapshotSender) -> float:
+    def _retention_usage(self, source: SnapshotSender) -> float:
         """Return how full the memory is that retains log entries and overwritten rows during a snapshot transfer.
 
         The result is the higher of the two fractions. At 1, data that the receiver still needs is dropped.

@@ -16,7 +16,7 @@ OVERLAP_BYTES = 32 * 1024  # from this chunk size on, request the next chunk whi
 
 
 class Fetcher:
-    """A catch-up client with one outstanding request, for entries or for the next snapshot chunk."""
+    """The receiving side of a catch-up: it requests log entries or snapshot chunks from one node, one at a time."""
 
     def __init__(self, local: ReplicaState, epoch: Epoch, source: Member, now_ms: int):
         self._local = local
@@ -24,14 +24,14 @@ class Fetcher:
         self.source = source
         self._requested_ms: int | None = None  # None while no request is outstanding
         self._receiver: SnapshotReceiver | None = None  # the snapshot that is being received
-        self._began_ms = now_ms  # when its first chunk arrived
+        self._started_ms = now_ms  # when its first chunk arrived
         self.progress_ms = now_ms  # when the last reply arrived
 
     @property
     def snapshot_progress(self) -> SnapshotProgress | None:
         """The progress of the snapshot being received, or None if there is none."""
         receiver = self._receiver
-        return SnapshotProgress(receiver.received_keys, receiver.snapshot.keys, self._began_ms) if receiver else None
+        return SnapshotProgress(receiver.received_keys, receiver.snapshot.keys, self._started_ms) if receiver else None
 
     def request(self, after: int, now_ms: int) -> None:
         """Request the entries after index `after`, or the next snapshot chunk, unless a request is outstanding.
@@ -67,7 +67,7 @@ class Fetcher:
             return None  # too late, or too early: then it is requested again
         try:
             if chunk.number == 0:  # also when the source no longer had the snapshot and began another
-                self._receiver, self._began_ms = SnapshotReceiver(chunk.at, chunk.data), now_ms
+                self._receiver, self._started_ms = SnapshotReceiver(chunk.at, chunk.data), now_ms
                 local.require_version(self._receiver.snapshot.numbers.log_version)
                 local.stage(self._receiver.begin())
                 local.outbox.log(
@@ -113,7 +113,7 @@ class Fetcher:
         if not local.staged_only and growth.size(local.state) + receiver.size > local.budget.default_quota:
             local.staged_only = True
             local.outbox.log(
-                "notice", "catch-up: the snapshot does not fit beside the old keys: it will be read from the disk"
+                "notice", "catch-up: the snapshot does not fit beside the old keys in memory: staging it on disk"
             )
         if local.staged_only:
             receiver.discard_rows()

@@ -36,25 +36,25 @@ class FormerPrimary:
     def record(self, primary: Member, until_ms: int) -> None:
         """Record that the member `primary` was last known to serve as primary at time `until_ms`."""
         if self._last and (self._last.member, self._last.until_ms) == (primary, until_ms):
-            return  # the process that answers now may be another one
+            return  # keep the recorded process ID: the node may have restarted since
         peer = self._peers.known.get(primary.store)
         self._last = LastPrimary(primary, peer.reply.own_incarnation if peer else "", until_ms)
 
-    def describe(self, epoch: int, asked_ms: int, now_ms: int) -> Promotion:
+    def describe(self, epoch: int, election_started_ms: int, now_ms: int) -> Promotion:
         """Build the promotion history's record for this node: the previous primary, its fate and the outage.
 
-        `asked_ms` is when this node's election began.
+        `election_started_ms` is when this node became a candidate.
         """
         served, at_ms = self._last, now_ms + self.wall_clock_offset_ms
         if served is None:
             return Promotion(epoch, self._own.node, "", "", at_ms, -1)
-        why = self._what_happened(served, asked_ms)
+        why = self._fate_of(served, election_started_ms)
         return Promotion(epoch, self._own.node, served.member.node, why, at_ms, now_ms - served.until_ms)
 
-    def _what_happened(self, served: LastPrimary, asked_ms: int) -> str:
+    def _fate_of(self, served: LastPrimary, election_started_ms: int) -> str:
         if served.member == self._own:
             return "promoted again"
         peer = self._peers.known.get(served.member.store)
-        if peer and peer.polled_ms >= asked_ms:
+        if peer and peer.polled_ms >= election_started_ms:
             return "demoted" if peer.reply.own_incarnation == served.incarnation else "started again"
         return (self._pair.termination_cause(peer) if peer else "") or "no answer"

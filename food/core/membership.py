@@ -41,48 +41,48 @@ def parse(body: list[Any]) -> MembershipChange | None:
 
 
 def next_membership(
-    change: MembershipChange, local: ReplicaState, answering: Collection[Member], behind: Callable[[str], int]
+    change: MembershipChange, local: ReplicaState, responsive: Collection[Member], behind: Callable[[str], int]
 ) -> MemberList | Result:
     """Return the membership that `change` produces, or a Result if there is nothing to append.
 
-    The Result is a refusal, or a success if the change was already made. `answering` holds the responsive peers.
+    The Result is a refusal, or a success if the change was already made. `responsive` holds the responsive peers.
     `behind` maps a store ID to that node's lag in entries.
     """
     current = local.log.members
     assert current is not None, "a primary's log has a membership"
     if local.log.members_index > local.commit:
         return Result("busy", {"text": "the previous change of members is not committed yet: try again"})
-    present = {local.store, *(member.store for member in answering)}
+    present = {local.store, *(member.store for member in responsive)}
     if change.op == "remove" and change.member.node in current.away and change.number == current.number:
         new = current.with_members(current.members, change.member.node)  # the node no longer rejoins automatically
-        return _missing_of_two(current, present) or new
+        return _check_both_responsive(current, present) or new
     if (change.member in current.members) == (change.op == "add"):
         return Result(0, current)  # already done: the first reply was lost, or another operator did it
     if change.number != current.number:
         text = f"the member list is now number {current.number}, not {change.number}: read it again"
         return Result("list_changed", {"text": text})
     if change.op == "add":
-        members = _with_added(change.member, current, local, answering)
+        members = _with_added(change.member, current, local, responsive)
     else:
         members = _without_removed(change.member, current, local)
     if isinstance(members, Result):
         return members
     new = current.with_members(members, change.member.node)
-    return _missing_of_two(current, present) or _why_not_committable(change, new, present, behind) or new
+    return _check_both_responsive(current, present) or _check_committable(change, new, present, behind) or new
 
 
 def _with_added(
-    added: Member, current: MemberList, local: ReplicaState, answering: Collection[Member]
+    added: Member, current: MemberList, local: ReplicaState, responsive: Collection[Member]
 ) -> tuple[Member, ...] | Result:
     node, store = added
     if any(member.node == node for member in current.members):
-        return _refuse(f"the former store of {node} still counts: foodctl member replace {node}")
+        return _refuse(f"the former store of {node} is still a member: foodctl member replace {node}")
     if store in current.stores:  # the node was renamed
         former = current.node_of(store)
-        return _refuse(f"the store of {node} counts as that of {former}: foodctl member remove {former}")
+        return _refuse(f"{node} is already a member under its former name {former}: foodctl member remove {former}")
     if node not in local.nodes:
         return _refuse(f"{node} is not in Corosync's node list: add it there first")
-    if added not in answering:
+    if added not in responsive:
         return _refuse(f"{node} does not answer with store {store}: food must run there and reach the primary")
     return tuple(sorted((*current.members, added)))
 
@@ -93,11 +93,11 @@ def _without_removed(removed: Member, current: MemberList, local: ReplicaState) 
     return tuple(member for member in current.members if member != removed)
 
 
-def _missing_of_two(current: MemberList, present: Collection[str]) -> Result | None:
-    """Return a refusal if a member of a two-member cluster is not among the responsive stores, else None.
+def _check_both_responsive(current: MemberList, present: Collection[str]) -> Result | None:
+    """Refuse a membership change if the cluster has exactly two members and one is unresponsive; else return None.
 
-    Either of the two may continue alone after the other terminates. A change that only one of them knew about could
-    conflict with that, so a membership change needs both (PROTOCOL.md, T6).
+    `present` holds the responsive store IDs. Such a change commits only once both members have it (PROTOCOL.md, T6).
+    Otherwise the member that missed it could later continue alone, without the writes made after the change.
     """
     silent = [member.node for member in current.members if member.store not in present]
     if len(current.members) != 2 or not silent:
@@ -111,7 +111,7 @@ def _missing_of_two(current: MemberList, present: Collection[str]) -> Result | N
     return Result("refused", {"text": text, "silent": node})
 
 
-def _why_not_committable(
+def _check_committable(
     change: MembershipChange, new: MemberList, present: Collection[str], behind: Callable[[str], int]
 ) -> Result | None:
     """Return a refusal if the new membership lacks a responsive, caught-up majority, else None.
@@ -123,18 +123,18 @@ def _why_not_committable(
     if not quorum.has_majority(new.stores, present):
         without = "without" if change.op == "remove" else "with"
         names = ", ".join(silent)
-        return _refuse(f"no answer from {names}: a list {without} {change.member.node} could not commit anything")
+        return _refuse(f"no answer from {names}: a member list {without} {change.member.node} would lack a majority")
     lacking = {member: behind(member.store) for member in new.members if member.store in present}
     late = {member: count for member, count in lacking.items() if count > IN_SYNC_ENTRIES}
     caught_up = [member.store for member in lacking if member not in late]
     if change.op == "add" and change.member in late:
-        return _behind({change.member: late[change.member]}, "wait")
+        return _refuse_lagging({change.member: late[change.member]}, "wait")
     if not change.force and not quorum.has_majority(new.stores, caught_up):
-        return _behind(late, "wait, or --force: writes then wait until they have caught up")
+        return _refuse_lagging(late, "wait, or --force: writes then wait until they have caught up")
     return None
 
 
-def _behind(late: dict[Member, int], remedy: str) -> Result:
+def _refuse_lagging(late: dict[Member, int], remedy: str) -> Result:
     names = ", ".join(f"{member.node} is {count} entries behind" for member, count in sorted(late.items()))
     return Result("behind", {"text": f"{names}: {remedy}", "behind": max(late.values())})
 
@@ -160,7 +160,7 @@ def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:
     named = tuple(sorted(set(names)))
     unknown = sorted(set(named) - set(nodes))
     if local.log.last != START or local.log.members:
-        return _refuse(f"{node} has a log: its cluster is already bootstrapped")
+        return _refuse(f"{node} has data: its cluster is already bootstrapped")
     if unknown:
         return _refuse(f"Corosync's node list of {node} lacks {', '.join(unknown):.200}")
     if node not in named:

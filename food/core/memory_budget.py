@@ -16,17 +16,17 @@ from typing import NamedTuple
 
 MIB = 1024 * 1024
 PROCESS_BYTES = 96 * MIB
-HISTORY_BYTES_MAX, HISTORY_PART = 256 * MIB, 14  # of the default. The kernel leaves over 14 * 256 MiB of 4 GiB
+HISTORY_BYTES_MAX, HISTORY_PART = 256 * MIB, 14  # for the default; a 4 GiB node reaches the maximum
 KEPT_LOG_BYTES_MAX, KEPT_LOG_PART = 64 * MIB, 16
 READER_LOG_BYTES_MAX, READER_LOG_PART = 512 * MIB, 16
 LOG_BYTES_MAX = 1024 * MIB
 SPARE_PART = 8
 VIEWS_PART = 16
 LOW_MEMORY_BYTES = MIB  # the minimum for the history and for the kept log, however large the state is
-SHORT_PART = 4  # in low-memory mode, the history and the kept log shrink by this factor
+LOW_MEMORY_PART = 4  # in low-memory mode, the history and the kept log shrink by this factor
 REPLIES_BYTES_MAX, REPLIES_PART = 16 * MIB, 32
 STATE_PERCENT = 110  # a state takes up to this much of what the quota counts
-QUOTA_BYTES_MIN = 4 * MIB  # of the default: a node that is too small for this formula still takes some keys
+QUOTA_BYTES_MIN = 4 * MIB  # the least default quota, so that even a very small node can store some keys
 
 
 class MemoryBudget(NamedTuple):
@@ -37,7 +37,7 @@ class MemoryBudget(NamedTuple):
     configured_quota: int | None
     history: int
     kept_log: int  # applied entries
-    reader_log: int  # the same, while another node is receiving a snapshot
+    reader_log: int  # applied entries, while another node is receiving a snapshot
     log: int  # all entries, uncommitted ones included
     spare: int
     views: int  # old rows that exports and a snapshot keep
@@ -79,7 +79,7 @@ class MemoryBudget(NamedTuple):
         )
 
     def for_state_size(self, state_bytes: int) -> MemoryBudget:
-        """Return a copy with less memory for the change history and the applied log, to make room for a large state.
+        """Return a copy with less memory for the change history and the applied log, so that a large state fits.
 
         If `state_bytes` exceeds the quota that this node's memory allows, the two limits together shrink by the excess.
         """
@@ -91,13 +91,13 @@ class MemoryBudget(NamedTuple):
         return self.with_retention(history, kept_log)
 
     def for_low_memory(self) -> MemoryBudget:
-        """Return a copy with less memory for the change history and the applied log, for when memory is short.
+        """Return a copy for low-memory mode, with a quarter of the limits for the watch history and the applied log.
 
-        The history can occupy more than its limit suggests: memory that is freed by dropping small changes cannot be
-        reused for large ones.
+        Neither is reduced below 1 MiB. The normal limits can be too generous because of fragmentation: memory that the
+        history frees by dropping small changes cannot be reused for large ones.
         """
         history, kept_log = (
-            max(min(part, LOW_MEMORY_BYTES), part // SHORT_PART) for part in (self.history, self.kept_log)
+            max(min(part, LOW_MEMORY_BYTES), part // LOW_MEMORY_PART) for part in (self.history, self.kept_log)
         )
         return self.with_retention(history, kept_log)
 

@@ -53,7 +53,7 @@ class FencingOutlook(StrEnum):
 
 
 class DeclaredDead(Exception):
-    """Raised when the peer took this process for dead and continued alone. It must exit; its store is kept."""
+    """Raised when the peer considered this process terminated and continued alone. It must exit; its store is kept."""
 
 
 class Pair:
@@ -66,24 +66,24 @@ class Pair:
     def __init__(self, local: ReplicaState, peers: Peers):
         self._local = local
         self._peers = peers
-        self._list_at_start = local.log.members.number if local.log.members else 0
+        self._membership_at_start = local.log.members.number if local.log.members else 0
         self._paired: tuple[int, ProcessId] | None = None  # the membership's number, and the peer's process
         self._unpaired_round = 0  # only a reply to a later poll round restores the pairing
         self._proofs = TerminationProofs()
         self._evicted: dict[str, ProcessId] = {}  # by node: the last process that this one continued without
-        self._false_proof: tuple[str, ProcessId, str, int] | None = None  # the last one: node, process, how, and when
+        self._false_proof: tuple[str, ProcessId, str, int] | None = None  # the latest: node, process, cause, time
         self._last_checks: dict[str, PeerCheck] = {}  # by node, since the last failed check
         self._absent_ms: dict[str, int] = {}  # by node: the start of the last check that found no daemon there
         self._polled_ms: dict[str, int] = {}  # by node: when it last polled this process
         # By store: the process that is waiting to rejoin, and since when.
         self._returned: dict[str, tuple[ProcessId, int]] = {}
         self._checked_ms: dict[str, int] = {}  # by node: when its last check began
-        self._check_ended_ms: int | None = None  # None: the next one is due at once
-        self._check_deadline_ms = 0  # until then the result of the last one may still come
+        self._check_ended_ms: int | None = None  # None: the next check is due at once
+        self._check_deadline_ms = 0  # until then, the last check's result may still arrive
         self._checking_node = ""  # the node whose check is in progress
-        self._check_took_ms = 0  # the duration of the last successful check
+        self._check_duration_ms = 0  # the duration of the last successful check
         self._checks_since_ms: int | None = None  # since when a failover or promotion has waited for checks
-        self._silent_ms: int | None = None  # when the other member was last silent
+        self._silent_ms: int | None = None  # when the peer was last silent
         self.unpaired_reason = ""  # why this process lost its pairing
         self.forced_membership: MemberList | None = None  # an operator's command `survive`: lead with this list
 
@@ -156,7 +156,7 @@ class Pair:
         started with a membership and has not been primary since.
         """
         members = self._local.log.members
-        if members is None or self._list_at_start:
+        if members is None or self._membership_at_start:
             return None
         peers = (peer for peer in self._peers.known.values() if peer.member.node in members.away)
         return next((p for p in peers if now_ms - p.polled_ms < SILENT_MS and not self._seen_running(p)), None)
@@ -170,7 +170,7 @@ class Pair:
             self._last_checks.clear()
             return
         began = check.began or self.moment(now_ms)
-        self._last_checks[check.node], self._check_took_ms = check._replace(began=began), now_ms - began.ms
+        self._last_checks[check.node], self._check_duration_ms = check._replace(began=began), now_ms - began.ms
         self._proofs.on_peer_check(check, self._peers.round)
         absent = check.ended if check.process else check.absent
         if absent and self._polled_ms.get(check.node, began.ms) <= began.ms:
@@ -184,11 +184,11 @@ class Pair:
         A fenced node cannot send anything. So if this process had already been reported as fenced, the Goodbye shows
         that the report was false.
         """
-        process = _named(sender, ended.incarnation)
+        process = _process_id(sender, ended.incarnation)
         if self._proofs.termination_cause(sender.node, process) == "fenced":
             self._record_false_proof(sender.node, process, "fenced", now_ms)
         self._proofs.prove(
-            sender.node, process, Termination("stopped", self._peers.round, self._peers.round, own_word=True)
+            sender.node, process, Termination("stopped", self._peers.round, self._peers.round, self_reported=True)
         )
 
     def _refute(self, sender: Member, reply: PollReply, now_ms: int) -> None:
@@ -197,14 +197,14 @@ class Pair:
         If the sender had been reported as fenced or stopped, log an error. If this node has already removed the sender
         from the membership because of that report, the removal stays in effect (PROTOCOL.md, T8).
         """
-        process = _named(sender, reply.own_incarnation)
+        process = _process_id(sender, reply.own_incarnation)
         if how := self._proofs.on_poll_reply(sender.node, process, reply.round):
             self._record_false_proof(sender.node, process, how, now_ms)
 
     def _record_false_proof(self, node: str, process: ProcessId, how: str, now_ms: int) -> None:
         if (self._false_proof or ())[:3] != (node, process, how):
             self._false_proof = node, process, how, now_ms
-            self._local.outbox.log("error", f"FALSE PROOF: {node} was reported as {how}, and its food still answers")
+            self._local.outbox.log("error", f"FALSE PROOF: {node} was reported as {how}, but food still runs there")
 
     def on_poll(self, sender: Member, now_ms: int) -> None:
         """Record that a daemon is running on the sender's node."""
@@ -213,9 +213,9 @@ class Pair:
 
     def termination_cause(self, peer: Peer) -> str:
         """Return how the peer's process terminated: "fenced", "stopped" or "replaced"; "" if there is no proof."""
-        return self._how_ended(peer.member.node, _process(peer))
+        return self._termination_cause_of(peer.member.node, _process(peer))
 
-    def _how_ended(self, node: str, process: ProcessId) -> str:
+    def _termination_cause_of(self, node: str, process: ProcessId) -> str:
         replaced = self._peers.replaced.get(process.store)
         if replaced and _process(replaced) == process:
             return "replaced"
@@ -264,7 +264,7 @@ class Pair:
     def _unpair(self, why: str) -> None:
         if self.paired_peer():
             self.unpaired_reason = why
-            self._local.outbox.log("warning", f"{why}: it cannot continue alone until the peer replies again")
+            self._local.outbox.log("warning", f"unable to continue alone until the peer replies again: {why}")
         self._paired, self._unpaired_round = None, self._peers.round
 
     def verdict_on(self, sender: Member, poll: Poll) -> Verdict:
@@ -272,21 +272,23 @@ class Pair:
 
         Evicted means that this node has already continued alone without that process. See PROTOCOL.md, T10.
         """
-        process = _named(sender, poll.incarnation)
+        process = _process_id(sender, poll.incarnation)
         if self._evicted.get(sender.node) == process:
             return Verdict.EVICTED
-        return Verdict.TERMINATED if self._how_ended(sender.node, process) else Verdict.RUNNING
+        return Verdict.TERMINATED if self._termination_cause_of(sender.node, process) else Verdict.RUNNING
 
-    def _hear_verdict(self, sender: Member, reply: PollReply) -> None:
+    def _on_verdict(self, sender: Member, reply: PollReply) -> None:
         """React if the peer's poll reply says that it believes this process has terminated.
 
         This process then may not continue alone until the peer replies again. If the peer has already continued alone,
         raise DeclaredDead so that this process exits, unless both have done so (split brain).
         """
         if reply.verdict != Verdict.RUNNING:
-            self._unpair(f"{sender.node} was told that food has ended here")
+            self._unpair(f"{sender.node} has a report that this daemon terminated")
         if reply.verdict == Verdict.EVICTED and not self.split_brain():
-            raise DeclaredDead(f"{sender.node} went on alone while food ran here: check fencing; never suspend a node")
+            raise DeclaredDead(
+                f"{sender.node} continued alone while food ran here: check fencing; never suspend a node"
+            )
 
     def goodbye_recipients(self) -> list[str]:
         """Return the nodes to notify when this process exits.
@@ -373,23 +375,24 @@ class Pair:
         """Return the other of two members if its process has provably terminated, else None.
 
         The peer must be known to have committed the same membership as this node. Pacemaker's report of the termination
-        may be wrong, so it counts only once the peer has also stopped replying to status polls (PROTOCOL.md, T13).
+        may be wrong, so it counts only once the peer has also stopped replying to status polls (PROTOCOL.md, T13). A
+        report by the process itself or by its supervisor counts at once.
         """
         peer = self.paired_peer()
         if peer is None or not self.termination_cause(peer):
             return None
-        sure = self.silent_peer(now_ms) or self._proofs.has_said_goodbye(peer.member.node, _process(peer))
-        return peer.member if sure else None
+        is_confirmed = self.silent_peer(now_ms) or self._proofs.is_self_reported(peer.member.node, _process(peer))
+        return peer.member if is_confirmed else None
 
     def membership_without_peer(self, now_ms: int) -> MemberList | None:
         """Return the membership of only this member with which it may continue alone now, or None if it may not.
 
         That requires proof that the peer's process has terminated, and no uncommitted membership change.
         """
-        gone, members = self._terminated_peer(now_ms), self._local.log.members
-        if gone is None or members is None or self._local.members_pending:
+        terminated, members = self._terminated_peer(now_ms), self._local.log.members
+        if terminated is None or members is None or self._local.members_pending:
             return None
-        away = tuple(sorted({*members.away, gone.node}))
+        away = tuple(sorted({*members.away, terminated.node}))
         return members._replace(number=members.number + 1, members=(self._local.member,), away=away)
 
     def mark_peer_evicted(self) -> None:
@@ -407,25 +410,28 @@ class Pair:
         A change from a two-member cluster normally needs both members (`ReplicaState.extra_quorum_stores`). The peer's
         process is also marked as evicted, so that it must exit if it turns out to be alive.
         """
-        gone, members = self._terminated_peer(now_ms), self._local.committed_members
-        if gone is None or members is None or not self._local.members_pending:
+        terminated, members = self._terminated_peer(now_ms), self._local.committed_members
+        if terminated is None or members is None or not self._local.members_pending:
             return False
         self.mark_peer_evicted()
-        excused, self._local.quorum_exemption = self._local.quorum_exemption, (members.number, gone.store)
-        return self._local.quorum_exemption != excused
+        former_exemption, self._local.quorum_exemption = (
+            self._local.quorum_exemption,
+            (members.number, terminated.store),
+        )
+        return self._local.quorum_exemption != former_exemption
 
     def survive(self, members: MemberList) -> tuple[str, ...]:
-        """Make the next promotion start a new cluster with only this member; return the abandoned nodes."""
+        """Make the next promotion drop all other members and change the cluster ID; return the dropped nodes."""
         local = self._local
         # Include the membership number, because this process may have named the former cluster too.
         name = f"{local.store}-{local.incarnation}-{members.number + 1}"
-        committed = local.committed_members or members  # it still names a member whose removal is under way
-        given_up = {member.node for member in (*members.members, *committed.members)} | {*members.away}
+        committed = local.committed_members or members  # it still names a member whose removal is in progress
+        abandoned = {member.node for member in (*members.members, *committed.members)} | {*members.away}
         self.forced_membership = MemberList(
             members.number + 1,
             name,
             (local.member,),
-            tuple(sorted(given_up - {local.member.node})),
+            tuple(sorted(abandoned - {local.member.node})),
             (members.cluster, *members.replaces),
         )
         return self.forced_membership.away
@@ -438,7 +444,7 @@ class Pair:
         """
         if reply.incarnation == self._local.incarnation:
             self._refute(sender, reply, now_ms)
-            self._hear_verdict(sender, reply)
+            self._on_verdict(sender, reply)
         # A member that replies with data is not lost, which cancels the operator's `survive` command.
         if self.forced_membership and reply.last != START:
             self.forced_membership = None
@@ -452,7 +458,7 @@ class Pair:
         been shown to run no daemon by a Pacemaker query that began after `since_ms`.
         """
         local, members = self._local, self._local.log.members
-        if members is None or len(members.members) != 1 or members.number != self._list_at_start:
+        if members is None or len(members.members) != 1 or members.number != self._membership_at_start:
             return None
         replies = {peer.member.node: peer.reply for peer in self._peers.known.values()}
         for node in local.nodes:
@@ -471,7 +477,7 @@ class Pair:
         A query can be slow, so its report stays valid until the next query about the same node can have finished. A
         promotion does not use this time, because it needs a fresh report.
         """
-        return now_ms - ABSENT_MS - 2 * len(self._local.nodes) * self._check_took_ms
+        return now_ms - ABSENT_MS - 2 * len(self._local.nodes) * self._check_duration_ms
 
     def awaits_peer_check(self, since_ms: int) -> bool:
         """Return whether Pacemaker has yet to be queried, since `since_ms`, about a node that has never replied.
@@ -488,7 +494,7 @@ class Pair:
         This ends the startup check for a newer membership on other nodes, and clears a pending `foodctl member
         survive`.
         """
-        self._list_at_start, self.forced_membership = 0, None
+        self._membership_at_start, self.forced_membership = 0, None
 
     # --- Peer checks ---
 
@@ -506,8 +512,8 @@ class Pair:
         The query (a peer check) is recorded as started. The caller runs it and reports the result to `on_peer_check`.
         A check that is already running continues and keeps its original start time.
         """
-        node = self._unknown_node(now_ms)
-        if node is None or not self._somebody_waits(now_ms):
+        node = self._next_node_to_check(now_ms)
+        if node is None or not self._is_check_urgent(now_ms):
             self._checks_since_ms = None
         elif self._checks_since_ms is None:
             self._checks_since_ms = now_ms
@@ -521,7 +527,7 @@ class Pair:
         self._checked_ms[node], self._check_deadline_ms = now_ms, now_ms + PEER_CHECK_TIMEOUT_MS
         return node
 
-    def _unknown_node(self, now_ms: int) -> str | None:
+    def _next_node_to_check(self, now_ms: int) -> str | None:
         """Return the next node about which to query Pacemaker, or None if there is no need.
 
         A dropped peer that waits to rejoin comes first. The other candidates are the peer in a two-member cluster and,
@@ -538,17 +544,17 @@ class Pair:
     def _unanswered(self) -> list[str]:
         """Return the nodes that have never replied to a poll; empty unless this process started as the only member."""
         members, own = self._local.log.members, self._local.member
-        if members is None or members.members != (own,) or members.number != self._list_at_start:
+        if members is None or members.members != (own,) or members.number != self._membership_at_start:
             return []
         answered = {peer.member.node for peer in self._peers.known.values()}
         return [node for node in self._local.nodes if node not in {own.node, *answered, *self._peers.abandoned_nodes}]
 
-    def _somebody_waits(self, now_ms: int) -> bool:
+    def _is_check_urgent(self, now_ms: int) -> bool:
         # A member whose single-member list is uncommitted is still paired, but also waits for the other nodes.
         return bool(self._unanswered() or self.silent_peer(now_ms))
 
     def _check_interval_ms(self, now_ms: int) -> int:
-        if not self._somebody_waits(now_ms):
+        if not self._is_check_urgent(now_ms):
             # A fence agent that has only woken a suspended machine reports after that machine has answered again.
             was_silent = self._silent_ms is not None and now_ms - self._silent_ms < LONG_SILENT_MS
             return (
@@ -559,11 +565,11 @@ class Pair:
         long = self._checks_since_ms is not None and now_ms - self._checks_since_ms >= LONG_SILENT_MS
         if not self._unanswered():
             return PEER_CHECK_IDLE_MS if long else PEER_CHECK_MS  # an operator may confirm the fencing at any time
-        in_turn = max(1, len(self._local.nodes) - 1)  # a sole member checks each silent node in turn
-        return min(PEER_CHECK_HEALTHY_MS, ABSENT_MS // 2 // in_turn) if long else PEER_CHECK_MS // in_turn
+        other_nodes = max(1, len(self._local.nodes) - 1)  # a sole member checks each silent node in turn
+        return min(PEER_CHECK_HEALTHY_MS, ABSENT_MS // 2 // other_nodes) if long else PEER_CHECK_MS // other_nodes
 
 
-def _named(sender: Member, incarnation: str) -> ProcessId:
+def _process_id(sender: Member, incarnation: str) -> ProcessId:
     """Return the ID of the sender's process: its store ID and the start count from `incarnation`.
 
     The start count is 0 if the sender's version of food lacks two-node support. This node never continues alone without
@@ -573,4 +579,4 @@ def _named(sender: Member, incarnation: str) -> ProcessId:
 
 
 def _process(peer: Peer) -> ProcessId:
-    return _named(peer.member, peer.reply.own_incarnation)
+    return _process_id(peer.member, peer.reply.own_incarnation)

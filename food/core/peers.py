@@ -46,9 +46,8 @@ class Peers:
         self.log_versions: dict[str, int] = {}  # by store: the newest version of the log that it can apply
         self.not_voting: set[str] = set()  # stores that report that they do not vote
         self._foreign_ms: dict[str, int] = {}  # by node: when it last showed a store of another cluster
-        self.abandoned_nodes: set[str] = (
-            set()
-        )  # nodes with a store of the cluster that `foodctl member survive` abandoned
+        # Nodes with a store of the cluster that `foodctl member survive` abandoned.
+        self.abandoned_nodes: set[str] = set()
 
     def poll(self, now_ms: int) -> int:
         """Send a Poll to the other nodes, and return its round number, which rises with each call."""
@@ -97,7 +96,7 @@ class Peers:
         if reply.round > self._replaced_round.get(sender.store, reply.round):  # it runs after all: PROTOCOL.md, T8
             del self.replaced[sender.store], self._replaced_round[sender.store]
             self._local.outbox.log(
-                "error", f"FALSE PROOF: {sender.node} answers with a store that seemed to be replaced"
+                "error", f"FALSE PROOF: {sender.node} answers from a data directory that was believed to be replaced"
             )
         if (polled_ms := self._polled_ms.get(reply.round)) is not None:
             self._record_reply(sender, reply, polled_ms)
@@ -105,8 +104,8 @@ class Peers:
         if reply.known_start is None or self._was_incarnation(*reply.known_start):
             return None
         return (
-            f"this store was rolled back or copied: {sender.node} saw a start {reply.known_start[0]} that this disk "
-            f"does not know; this process is start {self._local.starts}"
+            f"this store was rolled back or copied: {sender.node} remembers daemon start {reply.known_start[0]}, of "
+            f"which this disk has no record; this is start {self._local.starts}"
         )
 
     def _record_reply(self, sender: Member, reply: PollReply, polled_ms: int) -> None:

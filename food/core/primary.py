@@ -71,12 +71,12 @@ class Primary:
         self.epoch = epoch
         self.draining = False  # demoted: no new writes, those in flight may still commit
         self._published = local.log.last
-        self._saved = 0  # up to here the log is on our own disk: 0 until a save of this epoch
+        self._saved = 0  # the last index that is on our own disk; 0 until the first save in this epoch
         # By store, from its Acks: the matched index, the newest read round, and the time of the last Ack.
         self._matched: dict[str, int] = {}
-        self._echoed: dict[str, int] = {}
-        self._heard_ms: dict[str, int] = {}
-        self._began_ms = now_ms
+        self._acked_round: dict[str, int] = {}
+        self._last_ack_ms: dict[str, int] = {}
+        self._started_ms = now_ms
         self._heartbeat_ms = now_ms - HEARTBEAT_MS
         self._round = 0
         self._reads_next: list[PendingRead] = []  # they wait for the next round, never for one in progress
@@ -91,14 +91,14 @@ class Primary:
         self.rejoin_index = (0, 0)  # the index and time of the membership entry that let a member rejoin
         self.barrier = local.log.last.index + 1  # index of this epoch's first entry, of whichever kind
 
-    def begin(self, first_list: MemberList | None, promotion: bytes = b"") -> None:
+    def begin(self, first_membership: MemberList | None, promotion: bytes = b"") -> None:
         """Append the epoch's first entries: a membership, if given, and the barrier (Raft's no-op).
 
         `promotion` is the encoded record for the promotion history.
         """
-        if first_list:
-            self._append(Kind.MEMBERS, pack_members(first_list))
-        if not first_list or first_list.number > 1:  # at bootstrap there is no former primary to describe
+        if first_membership:
+            self._append(Kind.MEMBERS, pack_members(first_membership))
+        if not first_membership or first_membership.number > 1:  # at bootstrap there is no former primary to describe
             self._append(Kind.BARRIER, promotion)
 
     @property
@@ -114,11 +114,11 @@ class Primary:
         The command is refused at once if it is invalid or exceeds the quota, or if this primary is overloaded or not
         serving. Raise NeedsVersion, without replying, if the command needs a newer log version.
 
-        From that version on, each command in the log records its caller, so that permissions can be checked. Users can
-        be created only after that version is applied here. So once a user exists, no command lacks a caller.
+        From log version 4 on, each client command in the log records its caller, so that permissions can be checked.
+        Users can be created only after that version is applied here, so no command lacks a caller once they exist.
         """
         if not self.serving or self.draining:
-            return self._refuse(request, "not_primary", "the primary is changing: ask again")
+            return self._refuse(request, "not_primary", "the primary is changing: try again")
         local = self._local
         if len(self.pending) >= PENDING_MAX or (size := local.log.size) >= LOG_BYTES_MAX or size >= local.budget.log:
             return self._refuse(request, "busy", f"{len(self.pending)} writes are already waiting: try again")
@@ -192,7 +192,7 @@ class Primary:
         this path, and resets the lease's TTL immediately.
         """
         if not self.serving:
-            return self._refuse(request, "not_primary", "the primary is changing: ask again")
+            return self._refuse(request, "not_primary", "the primary is changing: try again")
         if self._reads_waiting >= PENDING_MAX:
             return self._refuse(request, "busy", f"{PENDING_MAX} reads are already waiting: try again")
         match op, args:
@@ -214,11 +214,11 @@ class Primary:
         local, current = self._local, self._local.log.members
         assert current is not None
         if not self.serving or local.log.members_index > local.commit:
-            return "the previous member list or this epoch's barrier is not committed yet: try again"
+            return "the previous membership change or this primary's first entry is not committed yet: try again"
         changed = {*current.members} ^ {*members.members} or {*current.away} - {*members.away}
         twice = len(set(members.stores)) < len(members.stores)
         if len(changed) != 1 or twice or members.number != current.number + 1 or members.cluster != current.cluster:
-            return "a member list differs from the former by one store, and its number is one more"
+            return "invalid membership change: exactly one member must change, and the list's number must rise by one"
         if local.store not in members.stores:
             return "the primary cannot remove itself: move the role first"
         index = self._append(Kind.MEMBERS, pack_members(members))
@@ -254,7 +254,7 @@ class Primary:
             self._refuse(request, "unknown", "the primary changed before the write was committed: outcome unknown")
         reads = [read for _, reads in self._reads_sent for read in reads] + self._reads_next
         for read in reads:
-            self._refuse(read.request, "not_primary", "the primary changed: ask the new one")
+            self._refuse(read.request, "not_primary", "the primary changed: retry on the new one")
         self.pending, self._reads_next = {}, []
         self._reads_sent.clear()
 
@@ -313,11 +313,13 @@ class Primary:
     def on_ack(self, sender: Member, ack: Ack, now_ms: int) -> None:
         store = sender.store
         if ack.matched > self._local.log.last.index:
-            text = f"{sender.node} acknowledges {ack.matched}, which was never appended: ignored"
+            text = (
+                f"invalid acknowledgment ignored: {sender.node} reports entry {ack.matched}, which was never appended"
+            )
             return self._local.outbox.log("error", text)
         self._matched[store] = max(self._matched.get(store, 0), ack.matched)
-        self._echoed[store] = max(self._echoed.get(store, 0), ack.round)
-        self._heard_ms[store] = now_ms
+        self._acked_round[store] = max(self._acked_round.get(store, 0), ack.round)
+        self._last_ack_ms[store] = now_ms
         if self._local.commit < self._local.log.last.index:
             self.maybe_commit()
         return self._serve_reads(now_ms)
@@ -345,7 +347,7 @@ class Primary:
         if not self._reads_sent:
             return
         local = self._local
-        confirmed = local.quorum_value({**self._echoed, local.store: self._round})
+        confirmed = local.quorum_value({**self._acked_round, local.store: self._round})
         while self._reads_sent and self._reads_sent[0][0] <= confirmed and local.promise == self.epoch:
             round_, reads = self._reads_sent[0][0], self._pop_reads()
             for number, read in enumerate(reads):
@@ -390,7 +392,7 @@ class Primary:
         A backup is in sync if it sent an Ack after `since_ms` and lags by at most IN_SYNC_ENTRIES.
         """
         enough = self._local.log.last.index - IN_SYNC_ENTRIES
-        heard, matched = self._heard_ms, self._matched
+        heard, matched = self._last_ack_ms, self._matched
         return [
             store
             for store in self._local.voters
@@ -403,7 +405,7 @@ class Primary:
 
     def last_ack_ms(self, store: str) -> int:
         """Return when the node with this store ID last sent an Ack, or when this leadership began if it sent none."""
-        return self._heard_ms.get(store, self._began_ms)
+        return self._last_ack_ms.get(store, self._started_ms)
 
     def has_caught_up(self, member: Member, index: int) -> bool:
         """Return whether `member` has acknowledged entry `index` and lags by at most IN_SYNC_ENTRIES."""
@@ -414,4 +416,4 @@ class Primary:
         last, matched = self._local.log.last.index, self._matched.get(store, 0)
         if store == self._local.store:
             return 0
-        return last - matched if matched else last + IN_SYNC_ENTRIES  # it has acknowledged nothing: perhaps it cannot
+        return last - matched if matched else last + IN_SYNC_ENTRIES  # without an Ack, never count as in sync

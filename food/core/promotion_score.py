@@ -24,7 +24,7 @@ SCORE_IN_SYNC = 100
 SCORE_ELIGIBLE = 10
 
 SETTLE_MS = 3_000  # a node that could be a candidate shows a score this long after its start or change of role
-HOLD_MS = 1_000  # a higher score must be deserved this long; doubles with every loss, to prevent flapping
+HOLD_MS = 1_000  # a score rises only after this long; doubles each time the score is lost, to prevent flapping
 HOLD_MS_MAX = 60_000
 PEER_SILENT = {
     FencingOutlook.POSSIBLE: Code.PEER_SILENT,
@@ -68,7 +68,7 @@ class ScoreInputs(NamedTuple):
     handing_over: bool  # it was demoted a moment ago
     diverged: Condition | None  # why its state counts as wrong
     in_sync: bool
-    foreign: Condition | None  # why its store seems to belong to another cluster
+    foreign: Condition | None  # set if its store is another node's or cluster's, or after a split brain
     member: Member
     members: MemberList | None  # None before bootstrap
     bootstrap_nodes: tuple[str, ...]
@@ -76,10 +76,8 @@ class ScoreInputs(NamedTuple):
     environment: Environment
     unpaired_reason: str = ""  # why this member lost its pairing
     refuses_bootstrap: bool = False  # this node had a store, and no operator has requested a bootstrap
-    yield_reason: Condition | None = (
-        None  # why this primary offers its role although it is not isolated (commit_stall.py)
-    )
-    has_yielded: bool = False  # it has given the role up for that, and nobody has taken it yet
+    yield_reason: Condition | None = None  # why this primary offers its role although not isolated (commit_stall.py)
+    has_yielded: bool = False  # it gave up the role after a commit stall, and no other node has taken it yet
 
 
 def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
@@ -91,9 +89,7 @@ def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
     if inputs.leads and not inputs.isolated:
         return DesiredScore(SCORE_PRIMARY, Code.PRIMARY())
     if inputs.leads and inputs.indispensable:  # giving the score up helps nobody: no other node could lead
-        reason = (
-            _waiting_for_proof(inputs) if inputs.silent_peer else _missing_stores(inputs) or _waiting_in_doubt(inputs)
-        )
+        reason = _waiting_for_proof(inputs) if inputs.silent_peer else _missing_stores(inputs) or _pairing_lost(inputs)
         return DesiredScore(SCORE_PRIMARY, (reason or Code.NO_MAJORITY()).stopping_writes())
     if inputs.leads:  # the others may have a majority without it
         return DesiredScore(
@@ -108,7 +104,7 @@ def promotion_score(inputs: ScoreInputs) -> DesiredScore | None:
         return DesiredScore(None, Code.NOT_ADOPTED().followed_by(backup.reason))
     if inputs.environment.agent_fault:  # a promote would fail, and Pacemaker would then stop this healthy daemon
         return DesiredScore(None, backup.reason)
-    if inputs.handing_over and backup.score is not None:  # the new primary's score comes first: a tie keeps the old one
+    if inputs.handing_over and backup.score is not None:  # keep the score during a handover: see HANDOVER_MS
         return None
     return backup
 
@@ -151,8 +147,8 @@ def _backup_score(inputs: ScoreInputs) -> DesiredScore:
 def _isolated_score(inputs: ScoreInputs, members: MemberList) -> DesiredScore:
     """Return the promotion score of a backup that cannot reach a majority.
 
-    In a two-member cluster, the backup keeps its score when its peer dies. That is safe because every acknowledged
-    write is on both members. Without the score, Pacemaker would have no node to promote.
+    Such a backup normally has no score. In a two-member cluster it keeps its score if it could continue alone once the
+    peer is fenced, or Pacemaker would have no node to promote. Both members hold every acknowledged write.
     """
     if inputs.can_take_over and inputs.fencing:
         return DesiredScore(SCORE_IN_SYNC, _waiting_for_proof(inputs).preceded_by(Code.IN_SYNC()))
@@ -166,7 +162,7 @@ def _isolated_score(inputs: ScoreInputs, members: MemberList) -> DesiredScore:
     if not silent:  # the store that is missing is one that this list removes
         return DesiredScore(None, Code.REMOVAL_PENDING(number=members.number))
     if len(members.members) == 2:
-        return DesiredScore(None, _waiting_in_doubt(inputs) or Code.PEER_NOT_SEEN(node=silent[0]))
+        return DesiredScore(None, _pairing_lost(inputs) or Code.PEER_NOT_SEEN(node=silent[0]))
     return DesiredScore(None, Code.ISOLATED(nodes=", ".join(silent)))
 
 
@@ -184,14 +180,14 @@ def _replaced_members(inputs: ScoreInputs, members: MemberList) -> list[Member]:
     A node may also have been renamed at the same time, so that the member's name is no longer in Corosync's node list.
     Such a member is included if all nodes with new names reply, and one of them has an unknown store ID.
     """
-    answering = {inputs.member.node, *(peer.member.node for peer in inputs.peers.values())}
+    responsive = {inputs.member.node, *(peer.member.node for peer in inputs.peers.values())}
     with_new_store = {peer.member.node for peer in inputs.peers.values() if peer.member.store not in members.stores}
     new_names = _new_names(inputs, members)
-    was_renamed = bool(new_names & with_new_store) and new_names <= answering
+    was_renamed = bool(new_names & with_new_store) and new_names <= responsive
     return [
         member
         for member in _silent_members(inputs, members)
-        if member.node in answering or (was_renamed and member.node not in inputs.environment.nodes)
+        if member.node in responsive or (was_renamed and member.node not in inputs.environment.nodes)
     ]
 
 
@@ -234,7 +230,7 @@ def _waiting_for_proof(inputs: ScoreInputs) -> Condition:
     return PEER_SILENT[inputs.fencing](node=inputs.silent_peer)
 
 
-def _waiting_in_doubt(inputs: ScoreInputs) -> Condition | None:
+def _pairing_lost(inputs: ScoreInputs) -> Condition | None:
     if not inputs.unpaired_reason or inputs.members is None:
         return None
     other = ", ".join(member.node for member in inputs.members.members if member != inputs.member)
@@ -266,7 +262,7 @@ def _bootstrap_score(inputs: ScoreInputs) -> DesiredScore:
         return DesiredScore(None, code(node=with_data[0].member.node))
     missing = ", ".join(sorted(set(nodes) - {inputs.member.node} - {peer.member.node for peer in peers}))
     if inputs.refuses_bootstrap:
-        return DesiredScore(None, _after_loss(inputs, missing))
+        return DesiredScore(None, _data_loss_condition(inputs, missing))
     if former := next((peer.member.node for peer in peers if peer.reply.nodes == HAD_STORE), None):
         return DesiredScore(None, Code.EMPTY_PEER_HAD_STORE(node=former))
     if missing:
@@ -278,7 +274,7 @@ def _bootstrap_score(inputs: ScoreInputs) -> DesiredScore:
     return DesiredScore(SCORE_ELIGIBLE, Code.BOOTSTRAP_READY())
 
 
-def _after_loss(inputs: ScoreInputs, missing: str) -> Condition:
+def _data_loss_condition(inputs: ScoreInputs, missing: str) -> Condition:
     """Return the health condition that tells an operator what to do about a node that has lost its data.
 
     The condition suggests bootstrapping a new cluster only once every node has reported that it is empty, because a
@@ -295,7 +291,7 @@ class Hysteresis:
 
     def __init__(self) -> None:
         self.current = DesiredScore(None, Code.STARTING())
-        self._better: tuple[DesiredScore, int] | None = None  # and since when it has been deserved
+        self._better: tuple[DesiredScore, int] | None = None  # a pending higher score, and since when
         self._hold_ms = 0  # a process shows its first score at once
         self._raised_ms = 0
 
@@ -316,7 +312,7 @@ class Hysteresis:
         elif self._better is None:
             self._better = (desired, now_ms)
         elif _rank(desired) <= _rank(self._better[0]):
-            self._better = (desired, self._better[1])  # the least of them has been deserved all the time
+            self._better = (desired, self._better[1])  # only the lowest has applied for the whole hold time
         if self._better and now_ms - self._better[1] >= self.hold_ms:
             self.current, self._better, self._raised_ms = self._better[0], None, now_ms
 

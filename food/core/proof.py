@@ -125,18 +125,17 @@ class Termination(NamedTuple):
     how: str  # "stopped" or "fenced"
     began_round: int  # the last poll round before the check began
     ended_round: int  # and before it ended
-    own_word: bool  # reported by the process or its guardian, so it does not depend on a fence agent
+    self_reported: bool  # reported by the process or its guardian, so it does not depend on a fence agent
 
 
 @dataclass
 class ProcessRecord:
     """The evidence about whether one daemon process on a peer node is running or has terminated."""
 
-    past: Baseline | None = None  # None until Pacemaker has shown the process running
-    fencing_failed: str = ""  # as it was then
-    unanswered: list[tuple[int, Baseline]] = field(
-        default_factory=list
-    )  # seen since the last reply, each with its poll round
+    baseline: Baseline | None = None  # None until Pacemaker has shown the process running
+    fencing_failed: str = ""  # `PeerCheck.fencing_failed` when it was first shown running
+    # Observations since the process last replied, each with its poll round.
+    unanswered: list[tuple[int, Baseline]] = field(default_factory=list)
     end: Termination | None = None
     answered_round: int = 0  # the last poll round that it replied to
 
@@ -157,35 +156,35 @@ class TerminationProofs:
         self._records: dict[tuple[str, ProcessId], ProcessRecord] = {}
 
     def seen_running(self, node: str, process: ProcessId) -> bool:
-        return self._known(node, process).past is not None
+        return self._known(node, process).baseline is not None
 
     def termination_cause(self, node: str, process: ProcessId) -> str:
         proof = self._known(node, process).proof
         return proof.how if proof else ""
 
-    def has_said_goodbye(self, node: str, process: ProcessId) -> bool:
+    def is_self_reported(self, node: str, process: ProcessId) -> bool:
         proof = self._known(node, process).proof
-        return proof is not None and proof.own_word
+        return proof is not None and proof.self_reported
 
     def has_fencing_failed(self, process: ProcessId, check: PeerCheck) -> bool:
         """Return whether the node's last fencing attempt failed after `process` was first seen running."""
         record = self._known(check.node, process)
-        return record.past is not None and check.fencing_failed not in ("", record.fencing_failed)
+        return record.baseline is not None and check.fencing_failed not in ("", record.fencing_failed)
 
     def on_peer_check(self, check: PeerCheck, round_: int) -> None:
         began_round = check.began.round if check.began else round_
         if check.former:
-            self.prove(check.node, check.former, Termination("stopped", began_round, round_, own_word=True))
+            self.prove(check.node, check.former, Termination("stopped", began_round, round_, self_reported=True))
         if check.process and check.ended:
-            self.prove(check.node, check.process, Termination("stopped", began_round, round_, own_word=True))
+            self.prove(check.node, check.process, Termination("stopped", began_round, round_, self_reported=True))
         elif check.process and check.operation and not check.stopped:  # after a stop, somebody started it by hand
             record = self._record(check.node, check.process)
-            if record.past is None:  # only once: a later check may already include the fencing that kills it
-                record.past, record.fencing_failed = Baseline.of(check), check.fencing_failed
+            if record.baseline is None:  # only once: a later check may already include the fencing that kills it
+                record.baseline, record.fencing_failed = Baseline.of(check), check.fencing_failed
         for (node, process), record in list(self._records.items()):
-            if node == check.node and record.past is not None:
-                if how := _how_ended(record.past, check):
-                    self.prove(node, process, Termination(how, began_round, round_, own_word=False))
+            if node == check.node and record.baseline is not None:
+                if how := _termination_cause(record.baseline, check):
+                    self.prove(node, process, Termination(how, began_round, round_, self_reported=False))
                 self._record_observation(record, Baseline.of(check), round_)
 
     def prove(self, node: str, process: ProcessId, end: Termination) -> None:
@@ -196,7 +195,7 @@ class TerminationProofs:
         """
         record = self._record(node, process)
         first = record.proof or end
-        record.end = first._replace(own_word=first.own_word or end.own_word)
+        record.end = first._replace(self_reported=first.self_reported or end.self_reported)
 
     def on_poll_reply(self, node: str, process: ProcessId, answered_round: int) -> str:
         """Record that `process` replied to poll number `answered_round`, and discard older evidence of its termination.
@@ -208,7 +207,7 @@ class TerminationProofs:
         record = self._known(node, process)
         record.answered_round = max(record.answered_round, answered_round)
         while record.unanswered and record.unanswered[0][0] < answered_round:
-            _erase_oldest(record)
+            _merge_oldest_observation(record)
         if record.end is None or record.end.ended_round >= answered_round:
             return ""
         false_report, record.end = record.end.how, None
@@ -218,7 +217,7 @@ class TerminationProofs:
         if not record.unanswered or record.unanswered[-1][1] != seen:
             record.unanswered.append((round_, seen))
         if len(record.unanswered) > UNANSWERED_MAX:
-            _erase_oldest(record)
+            _merge_oldest_observation(record)
 
     def _known(self, node: str, process: ProcessId) -> ProcessRecord:
         return self._records.get((node, process)) or ProcessRecord()
@@ -230,25 +229,26 @@ class TerminationProofs:
         return record
 
 
-def _how_ended(past: Baseline, check: PeerCheck) -> str:
+def _termination_cause(baseline: Baseline, check: PeerCheck) -> str:
     """Return "stopped" or "fenced" if Pacemaker's report `check` shows that a peer's daemon has terminated, else "".
 
-    `past` holds the events that were already known while the daemon was alive. They cannot have terminated it, so only
-    other events count.
+    `baseline` holds the events that were already known while the daemon was alive. They cannot have terminated it, so
+    only other events count.
     """
     if check.process:
         return ""
-    if check.stopped and past.has_later_operation(check):
+    if check.stopped and baseline.has_later_operation(check):
         return "stopped"
-    # Never the history alone: a fencer that restarts learns old events from the others, and they look new.
-    return "fenced" if check.off and past.has_new_fencing(check) and past.was_lost_since(check) else ""
+    # The fencing history alone is not enough: a restarted fencer learns old events from other nodes, which look new.
+    return "fenced" if check.off and baseline.has_new_fencing(check) and baseline.was_lost_since(check) else ""
 
 
-def _erase_oldest(record: ProcessRecord) -> None:
+def _merge_oldest_observation(record: ProcessRecord) -> None:
     """Move the oldest Pacemaker observation of a peer into its baseline, the events seen while it was alive.
 
-    Those events then no longer count as evidence that the peer's process has terminated.
+    Those events then no longer count as evidence that the peer's process has terminated. A baseline that grows too
+    large is discarded, and Pacemaker must then show the process running again.
     """
     _, seen = record.unanswered.pop(0)
-    past = record.past.including(seen) if record.past else None
-    record.past = past if past and len(past.fenced) <= FENCINGS_MAX else None  # then it has to be shown again
+    baseline = record.baseline.including(seen) if record.baseline else None
+    record.baseline = baseline if baseline and len(baseline.fenced) <= FENCINGS_MAX else None

@@ -36,7 +36,7 @@ class QuotaLimit(NamedTuple):
     @property
     def remedy(self) -> str:
         if self.low_memory:
-            return f"delete keys, or give {self.node} more memory; a restart of food there frees what is unused"
+            return f"delete keys, or give {self.node} more memory; restarting food there releases unused memory"
         return f"delete keys, or give {self.node} more memory" if self.node else "delete keys, or raise quota_mib"
 
 
@@ -55,7 +55,7 @@ class Quota:
         self._local = local
         self._reported: dict[str, PeerQuota] = {}  # by node
         self._wanted = 0
-        self.reached = False  # the store is full, or was and still is nearly
+        self.reached = False  # the store is full, or was full and is still nearly so
         self._update_limit(0)
 
     @property
@@ -65,7 +65,7 @@ class Quota:
         It is also 0 if that write exceeds the whole quota. Backups learn the value from the primary's poll replies.
         """
         fits = growth.size(self._local.state) + self._wanted <= self.limit.bytes
-        return 0 if fits or self._wanted > self.limit.bytes else self._wanted  # no deletion would make room for that
+        return 0 if fits or self._wanted > self.limit.bytes else self._wanted  # no deletion could free that much
 
     @property
     def full(self) -> bool:
@@ -101,7 +101,9 @@ class Quota:
         self._wanted = self.refused_bytes
         if self.full:
             if not self.reached:
-                self._local.outbox.log("warning", f"full, writes that need space are refused: {self.describe()}")
+                self._local.outbox.log(
+                    "warning", f"quota reached, writes that need space are refused: {self.describe()}"
+                )
             self.reached = True
         elif self.reached and growth.size(self._local.state) * 100 < self.limit.bytes * RELIEVED_PERCENT:
             self._local.outbox.log("notice", "the store is well below its quota again")
@@ -118,8 +120,8 @@ class Quota:
         for node in self._members():
             if 0 < (quota := self._quota_of(node)) < least.bytes:
                 least = QuotaLimit(quota, node)
-            if (told := self._reported.get(node)) and now_ms - told.at_ms <= RESPONSIVE_MS:
-                low_quotas[node] = told.reply.low_memory_quota
+            if (report := self._reported.get(node)) and now_ms - report.at_ms <= RESPONSIVE_MS:
+                low_quotas[node] = report.reply.low_memory_quota
         self._least = least
         self.limit = least if budget.configured_quota is None else QuotaLimit(budget.configured_quota)
         self.reserve = min(RESERVE_BYTES_MAX, min(least.bytes, self.limit.bytes) // RESERVE_PART)
@@ -132,7 +134,7 @@ class Quota:
         members = self._local.log.members
         if members is None:
             return []
-        names = {told.store: node for node, told in self._reported.items()}
+        names = {report.store: node for node, report in self._reported.items()}
         return [*(names.get(store, node) for node, store in members.members), *members.away]
 
     def check_new_member(self, change: MembershipChange) -> Result | None:

@@ -25,9 +25,7 @@ Severity = Literal["error", "warning", "notice", "debug"]
 class Save:
     """The changes to write to disk in one transaction, in field order. If any fails, the process must exit."""
 
-    staged: list[StagedChunk] = field(
-        default_factory=list
-    )  # snapshot chunks; without effect until the snapshot is installed
+    staged: list[StagedChunk] = field(default_factory=list)  # snapshot chunks; unused until the snapshot is installed
     snapshot: SnapshotHeader | None = None  # the staged chunks become the state, and the log is emptied
     truncate_from: int | None = None  # cut saved entries from this index on
     entries: list[Entry] = field(default_factory=list)
@@ -35,7 +33,7 @@ class Save:
     known_starts: dict[str, tuple[int, str]] = field(default_factory=dict)  # store: (starts, incarnation)
     history: UnsavedHistory | None = None  # written before the transaction; a failure is not fatal
     changes: Changes | None = None  # to the state tables
-    promotions: tuple[Promotion, ...] = ()  # the last ones, if there is a new one; not worth a transaction of its own
+    promotions: tuple[Promotion, ...] = ()  # the promotion history, if it changed; never forces a transaction
     compact: tuple[Position, MemberList] | None = None  # remove entries through this position; the membership there
     commit: int = 0  # saved with every transaction; only a committed membership change forces one
     members_committed: bool = False
@@ -74,7 +72,7 @@ class Ready:
     """
 
     publish: list[Message] = field(default_factory=list)  # to all nodes; may leave before the save
-    fetch: list[tuple[str, FetchChunk]] = field(default_factory=list)  # may too: they refer to no saved state
+    fetch: list[tuple[str, FetchChunk]] = field(default_factory=list)  # may also leave before the save
     save: Save | None = None
     publish_saved: list[Message] = field(default_factory=list)  # to all nodes, after the save
     send: list[tuple[str, Message]] = field(default_factory=list)  # (node, message), after the save

@@ -77,7 +77,7 @@ from food.core.watches import NOT_FOLLOWING, Watches
 from food.shared.roles import Role
 
 IN_SYNC_MS = 1_000  # a backup is in sync if it had all that the primary had this recently
-RENEW_MS = 2_000
+REELECTION_TIMEOUT_MS = 2_000  # for an election that a primary starts by itself
 # A demoted node keeps its score for this long. If the score changed between demote and promote, Pacemaker would plan
 # the move again. With an old failure in the node's history, that plan can restart the node during the move (seen with
 # Pacemaker 2.1.5).
@@ -108,7 +108,7 @@ class Replica:
         self.primary: Primary | None = None
         self.promoted = False  # Pacemaker's view: it requested a promote, and no demote since
         self.failure: str | None = None  # why the last promote failed, or why the leadership was lost
-        self.role_since_ms = self._began_ms = now_ms
+        self.role_since_ms = self._started_ms = now_ms
         self._role = Role.BACKUP  # as it was logged last
         self._promote_deadline_ms = 0
         self._drain_until_ms: int | None = None
@@ -117,7 +117,7 @@ class Replica:
         self._refused: set[str] = set()  # stores refused in this iteration: one refusal each is enough
         self._last_chunk: tuple[Member, Chunk] | None = None  # of a snapshot; deferred to the end of the iteration
         self._score = Hysteresis()
-        self._scored_adopted = True  # `Environment.adopted`, as the score last took it into account
+        self._scored_adopted = True  # `Environment.adopted` when the score was last computed
 
     @property
     def environment(self) -> Environment:
@@ -183,8 +183,8 @@ class Replica:
         if self.candidate:
             self.candidate.deadline_ms = deadline_ms
             return
-        if unfit := self._foreign(now_ms) or self.divergence.reason:
-            self.failure = unfit.text
+        if blocker := self._store_conflict(now_ms) or self.divergence.reason:
+            self.failure = blocker.text
         else:
             self._become_candidate(now_ms)
 
@@ -204,7 +204,10 @@ class Replica:
             self._lead(candidate, now_ms)
 
     def _lead(self, candidate: Candidate, now_ms: int) -> None:
-        """Become the leader of the epoch that the candidate won, and append its first entries."""
+        """Become the leader of the epoch that the candidate won, and append its first entries.
+
+        If the candidate won without its only peer, those entries also drop that peer from the membership.
+        """
         assert candidate.epoch is not None and candidate.epoch == self.local.promise
         self.candidate = None
         promotion = pack_promotion(self.former_primary.describe(candidate.epoch.number, candidate.started_ms, now_ms))
@@ -216,7 +219,9 @@ class Replica:
         self.primary.begin(candidate.first_membership, promotion)
         self._raise_log_version(self.primary)
         self.pair.on_lead()
-        self.local.outbox.log("notice", f"epoch {candidate.epoch.number}: sealed, barrier at {self.primary.barrier}")
+        self.local.outbox.log(
+            "notice", f"election won: epoch {candidate.epoch.number} starts at log entry {self.primary.barrier}"
+        )
 
     def _raise_log_version(self, primary: Primary, demanded: bool = False) -> None:
         """Raise the log's format version to the newest that all members support.
@@ -238,7 +243,10 @@ class Replica:
     # --- Pacemaker's demote action ---
 
     def demote(self, now_ms: int, drain_ms: int) -> None:
-        """Stop leading, giving writes in flight `drain_ms` to commit; the demote is complete once `role` is backup."""
+        """Stop leading, or cancel an election; the demote is complete once `role` is backup.
+
+        Writes in flight get `drain_ms` to commit, unless this primary has lost contact with a majority.
+        """
         self.promoted, self.failure = False, None
         if self.candidate:
             self._step_down(None)
@@ -246,7 +254,7 @@ class Replica:
             self.commit_stall.on_demote(now_ms)
             self.primary.draining = True
             self._demoted_ms = now_ms
-            self._drain_until_ms = now_ms if self._isolated(self.primary, now_ms) else now_ms + drain_ms
+            self._drain_until_ms = now_ms if self._is_isolated(self.primary, now_ms) else now_ms + drain_ms
 
     def _step_down(self, why: str | None) -> None:
         """End the candidacy or leadership; `why` is the failure reason, or None if Pacemaker requested it."""
@@ -258,7 +266,7 @@ class Replica:
                 self.local.outbox.log("warning", f"no longer {self.role}: {why}")
         self.primary, self.candidate, self._drain_until_ms = None, None, None
 
-    def _isolated(self, primary: Primary, now_ms: int) -> bool:
+    def _is_isolated(self, primary: Primary, now_ms: int) -> bool:
         return now_ms - primary.quorum_contact_ms(now_ms) > self.environment.isolation_ms
 
     # --- Clients and operators ---
@@ -267,7 +275,9 @@ class Replica:
         if not self.primary:
             return self._refuse_request(request)
         if self.donor.must_delay_write(command):
-            return self.local.outbox.reply(request, Result("busy", {"text": "a node is catching up: try again"}))
+            return self.local.outbox.reply(
+                request, Result("busy", {"text": "large writes are throttled while a node is catching up: try again"})
+            )
         try:
             return self.primary.propose(request, command, caller)
         except NeedsVersion as needed:
@@ -276,7 +286,7 @@ class Replica:
     def _demand_version(self, primary: Primary, why: str) -> Result:
         self._raise_log_version(primary, demanded=True)
         if primary.log_version >= ON_DEMAND_VERSION:
-            return Result("busy", {"text": "the log's version is being raised: try again"})
+            return Result("busy", {"text": "the cluster is upgrading its log format for this request: try again"})
         members, known = self.local.log.members, self.peers.log_versions
         assert members is not None
         known = known | {self.local.store: self.environment.log_version}
@@ -296,9 +306,9 @@ class Replica:
         if self.divergence.reason:
             found = Result("no_quorum", {"text": self.divergence.reason.text})
         elif self.local.log.members is None:
-            found = Result("no_quorum", {"text": f"{self.local.member.node} has no data yet: ask another node"})
+            found = Result("no_quorum", {"text": f"{self.local.member.node} has no data yet: try another node"})
         elif self.local.readers_must_wait:
-            found = Result("busy", {"text": "too many clients list keys at this node: try again, or another one"})
+            found = Result("busy", {"text": "this node is busy with other reads: try again, or use another node"})
         else:
             found = self.local.check_read_access(caller, op, args) or self.local.query(op, args)
         self.local.outbox.reply(request, found)
@@ -327,8 +337,8 @@ class Replica:
         primary = self.primary
         if not primary or not primary.serving or primary.draining:
             return self._refuse_request(request)
-        answering = [peer.member for peer in self.peers.recent(now_ms, RESPONSIVE_MS).values()]
-        members = next_membership(change, self.local, answering, primary.lag_entries)
+        responsive = [peer.member for peer in self.peers.recent(now_ms, RESPONSIVE_MS).values()]
+        members = next_membership(change, self.local, responsive, primary.lag_entries)
         if isinstance(members, Result):
             return self.local.outbox.reply(request, members)
         if too_small := self.quota.check_new_member(change):
@@ -336,7 +346,7 @@ class Replica:
         refused = primary.change_members(members, request)
         assert refused is None, refused
         verb = "added" if change.op == "add" else "removed"
-        return self.local.outbox.log("notice", f"member list {members.number}: {change.member.node} {verb} by command")
+        return self.local.outbox.log("notice", f"member list {members.number}: {change.member.node} {verb} on request")
 
     def bootstrap_cluster(self, request: object, names: list[str]) -> None:
         """Handle an operator's request to bootstrap the cluster with the named nodes."""
@@ -349,25 +359,31 @@ class Replica:
         command is refused if another node with data replies, or if this member can continue without the command.
         """
         local, members = self.local, self.local.log.members
-        answering = self.peers.recent(now_ms, RESPONSIVE_MS).values()
-        with_data = sorted(peer.member.node for peer in answering if peer.reply.last != START)
+        responsive = self.peers.recent(now_ms, RESPONSIVE_MS).values()
+        with_data = sorted(peer.member.node for peer in responsive if peer.reply.last != START)
         if members is None:
-            reply = Result("refused", {"text": f"{local.member.node} has no data that could survive"})
+            reply = Result(
+                "refused", {"text": f"{local.member.node} has no data: run member survive on a node that has some"}
+            )
         elif node := local.copied_from:  # a copy polls nobody, so it cannot know whether the others are lost
-            text = f"this is the store of {node}: if that node is lost for good, remove it from Corosync's list first"
+            text = (
+                f"this data directory belongs to {node}: if that node is lost for good, remove it from Corosync first"
+            )
             reply = Result("refused", {"text": text})
         elif with_data:
-            reply = Result("refused", {"text": f"not lost, but running with data: {', '.join(with_data)}"})
+            reply = Result(
+                "refused", {"text": f"cannot abandon nodes that are running with data: {', '.join(with_data)}"}
+            )
         elif local.is_quorum({local.store}) and not self.pair.leadership_blocker(self.pair.absent_since(now_ms)):
-            reply = Result("refused", {"text": f"{local.member.node} needs no other member to continue"})
+            reply = Result("refused", {"text": f"{local.member.node} can already continue without the other members"})
         else:
-            given_up = self.pair.survive(members)
+            abandoned = self.pair.survive(members)
             local.outbox.log(
-                "warning", f"member survive accepted: the next promotion continues without {', '.join(given_up)}"
+                "warning", f"member survive accepted: the next promotion continues without {', '.join(abandoned)}"
             )
             if self.primary:  # it leads, and waits for a member that never comes back
                 self._seal_again(self.primary, now_ms)
-            reply = Result(0, list(given_up))
+            reply = Result(0, list(abandoned))
         local.outbox.reply(request, reply)
 
     def _refuse_request(self, request: object) -> None:
@@ -406,7 +422,7 @@ class Replica:
             case Refused():
                 self._on_refused(sender, message, now_ms)
             case Chunk(final=True) if self.local.staged_only:
-                self._last_chunk = sender, message  # after it there is no state until the save is done
+                self._last_chunk = sender, message  # installing it leaves no state until the save is done
             case FetchReply() | Chunk():
                 self._on_fetched(sender, message, now_ms)
             case _:  # Fetch or FetchChunk
@@ -417,18 +433,22 @@ class Replica:
     def _on_same_store(self, sender: Member, message: Message, now_ms: int) -> None:
         """Handle a message from a node with our own store ID, which means that one data directory is a copy.
 
-        If this node's directory counts as the copy, raise StoreUnusable. Otherwise ignore the message.
+        Raise StoreUnusable if ours is the copy: it records the sender as its node, or only the sender is primary, or it
+        is empty and our name sorts last. Otherwise, and just after startup, ignore the message.
         """
-        if sender.node == self.local.member.node or now_ms - self._began_ms < START_MS:
+        if sender.node == self.local.member.node or now_ms - self._started_ms < START_MS:
             return
         is_copy = sender.node == self.local.copied_from
-        follows = self.primary is None and isinstance(message, Append | Heartbeat)  # the other one has newer writes
+        follows = self.primary is None and isinstance(message, Append | Heartbeat)  # the sender has newer writes
         both_empty = self.local.log.last == START and sender.node < self.local.member.node
         if is_copy or follows or both_empty:
-            raise StoreUnusable(f"this store is a copy of that of {sender.node}, which runs")
+            raise StoreUnusable(f"this data directory is a copy of the one in use on {sender.node}")
 
     def _on_poll(self, sender: Member, poll: Poll, now_ms: int) -> None:
-        """Reply to a Poll with this node's status, state hashes and supported log version."""
+        """Reply to a peer's status poll with this node's status, state hashes and supported log version.
+
+        A node whose data directory belongs to another node does not reply.
+        """
         local = self.local
         if local.copied_from:
             return  # peers would mistake this copy for a restart of the original
@@ -524,7 +544,7 @@ class Replica:
             if epoch.number <= local.promise.number:
                 return self._refuse(sender)
             self._promise(sender, epoch)
-            local.outbox.log("notice", f"epoch {epoch.number}: promised to {sender.node}")
+            local.outbox.log("notice", f"vote granted: to {sender.node} for epoch {epoch.number}")
         number = local.log.members.number if local.log.members else 0
         return local.outbox.send(sender.node, Sealed(epoch, local.log.last, number, local.bootstrap.advertised_nodes))
 
@@ -551,14 +571,16 @@ class Replica:
         elif primary.serving and not primary.draining and self._has_no_rival(now_ms):
             # The sender promised a candidate that failed, and would refuse this epoch forever (PROTOCOL.md, P7).
             number = primary.epoch.number
-            self.local.outbox.log("notice", f"epoch {number}: renewing, {sender.node} promised a candidate that failed")
+            self.local.outbox.log(
+                "notice", f"new election: {sender.node} rejects epoch {number}, having voted for a failed candidate"
+            )
             self._seal_again(primary, now_ms)
 
     def _has_no_rival(self, now_ms: int) -> bool:
         """Return whether a quorum is responsive and no responsive peer is a candidate."""
-        answering = self.peers.recent(now_ms, RESPONSIVE_MS)
-        candidates = [peer for peer in answering.values() if peer.reply.role == Role.CANDIDATE]
-        return not candidates and self.local.is_quorum({self.local.store, *answering})
+        responsive = self.peers.recent(now_ms, RESPONSIVE_MS)
+        candidates = [peer for peer in responsive.values() if peer.reply.role == Role.CANDIDATE]
+        return not candidates and self.local.is_quorum({self.local.store, *responsive})
 
     def _seal_again(self, primary: Primary, now_ms: int) -> None:
         """Step down and start an election for a newer epoch, without a promote from Pacemaker.
@@ -567,7 +589,7 @@ class Replica:
         """
         primary.step_down()
         self.primary = None
-        self._promote_deadline_ms = now_ms + RENEW_MS
+        self._promote_deadline_ms = now_ms + REELECTION_TIMEOUT_MS
         self._become_candidate(now_ms)
 
     def _on_published(self, sender: Member, message: Append | Heartbeat, now_ms: int) -> None:
@@ -598,7 +620,10 @@ class Replica:
             if not self.pair.may_follow(sender):
                 return None
             self.backup = Backup(local, sender, epoch, now_ms)
-            local.outbox.log("notice", f"epoch {epoch.number}: following {sender.node} from {self.backup.matched}")
+            local.outbox.log(
+                "notice",
+                f"following primary {sender.node}: epoch {epoch.number}, after log entry {self.backup.matched}",
+            )
         assert self.backup.epoch == epoch
         return self.backup
 
@@ -681,7 +706,7 @@ class Replica:
             self._log_alone(alone)
             self.pair.mark_peer_evicted()
             primary.force_membership(alone)
-        elif returning := self._returning(primary, now_ms):
+        elif returning := self._rejoining_member(primary, now_ms):
             members = local.log.members
             assert members is not None
             new = members.with_members(sorted((*members.members, returning)), returning.node)
@@ -689,20 +714,22 @@ class Replica:
             assert refused is None, refused
             primary.rejoin_index = local.log.members_index, now_ms
             local.outbox.log("notice", f"member list {new.number}: {returning.node} is a member again")
-        elif back := self._list_before_return(primary, now_ms):
+        elif back := self._membership_before_rejoin(primary, now_ms):
             local.outbox.log(
-                "warning", f"member list {back.number}: {', '.join(back.away)} does not follow, going on ALONE"
+                "warning",
+                f"member list {back.number}: {', '.join(back.away)} failed to rejoin in time, continuing ALONE",
             )
             primary.force_membership(back)
 
     def _log_alone(self, members: MemberList) -> None:
-        text = f"member list {members.number}: going on ALONE without {', '.join(members.away)}: on one disk only"
+        text = f"member list {members.number}: continuing ALONE without {', '.join(members.away)}: on one disk only"
         self.local.outbox.log("warning", text)
 
-    def _returning(self, primary: Primary, now_ms: int) -> Member | None:
+    def _rejoining_member(self, primary: Primary, now_ms: int) -> Member | None:
         """Return a node that was dropped from a two-node cluster and may now become a voter again, or None.
 
         The node must have caught up, and must have acknowledged the log entry that removed it from the membership.
+        Pacemaker must also show its daemon as running, unless the wait for that has timed out.
         """
         local, members = self.local, self.local.log.members
         if not members or not members.away or local.members_pending or not primary.serving:
@@ -712,8 +739,8 @@ class Replica:
         away = (p.member for p in peers if p.member.node in members.away and p.member.store not in members.stores)
         return next((m for m in away if primary.has_caught_up(m, index) and self.pair.may_rejoin(m, now_ms)), None)
 
-    def _list_before_return(self, primary: Primary, now_ms: int) -> MemberList | None:
-        """Return the former single-member membership if a rejoining peer has not acknowledged its return in time.
+    def _membership_before_rejoin(self, primary: Primary, now_ms: int) -> MemberList | None:
+        """Return a membership of only this node again if a rejoining peer has not acknowledged its return in time.
 
         Otherwise return None. Without that acknowledgment, the entry that added the peer was never committed, so the
         peer never became a full member. This node may therefore continue alone without proof that the peer's process
@@ -757,7 +784,7 @@ class Replica:
         # An uncommitted membership may be known only here, and others may lead with the former one: see
         # `extra_quorum_stores`.
         needs_all = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
-        isolated = primary is not None and leads and self._isolated(primary, now_ms)
+        isolated = primary is not None and leads and self._is_isolated(primary, now_ms)
         peers = {} if leads and not isolated else self.peers.recent(now_ms, environment.isolation_ms)
         if self.peers.awaits_identity:
             # No score yet: if the peer stopped now, Pacemaker would promote this node, and the promotion would fail.
@@ -777,7 +804,7 @@ class Replica:
             handing_over=self.desired_score.score == SCORE_PRIMARY and now_ms - self._demoted_ms < HANDOVER_MS,
             diverged=self.divergence.reason,
             in_sync=self._in_sync(peers, now_ms),
-            foreign=self._foreign(now_ms),
+            foreign=self._store_conflict(now_ms),
             member=local.member,
             members=local.log.members,
             bootstrap_nodes=local.bootstrap.nodes,
@@ -789,8 +816,11 @@ class Replica:
             has_yielded=self.backup is None and self.commit_stall.has_yielded(now_ms),
         )
 
-    def _foreign(self, now_ms: int) -> Condition | None:
-        """Return why this node must not lead, or None: its data is another node's or cluster's, or a split brain."""
+    def _store_conflict(self, now_ms: int) -> Condition | None:
+        """Return the condition that forbids this node to lead with its data directory, or None.
+
+        The directory may belong to another node or cluster, or both of two members may have written alone.
+        """
         node, another_cluster = (
             self.local.copied_from,
             self.peers.foreign_store_condition(now_ms, self.environment.isolation_ms),

@@ -38,14 +38,14 @@ from food.core.state.exports import Exports
 from food.core.state.machine import Result, State
 
 FLUSH_ENTRIES = 2_000  # the state tables trail the log by at most about this much: a start replays the rest
-FLUSH_BYTES = 8 * 1024 * 1024  # of entries. All rows that they changed are written in one transaction
-FLUSH_KEYS = 500  # more changed keys than entries. Clients wait for a flush, and a restore changes 50,000 a second
+FLUSH_BYTES = 8 * 1024 * 1024  # of new entries that trigger a flush, which writes all changed rows in one transaction
+FLUSH_KEYS = 500  # flush once changed keys outnumber entries by this, because clients wait during a flush
 FLUSH_MS = 1_000
 HISTORY_SAVE_BYTES = 16 * 1024 * 1024  # per iteration, plus the size of new entries; one deletion may hold far more
 KEEP_ENTRIES = 20_000  # applied entries that are retained for lagging backups
-KEEP_BYTES = 64 * 1024 * 1024  # of memory that they may take
-KEEP_FOR_READER_BYTES = 512 * 1024 * 1024  # and while one is receiving a snapshot
-COMPACT_ENTRIES_MAX = 2_000  # removed at a time, besides as many as were flushed
+KEEP_BYTES = 64 * 1024 * 1024  # the memory limit for those entries
+KEEP_FOR_READER_BYTES = 512 * 1024 * 1024  # the limit while a backup is receiving a snapshot
+COMPACT_ENTRIES_MAX = 2_000  # removed per flush, in addition to as many as that flush covers
 HASH_EVERY_ENTRIES = 1_000  # the state's hash is kept at each multiple of this index, to be compared with other nodes'
 HASHES_KEPT_MAX = 64
 # Between watchdog heartbeats: a large transaction takes up to 0.12 s, and many may commit at once.
@@ -102,15 +102,14 @@ class ReplicaState:
         self.known_starts = recovered.known_starts  # by store: how often it was started, and its incarnation then
         self.promotions = recovered.promotions
         self.keep_after: int | None = None  # somebody is about to fetch the entries after this index
-        self.quorum_exemption: tuple[int, str] | None = (
-            None  # the number of a two-member list, and its terminated store
-        )
+        # The number of a two-member list, and the store ID of its member whose process has terminated.
+        self.quorum_exemption: tuple[int, str] | None = None
         self._voters_of: MemberList | None = None
         self._voters: tuple[str, ...] = ()
         self._save = Save()
         self._staged: tuple[Position, int] | None = None  # the staged snapshot's position and last chunk number
-        self.staged_only = False  # its rows are not kept in memory: see `install`
-        self.unloaded = False  # it was installed, and `state` is still the former one: see `load`
+        self.staged_only = False  # the incoming snapshot's rows are only on disk: see `install`
+        self.unloaded = False  # such a snapshot was installed, but `state` is still the old one: see `load`
         self.commit_target = 0  # Raft's commitIndex; ahead of `commit` only while `advance` is out of budget
         self._flushed_ms = self._flushed_bytes = 0
         self._flushed_index = self.state.applied
@@ -255,7 +254,8 @@ class ReplicaState:
 
         Return the last index that now matches, or None if `prev` is missing. The log is truncated only at a
         conflicting entry, in the transaction that appends its replacement, and never at or below the commit index. A
-        conflict at or below `matched` comes from a late reply to an older Fetch, and also returns None.
+        conflict at or below `matched`, the index already known to match the sender's log, comes from a late reply to an
+        older Fetch, and also returns None.
         """
         if prev.index > self.log.last.index or (prev.index > self.commit and not self.log.has(prev)):
             return None
@@ -268,7 +268,9 @@ class ReplicaState:
                 assert entry.index > self.commit, f"entry {entry.index} conflicts below commit {self.commit}"
                 if entry.index <= matched:
                     self.outbox.log(
-                        "error", f"entry {entry.index} conflicts with what was matched up to {matched}: ignored"
+                        "error",
+                        f"conflicting log entry ignored: entry {entry.index} differs, but the log already matched"
+                        f" the sender's up to {matched}",
                     )
                     return None
                 self.outbox.log("debug", f"catch-up: discarding uncommitted entries from {entry.index} on")
@@ -294,7 +296,7 @@ class ReplicaState:
         while views and sum(view.kept_bytes for view in views) > self.budget.views:
             view = max((view for view in views if view.kept_bytes), key=lambda view: (view.is_export, view.kept_bytes))
             what = "an export" if view.is_export else "a snapshot for another node"
-            why = f"keys of {view.kept_bytes >> 20} MiB changed before they were read"
+            why = f"retaining {view.kept_bytes >> 20} MiB of overwritten values for it exceeds the memory limit"
             self.outbox.log("warning", f"aborted {what}: {why}")
             view.abort()
 

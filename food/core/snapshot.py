@@ -22,7 +22,7 @@ CHUNK_BYTES_MAX = 1024 * 1024
 ITEM_PARTS_MAX = 8
 ROW_TYPES = (bytes, bytes, int, int, int, int), (bytes, bytes, int)
 ITEM_BYTES = 100  # the processing cost of an item, expressed in bytes
-PASSED_BYTES = 10  # the cost of skipping a key that is not part of the snapshot
+SKIPPED_KEY_BYTES = 10  # the cost of skipping a key that is not part of the snapshot
 
 
 class SnapshotHeader(NamedTuple):
@@ -92,7 +92,7 @@ class SnapshotSender:
                     keys += 1
                     size += len(item[0])
             else:
-                size += PASSED_BYTES
+                size += SKIPPED_KEY_BYTES
             if size >= bytes_max:
                 final = False
                 break
@@ -134,14 +134,14 @@ class SnapshotReceiver:
                 numbers = StateMetadata(revision, state_hash, *newer[:2])
                 self.snapshot = SnapshotHeader(at, unpack_members(members), numbers, records, keys)
             case _:
-                raise ValueError("not a header of a snapshot")
+                raise ValueError("the snapshot's first chunk is not a header")
         self._builder = StateBuilder()
         self._last = b""
-        self._forgotten = 0  # keys dropped by `discard_rows`
+        self._discarded_keys = 0  # keys dropped by `discard_rows`
 
     @property
     def received_keys(self) -> int:
-        return self._forgotten + self._builder.added
+        return self._discarded_keys + self._builder.added
 
     @property
     def size(self) -> int:
@@ -151,7 +151,7 @@ class SnapshotReceiver:
     def discard_rows(self) -> None:
         """Drop the received rows from memory, keeping only what `finish` needs to validate the snapshot."""
         builder = self._builder
-        self._forgotten += builder.added
+        self._discarded_keys += builder.added
         builder.rows, builder.added, builder.bytes = {}, 0, 0
         for keys in builder.leased.values():
             keys.clear()
@@ -169,7 +169,7 @@ class SnapshotReceiver:
             if type(item) is list and tuple(map(type, item)) in ROW_TYPES:  # `match` takes three times as long
                 unsigned = item[2:5]  # all numbers but the lease
                 if item[0] <= self._last or min(unsigned) < 0 or max(item[2:]) > NUMBER_MAX:
-                    raise ValueError("not the next item of a snapshot")
+                    raise ValueError("invalid snapshot item: a key is out of order, or has a number out of range")
                 self._last = item[0]
                 self._builder.add(*item)
                 staged.rows.append(tuple(item))
@@ -179,7 +179,7 @@ class SnapshotReceiver:
                     self._builder.records[number] = packed
                     staged.records.append((number, packed))
                 case _:
-                    raise ValueError("not the next item of a snapshot")
+                    raise ValueError("invalid snapshot item: expected a key, or a record with a new number")
         return staged
 
     def finish(self) -> State:
@@ -187,8 +187,8 @@ class SnapshotReceiver:
         builder, snapshot = self._builder, self.snapshot
         if (len(builder.records), self.received_keys) != (snapshot.records, snapshot.keys):
             raise ValueError(
-                f"{len(builder.records)} sessions and leases and {self.received_keys} keys,"
-                f" announced: {snapshot.records} and {snapshot.keys}"
+                f"the snapshot has {len(builder.records)} sessions and leases and {self.received_keys} keys,"
+                f" but its header announced {snapshot.records} and {snapshot.keys}"
             )
         state = State()
         state.restore(self.at.index, snapshot.numbers, builder)

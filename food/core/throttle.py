@@ -14,15 +14,13 @@ KIB = 1024
 BYTES_PER_MS = 8 * KIB  # the minimum rate, for all readers together; each item also counts ITEM_BYTES
 BURST_BYTES = 2048 * KIB  # more than clients write between two ticks, or a reader would never catch up
 SPEEDUP_FIRST, SPEEDUP_MAX = 4, 64  # multiples of the minimum rate
-JUDGE_MS = 100  # how often write latency is evaluated
-SLOWDOWN_FACTOR, SLOWDOWN_MS = (
-    1.3,
-    0.5,
-)  # mean latency is degraded if it exceeds the baseline times this factor, plus this time
+EVALUATION_MS = 100  # how often write latency is evaluated
+# Mean latency is degraded if it exceeds the baseline times this factor, plus this time.
+SLOWDOWN_FACTOR, SLOWDOWN_MS = 1.3, 0.5
 
 ROUND_MS = 100  # the target time from sending a chunk to the request for the next
 WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 256 * KIB, 4096 * KIB
-ON_ITS_WAY_MS = 128  # per quarter of the window: at the smallest window, that is a link of 4 Mbit/s
+IN_FLIGHT_MS = 128  # per quarter of the window: at the smallest window, that is a link of 4 Mbit/s
 SMALL_CHUNK_BYTES = 64 * KIB  # the minimum chunk size: about a third of a millisecond of work
 BYTES_PER_WRITE, BYTES_PER_WAITED_MS = 8 * KIB, 4 * KIB  # added per write and millisecond since the last chunk
 CLIENTS_MS = 2_000  # after their last request, clients count as present
@@ -38,23 +36,23 @@ class CatchUpThrottle:
         self._appended_bytes = local.log.appended_bytes  # at the last refill
         self.speedup: float = SPEEDUP_MAX
         self._last_iteration = (0, 0)  # the last iteration's time, and how many entries it left uncommitted
-        self._judged = (0, local.commit)  # when, and the commit index then
+        self._evaluated = (0, local.commit)  # when, and the commit index then
         self._waited_ms = 0  # since then, by all entries together
-        self._spent = False  # since then
+        self._spent = False  # whether catch-up data was sent since then
         self._baseline_ms = 0.0  # the mean write latency without catch-up traffic
         self._work = (-CLIENTS_MS, local.state.work)  # when `State.work` last changed, and to what
 
     def record_iteration(self, now_ms: int) -> None:
         """Add up how long uncommitted entries have waited, from which the throttle estimates mean write latency."""
         iteration_ms, uncommitted = self._last_iteration
-        self._waited_ms += uncommitted * min(now_ms - iteration_ms, JUDGE_MS)
+        self._waited_ms += uncommitted * min(now_ms - iteration_ms, EVALUATION_MS)
         self._last_iteration = now_ms, self._local.log.last.index - self._local.commit
 
     def tick(self, now_ms: int) -> None:
-        local, (judged_ms, commit) = self._local, self._judged
+        local, (evaluated_ms, commit) = self._local, self._evaluated
         if local.state.work != self._work[1]:
             self._work = now_ms, local.state.work
-        if now_ms - judged_ms < JUDGE_MS:
+        if now_ms - evaluated_ms < EVALUATION_MS:
             return
         writes = local.commit - commit
         mean_ms = self._waited_ms / max(1, writes)
@@ -65,7 +63,7 @@ class CatchUpThrottle:
             self.speedup = max(1, self.speedup / 2)
         else:
             self.speedup = min(SPEEDUP_MAX, self.speedup * 1.5)
-        self._judged, self._waited_ms, self._spent = (now_ms, local.commit), 0, False
+        self._evaluated, self._waited_ms, self._spent = (now_ms, local.commit), 0, False
 
     def has_clients(self, now_ms: int) -> bool:
         return now_ms - self._work[0] < CLIENTS_MS
@@ -84,7 +82,10 @@ class CatchUpThrottle:
         return self._budget_bytes > 0
 
     def spend(self, size: int) -> None:
-        """Deduct `size` bytes from the token bucket, capping the debt so that unthrottled sends cause no long wait."""
+        """Deduct `size` bytes of sent catch-up data from the token bucket.
+
+        Urgent data is sent even if the bucket is empty. The debt is capped, so that later requests do not wait long.
+        """
         self._budget_bytes = max(self._budget_bytes - size, -BURST_BYTES)
         self._spent = True
 
@@ -96,23 +97,23 @@ class ReaderLink:
         self._local = local
         self.requested_ms = self.sent_ms = now_ms
         self._window_bytes = WINDOW_BYTES_MIN
-        self._asked: object = None  # the request whose reply may be in flight
+        self._request: object = None  # the request whose reply may be in flight
         self._sent_bytes = 0
-        self._log = local.log.last.index, local.log.appended_bytes  # at that time
+        self._log = local.log.last.index, local.log.appended_bytes  # when the last reply was sent
 
-    def is_in_flight(self, asked: object, now_ms: int) -> bool:
+    def is_in_flight(self, request: object, now_ms: int) -> bool:
         """Record a fetch request, and return whether it is a retry whose reply is probably still in flight.
 
         Such a retry should be dropped: on a slow link, sending the reply again would only delay the next chunk. A
         request that is no retry adjusts the window size.
         """
         self.requested_ms, passed_ms = now_ms, now_ms - self.sent_ms
-        if asked == self._asked:
-            return passed_ms < 4 * self._sent_bytes // self._window_bytes * ON_ITS_WAY_MS
-        if self._asked is not None:
+        if request == self._request:
+            return passed_ms < 4 * self._sent_bytes // self._window_bytes * IN_FLIGHT_MS
+        if self._request is not None:
             carried = self._sent_bytes * ROUND_MS // max(1, passed_ms)
             self._window_bytes = max(WINDOW_BYTES_MIN, min(carried, 2 * self._window_bytes, WINDOW_BYTES_MAX))
-            self._asked = None
+            self._request = None
         return False
 
     def chunk_bytes(self, now_ms: int, gentle: bool) -> int:
@@ -128,7 +129,7 @@ class ReaderLink:
             size = min(size, SMALL_CHUNK_BYTES + writes * BYTES_PER_WRITE + waited_ms * BYTES_PER_WAITED_MS)
         return max(size, 2 * (log.appended_bytes - appended_bytes))
 
-    def sent(self, asked: object, size: int, now_ms: int) -> None:
+    def sent(self, request: object, size: int, now_ms: int) -> None:
         log = self._local.log
-        self._asked, self._sent_bytes, self.sent_ms = asked, size, now_ms
+        self._request, self._sent_bytes, self.sent_ms = request, size, now_ms
         self._log = log.last.index, log.appended_bytes

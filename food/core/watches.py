@@ -35,7 +35,7 @@ EVENT_BYTES = 50
 SCAN_BACK_MAX = 10_000  # changes scanned per iteration for new watches: about 20 ms
 
 NOT_FOLLOWING = Result(
-    "no_quorum", {"text": "this node does not follow a primary, so it would miss changes: ask another node"}
+    "no_quorum", {"text": "this node does not follow a primary, so it would miss changes: try another node"}
 )
 AFTER, REVISION = attrgetter("after"), attrgetter("revision")
 
@@ -60,7 +60,7 @@ class ChangesByKey:
         for number, change in enumerate(self._all):
             self._numbers.setdefault(change.key, []).append(number)
         self.keys = sorted(self._numbers)
-        self.looked = 1 + len(self._all)
+        self.scan_cost = 1 + len(self._all)
         self.revision = revision or (self._all[-1].revision if self._all else 0)  # nothing is missing up to here
         self._found: dict[Span, list[Change]] = {}  # many clients watch the same keys
 
@@ -109,13 +109,13 @@ class Watches:
                     self._open += 1
                     return
                 if cluster == self._cluster:
-                    text = f"{WATCHES_MAX} watches wait at this node already: try another one"
+                    text = f"this node has reached its limit of {WATCHES_MAX} watches: try another node"
                     result = Result("busy", {"text": text})
                 else:
                     text = "this revision is another cluster's: read the keys again, and watch from there"
                     result = Result("compacted", {"text": text, "revision": 0})
             case _:
-                text = "a watch is [from, to], and then [cluster, from, to, after, before] as the last answer says"
+                text = "invalid watch request: expected [from, to] or [cluster, from, to, after, before]"
                 result = Result("bad_request", {"text": text})
         self._local.outbox.reply(request, result)
 
@@ -187,11 +187,11 @@ class Watches:
         compacted, or if one revision changed so much that the reply would be too large. A long list is cut after a
         whole revision. If one revision exceeds the reply's size limit, the result is "compacted".
         """
-        events, size, told = list[Any](), 0, 0
+        events, size, last_revision = list[Any](), 0, 0
         for change in found:
             changed_at = change.revision
-            if size > EVENTS_BYTES_MAX and changed_at > told:
-                revision = told
+            if size > EVENTS_BYTES_MAX and changed_at > last_revision:
+                revision = last_revision
                 break
             event = change.row.to_wire(change.key) if change.row else [change.key, None, changed_at]
             if with_before:
@@ -200,12 +200,12 @@ class Watches:
                 size += EVENT_BYTES + len(change.key) + before.size if before else 0
             events.append(event)
             size += _size(change)
-            told = changed_at
+            last_revision = changed_at
         self._left_bytes -= size
         if size > REPLY_BYTES_MAX:
             if sum(_size(change) for change in found[: len(events)]) > REPLY_BYTES_MAX:
-                text = f"revision {told} changed more than an answer can hold: read the keys again"
-                return Result("compacted", {"text": text, "revision": told})
+                text = f"revision {last_revision} has more changes than fit in a reply: read the keys again"
+                return Result("compacted", {"text": text, "revision": last_revision})
             events = [[event, None] for event, _ in events]
         return self._watched(revision, events)
 
@@ -216,19 +216,20 @@ class Watches:
 
         Many clients reconnect at once after a failover, so they share one scan that starts at the oldest revision.
         """
-        look, tell = SCAN_BACK_MAX, SCAN_BACK_MAX  # how many changes may still be scanned and sent in this iteration
+        # How many changes may still be scanned and sent in this iteration.
+        scan_budget, send_budget = SCAN_BACK_MAX, SCAN_BACK_MAX
         for watch in self._new:
             if not watch.answered and (refusal := self._compacted(watch.after)):
                 self._reply(watch, refusal)
         new, at = sorted((watch for watch in self._new if not watch.answered), key=AFTER), 0
         self._new = []
-        while at < len(new) and look > 0 and tell > 0 and self._left_bytes > 0:
-            changes = self._changes_for(new[at], look)
-            look -= changes.looked
+        while at < len(new) and scan_budget > 0 and send_budget > 0 and self._left_bytes > 0:
+            changes = self._changes_for(new[at], scan_budget)
+            scan_budget -= changes.scan_cost
             revision = max(changes.revision, new[at].after)
-            while at < len(new) and new[at].after <= revision and tell > 0 and self._left_bytes > 0:
+            while at < len(new) and new[at].after <= revision and send_budget > 0 and self._left_bytes > 0:
                 found = _after(changes.of(new[at].keys), new[at].after)
-                tell -= 1 + len(found)
+                send_budget -= 1 + len(found)
                 self._advance_watch(new[at], found, revision)
                 at += 1
         self._new += new[at:]
@@ -244,19 +245,19 @@ class Watches:
             # Older versions do not detect this, so the client must not try other nodes.
             return Result("compacted", {"text": text, "revision": max(recent.since, jump.end - 1), "everywhere": 1})
         if after < recent.since:
-            text = f"changes up to revision {recent.since} are gone here: ask another node, or read the keys again"
+            text = f"this node has no history up to revision {recent.since}: try another node, or read the keys again"
             return Result("compacted", {"text": text, "revision": recent.since})
         return None
 
-    def _changes_for(self, watch: Watch, most: int) -> ChangesByKey:
+    def _changes_for(self, watch: Watch, changes_max: int) -> ChangesByKey:
         """Return the next batch of history after a watch's revision, indexed by key.
 
         The batch has changes to all keys, so that other watches can share it. It ends after a whole revision, once it
-        has `most` changes or enough to fill this watch's reply.
+        has `changes_max` changes or enough to fill this watch's reply.
         """
         changes, size = list[Change](), 0
         for change in self._local.state.recent.after(watch.after):
-            is_enough = len(changes) >= most or size > EVENTS_BYTES_MAX
+            is_enough = len(changes) >= changes_max or size > EVENTS_BYTES_MAX
             if is_enough and change.revision > changes[-1].revision:
                 return ChangesByKey(changes)
             changes.append(change)
@@ -311,14 +312,14 @@ class Watches:
         if watch.answered:
             return
         if watch.after > self._local.state.revision:
-            self._reply(watch, Result("no_quorum", {"text": "this node has not caught up: ask another one"}))
+            self._reply(watch, Result("no_quorum", {"text": "this node has not caught up: try another node"}))
         else:  # a new watch's history was scanned only up to `after`
             revision = self._seen if watch in self._waiting.get(watch.keys, {}) else watch.after
             self._reply(watch, self._watched(revision, []))
 
     def _watched(self, revision: int, events: list[Any]) -> Result:
-        answer: WatchResult = self._cluster, revision, events
-        return Result(0, [*answer])
+        reply: WatchResult = self._cluster, revision, events
+        return Result(0, [*reply])
 
     @property
     def _cluster(self) -> str:

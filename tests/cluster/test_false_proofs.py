@@ -20,7 +20,7 @@ pytestmark = pytest.mark.cluster
 
 RECOMMENDED = os.environ.get("FOOD_RECOMMENDED") == "yes"
 TOKEN_MS = recipes.DEFAULT_TOKEN_MS if RECOMMENDED else 1_500
-ALONE = "going on ALONE"  # in food's log
+ALONE = "continuing ALONE"  # in food's log
 ONLY_A_FALSE_REPORT = re.compile(
     r"FOOD WARNING - n\d is primary, 2 of 2 in sync(; n\d: n\d was reported as [^;|]*)+\| .*failover_ready=1"
 )
@@ -185,8 +185,10 @@ def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
         wait_served(cluster, load)
         with unable_to_fence(cluster, victim):
             resume(cluster, victim)
-            wait_says(cluster, survivor, f"{victim} was reported as fenced while its food ran: check the fence device")
-            assert times_logged(cluster, victim, f"{survivor} went on alone while food ran here")
+            wait_says(
+                cluster, survivor, f"{victim} was reported as fenced while food ran there: check the fence device"
+            )
+            assert times_logged(cluster, victim, f"{survivor} continued alone while food ran here")
             cluster.wait_restarted(victim, frozen)
         wait_ready(cluster)
 
@@ -207,7 +209,7 @@ def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
         cluster.lab.heal()
         cluster.lab.signal(victim, f"^{FOOD}", "CONT")
         sh(cluster, survivor, "rm /run/fence-hold")
-        wait_says(cluster, survivor, f"{victim} was reported as fenced while its food ran")
+        wait_says(cluster, survivor, f"{victim} was reported as fenced while food ran there")
         with unable_to_fence(cluster, victim):
             resume(cluster, victim)
             wait_served(cluster, load)
@@ -332,9 +334,11 @@ def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
         lab.cut(victim, "food")
         lab.signal(victim, PACEMAKER, "KILL")
         if role == "backup":
-            wait_says(cluster, survivor, f"proves nothing: make sure it is off, then pcs stonith confirm {victim}")
+            wait_says(cluster, survivor, f"report is doubtful: make sure it is off, then pcs stonith confirm {victim}")
         else:  # Pacemaker tries to promote the peer, which fails
-            cluster.wait(lambda: times_logged(cluster, survivor, "(asking); its fencing proves nothing"), "the reason")
+            cluster.wait(
+                lambda: times_logged(cluster, survivor, "(pre-vote); its fencing report is doubtful"), "the reason"
+            )
         assert_writes_wait(cluster, load)
         assert not gone_alone(cluster)
         lab.kill(victim)

@@ -134,7 +134,7 @@ def test_a_node_is_added_and_one_is_removed(growing: Cluster) -> None:
         lab.shut_down(goes)
         lab.list_nodes(*left)
         growing.operator("crm_node", "-R", goes, "--force", node=primary)
-        state_says(growing, primary, f"{goes} left Corosync, still counts: foodctl member remove {goes}")
+        state_says(growing, primary, f"{goes} left Corosync, but is still a voter: foodctl member remove {goes}")
         growing.log(growing.operator("foodctl", "member", "remove", goes, node="n4").strip())
         wait_for_members(growing, *left)
         wait_served(growing, load)

@@ -200,7 +200,7 @@ FRAMES = (
         "at most 1572864",
     ),
     Frame("a frame over the limit", bytes(2 * MIB + 1), None, ""),
-    Frame("seq before done", command(5, 1, 1, "put", b"k", b"v"), "bad_request", "seq counts from 1, done stays below"),
+    Frame("seq before done", command(5, 1, 1, "put", b"k", b"v"), "bad_request", "expected 0 <= done < seq"),
     Frame("a session nobody opened", command(10**9, 1, 0, "put", b"k", b"v"), "session", "is not known or was evicted"),
     Frame("a session of minus one", command(-1, 1, 0, "put", b"k", b"v"), "session", "is not known or was evicted"),
     Frame(

@@ -756,7 +756,7 @@ def test_a_store_of_another_cluster_never_leads_this_one(tmp_path: Path, seed: P
         shutil.rmtree(n3.data_dir)
         shutil.copytree(seed, n3.data_dir)
         n3.start()
-        words = "this store is of another cluster than that of n1, n2"
+        words = "this data directory is from a different cluster than n1, n2"
         eventually("n3 says so", lambda: words in n3.request("status")["status"])
         assert n3.score is None
         answer = n3.request("promote")
@@ -781,7 +781,7 @@ def test_only_one_of_two_copies_of_a_store_keeps_running(tmp_path: Path) -> None
         n3.start()
         eventually("one of them ends", lambda: n2.exiting or n3.exiting)
         loser, winner = (n2, n3) if n2.exiting else (n3, n2)
-        texts = "n1 saw a start 2 that this disk does not know", "this store is a copy of that of n2, which runs"
+        texts = "n1 remembers daemon start 2, of which this disk has no record", "is a copy of the one in use on n2"
         assert any(text in str(loser.exiting) for text in texts)
         assert winner.alive and len(list(loser.data_dir.glob("set-aside-*/food.db"))) == 1
         loser.kill()  # it has already exited; this closes its pipe

@@ -299,7 +299,7 @@ def test_a_store_whose_state_was_tampered_with_is_outvoted(cluster: Cluster) -> 
         assert n3.process
         assert n3.process.wait(HANG_TIMEOUT_S) == 1
         eventually("its reason", lambda: n3.exiting)
-        assert (n3.exiting or "").startswith("the state differs from that of n1, n2 at entry "), n3.exiting
+        assert (n3.exiting or "").startswith("the data differs from that of n1, n2 at entry "), n3.exiting
         n3.start()
         eventually("it is a learner", lambda: "learner" in n3.request("status")["status"])
         (aside,) = n3.data_dir.glob("set-aside-*/food.db")
@@ -330,7 +330,7 @@ def test_backup_that_diverges_from_the_primary_of_two_stops_and_is_replaced() ->
             eventually("it notices", lambda: "not voting" in n2.why)
             assert n2.alive and n2.score is None
             assert report(n2)["self"]["votes"] is False
-            eventually("n1 says so", lambda: "the state of n2 differs" in n1.request("status")["status"])
+            eventually("n1 says so", lambda: "the data on n2 has diverged" in n1.request("status")["status"])
             with pytest.raises(FoodError), client(cluster, timeout_s=1.5) as hasty:
                 hasty.put(b"key", b"not acknowledged by two")
             assert query_node(n2, [1, "s", ["get", b"key"]])[1] == "no_quorum"

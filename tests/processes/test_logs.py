@@ -35,7 +35,7 @@ def test_debug_log_traces_a_promotion_and_a_catch_up(tmp_path):
             "debug: promotion: n[23] answered, promised epoch 0",
             "debug: promotion: requesting promises for epoch 1",
             "debug: promotion: n[23] promised epoch 1, log ends at entry 0 of epoch 0",
-            "notice: epoch 1: sealed, barrier at 1",
+            "notice: election won: epoch 1 starts at log entry 1",
             r"notice: role: \w+ -> primary in epoch 1",
         )
 
@@ -51,7 +51,7 @@ def test_debug_log_traces_a_promotion_and_a_catch_up(tmp_path):
         restart_n3_after(5)
         assert_logged_in_order(
             n3_log,
-            "notice: epoch 1: following n1",
+            "notice: following primary n1: epoch 1",
             r"debug: catch-up: requesting entries after \d+ from n1",
             r"debug: catch-up: received entries from n1, log matches up to entry \d+, 0 behind",
         )

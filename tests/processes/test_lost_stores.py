@@ -23,7 +23,7 @@ from food.foodctl.command_line import main as foodctl
 
 PORT = 20_410
 RELEASE = "6071b96"
-WAITS = "no node has data, but n1 had a store: not founding;"
+WAITS = "no node has data, but n1 had a store: not bootstrapping;"
 OK, INSTALLED = 0, 5
 
 
@@ -135,7 +135,7 @@ def test_food_dev_waits_after_a_damaged_store(tmp_path: Path, monkeypatch: pytes
         try:
             assert dev.stdout
             said = dev.stdout.readline()
-            assert "not founding" in said and "/why first" in said and "pcs" not in said
+            assert "not bootstrapping" in said and "/why first" in said and "pcs" not in said
             assert foodctl([*commands(said)[1].split()[1:], "--yes"]) == 0
             with Client(timeout_s=HANG_TIMEOUT_S) as food:
                 assert food.put("lamp", "on")

@@ -96,7 +96,7 @@ def test_a_node_is_added_and_one_removed_under_load(capsys: pytest.CaptureFixtur
             for node in cluster:
                 node.send(nodes={name: at for name, at in ALL.items() if name != "n3"})
             n3.kill()
-            left = "n3 left Corosync, still counts: foodctl member remove n3"
+            left = "n3 left Corosync, but is still a voter: foodctl member remove n3"
             eventually("what is left over is named", lambda: left in n1.request("status")["status"])
             assert next(row["state"] for row in report(n1)["members"] if row["node"] == "n3").endswith(left)
             foodctl(cluster, "remove", "n3")
@@ -135,7 +135,7 @@ def test_two_of_three_bootstrap_and_the_third_is_added(capsys: pytest.CaptureFix
         foodctl(cluster, "found", "n1", code=6)
         assert "already bootstrapped: member list 1 is n1, n2" in capsys.readouterr().err
         refused = query_node(n1, [0, "m", ["found", ["n1"]]])
-        assert refused == [0, "refused", {"text": "n1 has a log: its cluster is already bootstrapped"}]
+        assert refused == [0, "refused", {"text": "n1 has data: its cluster is already bootstrapped"}]
         n3.start()
         eventually("it is a learner", lambda: "foodctl member add n3" in why(n3))
         n2.kill(signal.SIGSTOP)  # as if it were just starting

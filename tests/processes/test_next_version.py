@@ -33,7 +33,7 @@ def test_a_new_operation_comes_into_use_with_the_last_member_that_is_updated() -
             assert n1.request("demote")["rc"] == 0
             cluster.promote("n2")
             refused = query_node(n2, REPLACE)
-            assert refused[1] == "refused" and "once every member runs a food that knows it" in refused[2]["text"]
+            assert refused[1] == "refused" and "upgrade food on every member" in refused[2]["text"]
             n1.kill(signal.SIGTERM)
             n1.program = n2.program
             n1.start()

@@ -239,6 +239,6 @@ def test_no_restore_begins_while_a_node_runs_an_older_version(older: Path) -> No
     with cluster:
         cluster.promote("n1")
         with client(cluster) as writer:
-            with pytest.raises(Refused, match="possible once every member runs a food that knows it"):
+            with pytest.raises(Refused, match="needs a newer log version: upgrade food on every member"):
                 writer.raise_revision(1_000)
             assert writer.put(b"k", b"v") == 1

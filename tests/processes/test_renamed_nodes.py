@@ -47,8 +47,8 @@ def test_renamed_nodes_count_once_and_the_suggested_commands_clean_up(capsys: py
             f"{second} is listed as n2: foodctl member remove n2, then foodctl member add {second}",
         ]
         obstacles = [
-            f"losing {first} would stop writes: {second} cannot go on alone while it is listed as n2",
-            f"losing {second} would stop writes: {first} cannot go on alone while it is listed as n1",
+            f"losing {first} would stop writes: {second} cannot continue alone while it is listed as n2",
+            f"losing {second} would stop writes: {first} cannot continue alone while it is listed as n1",
         ]
         line = "; ".join([f"FOOD WARNING - {first} is primary, 2 of 2 in sync", *advice, *obstacles])
         eventually("check says so", lambda: foodctl("check").startswith(f"{line} | members=2 in_sync=2 "))

@@ -581,7 +581,7 @@ def list_before_the_barrier(original: Any, self: Primary, *args: Any) -> str | N
     return refused
 
 
-@defect(members, "_why_not_committable")
+@defect(members, "_check_committable")
 def list_that_cannot_commit(original: Any, *args: Any) -> None:
     return None
 
@@ -804,7 +804,7 @@ def renewed_after_expiry(original: Any, self: LeaseClock, number: int, requested
 
 @defect(LeaseClock, "tick")
 def no_full_time_from_a_new_primary(original: Any, self: LeaseClock, now_ms: int, granting: Any) -> Any:
-    if self._look_ms is None:
+    if self._next_check_ms is None:
         self._countdowns = {number: Countdown(lease, now_ms) for number, lease in self._leases.items()}
     return original(self, now_ms, granting)
 
@@ -1017,7 +1017,7 @@ def replies_to_former_process_count(original: Any, self: Peers, sender: Member, 
 
 
 def declare_fenced(pair, peer):
-    end = Termination("fenced", pair._peers.round, pair._peers.round, own_word=False)
+    end = Termination("fenced", pair._peers.round, pair._peers.round, self_reported=False)
     pair._proofs.prove(peer.member.node, ProcessId(peer.member.store, peer.reply.starts), end)
 
 
@@ -1091,7 +1091,7 @@ def former_pair_not_in_quorum(original: Any, self: ReplicaState) -> tuple[str, .
     return ()
 
 
-@defect(Replica, "_list_before_return")
+@defect(Replica, "_membership_before_rejoin")
 def committed_rejoin_reverted(original: Any, self: Replica, primary: Primary, now_ms: int) -> MemberList | None:
     """Revert a rejoin even after its membership was committed."""
     log, (index, since_ms) = self.local.log, primary.rejoin_index
@@ -1112,7 +1112,7 @@ def committed_rejoin_reverted(original: Any, self: Replica, primary: Primary, no
 def a_false_proof_is_kept(original, self, node, process, answered_round):
     """Keep a proof of termination although the process has replied since."""
     if how := original(self, node, process, answered_round):
-        self.prove(node, process, Termination(how, answered_round, answered_round, own_word=False))
+        self.prove(node, process, Termination(how, answered_round, answered_round, self_reported=False))
     return ""
 
 
@@ -1218,7 +1218,7 @@ def slow_peer_check_always_too_old(original, self, now_ms):
     return now_ms - ABSENT_MS
 
 
-@defect(TerminationProofs, "has_said_goodbye")
+@defect(TerminationProofs, "is_self_reported")
 def every_proof_skips_the_silence(original, self, node, process):
     return True
 

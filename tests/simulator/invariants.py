@@ -163,7 +163,7 @@ class Invariants:
     def on_unusable(self, node: Node, why: str) -> None:
         """Check that a node which rejects its own store as diverged really has a corrupted state."""
         wrong = node.disk.member.store in self.flipped
-        must(wrong or not why.startswith("the state differs"), rules.RIGHTLY_OUTVOTED)
+        must(wrong or not why.startswith("the data differs"), rules.RIGHTLY_OUTVOTED)
 
     def on_stepped(self, node: Node) -> None:
         """Check a node after it has handled an iteration's messages, before it saves or sends anything."""

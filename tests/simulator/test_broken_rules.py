@@ -346,7 +346,7 @@ def rolled_back_to_before_it_was_a_member() -> None:
     sim.promote("n2", "n2", "n3")
     sim.run(1_000, "n2", "n3")
     assert sim.role("n2") == "backup"
-    assert sim.node("n2").running.failure == "isolated: no answer from n1 (sealing)"
+    assert sim.node("n2").running.failure == "isolated: no answer from n1 (vote)"
     assert sim.node("n3").disk.member.store == "n3.2"
 
 

@@ -47,7 +47,7 @@ DEFECTS = {
     "a slow peer check is too old for a score": (Pair, "absent_since", lambda _, now_ms: now_ms - ABSENT_MS),
     "a promote does not wait for its peer check": (Pair, "awaits_peer_check", lambda *_: False),
     "commits are not watched": (CommitStall, "_diagnose", lambda *_: None),
-    "the role is not offered": (CommitStall, "_has_successor", lambda *_: False),
+    "the role is not offered": (CommitStall, "_is_replaceable", lambda *_: False),
     "a tool delays the deletion of a dead daemon's score": (Reconciler, "may_outlive_daemon", lambda *_: True),
     "a text bypasses the check": (guardian_client, "troubles", lambda parts: ()),
 }

@@ -149,7 +149,7 @@ def check_value(value: bytes) -> None:
 
 
 def needs_space(op: str, args: list[Any]) -> bool:
-    """Return whether a command may enlarge the state. Other commands are allowed on a full disk."""
+    """Return whether a command must be refused on a full disk, because it may add keys, values or leases."""
     return has_put(args[1:]) if op == "txn" else op not in NEED_NO_SPACE
 
 

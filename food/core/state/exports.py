@@ -19,21 +19,21 @@ EXPORTS_MAX = 4  # each export holds a copy of the rows that change before it re
 IDLE_MS = 10_000  # an export is discarded this long after its last request
 CHUNK_BYTES, GROWTH_MAX = 64 * 1024, 16  # the smallest chunk size, and the largest as a multiple of it
 ROW_BYTES = 100  # the fixed cost of handling a row, expressed in bytes
-PASSED_MAX = 30_000  # leased or newly created keys that one request may skip
-BYTES_A_WORK = 16 * 1024  # this many bytes of a chunk cost about as much time as one small request
-KEPT_PERCENT = 90  # of the previous tolerable chunk size carries over, because the load varies widely
+SKIPPED_KEYS_MAX = 30_000  # leased or newly created keys that one request may skip
+BYTES_PER_WORK_UNIT = 16 * 1024  # this many bytes of a chunk cost about as much time as one small request
+KEPT_PERCENT = 90  # the share of the last tolerable chunk size that carries over, because the load varies widely
 SLOW_READER_MS = 400  # per chunk. A client resends its request after 500 ms
-ALONE_AFTER_MS = 1_000
+ALONE_AFTER_MS = 1_000  # without other requests for this long, chunks may grow to their limit
 WHOLE = ["whole"]
 EXPORT_EXPIRED = Result(
     "refused",
-    {"text": "the export cannot go on: the primary has changed, or nobody read on for 10 s: begin again"},
+    {"text": "the export has expired, because the primary changed or it was idle for 10 s: start it again"},
 )
 EXPORT_ABORTED = Result(
     "refused",
-    {"text": "the export cannot go on: so much has changed since it began that the node lacks memory: begin again"},
+    {"text": "the export was aborted, because the node lacks memory for the changes since it began: start it again"},
 )
-NOTHING_YET = Result("busy", {"text": "so far there were only keys with a lease, and new ones: ask again"})
+NOTHING_YET = Result("busy", {"text": "the export is still skipping leased and newly created keys: try again"})
 
 
 class ExportThrottle:
@@ -58,7 +58,7 @@ class ExportThrottle:
         if self._peak_work:
             self._alone_from_ms = now_ms + ALONE_AFTER_MS
         self._tolerable_bytes = max(
-            BYTES_A_WORK * self._peak_work, min(self._tolerable_bytes, self._bytes) * KEPT_PERCENT // 100
+            BYTES_PER_WORK_UNIT * self._peak_work, min(self._tolerable_bytes, self._bytes) * KEPT_PERCENT // 100
         )
         is_slow = now_ms - self._at_ms > SLOW_READER_MS
         wanted = min(GROWTH_MAX * CHUNK_BYTES, self._bytes // 2 if is_slow else 2 * self._bytes)
@@ -106,7 +106,7 @@ class Export:
         """
         chunk_rows: list[Any] = []
         skipped = 0
-        while bytes_max > 0 and skipped < PASSED_MAX and not self.view.exhausted:
+        while bytes_max > 0 and skipped < SKIPPED_KEYS_MAX and not self.view.exhausted:
             keys, rows, size = self.view.take(bytes_max, ROW_BYTES)
             sent = self._to_wire(keys, rows)
             chunk_rows += sent
@@ -152,7 +152,7 @@ class Exports:
             case [str(name), int(number)]:
                 export = self._exports.get(name)
                 return export.chunk(number, self._now_ms) if export else EXPORT_EXPIRED
-        text = "export takes nothing, the word whole, [from, to], or its name and a piece's number"
+        text = "invalid export request: expected [], [whole], [from, to] or [name, chunk number]"
         return Result("bad_request", {"text": text})
 
     def initial_args(self, args: list[Any]) -> list[Any]:

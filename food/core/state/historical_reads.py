@@ -18,7 +18,7 @@ from food.shared.queries import Page
 CORRECTIONS_MAX = 20_000  # for one page: about 10 ms
 SHARES = (1024, 256, 64, 16, 4, 1)  # decreasing limits on keys per index, tried until a page fits CORRECTIONS_MAX
 PAGE_KEYS_MIN = 500  # minimum of current keys examined per page, because most may be newer than the revision
-NOT_SORTED_YET = Result("busy", {"text": "the changes since that revision are being sorted: try again"})
+NOT_SORTED_YET = Result("busy", {"text": "this node is still indexing its history to read that revision: try again"})
 
 
 class State(Protocol):
@@ -82,7 +82,7 @@ def check_revision(state: State, revision: int) -> Result | None:
     """Return an error result if `revision` is in the future, compacted or was skipped; otherwise None."""
     recent = state.recent
     if revision > state.revision:
-        return Result("future", {"text": f"revision {revision} is still to come: this node is at {state.revision}"})
+        return Result("future", {"text": f"revision {revision} is in the future: this node is at {state.revision}"})
     oldest = max(state.compacted, recent.since)
     if revision < oldest:
         text = f"revision {revision} can no longer be read here, only those from {oldest} on"

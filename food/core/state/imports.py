@@ -87,7 +87,7 @@ class Import(NamedTuple):
                 map(is_uint63, (phase, since, keys, leases, size, revision))
             ):
                 return cls(phase, since, name, keys, leases, size, revision, users)
-        raise ValueError("not an import")
+        raise ValueError("a stored record is not an import: its fields are invalid")
 
     @property
     def hash(self) -> int:
@@ -155,7 +155,7 @@ def check(state: State, op: str, args: Sequence[Any]) -> None:
 def _check_announcement(name: str, keys: int, leases: int, size: int, revision: int, users: bytes) -> None:
     if not 0 < len(name) <= NAME_CHARS_MAX or not all(map(is_uint63, (keys, leases, size))):
         raise InvalidCommand(
-            "bad_request", f"an import has a name of 1 to {NAME_CHARS_MAX} characters, and no count below 0"
+            "bad_request", f"an import needs a name of 1 to {NAME_CHARS_MAX} characters, and no negative totals"
         )
     if not 0 < revision <= RAISED_REVISION_MAX:
         raise InvalidCommand("bad_request", f"an import can raise the revision to {RAISED_REVISION_MAX} at most")
@@ -170,18 +170,18 @@ def _check_items(leases: bytes, rows: bytes) -> None:
         match lease:
             case [number, int(ttl_ms)] if is_int64(number) and number and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
                 continue
-        text = f"a lease is [number, ttl_ms], with a number other than 0, and {TTL_MS_MIN} to {TTL_MS_MAX} ms to live"
+        text = f"an imported lease must be [ID, ttl_ms], with a nonzero ID and a TTL of {TTL_MS_MIN} to {TTL_MS_MAX} ms"
         raise InvalidCommand("bad_request", text)
     for row in _unpack_list(rows):
         if type(row) is not list or [*map(type, row)] != ROW_TYPES:
-            raise InvalidCommand("bad_request", "a row is [key, value, revision, created, version, lease]")
+            raise InvalidCommand(
+                "bad_request", "an imported row must be [key, value, revision, created, version, lease]"
+            )
         key, value, revision, created, version, number = row
         check_key(key)
         check_value(value)
         if not (0 < created <= revision and version > 0 and is_uint63(version) and is_int64(number)):
-            text = (
-                f"key {key!r:.80}: its revisions and its version count from 1, and it is created before it is changed"
-            )
+            text = f"imported key {key!r:.80} needs 0 < created <= revision, a positive version and a 64-bit lease"
             raise InvalidCommand("bad_request", text)
 
 

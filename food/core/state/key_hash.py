@@ -40,14 +40,14 @@ def query(state: State, args: list[Any]) -> Result:
             state.work += len(state.leases)
             others = (lease.hash(number) for number, lease in state.leases.items())
             of_keys = reduce(xor, others, state.hash ^ state.access.hash ^ state.imported.hash)
-            answer: queries.Hash = state.revision, of_keys, state.compacted
-            return Result(0, answer)
+            reply: queries.Hash = state.revision, of_keys, state.compacted
+            return Result(0, reply)
         case [after, to] if is_uint63(after) and is_uint63(to):
             refusal = historical_reads.check_revision(state, max(after, to)) or historical_reads.check_revision(
                 state, after
             )
             return refusal or Result(0, _changes(state, after, to))
-    return Result("bad_request", {"text": "hash takes nothing, or two revisions"})
+    return Result("bad_request", {"text": "invalid hash query: expected no arguments, or two revisions"})
 
 
 def _changes(state: State, after: int, to: int) -> queries.ChangesHash:

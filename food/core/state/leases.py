@@ -72,7 +72,7 @@ def unpack_record(record: int, data: bytes) -> dict[int, int]:
         case above:
             found = {-record: above}
     if not all(is_int64(number) and is_uint63(ttl_ms) for number, ttl_ms in found.items()):
-        raise ValueError("not a lease")
+        raise ValueError("a stored record is not a lease: its ID or TTL is invalid")
     return found
 
 
@@ -92,7 +92,7 @@ class LeaseClock:
         """Track `leases`, which must be the state's live mapping and not a copy."""
         self._leases = leases
         self._countdowns: dict[int, Countdown] = {}  # by lease ID
-        self._look_ms: int | None = None  # when to check for expired leases next
+        self._next_check_ms: int | None = None  # when to check for expired leases next
         self._first_expiry_ms: int | None = None  # earliest expiry at the last check; renewals only delay it
 
     def _countdown(self, number: int, lease: Lease, now_ms: int) -> Countdown:
@@ -106,9 +106,9 @@ class LeaseClock:
         `granting` has the IDs of grants that are in the log but not yet applied. Those leases must wait: a client's
         own revoke may precede the grant, and ours would then revoke the new lease.
         """
-        if self._look_ms is not None and now_ms < self._look_ms:
+        if self._next_check_ms is not None and now_ms < self._next_check_ms:
             return []
-        self._look_ms = now_ms + max(EXPIRY_CHECK_MS, len(self._leases) // LEASES_PER_MS)
+        self._next_check_ms = now_ms + max(EXPIRY_CHECK_MS, len(self._leases) // LEASES_PER_MS)
         for number in self._countdowns.keys() - self._leases.keys():
             del self._countdowns[number]
         expired, keys = list[int](), 0

@@ -4,6 +4,8 @@ It is deterministic: the same commands in the same order give the same state on 
 roles, epochs, time or randomness. The interface of `State` is `check` before a command enters the log, `apply` once it
 is committed, `query` for readers, `open_view` and `restore` for snapshots, and `take_changes` for storage.
 
+The texts in the results of `apply` are replicated, because sessions store them. They must never be reworded.
+
 commands.py        the format and limits of commands
 transaction.py     several operations under one revision
 leases.py          keys that are deleted when their holder stops renewing
@@ -101,7 +103,7 @@ class Session:
         match unpack_one(data, max(SESSION_RESULTS_MAX, PARTS_MAX)):
             case [seq, used, [*rows], *owner] if is_uint63(seq) and is_uint63(used) and [*map(type, owner)] in OWNER:
                 return cls(seq, used, dict(map(_parse_result, rows)), *owner)
-        raise ValueError("not a session")
+        raise ValueError("a stored record is not a session: expected [seq, last index, results]")
 
 
 def _parse_result(row: Any) -> tuple[int, Result]:
@@ -113,7 +115,7 @@ def _parse_result(row: Any) -> tuple[int, Result]:
             return number, Result(0, value)
         case [number, str(status), {"text": str()} as fields] if is_uint63(number) and _is_flat(fields):
             return number, Result(status, fields)
-    raise ValueError("not a session: a result is [seq, status, value]")
+    raise ValueError("a stored record is not a session: each result must be [seq, status, value]")
 
 
 def _is_flat(fields: dict[Any, Any]) -> bool:
@@ -191,9 +193,7 @@ class State:
         elif op in IMPORT_OPS:
             imports.check(self, op, args)
         elif MIN_LOG_VERSION.get(op, 1) > self.log_version:
-            raise InvalidCommand(
-                "refused", f"{op} is possible once every member runs a food that knows it: update them"
-            )
+            raise InvalidCommand("refused", f"{op} needs a newer log version: upgrade food on every member")
         elif op == "txn":
             transaction.check(self, args)
         elif op == "grant":
@@ -201,12 +201,14 @@ class State:
         elif op == "raise" and not 0 <= args[0] <= RAISED_REVISION_MAX:
             raise InvalidCommand("bad_request", f"a revision can be raised to {RAISED_REVISION_MAX} at most")
         if session and not (0 <= done < seq):
-            raise InvalidCommand("bad_request", f"seq {seq} with done {done}: seq counts from 1, done stays below it")
+            raise InvalidCommand(
+                "bad_request", f"invalid command: seq is {seq} and done is {done}, expected 0 <= done < seq"
+            )
         return op, args
 
     def _check_grant(self, number: int, ttl_ms: int) -> None:
         if not (number and is_int64(number) and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX):
-            text = f"a lease has a signed 64-bit number other than 0, and {TTL_MS_MIN} to {TTL_MS_MAX} ms to live"
+            text = f"a lease needs a nonzero signed 64-bit ID, and a TTL of {TTL_MS_MIN} to {TTL_MS_MAX} ms"
             raise InvalidCommand("bad_request", text)
         if number < 0 and self.log_version < ON_DEMAND_VERSION:
             raise NeedsVersion("leases with a number below 0")
@@ -215,7 +217,9 @@ class State:
         users.check(change, args)
         if self.log_version < ON_DEMAND_VERSION:  # a no-op must not raise the log version and prevent a downgrade
             if self.access.table.with_change(0, change, args) is self.access.table:
-                raise InvalidCommand("refused", "there are no users, so nothing has changed", Reason.NO_USERS)
+                raise InvalidCommand(
+                    "refused", "nothing to change: the cluster has no users or roles yet", Reason.NO_USERS
+                )
             raise NeedsVersion("users and roles")
 
     def apply(self, index: int, command: bytes) -> Result:
@@ -400,7 +404,7 @@ class State:
         else:
             version = (version or 1) + 1 if old else 1  # a row from before log version 2 has 0, which counts as 1
             row = Row.of(key, value, revision, created, version, lease)
-        self._note_change(key, old, row)
+        self._record_change(key, old, row)
         self.rows[key] = row
         self.hash ^= old_hash ^ HASH_OF_ROW(row)[0]
         if old:
@@ -418,7 +422,7 @@ class State:
         """Create keys that do not exist yet, and return their revision. This is twice as fast as `put` for each."""
         revision = self.revision + 1
         rows, hashes = first_rows(values, revision)
-        self._note_created(rows)
+        self._record_created(rows)
         add = self.keys.add
         for key in rows:
             add(key)
@@ -431,7 +435,7 @@ class State:
 
     def delete(self, key: bytes) -> None:
         old = self.rows[key]
-        self._note_change(key, old, None)
+        self._record_change(key, old, None)
         del self.rows[key]
         self.hash ^= old.hash
         self.bytes -= len(key) + old.size
@@ -439,7 +443,7 @@ class State:
         if old.lease:
             self.leases[old.lease].keys.discard(key)
 
-    def _note_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
+    def _record_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
         """Record a key's change for running snapshots and exports, for the next flush, and in the watch history.
 
         Call this before making the change, because snapshots and exports copy the current row.
@@ -451,7 +455,7 @@ class State:
         self.work += 1 + (len(row or old or b"") >> 10)
         self._has_written = True
 
-    def _note_created(self, rows: dict[bytes, Row]) -> None:
+    def _record_created(self, rows: dict[bytes, Row]) -> None:
         """Record new keys for running snapshots and exports, the next flush and watches, before they are added."""
         for view in self.views:
             for key in rows:
@@ -484,7 +488,7 @@ class State:
 
     def load_row(self, key: bytes, row: Row | None) -> None:
         assert self.importing and (key in self.rows) == (row is None)
-        self._note_placed(key, row)
+        self._record_imported(key, row)
         if row is None:
             row = self.rows.pop(key)
             self.keys.remove(key)
@@ -499,7 +503,7 @@ class State:
             self.leases[lease].keys ^= {key}
         self.work += 1 + (len(row) >> 10)
 
-    def _note_placed(self, key: bytes, row: Row | None) -> None:
+    def _record_imported(self, key: bytes, row: Row | None) -> None:
         """Record an imported row for running snapshots and exports and for the next flush, but not for watches."""
         for view in self.views:
             view.preserve_row(key)
@@ -647,7 +651,8 @@ class State:
     ) -> tuple[list[Any], bytes | None]:
         """Return one page of the rows in [start, end) in wire format, and the next page's first key.
 
-        It ends at the limit, at SCAN_MAX keys, or with the key that takes it beyond SCAN_BYTES_MAX and `page_bytes`.
+        The page has at most `limit` and at most SCAN_MAX keys. It also ends once its size exceeds SCAN_BYTES_MAX, or
+        `page_bytes` if that is larger. The next key is None on the last page.
         """
         keys = self.keys.irange(start, end, inclusive=(True, False))
         return self.page_of(keys, self.rows, limit, keys_only, page_bytes)
@@ -702,9 +707,9 @@ class State:
         if found != numbers.hash:
             raise ValueError(f"state hash {found:016x} of {builder.added} rows, expected {numbers.hash:016x}")
         if builder.added != len(builder.rows):
-            raise ValueError(f"{len(builder.rows)} keys of {builder.added} rows")
+            raise ValueError(f"duplicate keys in the loaded state: {len(builder.rows)} keys of {builder.added} rows")
         if builder.leased:
-            raise ValueError(f"there are keys of leases that do not exist: {sorted(builder.leased)[:3]}")
+            raise ValueError(f"loaded keys refer to leases that do not exist: {sorted(builder.leased)[:3]}")
         self.applied, self.access = applied, access_control
         self.imported, self.importing = imported, bool(imported.phase)
         self.revision, self.hash, self.log_version, self.compacted = numbers

@@ -34,7 +34,7 @@ class Row(bytes):
     store rows in this format too (food/daemon/storage/history_files.py).
 
     The state's hash combines those of all keys, and members compare it. So the hash is part of the protocol. A row that
-    was written before log version 2 has version 0 here, and the hash of that time, until the key is written again.
+    was written before log version 2 has version 0 here, and an older hash format, until the key is written again.
     """
 
     __slots__ = ()

@@ -158,7 +158,7 @@ def check(state: State, args: Sequence[Any]) -> None:
         _written(branch)
     kept = _kept_bytes(state, args[1:])
     if kept > KEPT_BYTES_MAX:
-        text = f"the transaction would write {kept} bytes of values anew, the limit is {KEPT_BYTES_MAX}: split it"
+        text = f"the transaction would rewrite {kept} bytes of kept values, the limit is {KEPT_BYTES_MAX}: split it"
         raise InvalidCommand("too_large", text, Reason.KEPT_SIZE)
 
 
@@ -177,7 +177,7 @@ def is_read_only(branches: Sequence[Any]) -> bool:
 def _kept_bytes(state: State, branches: Sequence[Any]) -> int:
     """Return the total size of the existing values that a transaction rewrites through puts that keep the value.
 
-    Writes in flight may still change that size, but hardly by much.
+    This is an estimate, because writes in flight may still change those values.
     """
     size = 0
     for op in chain.from_iterable(branches):

@@ -89,7 +89,10 @@ class Table:
 
     @classmethod
     def unpack(cls, data: bytes) -> Table:
-        """Decode a packed table. Raise ValueError if it is malformed."""
+        """Decode a packed table of users and roles. Raise ValueError if it is malformed.
+
+        The error texts end up in replicated results, so they must not be reworded.
+        """
         match unpack_one(data, ITEMS_MAX):
             case [bool(enabled), revision, [*users], [*roles]] if is_uint63(revision):
                 table = cls(enabled, revision)

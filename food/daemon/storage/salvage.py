@@ -119,13 +119,13 @@ class _DiskState(State):
     def count(self, start: bytes, end: bytes | None) -> int:
         return self._disk.count(start, end)
 
-    def _note_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
+    def _record_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
         self._has_written = True
 
-    def _note_created(self, rows: dict[bytes, Row]) -> None:
+    def _record_created(self, rows: dict[bytes, Row]) -> None:
         pass
 
-    def _note_placed(self, key: bytes, row: Row | None) -> None:
+    def _record_imported(self, key: bytes, row: Row | None) -> None:
         pass
 
 

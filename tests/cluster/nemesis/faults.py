@@ -276,7 +276,7 @@ class Faults:
 
     def _times_led(self, node: str) -> int:
         """Return how often food on this node has started to acknowledge writes, after a promotion or alone."""
-        return self._times(node, "role: candidate -> primary") + self._times(node, "going on ALONE")
+        return self._times(node, "role: candidate -> primary") + self._times(node, "continuing ALONE")
 
     def _times(self, node: str, event: str) -> int:
         """Return how often `event` occurs in food's log on this node."""

@@ -31,7 +31,10 @@ def test_nothing_is_bootstrapped_even_if_pacemaker_promotes(size: int, had: list
             command = f"`foodctl member bootstrap {' '.join(sim.names)}`"
             assert all(part in why(sim, name) for part in ("THE COMMANDS", command, "`foodctl restore FILE`"))
         else:
-            assert why(sim, name) == f"empty, and {had[0]} had a store: not founding; see its food-state"
+            assert (
+                why(sim, name)
+                == f"empty, and {had[0]} had a store: not bootstrapping; see its food-state in crm_mon -A1"
+            )
     sim.promote("n1", ms=1_000)
     sim.run(500)
     assert str(sim.node("n1").running.failure).startswith(f"{had[0]} had a store: not bootstrapping an empty cluster")
@@ -55,7 +58,7 @@ def test_a_refused_command_is_no_consent() -> None:
     sim = emptied(1, "n1")
     sim.set_bootstrap_nodes("n1", "n1", "n9")
     sim.run(1_000)
-    assert "not founding" in why(sim, "n1")
+    assert "not bootstrapping" in why(sim, "n1")
 
 
 def test_emptied_node_sends_no_node_list_that_a_legacy_node_could_bootstrap_with() -> None:

@@ -164,7 +164,7 @@ def test_a_candidate_leads_with_a_snapshot_from_its_disk() -> None:
     sim.node("n1").crash()
     sim.promote("n3", "n2", "n3")
     sim.run(500, "n2", "n3")
-    assert sim.role("n3") == "primary" and is_level(sim) and logged(sim, "read from the disk")
+    assert sim.role("n3") == "primary" and is_level(sim) and logged(sim, "staging it on disk")
 
 
 # --- Views ---
@@ -178,7 +178,7 @@ def test_exports_that_retain_too_much_are_aborted_largest_first() -> None:
     whole, part = (own.query("export", keys).value[0] for keys in ([], [b"00", b"03"]))
     write(sim, b"changed")
     refused = own.query("export", [whole, 1])
-    assert refused.status == "refused" and "lacks memory: begin again" in refused.value["text"]
+    assert refused.status == "refused" and "lacks memory for the changes" in refused.value["text"]
     assert [value for _, value, _ in own.query("export", [part, 1]).value] == [bytes(1_000)] * 3
     assert not own.state.views and logged(sim, "aborted an export") == 1
 

@@ -78,7 +78,7 @@ def test_bootstrap_needs_every_node_once() -> None:
     order(sim, "n1", 1_000)
     sim.run(1_500, "n1", "n2")
     assert sim.role("n1") == "backup"
-    assert "no answer from n3 (asking)" in failure(sim, "n1")
+    assert "no answer from n3 (pre-vote)" in failure(sim, "n1")
     assert promise(sim, "n1") == promise(sim, "n2") == 0
 
 
@@ -119,7 +119,7 @@ def test_two_disks_of_one_node_do_not_bootstrap() -> None:
     sim.deliver_late(sealed)
     sim.run(1_500, "n1", "n3")
     assert sim.node("n1").running.local.log.members is None
-    assert failure(sim, "n1") == "promotion timed out: waiting for a majority (sealing)"
+    assert failure(sim, "n1") == "promotion timed out: waiting for a majority (vote)"
 
 
 def test_a_store_that_has_a_log_by_now_does_not_bootstrap() -> None:
@@ -172,7 +172,7 @@ def test_an_isolated_candidate_does_not_outbid_a_healthy_primary() -> None:
     order(sim, "n3", 1_000)
     sim.run(1_500, "n3")
     assert sim.role("n3") == "backup"
-    assert failure(sim, "n3") == "promotion timed out: no answer from n1, n2 (asking)"
+    assert failure(sim, "n3") == "promotion timed out: no answer from n1, n2 (pre-vote)"
     assert promise(sim, "n3") == 1
     sim.run(500)
     assert sim.role("n1") == "primary"
@@ -281,7 +281,7 @@ def test_a_failed_promotion_names_the_members_that_did_not_seal() -> None:
     order(sim, "n3", 500)
     sim.flow_until("n3", "n1", Seal)
     sim.run(600, "n3")
-    assert failure(sim, "n3") == "promotion timed out: no answer from n1, n2 (sealing)"
+    assert failure(sim, "n3") == "promotion timed out: no answer from n1, n2 (vote)"
     assert sim.node("n3").running.desired_score.score is None
 
 
@@ -453,7 +453,7 @@ def test_an_empty_store_beside_a_bootstrapped_cluster_does_not_disturb() -> None
     sim.drop()
     order(sim, "n3")
     sim.flow_only_polls()
-    assert "must catch up first" in failure(sim, "n3")
+    assert "must catch up before it is promoted" in failure(sim, "n3")
     assert promise(sim, "n1") == 1
 
 
@@ -629,7 +629,7 @@ def test_a_candidate_that_loses_its_majority_while_sealing_fails_soon() -> None:
     """Pacemaker restarts dead daemons only after this promotion has finished."""
     own = Driven().sealing()
     own.sealed(B, Position(E2, 3))
-    gives_up(own, START_MS + ISOLATION_MS, "isolated: no answer from n3, n4, n5 (sealing)")
+    gives_up(own, START_MS + ISOLATION_MS, "isolated: no answer from n3, n4, n5 (vote)")
 
 
 def test_late_membership_gets_the_full_timeout_to_reach_its_majority() -> None:
@@ -640,14 +640,14 @@ def test_late_membership_gets_the_full_timeout_to_reach_its_majority() -> None:
     own.candidate.tick(late_ms)
     assert own.candidate.failed is None
     own.candidate._sealed.pop(C.store)  # as if the new list needed more seals
-    gives_up(own, late_ms + ISOLATION_MS, "isolated: no answer from n3, n4, n5 (sealing)")
+    gives_up(own, late_ms + ISOLATION_MS, "isolated: no answer from n3, n4, n5 (vote)")
 
 
 def test_a_candidate_that_reaches_no_majority_fails_soon() -> None:
     """The cluster manager can act only after this promote has ended."""
     own = Driven()
     own.answer(B)
-    gives_up(own, START_MS + ISOLATION_MS, "isolated: no answer from n3, n4, n5 (asking)")
+    gives_up(own, START_MS + ISOLATION_MS, "isolated: no answer from n3, n4, n5 (pre-vote)")
 
 
 def test_refusal_restarts_the_isolation_timeout() -> None:
@@ -655,7 +655,7 @@ def test_refusal_restarts_the_isolation_timeout() -> None:
     for member in (B, C):
         own.sealed(member, Position(E2, 3))  # for the former epoch: they no longer count
     own.candidate.on_refused(Refused(Epoch(5, "Z"), False), START_MS + 900)
-    gives_up(own, START_MS + 900 + ISOLATION_MS, "isolated: no answer from n2, n3, n4, n5 (asking)")
+    gives_up(own, START_MS + 900 + ISOLATION_MS, "isolated: no answer from n2, n3, n4, n5 (pre-vote)")
 
 
 def test_of_two_better_logs_the_best_is_fetched() -> None:
@@ -739,5 +739,5 @@ def test_a_candidate_that_won_or_failed_fetches_nothing_more() -> None:
     own.piece(B, Position(E1, 1), without)
     own.fetched()
     own.sealed(D, Position(E1, 1), now_ms=later_ms)
-    assert own.candidate.failed == "this store is not in member list 2: it cannot be primary"
+    assert own.candidate.failed == "this store is not in member list 2: only a voting member can be primary"
     assert own.fetched() == []

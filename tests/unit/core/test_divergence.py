@@ -104,7 +104,10 @@ def test_the_others_report_which_node_differs() -> None:
     here, there = (replica(sim, name).local.state.hash for name in ("n1", "n3"))
     sim.tick(ms=POLL_INTERVAL_MS)
     sim.flow("n1", "n3")
-    assert f"n1: the state of n3 differs at entry 2: here {here:016x}, there {there:016x}" in sim.log
+    assert (
+        f"n1: divergence detected: the data on n3 differs at entry 2: hash here {here:016x}, there {there:016x}"
+        in sim.log
+    )
     assert replica(sim, "n1").divergence.differing["n3"] == (2, here, there)
     sim.run(500)
     assert not replica(sim, "n1").divergence.differing, "it has another store now, and that is in order"
@@ -124,7 +127,7 @@ def two() -> ScriptedSimulation:
 
 def test_a_backup_that_differs_from_the_primary_stops_voting(two: ScriptedSimulation) -> None:
     sim = two
-    assert replica(sim, "n2").divergence.reason.text.startswith("the state differs from n1's at entry 2: here ")
+    assert replica(sim, "n2").divergence.reason.text.startswith("the data differs from n1's at entry 2: hash here ")
     assert "not voting; move the data directory away, then foodctl member replace n2" in log_of(sim)
     assert replica(sim, "n2").desired_score == (None, replica(sim, "n2").divergence.reason, False)
     sim.propose("n1", b"b")
@@ -209,7 +212,7 @@ def test_member_votes_again_once_states_match(two: ScriptedSimulation) -> None:
     sim.flip("n2", value=b"a")
     sim.run(500 + HOLD_MS)
     assert not replica(sim, "n2").divergence.reason
-    assert "n2: the state no longer differs: this member votes again" in sim.log
+    assert "n2: divergence resolved: the data no longer differs, so this member votes again" in sim.log
     sim.propose("n1", b"b")
     sim.run(500)
     assert sim.write_status(b"b") == 0
@@ -310,7 +313,7 @@ def test_the_newest_index_that_decides_counts() -> None:
     for other in (N2, N3):
         assert divergence.on_digest(other, digest((4, HERE), (8, THERE)), None, 0) is None
     why = divergence.on_digest(N4, digest((4, HERE), (8, THERE)), None, 0)
-    assert why == f"the state differs from that of n2, n3, n4 at entry 8: here {HERE:016x}, there {THERE:016x}"
+    assert why == f"the data differs from that of n2, n3, n4 at entry 8: hash here {HERE:016x}, there {THERE:016x}"
     assert len(why) <= 128, "Pacemaker cuts reasons there"
 
 

@@ -203,7 +203,7 @@ def test_member_lists_survive_packing() -> None:
         with pytest.raises(ValueError, match="not a member list"):
             unpack_members(data)
     for member in (["n1"], ["n1", 1], "ab", 7, {"n1": "a", "n2": "b"}):
-        with pytest.raises(ValueError, match="a member is"):
+        with pytest.raises(ValueError, match="each member must be"):
             unpack_members(msgpack.packb([1, "c", [member]]))
 
 

@@ -145,5 +145,5 @@ def test_invalid_version_is_refused() -> None:
     for data in (b"", b"-1", b"two", b"1" * 10):
         with pytest.raises(ValueError, match="not a version of the log"):
             unpack_version(data)
-    with pytest.raises(InvalidCommand, match="once every member runs a food that knows it"):
+    with pytest.raises(InvalidCommand, match="upgrade food on every member"):
         Machine()("grant", 1, 5_000)

@@ -84,7 +84,7 @@ def test_a_member_is_removed_and_answered_once_that_is_committed() -> None:
     result = sim.result(asked)
     assert result and result.status == 0
     assert result.value == replica(sim, "n1").local.log.members
-    assert "n1: member list 2: n3 removed by command" in sim.log
+    assert "n1: member list 2: n3 removed on request" in sim.log
     sim.run(500)
     assert replica(sim, "n3").desired_score.score is None
     assert "foodctl member add n3" in replica(sim, "n3").desired_score.why
@@ -101,13 +101,13 @@ def test_a_learner_is_added() -> None:
     assert listed(sim, "n3") == STORES
     sim.run(2_000)
     assert replica(sim, "n3").desired_score.score == 100
-    assert "n1: member list 3: n3 added by command" in sim.log
+    assert "n1: member list 3: n3 added on request" in sim.log
 
 
 def test_a_lost_disk_is_replaced_in_two_steps() -> None:
     sim = with_new_disk()
     assert "foodctl member replace n3" in replica(sim, "n3").desired_score.why
-    assert "the former store of n3 still counts" in refusal(sim, sim.command("n1", "add", "n3.2"))
+    assert "the former store of n3 is still a member" in refusal(sim, sim.command("n1", "add", "n3.2"))
     sim.command("n1", "remove", "n3.1")
     sim.run(500)
     sim.command("n1", "add", "n3.2")
@@ -199,7 +199,7 @@ def test_membership_that_could_not_commit_is_refused_even_with_force() -> None:
     sim.node("n3").crash()
     sim.run(2_000, "n1", "n2")
     text = refusal(sim, sim.command("n1", "remove", "n2.1", force=True))
-    assert "no answer from n3: a list without n2 could not commit anything" in text
+    assert "no answer from n3: a member list without n2 would lack a majority" in text
     assert listed(sim) == STORES
 
 
@@ -211,7 +211,7 @@ def test_nobody_is_added_to_a_membership_that_could_not_commit() -> None:
         sim.node(name).crash()
     sim.run(2_000, "n1", "n4")
     text = refusal(sim, sim.command("n1", "add", "n4.1", force=True))
-    assert "no answer from n2, n3: a list with n4 could not commit anything" in text
+    assert "no answer from n2, n3: a member list with n4 would lack a majority" in text
 
 
 def test_only_a_node_that_answers_with_that_store_is_added() -> None:
@@ -239,7 +239,7 @@ def test_a_store_that_counts_under_its_nodes_former_name_is_not_added() -> None:
     sim.run(500)
     replica(sim, "n1").change_members("add n9", MembershipChange(1, "add", renamed, False), sim.now)
     sim.run_iteration("n1")
-    assert refusal(sim, "add n9") == "the store of n9 counts as that of n3: foodctl member remove n3"
+    assert refusal(sim, "add n9") == "n9 is already a member under its former name n3: foodctl member remove n3"
 
 
 def test_a_learner_that_is_behind_is_not_added_even_by_force(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -375,7 +375,7 @@ def test_a_node_refuses_if_it_was_not_named_has_a_log_or_does_not_know_a_name() 
     assert "n1 is not one of the named bootstrap nodes" in refusal(sim, sim.set_bootstrap_nodes("n1", "n2"))
     assert "lacks n8, n9" in refusal(sim, sim.set_bootstrap_nodes("n1", "n1", "n9", "n8"))
     sim = settled()
-    assert "n1 has a log" in refusal(sim, sim.set_bootstrap_nodes("n1", "n1"))
+    assert "n1 has data" in refusal(sim, sim.set_bootstrap_nodes("n1", "n1"))
 
 
 def test_an_awaited_bootstrap_node_is_named() -> None:

@@ -82,7 +82,7 @@ def test_a_promotion_fails_with_its_reason_while_fencing_is_disabled() -> None:
     replica(sim, "n2").pair.on_peer_check(look, sim.node("n2").now)
     sim.run(4_000, "n2")
     assert sim.role("n2") == "backup"
-    assert replica(sim, "n2").failure == "isolated: no answer from n1 (asking); fencing is disabled"
+    assert replica(sim, "n2").failure == "isolated: no answer from n1 (pre-vote); fencing is disabled"
     assert members(sim, "n2") == (["n1", "n2"], ())
 
 
@@ -394,7 +394,10 @@ def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
     sim.restart("n1")
     sim.show_terminated("n1", "n2")
     sim.run(1_000, "n1")
-    assert replica(sim, "n1").desired_score.why == "isolated: member list 2 waits for the member that it removes"
+    assert (
+        replica(sim, "n1").desired_score.why
+        == "isolated: member list 2 needs the member that it removes; start that node"
+    )
 
 
 def test_a_node_that_is_away_is_not_removed_while_one_of_two_is_silent() -> None:
@@ -708,8 +711,11 @@ def test_survive_is_refused_while_the_peer_has_data() -> None:
     replica(sim, "n2").survive("empty", sim.node("n2").now)
     sim.run(50)
     texts = [result.value["text"] for name in ("backup", "primary", "empty") if (result := sim.result(name))]
-    assert texts[0] == "not lost, but running with data: n1"
-    assert texts[1:] == ["not lost, but running with data: n2", "n2 has no data that could survive"]
+    assert texts[0] == "cannot abandon nodes that are running with data: n1"
+    assert texts[1:] == [
+        "cannot abandon nodes that are running with data: n2",
+        "n2 has no data: run member survive on a node that has some",
+    ]
 
 
 def test_a_disk_that_was_moved_says_which_node_to_remove_first() -> None:
@@ -724,7 +730,7 @@ def test_a_disk_that_was_moved_says_which_node_to_remove_first() -> None:
     replica(sim, "n1").survive("command", sim.node("n1").now)
     sim.run_iteration("n1")
     answer = sim.result("command")
-    assert answer and answer.status == "refused" and "remove it from Corosync's list first" in answer.value["text"]
+    assert answer and answer.status == "refused" and "remove it from Corosync first" in answer.value["text"]
 
 
 def test_survive_is_refused_if_no_other_member_is_needed() -> None:
@@ -734,7 +740,7 @@ def test_survive_is_refused_if_no_other_member_is_needed() -> None:
     replica(sim, "n1").survive("command", sim.node("n1").now)
     sim.run(50, "n1")
     answer = sim.result("command")
-    assert answer and answer.value["text"] == "n1 needs no other member to continue"
+    assert answer and answer.value["text"] == "n1 can already continue without the other members"
 
 
 def test_primary_can_survive_while_its_writes_wait() -> None:

@@ -118,7 +118,7 @@ def test_a_store_that_was_rolled_back_or_copied_is_recognised(
 ) -> None:
     found = peers.on_poll_reply(OTHER, answer(peers, known_start=remembers))
     assert (found is None) == usable
-    assert usable or "n2 saw a start" in str(found)
+    assert usable or "n2 remembers daemon start" in str(found)
 
 
 def test_starts_are_remembered_durably(peers: Peers) -> None:

@@ -442,7 +442,7 @@ def test_a_membership_waits_for_the_barrier() -> None:
     led.turn()
     refused = led.primary.change_members(list_of("ab", 2))
     assert refused
-    assert "barrier" in refused
+    assert "first entry is not committed" in refused
 
 
 def test_the_primary_does_not_remove_itself(led: Led) -> None:

@@ -54,7 +54,7 @@ def test_only_evidence_newer_than_the_baseline_proves_termination(look, how):
 def test_guardians_report_of_a_former_process_does_not_apply_to_the_next():
     later = ProcessId("store", 4)
     proofs = after(RUNS, RUNS._replace(process=later, former=PROCESS))
-    assert ended(proofs) == "stopped" and proofs.has_said_goodbye("n2", PROCESS)
+    assert ended(proofs) == "stopped" and proofs.is_self_reported("n2", PROCESS)
     assert proofs.seen_running("n2", later) and not proofs.termination_cause("n2", later)
 
 
@@ -123,7 +123,7 @@ def test_a_proof_that_was_not_used_restarts_nobody():
         sim.run(1_000)
     assert sim.role("n1") == "primary" and pair(sim, "n1").paired_peer() and not pair(sim, "n1").unpaired_reason
     assert len([line for line in sim.log if "FALSE PROOF" in line]) == 1
-    told = "n1 was reported as fenced while its food ran: check the fence device, and never suspend a node"
+    told = "n1 was reported as fenced while food ran there: check the fence device, and never suspend a node"
     assert pair(sim, "n2").false_proof_warning(sim.now).text == told
     assert (
         pair(sim, "n2").false_proof_warning(sim.now + WARN_MS) == pair(sim, "n1").false_proof_warning(sim.now) is None
@@ -137,7 +137,7 @@ def test_after_an_early_report_the_state_names_the_remedy():
     sim.run(500)
     sim.node("n2").crash()
     sim.run(2_000, "n1")
-    assert "proves nothing: make sure it is off, then pcs stonith confirm n2, which can lose" in why(sim, "n1")
+    assert "report is doubtful: make sure it is off, then pcs stonith confirm n2, which can lose" in why(sim, "n1")
     report_fenced(sim, "n1", "n2", 7, 8)
     sim.run(100, "n1")
     assert pair(sim, "n1").is_alone_without("n2")
@@ -169,7 +169,7 @@ def test_evicted_node_exits_with_the_reason():
     sim.tick("n2", ms=300)
     sim.deliver_next("n2", "n1", Poll)
     answer = sim.intercept("n1", "n2", PollReply)
-    with pytest.raises(DeclaredDead, match="n1 went on alone while food ran here"):
+    with pytest.raises(DeclaredDead, match="n1 continued alone while food ran here"):
         sim.node("n2").running.step(answer.sender, answer.message, sim.now)
 
 
@@ -179,7 +179,9 @@ def test_goodbye_after_a_fencing_exposes_a_false_report():
     sim.drop()
     sim.node("n2").stop()
     sim.flow()
-    assert pair(sim, "n1").false_proof_warning(sim.now).text.startswith("n2 was reported as fenced while its food ran")
+    assert (
+        pair(sim, "n1").false_proof_warning(sim.now).text.startswith("n2 was reported as fenced while food ran there")
+    )
 
 
 def test_resumed_primary_steps_down_when_the_peer_returns():
@@ -211,7 +213,7 @@ def test_after_a_pause_only_a_later_reply_restores_the_pairing(name, other):
     assert why(sim, name) == said
     assert (
         pair(sim, name).failover_blocker().text
-        == f"{name} is not paired with {other} yet: this node was paused for 4.0 s"
+        == f"{name} cannot continue alone until {other} confirms the member list: this node was paused for 4.0 s"
     )
     sim.run(500)
     assert pair(sim, name).paired_peer() and not pair(sim, name).unpaired_reason

@@ -87,7 +87,7 @@ def test_member_in_low_memory_mode_lowers_the_quota_while_it_is_up():
     sim.node("n2").change_environment(low_memory_quota=5_000)
     assert limit(sim) == QuotaLimit(5_000, "n2", low_memory=True)
     text = put(sim, b"k", 5_000).value["text"]
-    assert "lowered because n2 is short of memory" in text and "a restart of food there" in text
+    assert "lowered because n2 is short of memory" in text and "restarting food there" in text
     sim.node("n2").crash()
     sim.run(1_500)
     assert put(sim, b"k", 5_000).status == 0
@@ -110,7 +110,7 @@ def test_all_nodes_report_full_until_the_refused_write_would_fit():
     assert put(sim, b"b", 4_000, "n2").status == 0 and full() == {False}
     assert put(sim, b"b", 10_000, "n2").status == 0 and full() == {False}
     told = [line.partition(":")[2] for line in sim.log if line.startswith("n2") and "quota" in line]
-    assert len(told) == 2 and told[0].startswith(" full, writes") and told[1].endswith("below its quota again")
+    assert len(told) == 2 and told[0].startswith(" quota reached, writes") and told[1].endswith("below its quota again")
 
 
 def test_hovering_at_the_quota_is_logged_once():

@@ -319,7 +319,7 @@ def test_a_store_of_another_cluster_among_ours_is_not_promoted_and_has_no_score(
     own.peers.on_foreign_message("n2", "other", sim.now)
     own.promote(sim.now, sim.now + 5_000)
     sim.tick("n1")
-    assert own.failure == "this store is of another cluster than that of n2"
+    assert own.failure == "this data directory is from a different cluster than n2"
     assert sim.role("n1") == "backup" and own.deposed
     own.demote(sim.now, 0)
     sim.tick("n1")
@@ -481,7 +481,7 @@ def test_copy_of_a_running_nodes_store_is_excluded_and_quarantined() -> None:
     node.start()
     replica(sim, "n4").promote(sim.now, sim.now + 5_000)
     sim.run(500, "n1", "n3", "n4")
-    why = "this is the store of n2: bring it back there, or move it away if n2 has it, too"
+    why = "this data directory belongs to n2: return it there, or move it away if n2 has a copy"
     assert replica(sim, "n4").failure == why
     assert replica(sim, "n4").desired_score.reason == Code.PROMOTION_LOST(epoch=1, cause=why)
     assert not replica(sim, "n4")._may_vote_for(Member("n1", "n1.1"))

@@ -139,7 +139,7 @@ def test_items_out_of_order_are_refused() -> None:
     assembly = SnapshotReceiver(AT, chunks[0].data)
     assembly.add(chunks[1])
     assembly.add(chunks[2])
-    with pytest.raises(ValueError, match="not the next item"):
+    with pytest.raises(ValueError, match="invalid snapshot item"):
         assembly.add(chunks[2]._replace(number=3))
 
 
@@ -152,7 +152,7 @@ NO_ITEMS += [[b"k", b"v", 2**63], [b"k", b"v", -1], [2**63, b"s"], [b"k", b"v", 
 def test_a_malformed_item_is_refused(item: object) -> None:
     header = pieces(source_of(State()))[0].data
     assembly = SnapshotReceiver(AT, header)
-    with pytest.raises(ValueError, match="not the next item"):
+    with pytest.raises(ValueError, match="invalid snapshot item"):
         assembly.add(Chunk(EPOCH, AT, 1, True, msgpack.packb(item)))
 
 

@@ -63,7 +63,10 @@ def test_a_ready_node_says_why_nobody_is_promoted_until_somebody_is(survey: Clus
 def test_deliberate_ban_is_not_reported_as_a_problem() -> None:
     watched = without_primary()
     watched.run(A_WHILE_MS, IDLE._replace(ban="food-never-leads"))
-    assert (watched.said, watched.surveys.promotion_blocker.text) == ({None}, "n2 never leads")
+    assert (watched.said, watched.surveys.promotion_blocker.text) == (
+        {None},
+        "n2 is deliberately banned from promotion",
+    )
 
 
 @pytest.mark.parametrize(

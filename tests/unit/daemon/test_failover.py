@@ -48,7 +48,7 @@ def test_a_silent_member_of_three_makes_both_others_indispensable() -> None:
     sim.run(2_000)
     assert blocked(sim) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 does not answer")
     change(sim, "n1", nodes=("n1", "n2"))
-    assert blocked(sim)["n1"] == f"{NO_MAJORITY}: n3 left Corosync, but still counts: foodctl member remove n3"
+    assert blocked(sim)["n1"] == f"{NO_MAJORITY}: n3 left Corosync, but is still a voter: foodctl member remove n3"
 
 
 def test_five_members_can_spare_one_more() -> None:
@@ -74,7 +74,7 @@ def test_a_member_whose_state_differs_does_not_count() -> None:
     sim = paired()
     sim.flip("n2")
     sim.run(3_000)
-    assert blocked(sim)["n1"] == "n2 does not vote, because its state differs: see its food-state"
+    assert blocked(sim)["n1"] == "n2 does not vote, because its data has diverged: see its food-state in crm_mon -A1"
 
 
 def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -91,7 +91,10 @@ def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch
     ("cause", "why"),
     [
         ({"adopted": False}, "{0} is not adopted by Pacemaker"),
-        ({"no_space": "no space: 3 MiB are left"}, "{0} has no space, and would take only deletes: make room there"),
+        (
+            {"no_space": "no space: 3 MiB are left"},
+            "{0} is out of disk space, and would accept only deletes: free some space there",
+        ),
         ({"promotion_blocker": Code.UNSPECIFIED(detail="it is banned")}, "it is banned"),
         ({"cib_update_error": Code.PACEMAKER_TOOL_FAILS(detail="its orders fail")}, "its orders fail"),
     ],
@@ -110,7 +113,7 @@ def test_legacy_peer_is_assessed_by_its_score() -> None:
     sim = paired()
     peers = sim.node("n1").running.peers.known
     peers["n2.1"] = peers["n2.1"]._replace(reply=peers["n2.1"].reply._replace(score=None, failover_blocker=""))
-    assert blocked(sim) == {"n1": "n2 has no promotion score: see its food-state"}
+    assert blocked(sim) == {"n1": "n2 has no promotion score: see its food-state in crm_mon -A1"}
 
 
 def test_each_of_two_must_be_able_to_prove_the_peers_termination() -> None:
@@ -135,7 +138,7 @@ def test_one_of_two_that_was_renamed_really_cannot_continue_alone() -> None:
     sim.drop()
     sim.node("n1").update_node_list()
     sim.power_on("N2", "n1")
-    assert blocked(sim)["n1"] == "N2 cannot go on alone while it is listed as n2"
+    assert blocked(sim)["n1"] == "N2 cannot continue alone while it is listed as n2"
     sim.power_off("n1", "N2")
     sim.run(3_000)
     assert renamed.running.desired_score.score is None

@@ -48,7 +48,7 @@ SOURCES = {
     "false proof": lambda node: setattr(node.replica.pair, "false_proof_warning", lambda now_ms: TROUBLE),
     "agent's libraries": in_environment("agent_fault"),
     "tools": in_environment("cib_update_error"),
-    "score": lambda node: setattr(node.replica, "_foreign", lambda now_ms: TROUBLE),
+    "score": lambda node: setattr(node.replica, "_store_conflict", lambda now_ms: TROUBLE),
 }
 
 

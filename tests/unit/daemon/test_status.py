@@ -110,7 +110,7 @@ def test_a_deposed_primary_says_by_whom(replica: Replica) -> None:
     lead(replica, 300)
     answer(replica, N3, 350)
     replica.step(N3, Seal(Epoch(7, "c")), 400)
-    assert summary(replica, 400) == "failed in epoch 7: superseded by n3 in epoch 7"
+    assert summary(replica, 400) == "promotion failed or lost in epoch 7: superseded by n3 in epoch 7"
 
 
 def test_summary_is_stable_under_steady_load(replica: Replica) -> None:
@@ -138,7 +138,7 @@ def test_the_report_names_every_member_learner_and_silent_node(replica: Replica,
     assert rows["n1"]["role"] == "backup" and rows["n1"]["last"] == 2 and rows["n1"]["since_s"] == 3
     assert rows["n2"]["last"] == 2 and rows["n2"]["state"] == "no answer for 2 s"
     assert rows["n2"]["role"] is None and rows["n2"]["score"] is None, "a silent node is listed with its last words"
-    assert rows["n3"]["state"] == "never answered this process" and rows["n3"]["last"] is None
+    assert rows["n3"]["state"] == "has not answered since this daemon started" and rows["n3"]["last"] is None
     assert rows["n4"]["lag"] == 1 and report(replica, transport, 700)["members"][3]["since_s"] == 61
     assert found["primary"] == {"node": "n2", "endpoint": f"127.0.3.2:{PORT + 2}"}
     assert (found["commit"], found["last"], found["applied"], found["cluster"]) == (2, 2, 2, "cluster")
@@ -228,11 +228,11 @@ def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -
     epoch = lead(replica, 300)
     assert report(replica, transport, 300)["members"][1]["differs"] is None
     replica.step(N2, Digest(((3, 0xABC),), False), 400)
-    assert summary(replica, 400) == "primary, epoch 2, 2 of 3 in sync; the state of n2 differs"
+    assert summary(replica, 400) == "primary, epoch 2, 2 of 3 in sync; the data on n2 has diverged"
     found = report(replica, transport, 400)
     row = found["members"][1]
     assert row["differs"] == {"entry": 3, "here": "0000000000000000", "there": "0000000000000abc"}
-    assert row["state"] == "the state differs at entry 3: 0000000000000abc, here 0000000000000000"
+    assert row["state"] == "its data differs at entry 3: hash 0000000000000abc, here 0000000000000000"
     assert found["self"]["votes"] is True
     replica.demote(400, 0)
     replica.tick(400)
@@ -241,7 +241,7 @@ def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -
     for now_ms in (2_000, 3_500):
         replica.step(N2, Digest(((3, 0xABC),), True), now_ms)
     replica.tick(3_500)
-    diverged = "the state differs from n2's at entry 3: here 0000000000000000, there 0000000000000abc: not voting; "
+    diverged = "the data differs from n2's at entry 3: hash here 0000000000000000, there 0000000000000abc: not voting; "
     diverged += "move the data directory away, then foodctl member replace n1"
     assert summary(replica, 3_500) == f"backup, epoch 3, {diverged}"
     found = report(replica, transport, 3_500)
@@ -287,11 +287,11 @@ def test_a_primary_that_continued_alone_reports_it(transport: Transport, monkeyp
     assert summary(replica, 2_000) == "primary, epoch 2, ALONE (n2 away): on one disk only"
     row = report(replica, transport, 2_000)["members"][1]
     assert (row["away"], row["voting"], row["store"]) == (True, False, "")
-    assert row["state"] == "away, never answered this process: a member again once it has caught up"
+    assert row["state"] == "away, has not answered since this daemon started: rejoins once it has caught up"
     hear(replica, 2_300)
     assert summary(replica, 2_300) == "primary, epoch 2, ALONE (n2 catching up): on one disk only"
     (_, row) = report(replica, transport, 2_300)["members"]
-    assert row["state"] == "away, catching up: a member again once it has caught up"
+    assert row["state"] == "away, catching up: rejoins once it has caught up"
     monkeypatch.setattr(replica.pair, "termination_cause", lambda peer: "fenced")
     assert summary(replica, 9_000) == "primary, epoch 2, ALONE (n2 fenced): on one disk only"
 

@@ -55,7 +55,7 @@ def test_chunks_show_one_revision_and_the_latest_can_be_repeated(state: State, e
 
 def test_leased_keys_are_skipped_however_many_are_adjacent(exports: Exports, monkeypatch: pytest.MonkeyPatch) -> None:
     """A restored lock would never be released, because no client holds its lease."""
-    monkeypatch.setattr(module, "PASSED_MAX", 4)
+    monkeypatch.setattr(module, "SKIPPED_KEYS_MAX", 4)
     machine = Machine(log_version=2)
     machine("grant", 7, 5_000)
     for number in range(10):
@@ -90,7 +90,7 @@ def test_keys_created_during_an_export_are_skipped_in_bounded_steps(
     state: State, exports: Exports, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise one request would scan everything written during a backup, and trip the watchdog."""
-    monkeypatch.setattr(module, "PASSED_MAX", 4)
+    monkeypatch.setattr(module, "SKIPPED_KEYS_MAX", 4)
     monkeypatch.setattr(food.core.state.rows, "VIEW_STRIDE_KEYS", 1)
     name, _, _ = exports.query(state, []).value
     assert exports.query(state, [name, 1]).value == rows(0, 1)
@@ -106,7 +106,7 @@ def test_export_cannot_continue_on_another_primary(state: State, exports: Export
     name = Exports("another process").query(state, []).value[0]
     exports.query(state, [])
     refused = exports.query(state, [name, 1])
-    assert refused.status == "refused" and "the primary has changed" in refused.value["text"]
+    assert refused.status == "refused" and "the export has expired" in refused.value["text"]
     assert exports.query(state, [7]).status == "bad_request"
 
 
@@ -200,7 +200,7 @@ def test_chunk_size_adapts_to_other_clients_and_the_reader() -> None:
 
 def test_every_export_is_throttled_by_other_clients_work(state: State, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CHUNK_BYTES", module.ROW_BYTES)
-    monkeypatch.setattr(module, "BYTES_A_WORK", 1)
+    monkeypatch.setattr(module, "BYTES_PER_WORK_UNIT", 1)
     exports = Exports("this process")
     for others, wanted in ((0, rows(1, 2)), (1, rows(1))):
         name = exports.query(state, []).value[0]

@@ -53,7 +53,7 @@ def test_a_lease_that_is_gone_cannot_be_revoked(machine: Machine) -> None:
 @pytest.mark.parametrize("args", [(0, TTL_MS), (-(2**63), 999), (2**63, TTL_MS), (8, 999), (8, 10**13 + 1)])
 def test_lease_id_and_ttl_must_be_in_range(machine: Machine, args: tuple[int, int]) -> None:
     """SQLite has no integer above 2^63 - 1: every node would crash on saving the lease, and after each restart."""
-    with pytest.raises(InvalidCommand, match="a lease has a signed 64-bit number other than 0"):
+    with pytest.raises(InvalidCommand, match="a lease needs a nonzero signed 64-bit ID"):
         machine("grant", *args)
 
 

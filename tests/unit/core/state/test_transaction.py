@@ -125,7 +125,7 @@ def test_values_that_are_kept_are_bounded_like_new_ones(machine: Machine) -> Non
         machine("put", key, bytes(VALUE_BYTES_MAX))
     keep = [["put", key, None, None] for key in (b"a", b"b", b"c")]
     assert machine("txn", [], keep, []).status == 0
-    with pytest.MonkeyPatch.context() as patch, pytest.raises(InvalidCommand, match="values anew"):
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(InvalidCommand, match="bytes of kept values"):
         patch.setattr(transaction, "KEPT_BYTES_MAX", 2 * VALUE_BYTES_MAX)
         machine("txn", [], keep[:2], [["txn", [], keep[2:], []]])
 

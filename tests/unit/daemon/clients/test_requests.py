@@ -77,7 +77,7 @@ def test_a_backup_says_that_it_is_not_the_primary(node: Node, request_: list[Any
 
 
 def test_empty_node_refuses_reads_and_accepts_bootstrap_nodes(node: Node) -> None:
-    assert node.ask([1, "s", ["get", b"k"]]) == [1, "no_quorum", {"text": "n1 has no data yet: ask another node"}]
+    assert node.ask([1, "s", ["get", b"k"]]) == [1, "no_quorum", {"text": "n1 has no data yet: try another node"}]
     assert node.ask([2, "m", ["found", ["n2", "n1"]]]) == [2, 0, ["n1", "n2"]]
 
 
@@ -97,7 +97,10 @@ def test_no_part_of_a_malformed_batch_is_executed(node, parts):
 
 
 def test_an_empty_node_has_nothing_that_could_survive(node: Node) -> None:
-    assert node.ask([3, "m", ["survive"]])[1:] == ["refused", {"text": "n1 has no data that could survive"}]
+    assert node.ask([3, "m", ["survive"]])[1:] == [
+        "refused",
+        {"text": "n1 has no data: run member survive on a node that has some"},
+    ]
 
 
 def test_a_member_list_is_answered_in_three_parts(node: Node) -> None:

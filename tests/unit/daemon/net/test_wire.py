@@ -112,7 +112,7 @@ REFUSED = {
     "a list a thousand deep": (frame(E1, 0, 1, code=8)[:-1] + b"\x91" * 1_015 + b"\xc0", "is not a valid whole number"),
     "a member list of numbers": (
         frame(E1, [E1, 0], [[E1, [[2, pack([1, "c", [[1, 2]]])]]]], 0),
-        "a member is [node, store]",
+        "must be [node name, store ID]",
     ),
     "a fraction": (frame(E1, 1.0, 0, code=8), "1.0 is not a valid whole number"),
     "beyond what the store holds": (frame(E1, 2**63, 0, code=8), "is not a valid whole number"),
