@@ -107,7 +107,7 @@ def read_proc(pid: int | None, name: str) -> str:
 
 
 def proc_status(pid: int | None, *names: str) -> list[str]:
-    """Return the first value of each of these fields in /proc/PID/status."""
+    """Return the first value of each of these fields in /proc/PID/status, in the file's order."""
     return [line.split()[1] for line in read_proc(pid, "status").split("\n") if line.startswith(names)]
 
 

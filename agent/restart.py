@@ -99,7 +99,7 @@ def begin_restart() -> bool:
     """Begin restarting the instance in the background for new parameters, and return whether it began.
 
     Waits until the old guardian (the daemon's supervisor) has exited and deleted its promotion score. Otherwise
-    Pacemaker might promote this node now.
+    Pacemaker might promote this node now. The wait also ends if the action's time runs out or the restart has ended.
     """
     guardian = lock_holder(GUARDIAN_LOCK)
     if is_manual_run() or is_external_configured() or is_guardian_external() or not fork_restart():

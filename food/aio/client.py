@@ -306,9 +306,8 @@ class Client(Keys):
 
         Keys that have a lease are left out unless `whole` is set.
 
-        While a restore runs, it grants the role root to the built-in user, as which clients with the shared key act. It
-        marks that grant as temporary with a special lease. Without `whole`, the export lacks that lease, so the grant
-        is left out of the returned users too.
+        Without `whole`, the result also omits the temporary role root that a running restore grants to the built-in
+        user `shared`. A special lease marks that grant as temporary, and the export would lack that lease.
 
         Args:
             stale: Read from a node that need not be the primary, as in `export`.

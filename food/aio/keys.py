@@ -813,12 +813,12 @@ class Keys:
     async def _list(self, op: str, args: tuple[Any, ...], stale: bool) -> Any:
         """Run the read query `op`, and return the raw reply. With `stale`, any node may respond.
 
-        Raise OlderNode if the node replies with BadRequest: the arguments were already validated, so its version must
-        be too old for the query. All other errors, such as PermissionDenied, propagate unchanged.
+        Raise OlderNode if the node replies with BadRequest: callers must pass valid arguments, so the node's version
+        is too old for the query. All other errors, such as PermissionDenied, propagate unchanged.
         """
         try:
             return await self._run(Request("s" if stale else "r", op, args))
-        except BadRequest as error:  # `span` has validated the arguments, so the operation must be unknown
+        except BadRequest as error:  # the operation is unknown there
             raise OlderNode(
                 "the node runs an older version of food, which does not support this request: upgrade and restart it "
                 f"(its reply: {error})"

@@ -76,7 +76,7 @@ def _add_member_codes(member: MemberStatus, status: NodeStatus) -> MemberStatus:
 
 
 def predates_codes(status: NodeStatus) -> bool:
-    """Return whether the status is from food 0.3.0 or older."""
+    """Return whether the status lists members without state codes, as food 0.3.0 and older do."""
     return any("state_code" not in member.received for member in status.members)
 
 

@@ -407,7 +407,7 @@ class Condition:
         return CRITICAL if self.kind is Kind.WRITES else self.code.value.severity
 
     def stopping_writes(self) -> Condition:
-        """Return this condition as the reason why the primary acknowledges no writes."""
+        """Return a copy of kind WRITES, which is critical, for a condition that stops the primary's writes."""
         return Condition(self.code, self.text, Kind.WRITES)
 
     def followed_by(self, *details: object, separator: str = "; ") -> Condition:

@@ -127,8 +127,8 @@ class Admission:
         """Recompute the upper bound on the store's size from the applied state and the writes in flight.
 
         Between recounts, the bound grows with each write and ignores deletions. A recount scans all entries in flight.
-        To limit that cost, do nothing until half of the entries from the last recount are applied; each entry is then
-        scanned about twice.
+        To limit that cost, only discard committed entries until half of those from the last recount are applied; each
+        entry is then scanned about twice.
         """
         local, state = self._local, self._local.state
         while self._spenders and self._spenders[0][0] <= local.commit:

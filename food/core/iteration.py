@@ -52,7 +52,8 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> None:
     """Carry out the replica's pending disk writes, then send its messages, replies and log lines.
 
     A primary may publish entries before saving them, because it counts itself toward the quorum only after the save.
-    Nothing else leaves this node before the state that it refers to is durable (PROTOCOL.md, L5).
+    Fetch requests promise nothing, so they go first too. Nothing else leaves this node before the state that it refers
+    to is durable (PROTOCOL.md, L5).
     """
     readies = []
     while True:

@@ -181,8 +181,8 @@ class Pair:
     def on_goodbye(self, sender: Member, ended: Goodbye, now_ms: int) -> None:
         """Accept a peer's Goodbye, its last message at a clean shutdown, as proof that its process has terminated.
 
-        A fenced node cannot send anything. So if this process had already been reported as fenced, the Goodbye shows
-        that the report was false.
+        A fenced node cannot send anything. So if the peer's process had already been reported as fenced, the report was
+        false: that is recorded, and logged as FALSE PROOF.
         """
         process = _process_id(sender, ended.incarnation)
         if self._proofs.termination_cause(sender.node, process) == "fenced":

@@ -22,7 +22,7 @@ class Clock:
         self._real_ms = self.now_ms = monotonic_ms()
 
     def read(self) -> int:
-        """Advance the clock and return the current time in milliseconds."""
+        """Advance the clock by the elapsed time, but at most ITERATION_MS_MAX, and return it in milliseconds."""
         real_ms = monotonic_ms()
         self.now_ms += min(real_ms - self._real_ms, ITERATION_MS_MAX)
         self._real_ms = real_ms

@@ -67,7 +67,8 @@ def find(resource: str | None) -> tuple[list[str], str | None]:
     """Derive all nodes' client endpoints and a key file from the cluster's configuration files.
 
     `resource` selects one of several clones. The key file is None in plaintext mode. Returns ([], None) if the CIB is
-    inaccessible or has no such clone. Raises Unavailable if the port, nodes or key cannot be determined.
+    inaccessible, has no such clone, or has several while `resource` is None. Raises Unavailable if the port, nodes or
+    key cannot be determined.
     """
     try:
         clones = read_clones(PACEMAKER_CIB)

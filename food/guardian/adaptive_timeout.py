@@ -22,7 +22,7 @@ class AdaptiveTimeout:
 
     @property
     def working_s(self) -> float:
-        """A timeout in seconds that suffices for any CLI tool that does not hang, based on recent successful runs."""
+        """An estimate of how long a CLI tool that does not hang may take, in seconds, from recent successful runs."""
         return min(TIMEOUT_FACTOR * self._success_s, LIMIT_S_MAX)
 
     @property

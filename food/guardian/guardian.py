@@ -173,7 +173,10 @@ class Guardian:
         return self.work(self.start_daemon)
 
     def work(self, begin: Callable[[], None]) -> int:
-        """Call `begin`, run the main loop until it stops, clean up, and return the exit status."""
+        """Call `begin`, run the main loop until it stops, clean up, and return the exit status.
+
+        An unexpected exception is logged and raised as StartRefused. The crash reporter then does the cleanup.
+        """
         self.signals = SignalPipe(self.poller)
         try:
             begin()

@@ -24,7 +24,10 @@ def log_file(identity: str) -> str:
 
 
 def sockets() -> list[str]:
-    """Return the paths of this machine's logging sockets, in the order in which to try them."""
+    """Return the paths of this machine's logging sockets, in the order in which to try them.
+
+    FOOD_LOG_DIRECTORY forces logging to a file, so there are none if it is set.
+    """
     found = [path for path in (JOURNAL_SOCKET, SYSLOG_SOCKET) if os.path.exists(path)]
     return [] if "FOOD_LOG_DIRECTORY" in os.environ else found
 

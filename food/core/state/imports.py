@@ -113,7 +113,7 @@ class State(Protocol):
     imported: Import
 
     def record_import(self, imported: Import) -> None:
-        """Replace the import record."""
+        """Store the progress and totals of the running or most recent import of an etcd snapshot."""
 
     def begin_history(self, since: int) -> None:
         """Discard the change history, and start a new one after revision `since`."""

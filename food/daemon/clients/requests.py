@@ -155,8 +155,9 @@ class ClientRequests:
         return len(body)
 
     def _dispatch(self, request: ClientRequest, handlers: Handlers, body: Any, size: int, now_ms: int) -> None:
-        """Run the handler for one request, or reply "busy" if too many unread replies are queued for the client.
+        """Run the handler for one request.
 
+        A large write or repeatable read gets "busy" instead if too many unread replies are queued for the client.
         Until its reply is sent, a large read reserves `size` (the request's length) in the client's reply backlog, and
         a write the expected size of its reply. A malformed request gets "bad_request".
         """

@@ -32,7 +32,7 @@ BYTES_ACKED = struct.Struct("120xQ")  # in Linux's struct tcp_info
 
 
 class Mark(NamedTuple):
-    """A reply whose departure from ZeroMQ's queue is tracked. It also stands for the untracked replies before it."""
+    """A reply whose departure from ZeroMQ's queue is tracked. Its `size` includes earlier untracked replies."""
 
     tracker: zmq.MessageTracker
     size: int  # total bytes of the replies that it represents

@@ -92,6 +92,7 @@ def exclusive_lock(path: Path) -> Iterator[None]:
 def _try_lock(path: Path) -> int | None:
     """Lock the file without waiting, and return its descriptor, or None if another process holds the lock.
 
+    None is also returned if the previous holder has just removed the file, so callers should retry.
     If the file system does not support locks, warn and return the unlocked descriptor.
     """
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)

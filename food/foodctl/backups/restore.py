@@ -189,7 +189,10 @@ def _each_if_absent(batch: dict[bytes, bytes]) -> Request:
 
 
 def _parse_reply(reply: Any, keys: int, careful: bool) -> tuple[int, int]:
-    """Parse a transaction's reply into the store's revision and the number of keys written."""
+    """Parse a transaction's reply into the store's revision and the number of keys written.
+
+    `careful` means that each key had its own condition, so the reply has one result per key.
+    """
     match reply:
         case [int(revision), bool(succeeded), _] if not careful:
             return revision, keys * succeeded

@@ -51,7 +51,7 @@ class FastChannel(Channels):
     def _send_now(self, requester: Requester, request: Request) -> bool:
         """Try to send the request directly to the local daemon over gateway.sock, and return whether it was sent.
 
-        Only a first attempt that is due for the local daemon qualifies.
+        This applies only to a first attempt that has a credential, and whose retry logic chose the local daemon.
         """
         now = time.monotonic()
         if not request.credential or not requester.can_batch or requester.due(now) != self._own:

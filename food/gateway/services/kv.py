@@ -216,7 +216,8 @@ class Kv:
         """Return the rows of a range that remain after its filters and limit, fetching any values they still lack.
 
         Rows from the key `second_page` on may have been read without values, which are now read as of `revision`. The
-        first page always comes with values, so that a small range takes one round trip.
+        first page always comes with values, so that a small range takes one round trip. One more row, whose value is
+        not fetched, may follow to show that the limit cut the range short.
         """
         rows, returned = await selection.finish()
         if selection.defers_values:

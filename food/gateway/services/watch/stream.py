@@ -126,7 +126,8 @@ class Stream:
     async def _parts(self, response: Message, watcher: Watcher) -> AsyncGenerator[Message, None]:
         """Yield a watch response with missing prev_kv values filled in, split into fragments if the watch allows that.
 
-        Only one fragment is in memory at a time, however much was deleted.
+        Only one fragment is in memory at a time, however much was deleted. Without fragments, events get no prev_kv
+        once the response has reached RESPONSE_BYTES_MAX.
         """
         events, previous = response["events"], PreviousValues(self._history, watcher.keys[1])
         part, size = list[Event](), 0
