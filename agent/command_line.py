@@ -51,12 +51,16 @@ def extra_arguments() -> list[str]:
     try:
         arguments = shlex.split(text)
     except ValueError as error:
-        raise OcfError(OCF_ERR_ARGS, f"args is {text!r}: {error}") from None
+        raise OcfError(OCF_ERR_ARGS, f"the parameter args is {text!r}: {error}") from None
     for argument in arguments:
         if argument in NO_START_OPTIONS:
-            raise OcfError(OCF_ERR_ARGS, f"args is {text!r}: must not set {argument}, because food would not start")
+            raise OcfError(
+                OCF_ERR_ARGS, f"the parameter args is {text!r}: must not set {argument}, because food would not start"
+            )
         if argument.partition("=")[0].replace("_", "-") in RESERVED_OPTIONS:
-            raise OcfError(OCF_ERR_ARGS, f"args is {text!r}: must not set {argument}, because the agent sets it")
+            raise OcfError(
+                OCF_ERR_ARGS, f"the parameter args is {text!r}: must not set {argument}, because the agent sets it"
+            )
     return arguments
 
 

@@ -28,7 +28,7 @@ def spawn_food(*arguments: str) -> tuple[int, int]:
     except OSError as error:
         reason = f"{FOOD_COMMAND} cannot be run ({error.strerror})"
         if isinstance(error, (FileNotFoundError, PermissionError)):
-            raise OcfError(OCF_ERR_INSTALLED, f"{reason}: install food here") from None
+            raise OcfError(OCF_ERR_INSTALLED, f"{reason}: install food on this node") from None
         raise OcfError(OCF_ERR_GENERIC, reason) from None  # for example, the machine is out of processes
     finally:
         os.close(writing)

@@ -45,7 +45,10 @@ def main(argv: Sequence[str]) -> int:
         "directory", nargs="?", type=Path, default=Path("~/.local/share/food-dev"), help="data directory"
     )
     parser.add_argument(
-        "--etcd-local", choices=("open", "group"), default="open", help="group: allow only you, your group and root"
+        "--etcd-local",
+        choices=("open", "group"),
+        default="open",
+        help="who may connect to the etcd port; group allows only you, your group and root",
     )
     for name in OPTIONS:
         parser.add_argument(BY_NAME[name].option(), metavar="VALUE", help=BY_NAME[name].help())

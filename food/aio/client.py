@@ -283,7 +283,7 @@ class Client(Keys):
         match await self._run(Request("m", "survive", (), endpoint)):
             case [*nodes] if all(type(node) is str for node in nodes):
                 return nodes
-        raise ProtocolError("invalid reply to survive: expected the names of the dropped members")
+        raise ProtocolError("invalid reply to the `member survive` request: expected the names of the dropped members")
 
     # --- Users and roles ---
 
@@ -366,4 +366,4 @@ def _member(member: Any) -> tuple[str, str]:
     match member:
         case [str(node), str(store)]:
             return node, store
-    raise ProtocolError("invalid member in reply: expected [node, store]")
+    raise ProtocolError("invalid member in the server's reply: expected [node, store]")

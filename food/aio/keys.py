@@ -362,7 +362,7 @@ class Keys:
         match await self._list("export", keys, stale):
             case [str(name), int(revision), int(count)]:
                 return Export(revision, count, self._exported_items(name, stale))
-        raise ProtocolError("invalid reply to export: expected a name, a revision and a key count")
+        raise ProtocolError("invalid reply to an export request: expected a name, a revision and a key count")
 
     async def _exported_items(self, name: str, stale: bool) -> AsyncIterator[Item]:
         async for rows in self._export_chunks(name, stale, ROW):
@@ -389,7 +389,7 @@ class Keys:
                 return ChunkedExport(
                     revision, count, self._export_chunks(name, stale, WHOLE_ROW), parse_rows(leases, (int, int)), name
                 )
-        raise ProtocolError("invalid reply to export: expected a name, a revision and a key count")
+        raise ProtocolError("invalid reply to an export request: expected a name, a revision and a key count")
 
     async def keep_export(self, name: str, stale: bool = False) -> None:
         """Keep an export (a chunked read at one revision) from expiring for another 10 s, without fetching a chunk.
@@ -534,7 +534,7 @@ class Keys:
         """
         count = await self._list("count", span(prefix, start, end), stale)
         if type(count) is not int:
-            raise ProtocolError("invalid reply to count: expected a number")
+            raise ProtocolError("invalid reply to a request to count keys: expected a number")
         return count
 
     async def revision(self) -> int:
@@ -764,7 +764,7 @@ class Keys:
         match await self._list("leases", (), False):
             case [*numbers] if all(type(number) is int for number in numbers):
                 return numbers
-        raise ProtocolError("invalid reply to leases: expected a list of numbers")
+        raise ProtocolError("invalid reply to a request to list leases: expected a list of numbers")
 
     async def lease_info(self, lease: SupportsIndex) -> LeaseInfo | None:
         """Look up a lease's remaining time, time to live and keys.

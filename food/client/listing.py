@@ -163,7 +163,7 @@ def parse_row(reply: Any) -> Row | None:
             return None
         case [bytes(value), int(revision)]:
             return Row(value, revision)
-    raise ProtocolError("invalid reply to get: expected a row or nil")
+    raise ProtocolError("invalid reply to a get request: expected a key-value row or nil")
 
 
 def parse_page(reply: Any, start: bytes) -> Page:
@@ -198,7 +198,7 @@ def parse_item(row: Any) -> Item:
     match row:
         case [bytes(key), bytes(value), int(revision), *_]:
             return Item(key, value, revision)
-    raise ProtocolError("invalid row in reply: expected [key, value, revision]")
+    raise ProtocolError("invalid row in the server's reply: expected [key, value, revision]")
 
 
 def parse_rows(rows: Any, types: Sequence[type]) -> list[list[Any]]:
@@ -212,7 +212,7 @@ def parse_rows(rows: Any, types: Sequence[type]) -> list[list[Any]]:
             found = [row[: len(types)] for row in found]
         if not found or [{*map(type, column)} for column in zip(*found, strict=False)] == [{kind} for kind in types]:
             return found
-    raise ProtocolError("invalid reply to export: expected a list of rows")
+    raise ProtocolError("invalid reply to an export request: expected a list of rows")
 
 
 class LeaseInfo(NamedTuple):
@@ -235,7 +235,7 @@ def parse_lease_info(reply: Any) -> LeaseInfo | None:
             return None
         case [int(remaining_ms), int(ttl_ms), [*keys]] if all(type(key) is bytes for key in keys):
             return LeaseInfo(remaining_ms / 1000, ttl_ms / 1000, keys)
-    raise ProtocolError("invalid reply to lease: expected the remaining time, the TTL and the keys")
+    raise ProtocolError("invalid reply to a lease query: expected the remaining time, the TTL and the keys")
 
 
 class Changes(NamedTuple):
@@ -267,7 +267,7 @@ def parse_changes(reply: Any, requested_cluster: str = "") -> Changes:
             after = [event.revision if end else event.revision - 1 for event, end in zip(events, ends, strict=False)]
             events = [event._replace(after=at, cluster=cluster) for event, at in zip(events, after, strict=True)]
             return Changes(cluster, revision, events)
-    raise ProtocolError("invalid reply to watch: expected [cluster, revision, events]")
+    raise ProtocolError("invalid reply to a watch request: expected [cluster, revision, events]")
 
 
 def _event(row: Any) -> Event:
@@ -276,4 +276,4 @@ def _event(row: Any) -> Event:
             return Event(key, value, revision, created, lease, 0, "")
         case [bytes(key), None, int(revision)]:
             return Event(key, None, revision, 0, 0, 0, "")
-    raise ProtocolError("invalid event in a reply to watch: expected a written or deleted row")
+    raise ProtocolError("invalid event in the reply to a watch request: expected a written or deleted row")

@@ -58,14 +58,14 @@ def parse_history(reply: Any) -> list[Promotion]:
     match reply:
         case [*rows]:
             return [_promotion(row) for row in rows]
-    raise ValueError("invalid promotion history: expected a list")
+    raise ValueError("invalid reply to a request for the promotion history: expected a list")
 
 
 def _promotion(row: Any) -> Promotion:
     match row:
         case [int(epoch), str(node), str(former), str(why), int(at_ms), int(unserved_ms)] if 0 <= at_ms < AT_MS_MAX:
             return Promotion(epoch, node, former, why, at_ms, unserved_ms)
-    raise ValueError("invalid promotion: expected [epoch, node, former, why, at_ms, unserved_ms]")
+    raise ValueError("invalid reply to a request for the promotion history: an entry has missing or mistyped fields")
 
 
 @dataclass(frozen=True)

@@ -62,7 +62,7 @@ class Code(Enum):
         doc="Nothing was committed for 5 s. Start food on these nodes, or repair the network.")
     COMMITS_AWAIT_CATCH_UP = Entry(Kind.WRITES, CRITICAL, "writes wait: {nodes} must catch up first",
         doc="The majority needs these nodes. Writes resume once they have caught up.")
-    ENTRIES_NOT_DELIVERED = Entry(Kind.WRITES, CRITICAL, "writes wait: entries do not reach {nodes}",
+    ENTRIES_NOT_DELIVERED = Entry(Kind.WRITES, CRITICAL, "writes wait: log entries do not reach {nodes}",
         "check the network's MTU, and the disk there",
         doc="Nothing was committed for 5 s, although the nodes answer. Usually large packets are lost: compare the MTUs"
             " along the path. With three or more members, the role moves to one that can do without this node.")
@@ -78,7 +78,8 @@ class Code(Enum):
         doc="Start the peer, and enable fencing.")
     PEER_SILENT_FENCING_FAILED = Entry(Kind.ROLE, WARNING, f"{_SILENT}; its fencing failed", _CONFIRM,
         doc="Confirm the fencing only when the peer is really off. Otherwise acknowledged writes can be lost.")
-    PEER_SILENT_FENCING_UNPROVEN = Entry(Kind.ROLE, WARNING, f"{_SILENT}; its fencing report is doubtful", _CONFIRM,
+    PEER_SILENT_FENCING_UNPROVEN = Entry(Kind.ROLE, WARNING,
+        f"{_SILENT}; it was reported as fenced, but may still run", _CONFIRM,
         doc=f"The peer never left Corosync, or answered after it was reported as fenced. {_TWO_NODES}")
     PEER_SILENT_PACEMAKER_STOPPED = Entry(Kind.ROLE, WARNING,
         f"{_SILENT}; Pacemaker does not run there, and will not fence it", "pcs stonith fence {node}",
@@ -131,18 +132,19 @@ class Code(Enum):
         " run foodctl member survive on {here}, which loses any writes that {here} lacks",
         doc="The silent nodes are not in this node's member list, but they may have joined while this node was off.")
     REMOVAL_PENDING = Entry(Kind.ROLE, WARNING,
-        "isolated: member list {number} needs the member that it removes; start that node",
+        "isolated: a member's removal (member list version {number}) needs that member to finish; start that node",
         doc="A `foodctl member remove` was interrupted. Start the node that was being removed.")
     MEMBER_LIST_OUTDATED = Entry(Kind.ROLE, WARNING, "catching up: {node} knows a newer member list",
         doc="The node can be promoted again once it has received that list.")
-    LEARNER = Entry(Kind.ROLE, WARNING, "learner: this store is not in member list {number}", "{command}",
+    LEARNER = Entry(Kind.ROLE, WARNING,
+        "learner: this node's store is not a voting member (member list version {number})", "{command}",
         doc="The node receives all data but does not vote ([members](members.md)). The command needs a primary, so it"
             " is shown only while there is one.")
     YIELDING = Entry(Kind.ROLE, WARNING, "gave up the primary role because it could not commit writes",
         doc="The node gave up the primary role because its commits stalled. This ends after 10 s.")
     PROMOTION_LOST = Entry(Kind.ROLE, WARNING, "promotion failed or lost in epoch {epoch}: {cause}",
         doc="The promotion failed, or another node has taken over. Pacemaker moves the role.")
-    NOT_ADOPTED = Entry(Kind.ROLE, WARNING, "not adopted by Pacemaker",
+    NOT_ADOPTED = Entry(Kind.ROLE, WARNING, "running, but not adopted by Pacemaker",
         doc="With `external=true`: let Pacemaker start the resource on this node.")
     FOREIGN_STORE = Entry(Kind.ROLE, WARNING, "this data directory is from a different cluster than {nodes}",
         doc="Move its data directory away. The node then starts again as a learner.")
@@ -167,14 +169,15 @@ class Code(Enum):
 
     # --- Bootstrap ---
 
-    BOOTSTRAP_READY = Entry(Kind.ROLE, WARNING, "ready for the first start",
+    BOOTSTRAP_READY = Entry(Kind.ROLE, WARNING, "ready for the cluster's first start",
         doc="All nodes answer and are empty. This may still show for a moment after the first promotion.")
     BOOTSTRAP_NEEDS_ALL = Entry(Kind.ROLE, WARNING, "first start needs every node: waiting for {missing}",
         "to start with fewer: foodctl member bootstrap",
         doc="There is no data yet. See [first start](members.md#first-start).")
     BOOTSTRAP_NEEDS_NAMED = Entry(Kind.ROLE, WARNING, "first start needs {nodes}: waiting for {missing}",
         doc="Start food on the nodes that `foodctl member bootstrap` named.")
-    BOOTSTRAP_NODES_DIFFER = Entry(Kind.ROLE, WARNING, "first start: {node} has another node list ({nodes})",
+    BOOTSTRAP_NODES_DIFFER = Entry(Kind.ROLE, WARNING,
+        "first start: {node} has another node list in Corosync ({nodes})",
         doc="Make corosync.conf the same on all nodes.")
     EMPTY_AWAITING_LOG = Entry(Kind.ROLE, WARNING, "empty: waiting for the log from {node}",
         doc="This node is empty, and the others have data. Wait until it is a learner.")
@@ -202,13 +205,13 @@ class Code(Enum):
     MEMBER_DEPARTED = Entry(Kind.MEMBERS, WARNING, "{node} left Corosync, but is still a voter",
         "foodctl member remove {node}",
         doc="The node counts towards the majority until you remove it.")
-    MEMBER_RENAMED = Entry(Kind.MEMBERS, WARNING, "{node} is listed as {former}",
+    MEMBER_RENAMED = Entry(Kind.MEMBERS, WARNING, "{node} is listed as {former}, its former name",
         "{first}foodctl member remove {former}, then foodctl member add {node}",
         doc="The node was [renamed](members.md#rename-hosts).")
 
     # --- Capacity, restores and backups ---
 
-    QUOTA_REACHED = Entry(Kind.QUOTA, WARNING, "at its quota",
+    QUOTA_REACHED = Entry(Kind.QUOTA, WARNING, "the store is at its quota",
         doc="The [store is full](size.md#when-the-store-is-full), or was full and is still above 90 %. Delete keys, or"
             " raise `quota_mib`.")
     NO_SPACE = Entry(Kind.SPACE, WARNING, "no space",
@@ -216,8 +219,8 @@ class Code(Enum):
             " [when a disk fills](size.md#when-a-disk-fills).")
     FEW_INODES = Entry(Kind.INODES, WARNING, "hardly any inodes are left for {directory}",
         "delete files there, or food may not start again", doc="`df -i` counts the inodes.")
-    LOW_MEMORY = Entry(Kind.MEMORY, WARNING, "short of memory, so it keeps less watch history and log",
-        "delete keys, or give it more memory", doc="See [sizing](size.md).")
+    LOW_MEMORY = Entry(Kind.MEMORY, WARNING, "short of memory, so food keeps less watch history and log",
+        "delete keys, or give the node more memory", doc="See [sizing](size.md).")
     IMPORT_UNFINISHED = Entry(Kind.IMPORT, CRITICAL, "import unfinished",
         doc="No key is served. Wait for `foodctl restore`. If it has exited,"
             " [finish the import or give it up](etcd.md#during-the-import).")
@@ -269,11 +272,11 @@ class Code(Enum):
         doc="Start food there, or check the network and the firewall.")
     PEER_RECEIVING_SNAPSHOT = Entry(Kind.PEER, WARNING, "{state}: snapshot, {progress}",
         doc="The node is too far behind for the log, and copies the whole store.")
-    PEER_DIVERGED = Entry(Kind.PEER, WARNING, "its data differs at entry {entry}: hash {there}, here {here}",
+    PEER_DIVERGED = Entry(Kind.PEER, WARNING, "its data differs at log entry {entry}: hash {there} there, {here} here",
         doc=_DIVERGED)
     PEER_AWAY = Entry(Kind.PEER, WARNING, "away, {state}: rejoins once it has caught up",
         doc="The primary continued without this node.")
-    PEER_DEPARTED = Entry(Kind.PEER, WARNING, "away, left Corosync", "foodctl member remove {node}",
+    PEER_DEPARTED = Entry(Kind.PEER, WARNING, "away, left Corosync's node list", "foodctl member remove {node}",
         doc="The node cannot rejoin, because it is not in Corosync's node list.")
     PEER_LEARNER = Entry(Kind.PEER, WARNING, "learner, {state}", "{command}",
         doc="The node receives all data but does not vote ([members](members.md)).")
@@ -297,7 +300,7 @@ class Code(Enum):
         doc="No backup node may be promoted.")
     BLOCKED_NO_SPACE = Entry(Kind.FAILOVER, WARNING, "{node} is out of disk space, and would accept only deletes",
         "free some space there", doc="Free disk space on that backup node.")
-    BLOCKED_NOT_ADOPTED = Entry(Kind.FAILOVER, WARNING, "{node} is not adopted by Pacemaker",
+    BLOCKED_NOT_ADOPTED = Entry(Kind.FAILOVER, WARNING, "food on {node} is not adopted by Pacemaker",
         doc="With `external=true`: let Pacemaker start the resource there.")
     BLOCKED_AGENT_BROKEN = Entry(Kind.FAILOVER, WARNING, "the agent on {node} cannot use its Python libraries",
         "see its food-state in crm_mon -A1",
@@ -326,7 +329,8 @@ class Code(Enum):
     BLOCKED_PACEMAKER_STOPPED = Entry(Kind.FAILOVER, WARNING,
         "Pacemaker does not run on {peer}, so nobody would fence it", "pcs cluster start {peer}",
         doc="Start the cluster there.")
-    BLOCKED_RENAMED = Entry(Kind.FAILOVER, WARNING, "{node} cannot continue alone while it is listed as {former}",
+    BLOCKED_RENAMED = Entry(Kind.FAILOVER, WARNING,
+        "{node} cannot continue alone while it is listed as {former}, its former name",
         doc="One of two nodes was renamed. Run the commands that `foodctl status` names.")
 
     # --- Why Pacemaker does not run or promote food. foodctl finds these when root runs it on a node. ---
@@ -339,7 +343,7 @@ class Code(Enum):
         "start the cluster there, or repair Corosync's network",
         doc="Pacemaker stops food without quorum. If the nodes are lost for good, see"
             " [recovery](recovery.md#a-majority-of-the-disks-is-lost-for-good).")
-    QUORUM_CAN_BE_FORCED = Entry(Kind.CLUSTER, CRITICAL, "Only if that is impossible",
+    QUORUM_CAN_BE_FORCED = Entry(Kind.CLUSTER, CRITICAL, "Only if the missing nodes cannot be started",
         "first make sure that {nodes} are off and stay off, or they are fenced and writes can be lost, then {command}",
         doc="This follows `no_quorum`. It only lets Pacemaker start food, which still needs a majority of its members.")
     NO_QUORUM_OF_TWO = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has no quorum until it has seen {node}",

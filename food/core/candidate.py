@@ -226,7 +226,7 @@ class Candidate:
             self._fetcher = Fetcher(self._local, self.epoch, donor, now_ms)
             self._matched = self._local.commit  # the best log has all committed entries; the rest may differ
             self._local.outbox.log(
-                "notice", f"promotion: fetching the newer log of {donor.node} after entry {self._matched}"
+                "notice", f"promotion: fetching the newer log of {donor.node} after log entry {self._matched}"
             )
         self._fetcher.request(self._matched, now_ms)
 
@@ -307,4 +307,4 @@ def _describe(position: Position) -> str:
 
 
 def _unlisted(members: MemberList) -> str:
-    return f"this store is not in member list {members.number}: only a voting member can be primary"
+    return f"this node's store is not in member list version {members.number}: only a voting member can be primary"

@@ -73,7 +73,9 @@ class Donor:
             link.sent(fetch, size, now_ms)
             if sender.store == self._reader:
                 self._sent_bytes = size
-            local.outbox.log("debug", f"catch-up: sending entries after {fetch.after} to {sender.node}: {size} bytes")
+            local.outbox.log(
+                "debug", f"catch-up: sending entries after log index {fetch.after} to {sender.node}: {size} bytes"
+            )
             local.outbox.send(sender.node, FetchReply(fetch.epoch, log.position(fetch.after), entries, local.commit))
 
     def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
@@ -130,7 +132,9 @@ class Donor:
             self._close()
             self._source = source = self._open()
             self._opened_ms, chunk = now_ms, source.chunk(fetch.epoch, 0)
-            self._local.outbox.log("debug", f"catch-up: sending a snapshot at {source.at.index} to {sender.node}")
+            self._local.outbox.log(
+                "debug", f"catch-up: sending a snapshot at log index {source.at.index} to {sender.node}"
+            )
         assert chunk is not None, "chunk 0 is always available"
         self._read_ms, self._backpressure, self._allowed_bytes = now_ms, True, None
         self._installing = chunk.at.index if chunk.final else None

@@ -47,7 +47,9 @@ class Fetcher:
             request = FetchChunk(self._epoch, receiver.at, receiver.next) if receiver else Fetch(self._epoch, after)
             self._local.outbox.send(self.source.node, request)
             if not receiver:
-                self._local.outbox.log("debug", f"catch-up: requesting entries after {after} from {self.source.node}")
+                self._local.outbox.log(
+                    "debug", f"catch-up: requesting entries after log index {after} from {self.source.node}"
+                )
 
     def on_fetch_reply(self, now_ms: int) -> None:
         """Mark the outstanding request as complete, and discard any partly received snapshot.
@@ -71,7 +73,7 @@ class Fetcher:
                 local.require_version(self._receiver.snapshot.numbers.log_version)
                 local.stage(self._receiver.begin())
                 local.outbox.log(
-                    "notice", f"catch-up: receiving a snapshot at {chunk.at.index} from {self.source.node}"
+                    "notice", f"catch-up: receiving a snapshot at log index {chunk.at.index} from {self.source.node}"
                 )
             elif self._receiver and (self._receiver.at, self._receiver.next) == (chunk.at, chunk.number):
                 local.stage(self._receiver.add(chunk))
@@ -79,7 +81,9 @@ class Fetcher:
                     keys = pluralize(self._receiver.snapshot.keys, "key", grouped=False)
                     local.install(self._receiver.snapshot, self._receiver.finish())
                     self.on_fetch_reply(now_ms)
-                    local.outbox.log("notice", f"catch-up: installed a snapshot at {chunk.at.index} with {keys}")
+                    local.outbox.log(
+                        "notice", f"catch-up: installed a snapshot at log index {chunk.at.index} with {keys}"
+                    )
                     return chunk.at
                 self._stage_if_too_large(self._receiver)
             else:

@@ -38,7 +38,7 @@ def unpack_members(data: bytes) -> MemberList:
             away + replaces
         ):
             return MemberList(number, cluster, tuple(map(_member, members)), tuple(away), tuple(replaces))
-    raise ValueError("the log entry is not a member list: expected [number, cluster ID, members]")
+    raise ValueError("malformed membership entry in the log: expected [version, cluster ID, members]")
 
 
 def pack_version(version: int) -> bytes:
@@ -49,7 +49,7 @@ def pack_version(version: int) -> bytes:
 def unpack_version(data: bytes) -> int:
     """Decode the data of a VERSION entry; raise ValueError if it is malformed."""
     if not data.isdigit() or len(data) > VERSION_DIGITS_MAX:
-        raise ValueError("the log entry is not a version of the log: expected a decimal number")
+        raise ValueError("malformed format version entry in the log: expected a decimal number")
     return int(data)
 
 
@@ -61,7 +61,7 @@ def _member(value: Any) -> Member:
     match value:
         case [str(node), str(store)]:
             return Member(node, store)
-    raise ValueError("the log entry is not a member list: each member must be [node name, store ID]")
+    raise ValueError("malformed membership entry in the log: each member must be [node name, store ID]")
 
 
 class Log:

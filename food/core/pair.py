@@ -448,7 +448,7 @@ class Pair:
         # A member that replies with data is not lost, which cancels the operator's `survive` command.
         if self.forced_membership and reply.last != START:
             self.forced_membership = None
-            self._local.outbox.log("warning", "member survive canceled: another node has data")
+            self._local.outbox.log("warning", "foodctl member survive canceled: another node has data")
 
     def leadership_blocker(self, since_ms: int) -> Condition | None:
         """Return why a process that started as the only member must not lead yet, or None if it may (PROTOCOL.md, T5).

@@ -346,7 +346,9 @@ class Replica:
         refused = primary.change_members(members, request)
         assert refused is None, refused
         verb = "added" if change.op == "add" else "removed"
-        return self.local.outbox.log("notice", f"member list {members.number}: {change.member.node} {verb} on request")
+        return self.local.outbox.log(
+            "notice", f"member list version {members.number}: {change.member.node} {verb} on request"
+        )
 
     def bootstrap_cluster(self, request: object, names: list[str]) -> None:
         """Handle an operator's request to bootstrap the cluster with the named nodes."""
@@ -363,7 +365,8 @@ class Replica:
         with_data = sorted(peer.member.node for peer in responsive if peer.reply.last != START)
         if members is None:
             reply = Result(
-                "refused", {"text": f"{local.member.node} has no data: run member survive on a node that has some"}
+                "refused",
+                {"text": f"{local.member.node} has no data: run foodctl member survive on a node that has some"},
             )
         elif node := local.copied_from:  # a copy polls nobody, so it cannot know whether the others are lost
             text = (
@@ -379,7 +382,8 @@ class Replica:
         else:
             abandoned = self.pair.survive(members)
             local.outbox.log(
-                "warning", f"member survive accepted: the next promotion continues without {', '.join(abandoned)}"
+                "warning",
+                f"foodctl member survive accepted: the next promotion continues without {', '.join(abandoned)}",
             )
             if self.primary:  # it leads, and waits for a member that never comes back
                 self._seal_again(self.primary, now_ms)
@@ -713,16 +717,19 @@ class Replica:
             refused = primary.change_members(new)
             assert refused is None, refused
             primary.rejoin_index = local.log.members_index, now_ms
-            local.outbox.log("notice", f"member list {new.number}: {returning.node} is a member again")
+            local.outbox.log("notice", f"member list version {new.number}: {returning.node} is a member again")
         elif back := self._membership_before_rejoin(primary, now_ms):
             local.outbox.log(
                 "warning",
-                f"member list {back.number}: {', '.join(back.away)} failed to rejoin in time, continuing ALONE",
+                f"member list version {back.number}: {', '.join(back.away)} failed to rejoin in time, continuing ALONE",
             )
             primary.force_membership(back)
 
     def _log_alone(self, members: MemberList) -> None:
-        text = f"member list {members.number}: continuing ALONE without {', '.join(members.away)}: on one disk only"
+        text = (
+            f"member list version {members.number}: "
+            f"continuing ALONE without {', '.join(members.away)}: on one disk only"
+        )
         self.local.outbox.log("warning", text)
 
     def _rejoining_member(self, primary: Primary, now_ms: int) -> Member | None:

@@ -134,7 +134,7 @@ class SnapshotReceiver:
                 numbers = StateMetadata(revision, state_hash, *newer[:2])
                 self.snapshot = SnapshotHeader(at, unpack_members(members), numbers, records, keys)
             case _:
-                raise ValueError("the snapshot's first chunk is not a header")
+                raise ValueError("invalid snapshot from a peer: its first chunk is not a header")
         self._builder = StateBuilder()
         self._last = b""
         self._discarded_keys = 0  # keys dropped by `discard_rows`
@@ -179,7 +179,9 @@ class SnapshotReceiver:
                     self._builder.records[number] = packed
                     staged.records.append((number, packed))
                 case _:
-                    raise ValueError("invalid snapshot item: expected a key, or a record with a new number")
+                    raise ValueError(
+                        "invalid snapshot item: expected a key, or a session or lease whose ID is not a duplicate"
+                    )
         return staged
 
     def finish(self) -> State:

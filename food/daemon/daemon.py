@@ -452,7 +452,7 @@ class Daemon:
             text = f"{max(0, left) // MIB} of {local.budget.memory // MIB} MiB are left"
             self._logger.warning(f"low memory: {text}; the store may not grow beyond {format_mib(size_limit)}")
         elif size_limit is None and before is not None:
-            self._logger.notice("low memory cleared")
+            self._logger.notice("low memory cleared: this node has enough memory again")
         self.replica.environment = local.environment._replace(low_memory_quota=size_limit)
 
     # --- Shell: the effects that the core requests ---

@@ -66,7 +66,7 @@ class GuardianPipe:
         except ConnectionError:
             data = b""
         if not data:
-            raise GuardianExited("the guardian has exited")
+            raise GuardianExited("the guardian (supervisor) has exited")
         packet: ToDaemon = json.loads(data)
         return packet
 
@@ -113,7 +113,7 @@ class GuardianPipe:
             except (BlockingIOError, TimeoutError):
                 return
             except OSError:
-                raise GuardianExited("the guardian has exited") from None
+                raise GuardianExited("the guardian (supervisor) has exited") from None
             self._unsent.pop(0)
 
 

@@ -87,6 +87,6 @@ def role_of(found: list[records.Field]) -> list[Permission]:
     permissions = []
     for one in (dict(fields(as_bytes(record))) for number, record in found if number == 2):
         if (kind := as_number(one.get(1, 0))) not in (0, 1, 2):
-            raise CorruptFile("a role has a permission whose type is not read, write or readwrite")
+            raise CorruptFile("a role in the snapshot has a permission whose type is not read, write or readwrite")
         permissions.append(Permission(kind, as_bytes(one.get(2, b"")), as_bytes(one.get(3, b""))))
     return permissions

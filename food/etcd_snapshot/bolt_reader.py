@@ -41,7 +41,7 @@ def newest_meta(read_at: ReadAt) -> Meta:
         if meta and meta.page_bytes in PAGE_SIZES and at in (0, meta.page_bytes):
             found.append(meta)
     if not found:
-        raise CorruptFile("both of its bbolt meta pages are unreadable")
+        raise CorruptFile("both of the snapshot's bbolt meta pages are unreadable")
     return max((meta for meta in found if meta.page_bytes == found[0].page_bytes), key=lambda meta: meta.transaction)
 
 
@@ -70,7 +70,7 @@ class Bolt:
 
     def _tree(self, number: int, depth: int) -> Iterator[Element]:
         if depth > DEPTH_MAX:
-            raise CorruptFile(f"its pages are nested more than {DEPTH_MAX} deep")
+            raise CorruptFile(f"the snapshot's bbolt pages are nested more than {DEPTH_MAX} deep")
         page = self._page(number)
         _, kind, count, _ = PAGE_HEADER.unpack_from(page)
         if kind != BRANCH:
@@ -79,38 +79,38 @@ class Bolt:
         elements = _elements(page, count)
         del page
         if not elements:
-            raise CorruptFile(f"branch page {number:,} has no children")
+            raise CorruptFile(f"bbolt branch page {number:,} has no children")
         for _, _, child in BRANCH_ELEMENT.iter_unpack(elements):
             yield from self._tree(child, depth + 1)
 
     def _page(self, number: int) -> bytes:
         """Read a page together with its overflow pages, and check that none of them was read before."""
         if not 2 <= number < len(self._seen):
-            raise CorruptFile(f"it refers to page {number:,}, which is out of range")
+            raise CorruptFile(f"the snapshot refers to bbolt page {number:,}, which is out of range")
         at = number * self._page_bytes
         page = self._read_at(at, self._page_bytes)
         found, _, _, overflow = PAGE_HEADER.unpack_from(page)
         end, size = number + 1 + overflow, (1 + overflow) * self._page_bytes
         if found != number or end > len(self._seen):
-            raise CorruptFile(f"page {number:,} has an invalid header")
+            raise CorruptFile(f"bbolt page {number:,} has an invalid header")
         if size > LEAF_BYTES_MAX:
-            raise CorruptFile(f"page {number:,} is longer than the limit of {LEAF_BYTES_MAX // 2**20} MiB")
+            raise CorruptFile(f"bbolt page {number:,} is longer than the limit of {LEAF_BYTES_MAX // 2**20} MiB")
         if self._seen.find(1, number, end) >= 0:
-            raise CorruptFile(f"page {number:,} is used twice")
+            raise CorruptFile(f"bbolt page {number:,} is used twice")
         self._seen[number:end] = b"\1" * (1 + overflow)
         return self._read_at(at, size) if overflow else page
 
 
 def _is_bucket(flags: int, value: bytes) -> bool:
     if flags != IS_BUCKET or len(value) < BUCKET.size:
-        raise CorruptFile("the list of its buckets is unreadable")
+        raise CorruptFile("the snapshot's list of bbolt buckets is unreadable")
     return True
 
 
 def _elements(page: bytes, count: int) -> bytes:
     end = PAGE_HEADER.size + count * ELEMENT_BYTES
     if end > len(page):
-        raise CorruptFile("a page has more elements than fit in it")
+        raise CorruptFile("a bbolt page has more elements than fit in it")
     return page[PAGE_HEADER.size : end]
 
 
@@ -123,7 +123,7 @@ def _leaf(page: bytes, position: int) -> Iterator[Element]:
         start = at + distance
         middle = start + key_bytes
         if start < end or (end := middle + value_bytes) > len(page):
-            raise CorruptFile(f"the values of the page at byte {position:,} overlap, or end beyond it")
+            raise CorruptFile(f"the values of the bbolt page at byte {position:,} overlap, or end beyond it")
         yield flags, page[start:middle], page[middle:end], position + middle
         at += ELEMENT_BYTES
 
@@ -132,6 +132,6 @@ def _ascending(elements: Iterator[Element]) -> Iterator[Element]:
     last = b""
     for element in elements:
         if element[1] <= last:
-            raise CorruptFile(f"its records are out of order at byte {element[3]:,}")
+            raise CorruptFile(f"the snapshot's records are out of order at byte {element[3]:,}")
         last = element[1]
         yield element

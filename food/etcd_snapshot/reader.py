@@ -163,7 +163,7 @@ def _read(file: _File, need_hash: bool, progress: Progress) -> Snapshot:
     marks = [_revision(value) for _, key, value, _ in bolt.take(records.META_BUCKET) if key in records.COMPACTED]
     enabled = [value for _, key, value, _ in bolt.take(records.AUTH) if key == records.AUTH_ENABLED]
     if enabled not in ([], [b"\0"], [b"\1"]):
-        raise CorruptFile("its authEnabled record is neither true nor false")
+        raise CorruptFile("the snapshot's authEnabled record is neither true nor false")
     users = {name: user_of(found) for name, found in _auth_records(bolt.take(records.USERS), "users", file.name)}
     roles = {name: role_of(found) for name, found in _auth_records(bolt.take(records.ROLES), "roles", file.name)}
     own = {key: value for _, key, value, _ in bolt.take(records.FOOD) if key in (records.MADE, records.TABLE)}
@@ -181,9 +181,9 @@ def _has_hash(size: int, meta: Meta) -> bool:
     etcd's database file may be longer than its used pages, but only by whole pages.
     """
     if size < meta.pages * meta.page_bytes:
-        raise CorruptFile(f"it ends after {size:,} of {meta.pages * meta.page_bytes:,} bytes")
+        raise CorruptFile(f"the file ends after {size:,} of {meta.pages * meta.page_bytes:,} bytes")
     if size % meta.page_bytes not in (0, HASH_BYTES):
-        raise CorruptFile("its SHA-256 is cut off, or something was appended")
+        raise CorruptFile("the snapshot's SHA-256 is cut off, or something was appended")
     return size % meta.page_bytes == HASH_BYTES
 
 
@@ -193,7 +193,7 @@ def _digest(file: _File, has_hash: bool, progress: Callable[[int], None]) -> byt
         digest.update(file.read_exactly(at, min(READ_BYTES, end - at)))
         progress(at)
     if has_hash and file.read_exactly(end, HASH_BYTES) != digest.digest():
-        raise CorruptFile("its SHA-256 does not match")
+        raise CorruptFile("the snapshot's SHA-256 does not match")
     return digest.digest()
 
 
@@ -202,7 +202,7 @@ def _revision(revision_key: bytes) -> int:
         revision, between, _ = REVISION_KEY.unpack(revision_key)
         if revision >= 0 and between == b"_":
             return int(revision)
-    raise CorruptFile("it has a malformed revision number")
+    raise CorruptFile("the snapshot has a malformed revision number")
 
 
 def _keys(
@@ -249,7 +249,7 @@ def _leases(found: Iterator[Element], name: str) -> dict[int, int]:
         lease = dict(fields(record))
         number = as_number(lease.get(1, 0))
         if not number or key != records.LEASE_NUMBER.pack(number):
-            raise CorruptFile("a lease's ID is 0, or differs from its record's key")
+            raise CorruptFile("a lease in the snapshot has an ID that is 0, or differs from its record's key")
         if len(leases) == LEASES_MAX:
             raise InvalidSnapshot(
                 f"{name} has more than {LEASES_MAX:,} leases, too many to import: revoke some in etcd"

@@ -144,7 +144,7 @@ def _short_name(name: str) -> str:
 
 def _not_committed(view: MembershipView) -> str:
     """Explain why the member list is not committed yet, with a remedy where one is known."""
-    text = f"member list {view.number} is not committed yet"
+    text = f"member list version {view.number} is not committed yet"
     silent = ", ".join(map(printable, view.silent))
     if not silent:
         return text
@@ -229,7 +229,7 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn:
             else:
                 if op == step.op or step.op == "add":
                     return done
-                warn(f"the former store of {node} is no longer a member (list {done.number})")
+                warn(f"the former store of {node} is no longer a member (member list version {done.number})")
                 may_have_changed = True
                 continue
         waiting.wait(step.why, may_have_changed)
@@ -254,7 +254,8 @@ def bootstrap_cluster(
         if {*view.voting} == {*nodes}:
             return view  # an earlier run of the same command has done it
         raise Refused(
-            f"the cluster is already bootstrapped: member list {view.number} is {', '.join(sorted(view.voting))}"
+            f"the cluster is already bootstrapped: its members (member list version {view.number}) are "
+            f"{', '.join(sorted(view.voting))}"
         )
     endpoints = _endpoints(status)
     lost = [node for node in nodes if node not in endpoints]

@@ -189,7 +189,7 @@ def do_user_add(options: argparse.Namespace) -> int:
     name, colon, _ = _name(options.user).partition(":")
     if colon and not options.no_password:
         raise ValueError(
-            f"what follows {name!r} and the colon would be part of the name, which `user list` shows: leave it out."
+            f"a password after {name!r} and the colon would be part of the name, which `user list` shows: leave it out."
             " For a name with a colon, give --no-password, and then run `foodctl user passwd`"
         )
     password = _password(options)

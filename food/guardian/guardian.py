@@ -149,7 +149,9 @@ class Guardian:
         self.lock = acquire_lock(self.files.file(locks.GUARDIAN_LOCK), "food is already running: {}")
         if not self.foreground and not self.external and has_parent_exited():
             # The start was killed. The stop after it may have found this lock free, so food must not come up any more.
-            raise StartRefused(EXIT_GENERIC, "the start action that launched food is no longer running")
+            raise StartRefused(
+                EXIT_GENERIC, "start aborted: Pacemaker's start action that launched food is no longer running"
+            )
         if self.external:
             # "clearing" tells the agent not to expect a daemon yet.
             locks.write_holder(self.lock, os.getpid(), "external clearing")

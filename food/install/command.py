@@ -51,7 +51,7 @@ def main(argv: Sequence[str], prog: str = "food install") -> int:
 
 def _on_this_node(args: argparse.Namespace, argv: Sequence[str]) -> Iterable[str]:
     if os.geteuid() != 0:
-        raise Refused("must be run as root")
+        raise Refused("this command must be run as root")
     if args.remove:
         return node.remove()
     interpreter = python.find(args.python)

@@ -29,21 +29,23 @@ def read_pem(path: str, kind: str) -> bytes:
     if kind == PRIVATE_KEY and ("ENCRYPTED PRIVATE KEY" in labels or b"Proc-Type: 4,ENCRYPTED" in data):
         raise UnreadableFile("the key has a passphrase: remove that with openssl pkey -in FILE -out NEW")
     if kind == CERTIFICATE and PKCS7.search(data):  # whatever its label says
-        raise UnreadableFile("it is PKCS #7: convert it with openssl pkcs7 -print_certs -in FILE")
+        raise UnreadableFile("the file is PKCS #7: convert it with openssl pkcs7 -print_certs -in FILE")
     if any(re.fullmatch(LABELS[kind], label.encode()) for label in labels):
         if blocks := b"".join(_canonical_blocks(data, kind)):
             return blocks
-        raise UnreadableFile(f"every {kind.lower()} in it is commented out: remove the # signs")
+        raise UnreadableFile(f"every {kind.lower()} in the file is commented out: remove the # signs")
     if labels:
-        raise UnreadableFile(f"it has no {kind.lower()} in PEM format, only {', '.join(dict.fromkeys(labels))}")
+        raise UnreadableFile(f"the file has no {kind.lower()} in PEM format, only {', '.join(dict.fromkeys(labels))}")
     if other := describe_file_type(data):
-        raise UnreadableFile(f"it is {other}")
+        raise UnreadableFile(f"the file is {other}")
     if encoding_of(data) in ("utf-16", "utf-32") or b"-\0-\0-\0" in data:
-        raise UnreadableFile("it is UTF-16 or UTF-32 text: save it as UTF-8")
+        raise UnreadableFile("the file is UTF-16 or UTF-32 text: save it as UTF-8")
     if data.startswith(DER_SEQUENCE):
         command = "x509" if kind == CERTIFICATE else "pkey"
-        raise UnreadableFile(f"it is DER or PKCS#12: convert it to PEM, as with openssl {command} -inform der -in FILE")
-    raise UnreadableFile(f"it has no {kind.lower()} in PEM format")
+        raise UnreadableFile(
+            f"the file is DER or PKCS#12: convert it to PEM, as with openssl {command} -inform der -in FILE"
+        )
+    raise UnreadableFile(f"the file has no {kind.lower()} in PEM format")
 
 
 def find_hidden_block(data: bytes, label: str) -> int | None:
@@ -90,7 +92,7 @@ def _canonical_blocks(data: bytes, kind: str) -> Iterator[bytes]:
         block = BLOCK.match(data, start)
         try:
             if not block:
-                raise ValueError("no END line, or a character outside base64")
+                raise ValueError("a PEM block has no END line, or a character outside base64")
             content = base64.b64encode(base64.b64decode(b"".join(block[2].split()), validate=True))
         except ValueError:
             raise UnreadableFile(f"the {kind.lower()} at {line(start)} is cut off or damaged: copy it again") from None

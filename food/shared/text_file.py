@@ -46,12 +46,12 @@ def read_bytes(path: str, bytes_max: int, *, pipe: bool = False) -> tuple[bytes,
         with open(path, "rb", opener=None if pipe else _open_nonblocking) as file:
             status = os.fstat(file.fileno())
             if stat.S_ISFIFO(status.st_mode) and not pipe:
-                raise UnreadableFile("it is a pipe: use a regular file")
+                raise UnreadableFile("the file is a pipe: use a regular file")
             data = file.read(bytes_max + 1) or b""
     except OSError as error:
         raise UnreadableFile(error.strerror or str(error), error.errno) from None
     if len(data) > bytes_max:
-        raise UnreadableFile(f"it is larger than the limit of {format_size(bytes_max)}: is it the right file?")
+        raise UnreadableFile(f"the file is larger than the limit of {format_size(bytes_max)}: is it the right file?")
     return data, status
 
 
@@ -78,7 +78,7 @@ def decode_text(data: bytes, *, strict: bool = True) -> str:
         name = encoding.removesuffix("-sig").upper()
         raise UnreadableFile(f"line {line} is not {name} text: {SAVE_AS_UTF8}") from None
     if "\0" in text:
-        raise UnreadableFile(f"it is binary, or UTF-16 without a byte order mark: if it is text, {SAVE_AS_UTF8}")
+        raise UnreadableFile(f"the file is binary, or UTF-16 without a byte order mark: if it is text, {SAVE_AS_UTF8}")
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 

@@ -40,7 +40,7 @@ def unpackb(data: bytes, options: Mapping[str, Any]) -> Any:
     probe = _probe(data)
     probe.skip()
     if probe.tell() != len(data):
-        raise ValueError("the msgpack decoder received extra data")
+        raise ValueError("invalid message: extra data follows the msgpack value")
     if _leaked_bytes >= LEAK_BYTES_MAX:
         return fallback.unpackb(data, **options)
     try:

@@ -24,7 +24,7 @@ def certificates(pem: bytes) -> list[bytes]:
     try:
         return [base64.b64decode(text) for text in _blocks(pem, LABELS[CERTIFICATE])]
     except ValueError:
-        raise ValueError("it is damaged") from None
+        raise ValueError("a certificate in the file is damaged") from None
 
 
 def expiry_times(pem: bytes) -> list[float]:
@@ -36,11 +36,11 @@ def validity_periods(pem: bytes) -> list[tuple[float, float]]:
     """Return (not before, not after) in Unix time for each certificate in a PEM file, or raise ValueError."""
     found = certificates(pem)
     if not found:
-        raise ValueError("it has no certificate in PEM format")
+        raise ValueError("the file has no certificate in PEM format")
     try:
         return [_validity(der) for der in found]
     except (IndexError, StopIteration, ValueError):
-        raise ValueError("it is damaged") from None
+        raise ValueError("a certificate in the file is damaged") from None
 
 
 def effective_expiry(parameter: str, found: Sequence[float], now: float) -> float:
@@ -83,7 +83,7 @@ def revoked_serials(data: bytes) -> frozenset[int]:
         data = b"-----BEGIN X509 CRL-----%b-----END X509 CRL-----" % data
     found = _blocks(data, b"X509 CRL")
     if not found and not data.startswith(bytes([SEQUENCE])):
-        raise ValueError("it has no revocation list in PEM or DER format: make one with openssl ca -gencrl")
+        raise ValueError("the file has no revocation list in PEM or DER format: make one with openssl ca -gencrl")
     try:
         if not len(found) == data.count(b"BEGIN X509 CRL") == data.count(b"END X509 CRL"):
             raise ValueError("the certificate data is truncated")
@@ -92,7 +92,7 @@ def revoked_serials(data: bytes) -> frozenset[int]:
         lists = [base64.b64decode(text) for text in found] or [data]
         return frozenset(number for der in lists for number in _revoked(der))
     except (IndexError, StopIteration, ValueError):
-        raise ValueError("it is damaged, or is not a certificate revocation list") from None
+        raise ValueError("the file is damaged, or is not a certificate revocation list") from None
 
 
 def _blocks(pem: bytes, label: bytes) -> list[bytes]:

@@ -334,10 +334,15 @@ def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
         lab.cut(victim, "food")
         lab.signal(victim, PACEMAKER, "KILL")
         if role == "backup":
-            wait_says(cluster, survivor, f"report is doubtful: make sure it is off, then pcs stonith confirm {victim}")
+            wait_says(
+                cluster,
+                survivor,
+                f"reported as fenced, but may still run: make sure it is off, then pcs stonith confirm {victim}",
+            )
         else:  # Pacemaker tries to promote the peer, which fails
             cluster.wait(
-                lambda: times_logged(cluster, survivor, "(pre-vote); its fencing report is doubtful"), "the reason"
+                lambda: times_logged(cluster, survivor, "(pre-vote); it was reported as fenced, but may still run"),
+                "the reason",
             )
         assert_writes_wait(cluster, load)
         assert not gone_alone(cluster)

@@ -158,7 +158,7 @@ FRAMES = (
         "two requests in one",
         command(0, 0, 0, "open") * 2,
         "bad_request",
-        "received extra data",
+        "extra data follows the msgpack value",
     ),
     Frame("deep nesting", b"\x91" * 100_000, "bad_request", "is not valid in food's msgpack protocol"),
     Frame("an extension type", b"\xd4\x05\x00", "bad_request", "is not valid in food's msgpack protocol"),
@@ -311,7 +311,12 @@ PEERS = (
         "from a peer: invalid message: a msgpack map of 2 entries has a key twice",
     ),
     Frame("another version", from_peer(1, version=9), None, "protocol version 9, this node 1: upgrade"),
-    Frame("an unknown message", from_peer(99), None, "from a peer: not a message between food's daemons"),
+    Frame(
+        "an unknown message",
+        from_peer(99),
+        None,
+        "from a peer: the received data is not a message between food's daemons",
+    ),
     Frame("a field too few", from_peer(8, [1, "s"], 3), None, "from a peer: invalid message of type 8 from 'n9'"),
     Frame(
         "a field as deep as msgpack reads",
@@ -319,7 +324,9 @@ PEERS = (
         None,
         "invalid message of type 8 from 'n9': [[[...]]] is not",
     ),
-    Frame("a number below nothing", from_peer(9, [1, "s"], -1), None, "-1 is not a valid whole number"),
+    Frame(
+        "a number below nothing", from_peer(9, [1, "s"], -1), None, "-1 in a peer's message is not a valid whole number"
+    ),
     Frame(
         "another cluster",
         from_peer(9, [1, "s"], 1, cluster="theirs"),

@@ -116,7 +116,12 @@ PARAMETERS = (
     Wrong("data_dir", "var/lib/food", "data_dir is 'var/lib/food': must be an absolute path"),
     Wrong("data_dir", "/var/lib/fo\nod", "must be an absolute path"),
     Wrong("user", "no such", "user is 'no such': must be text without spaces"),
-    Wrong("user", "nobody-at-all", "user 'nobody-at-all' does not exist: install food here, or set `user`", INSTALLED),
+    Wrong(
+        "user",
+        "nobody-at-all",
+        "user 'nobody-at-all' does not exist: install food here, or set the parameter `user`",
+        INSTALLED,
+    ),
     Wrong("watchdog_ms", "299", "watchdog_ms is 299: must be a whole number from 300 to 600000 ms"),
     Wrong("watchdog_ms", "600001", "watchdog_ms is 600001: must be a whole number from 300 to 600000 ms"),
     Wrong("watchdog_ms", "1.5s", "watchdog_ms is '1.5s': must be a whole number"),
@@ -241,7 +246,12 @@ CALLS = (
     Call("a name of 300 bytes, probe", ("monitor",), NOT_RUNNING, "", {NAME: "x" * 300}),
     Call("a name of 300 bytes, stop", ("stop",), OK, "", {NAME: "x" * 300}),
     Call("a name of 300 bytes, reload", ("reload-agent",), OK, "", {NAME: "x" * 300}),
-    Call("unknown action", ("frobnicate",), UNIMPLEMENTED, "unknown action 'frobnicate': one of start, stop, monitor"),
+    Call(
+        "unknown action",
+        ("frobnicate",),
+        UNIMPLEMENTED,
+        "unknown action 'frobnicate': expected one of start, stop, monitor",
+    ),
     Call("no action", (), UNIMPLEMENTED, "unknown action ''"),
     Call("two actions", ("start", "stop"), UNIMPLEMENTED, "unknown action 'start stop'"),
     Call("promote of what does not run", ("promote",), NOT_RUNNING, "the daemon is not running"),
@@ -653,7 +663,7 @@ DAMAGES = (
         "a number missing",
         sql("DELETE FROM meta WHERE name = 'commit'"),
         OK,
-        NOT_OURS + "the metadata row commit is missing",
+        NOT_OURS + "the database's metadata row commit is missing",
     ),
     Damage("a table missing", sql("DROP TABLE sessions"), OK, NOT_OURS + "no such table: sessions"),
     Damage("another program's database", sql("DROP TABLE meta"), OK, NOT_OURS + "no such table: meta"),
@@ -661,7 +671,7 @@ DAMAGES = (
         "another format",
         other_format,
         GENERIC,
-        "has format 99, but this version reads 1 to 6: install the one that wrote it",
+        "has format 99, but this version reads 1 to 6: install the version of food that wrote it",
     ),
     Damage("the header overwritten", overwritten("food.db", 0, bytes(100)), OK, NOT_OURS + "file is not a database"),
     Damage("noise instead", replaced_by("food.db", NOISE), OK, NOT_OURS + "file is not a database"),
@@ -786,7 +796,7 @@ def test_only_one_of_two_copies_of_a_store_keeps_running(tmp_path: Path) -> None
         assert winner.alive and len(list(loser.data_dir.glob("set-aside-*/food.db"))) == 1
         loser.kill()  # it has already exited; this closes its pipe
         loser.start()
-        words = "learner: this store is not in member list 1"
+        words = "learner: this node's store is not a voting member (member list version 1)"
         eventually("it is a learner", lambda: words in loser.request("status")["status"])
         assert loser.score is None
         with Client(cluster.endpoints, HANG_TIMEOUT_S) as client:

@@ -171,7 +171,9 @@ def test_a_backup_goes_through_pipes_into_another_cluster_unless_it_is_cut() -> 
         rows = ready(old, 3_000)
         ready(new)
         cut = shell(f"{command(old)} backup - | head -n 101 | {command(new)} restore -")
-        assert cut.returncode == 6 and "standard input is damaged or incomplete: it ends after 100 of" in cut.stderr
+        assert (
+            cut.returncode == 6 and "standard input is damaged or incomplete: the file ends after 100 of" in cut.stderr
+        )
         assert "the backup is incomplete" in cut.stderr and report(new["n1"])["revision"] == 1
         whole = shell(f"{command(old)} backup - | gzip | gzip -dc | {command(new)} restore -")
         assert (whole.returncode, whole.stdout) == (0, "3,000 keys written\n"), whole.stderr

@@ -89,7 +89,7 @@ def test_log_names_an_unprotected_port_and_validation_names_an_invalid_list(tmp_
     files = {"etcd_cert": tmp_path / "node.pem", "etcd_key": tmp_path / "node.key", "etcd_ca": tmp_path / "ca.pem"}
     with closing(RealNode(tmp_path)) as node:
         assert node("validate-all", **parameters(etcd_port=PORT, etcd_crl=tmp_path / "ca.pem", **files)) != 0
-        assert f"etcd_crl {tmp_path}/ca.pem cannot be used: it has no revocation list" in node.errors
+        assert f"etcd_crl {tmp_path}/ca.pem cannot be used: the file has no revocation list" in node.errors
         node.up(**parameters(etcd_port=PORT))
         eventually("the warning", lambda: f"port {PORT} is unprotected: every local user can read" in node.log)
 

@@ -52,19 +52,19 @@ def test_debug_log_traces_a_promotion_and_a_catch_up(tmp_path):
         assert_logged_in_order(
             n3_log,
             "notice: following primary n1: epoch 1",
-            r"debug: catch-up: requesting entries after \d+ from n1",
+            r"debug: catch-up: requesting entries after log index \d+ from n1",
             r"debug: catch-up: received entries from n1, log matches up to entry \d+, 0 behind",
         )
-        assert_logged_in_order(n1_log, r"debug: catch-up: sending entries after \d+ to n3")
+        assert_logged_in_order(n1_log, r"debug: catch-up: sending entries after log index \d+ to n3")
 
         restart_n3_after(200)  # more than the primary keeps in its log
         assert_logged_in_order(
             n3_log,
-            r"debug: catch-up: requesting entries after \d+ from n1",
-            r"notice: catch-up: receiving a snapshot at \d+ from n1",
-            r"notice: catch-up: installed a snapshot at \d+ with 200 keys",
+            r"debug: catch-up: requesting entries after log index \d+ from n1",
+            r"notice: catch-up: receiving a snapshot at log index \d+ from n1",
+            r"notice: catch-up: installed a snapshot at log index \d+ with 200 keys",
         )
-        assert_logged_in_order(n1_log, r"debug: catch-up: sending a snapshot at \d+ to n3")
+        assert_logged_in_order(n1_log, r"debug: catch-up: sending a snapshot at log index \d+ to n3")
 
 
 def test_history_that_does_not_fit_is_reported_once_per_reload(tmp_path):

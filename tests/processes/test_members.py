@@ -64,7 +64,7 @@ def test_a_lost_disk_is_replaced_under_load(cluster: Cluster, capsys: pytest.Cap
         foodctl(cluster, "replace", "n3")
         shown = capsys.readouterr()
         assert shown.out == "member list 3: n1, n2, n3; any 2 of 3 suffice for writes\n"
-        assert "the former store of n3 is no longer a member (list 2)" in shown.err
+        assert "the former store of n3 is no longer a member (member list version 2)" in shown.err
         foodctl(cluster, "replace", "n3")  # again: nothing to do
         assert capsys.readouterr().out == "n3 is already a member, with its current store\n"
         foodctl(cluster, "list", "--output", "json")
@@ -125,7 +125,9 @@ def test_two_of_three_bootstrap_and_the_third_is_added(capsys: pytest.CaptureFix
         assert capsys.readouterr().out == "No member list: the cluster is not bootstrapped yet, according to n2.\n"
         words = ["--endpoints", n2.endpoint, "--timeout", "2", "member", "found", "n1", "n2", "--yes"]
         # The members are known, but Pacemaker has not promoted anybody yet.
-        eventually("it is ready", lambda: main(words) == 4 and "ready for the first start" in capsys.readouterr().err)
+        eventually(
+            "it is ready", lambda: main(words) == 4 and "ready for the cluster's first start" in capsys.readouterr().err
+        )
         cluster.promote("n1")
         foodctl(cluster, "found", "n1", "n2")  # again: done already
         assert (
@@ -133,7 +135,7 @@ def test_two_of_three_bootstrap_and_the_third_is_added(capsys: pytest.CaptureFix
             == f"bootstrapped: member list 1: n1, n2; {describe_fault_tolerance(['n1', 'n2'])}\n"
         )
         foodctl(cluster, "found", "n1", code=6)
-        assert "already bootstrapped: member list 1 is n1, n2" in capsys.readouterr().err
+        assert "already bootstrapped: its members (member list version 1) are n1, n2" in capsys.readouterr().err
         refused = query_node(n1, [0, "m", ["found", ["n1"]]])
         assert refused == [0, "refused", {"text": "n1 has data: its cluster is already bootstrapped"}]
         n3.start()

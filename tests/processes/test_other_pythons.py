@@ -23,7 +23,7 @@ def test_the_agent_works_on_a_python_whose_posix_spawn_lacks_setsid(tmp_path):
     with closing(AgentNode(tmp_path)) as node:
         node.program = [sys.executable, "-Es", "-c", WITHOUT_SETSID]
         assert node("validate-all", OCF_RESKEY_port="x") == 2 and "port" in node.reason
-        assert node("start", FOOD_COMMAND="/nowhere/food") == 5 and "install food here" in node.reason
+        assert node("start", FOOD_COMMAND="/nowhere/food") == 5 and "install food on this node" in node.reason
         assert node("start") == 0, node.errors
         guardian = node.pid(locks.GUARDIAN_LOCK)
         assert os.getsid(guardian) == guardian

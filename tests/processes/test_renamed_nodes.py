@@ -43,12 +43,15 @@ def test_renamed_nodes_count_once_and_the_suggested_commands_clean_up(capsys: py
         rename(cluster)
         cluster.promote(first)
         advice = [
-            f"{first} is listed as n1: move the role away, foodctl member remove n1, then foodctl member add {first}",
-            f"{second} is listed as n2: foodctl member remove n2, then foodctl member add {second}",
+            f"{first} is listed as n1, its former name: move the role away, foodctl member remove n1, then "
+            f"foodctl member add {first}",
+            f"{second} is listed as n2, its former name: foodctl member remove n2, then foodctl member add {second}",
         ]
         obstacles = [
-            f"losing {first} would stop writes: {second} cannot continue alone while it is listed as n2",
-            f"losing {second} would stop writes: {first} cannot continue alone while it is listed as n1",
+            f"losing {first} would stop writes: {second} cannot continue alone while it is listed as n2, its "
+            "former name",
+            f"losing {second} would stop writes: {first} cannot continue alone while it is listed as n1, its "
+            "former name",
         ]
         line = "; ".join([f"FOOD WARNING - {first} is primary, 2 of 2 in sync", *advice, *obstacles])
         eventually("check says so", lambda: foodctl("check").startswith(f"{line} | members=2 in_sync=2 "))
@@ -64,7 +67,9 @@ def test_renamed_nodes_count_once_and_the_suggested_commands_clean_up(capsys: py
         follow("n2")
         cluster[first].request("demote")
         cluster.promote(second)
-        eventually("the former primary is named", lambda: "is listed as n1: foodctl" in foodctl("check"))
+        eventually(
+            "the former primary is named", lambda: "is listed as n1, its former name: foodctl" in foodctl("check")
+        )
         follow("n1")
         tidy = f"FOOD OK - {second} is primary, 2 of 2 in sync | "
         eventually("nothing is left over", lambda: foodctl("check").startswith(tidy))

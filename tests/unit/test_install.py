@@ -148,7 +148,7 @@ exec(sys.argv[0]) if flags == "-Ic" else runpy.run_path(sys.argv[0], run_name="_
 
 @pytest.mark.parametrize(
     ("python", "start_reason"),
-    [(None, "install food here"), (OLD_PYTHON, "needs Python 3.11")],
+    [(None, "install food on this node"), (OLD_PYTHON, "needs Python 3.11")],
     ids=["removed", "too old"],
 )
 def test_another_python_monitors_and_stops_if_the_installed_one_cannot(tmp_path, monkeypatch, python, start_reason):
@@ -226,4 +226,4 @@ def test_invalid_arguments_and_non_root_users_are_refused(words, monkeypatch, ca
         with pytest.raises(SystemExit, match="2"):
             main(words)
     else:
-        assert (main(words), capsys.readouterr().err) == (1, "food install: must be run as root\n")
+        assert (main(words), capsys.readouterr().err) == (1, "food install: this command must be run as root\n")

@@ -33,7 +33,9 @@ EXPORT_ABORTED = Result(
     "refused",
     {"text": "the export was aborted, because the node lacks memory for the changes since it began: start it again"},
 )
-NOTHING_YET = Result("busy", {"text": "the export is still skipping leased and newly created keys: try again"})
+NOTHING_YET = Result(
+    "busy", {"text": "the export has no keys to send yet, as it is skipping leased and newly created ones: try again"}
+)
 
 
 class ExportThrottle:
@@ -170,7 +172,10 @@ class Exports:
         if len(self._exports) >= exports_max:
             finished_name = next((name for name, export in self._exports.items() if export.finished), None)
             if finished_name is None:
-                return Result("busy", {"text": f"{exports_max} exports are being read already: try again"})
+                return Result(
+                    "busy",
+                    {"text": f"{exports_max} exports (backups) are being read already, which is the limit: try again"},
+                )
             del self._exports[finished_name]
         self._begun += 1
         name = f"{self._incarnation} {self._begun}"

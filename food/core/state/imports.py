@@ -87,7 +87,7 @@ class Import(NamedTuple):
                 map(is_uint63, (phase, since, keys, leases, size, revision))
             ):
                 return cls(phase, since, name, keys, leases, size, revision, users)
-        raise ValueError("a stored record is not an import: its fields are invalid")
+        raise ValueError("the stored progress record of an etcd snapshot import is damaged: its fields are invalid")
 
     @property
     def hash(self) -> int:

@@ -72,7 +72,7 @@ def unpack_record(record: int, data: bytes) -> dict[int, int]:
         case above:
             found = {-record: above}
     if not all(is_int64(number) and is_uint63(ttl_ms) for number, ttl_ms in found.items()):
-        raise ValueError("a stored record is not a lease: its ID or TTL is invalid")
+        raise ValueError("a stored lease record is damaged: its ID or TTL is invalid")
     return found
 
 

@@ -103,7 +103,7 @@ class Session:
         match unpack_one(data, max(SESSION_RESULTS_MAX, PARTS_MAX)):
             case [seq, used, [*rows], *owner] if is_uint63(seq) and is_uint63(used) and [*map(type, owner)] in OWNER:
                 return cls(seq, used, dict(map(_parse_result, rows)), *owner)
-        raise ValueError("a stored record is not a session: expected [seq, last index, results]")
+        raise ValueError("a stored client session record is damaged: expected [seq, last index, results]")
 
 
 def _parse_result(row: Any) -> tuple[int, Result]:
@@ -115,7 +115,7 @@ def _parse_result(row: Any) -> tuple[int, Result]:
             return number, Result(0, value)
         case [number, str(status), {"text": str()} as fields] if is_uint63(number) and _is_flat(fields):
             return number, Result(status, fields)
-    raise ValueError("a stored record is not a session: each result must be [seq, status, value]")
+    raise ValueError("a stored client session record is damaged: each result must be [seq, status, value]")
 
 
 def _is_flat(fields: dict[Any, Any]) -> bool:
@@ -705,7 +705,10 @@ class State:
         found = builder.hash ^ access_control.hash ^ imported.hash
         found = reduce(xor, (lease.hash(number) for number, lease in leases.items()), found)
         if found != numbers.hash:
-            raise ValueError(f"state hash {found:016x} of {builder.added} rows, expected {numbers.hash:016x}")
+            raise ValueError(
+                f"the loaded data fails its checksum: state hash {found:016x} of {builder.added} rows, expected "
+                f"{numbers.hash:016x}"
+            )
         if builder.added != len(builder.rows):
             raise ValueError(f"duplicate keys in the loaded state: {len(builder.rows)} keys of {builder.added} rows")
         if builder.leased:

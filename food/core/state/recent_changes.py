@@ -255,7 +255,7 @@ class RecentChanges:
         for revision, key, data in reversed(part.changes):  # hot loop at startup: avoid Python-level calls
             row = earlier[key] if key in earlier else rows.get(key)
             if (REVISION_OF_ROW(row)[0] != revision) if row else not data:
-                raise ValueError(f"the saved change at revision {revision} does not fit the state of the stored keys")
+                raise ValueError(f"the saved watch history contradicts the stored keys at revision {revision}")
             if data:
                 before = Row(data)
                 size += CHANGE_BYTES + len(key) + len(data)

@@ -37,7 +37,7 @@ class MonitorSocket:
         except (OSError, ValueError, RecursionError) as error:
             raise InvalidFrame(f"cannot read the agent's request as JSON: {error}") from None
         if not sender or not isinstance(request, dict) or request.get("action") != "monitor":
-            raise InvalidFrame("only monitor requests with a reply address are accepted")
+            raise InvalidFrame("the agent's monitor socket accepts only monitor requests with a reply address")
 
         def reply(frame: bytes) -> None:
             with suppress(OSError):  # the agent stopped waiting

@@ -85,7 +85,7 @@ def decode(frame: bytes) -> Envelope:
                 return Envelope(cluster, Member(node, store), _DECODERS[code](fields))
             except (ValueError, TypeError, LookupError) as error:
                 raise InvalidFrame(f"invalid message of type {code} from {node!r:.40}: {error!s:.200}") from None
-    raise InvalidFrame("not a message between food's daemons")
+    raise InvalidFrame("the received data is not a message between food's daemons")
 
 
 def pack_runs(entries: Sequence[Entry]) -> list[Any]:
@@ -104,11 +104,13 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
     for epoch_fields, run in runs:
         earlier, epoch = epoch, _epoch(epoch_fields)
         if epoch < earlier:
-            raise ValueError(f"log entries out of order: epoch {epoch.number} follows epoch {earlier.number}")
+            raise ValueError(
+                f"a peer sent log entries out of order: epoch {epoch.number} follows epoch {earlier.number}"
+            )
         for kind, data in run:
             index += 1
             if type(data) is not bytes:
-                raise ValueError("a log entry's data is not a byte string")
+                raise ValueError("a peer sent a log entry whose data is not a byte string")
             if kind == MEMBERS:
                 unpack_members(data)
             elif kind == VERSION:
@@ -119,25 +121,25 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
 
 def _int(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= NUMBER_MAX:
-        raise ValueError(f"{short_repr(value)} is not a valid whole number")
+        raise ValueError(f"{short_repr(value)} in a peer's message is not a valid whole number")
     return value
 
 
 def _text(value: Any) -> str:
     if type(value) is not str:
-        raise ValueError(f"{short_repr(value)} is not a string")
+        raise ValueError(f"{short_repr(value)} in a peer's message is not a string")
     return value
 
 
 def _bool(value: Any) -> bool:
     if type(value) is not bool:
-        raise ValueError(f"{short_repr(value)} is not a boolean")
+        raise ValueError(f"{short_repr(value)} in a peer's message is not a boolean")
     return value
 
 
 def _bytes(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise ValueError(f"{short_repr(value)} is not a byte string")
+        raise ValueError(f"{short_repr(value)} in a peer's message is not a byte string")
     return value
 
 
@@ -174,7 +176,7 @@ def _marks(value: Any) -> tuple[tuple[int, int], ...]:
 
 def _hash(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= HASH_MAX:
-        raise ValueError(f"{short_repr(value)} is not a valid hash")
+        raise ValueError(f"{short_repr(value)} in a peer's message is not a valid hash")
     return value
 
 
@@ -187,7 +189,9 @@ def _append(fields: list[Any]) -> Append:
     epoch, position = _epoch(epoch_fields), _position(prev)
     entries = unpack_runs(position.index, runs)
     if entries and not position.epoch <= entries[0].epoch <= entries[-1].epoch <= epoch:
-        raise ValueError("a peer's log entries are older than the preceding entry, or newer than its epoch")
+        raise ValueError(
+            "a peer sent log entries with invalid epochs: older than the preceding entry, or newer than the peer's own"
+        )
     return Append(epoch, position, entries, _int(commit))
 
 

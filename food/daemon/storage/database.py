@@ -142,7 +142,7 @@ class Database:
         try:
             self.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
         except sqlite3.Error as error:
-            raise self.failure("the checkpoint of the write-ahead log", error) from error
+            raise self.failure("checkpointing SQLite's write-ahead log", error) from error
         self.uncheckpointed_bytes = 0
 
     # --- Failures ---

@@ -157,7 +157,9 @@ class Salvage(Store):
             except Exception as error:
                 raise classify(self.path, error) from error
         if self._state.importing:
-            raise StoreBroken(f"{self.path} holds only a part of an import: restore that etcd snapshot instead")
+            raise StoreBroken(
+                f"{self.path} holds only a part of an import from an etcd snapshot: restore that snapshot instead"
+            )
         self.revision = self._state.revision
         self.users = self._state.access.table.to_wire()
         self.has_restore_grant = is_grant_outstanding(self._state)
@@ -199,7 +201,8 @@ class Salvage(Store):
                 self._apply(entry)
         if not index <= self._state.applied == last.index >= self._get("commit"):
             raise ValueError(
-                f"stored log {index} to {last.index} contradicts the applied ({self._state.applied}) or commit index"
+                f"the stored log (entries {index} to {last.index}) contradicts the applied index "
+                f"({self._state.applied}) or the commit index"
             )
         return last
 

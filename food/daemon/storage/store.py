@@ -157,7 +157,8 @@ class Store:
         if found not in FORMATS_READ:  # written by a newer version: the store is intact, so do not quarantine it
             newest = FORMATS_READ[-1]
             raise StoreBroken(
-                f"{self.path} has format {found}, but this version reads 1 to {newest}: install the one that wrote it"
+                f"{self.path} has format {found}, but this version reads 1 to {newest}: install the version of "
+                "food that wrote it"
             )
         if found < FORMAT:
             self._convert()
@@ -166,7 +167,7 @@ class Store:
         self._put("starts", starts)
         self._format = FORMAT
         if type(store := self._get("store")) is not str:
-            raise ValueError("the store's ID is not a string")
+            raise ValueError("the store's ID in the database is not a string")
         recovered = self._recover(Member(node, store), starts)
         self._put("format", self._format)  # only known after the memberships were read
         return recovered
@@ -199,7 +200,8 @@ class Store:
         base, applied = log.base.index, state.applied
         if not base <= applied <= commit <= log.last.index or promise.number < log.last.epoch.number:
             raise ValueError(
-                f"inconsistent log positions: base {base}, applied {applied}, commit {commit}, last {log.last},"
+                f"the database has inconsistent log positions: base {base}, applied {applied}, commit {commit}, "
+                f"last {log.last},"
                 f" promise {promise}"
             )
         meta = {name: self._get(name) for (name,) in self._db.rows("SELECT name FROM meta")}  # verifies every row
@@ -245,7 +247,10 @@ class Store:
             verify(first, data, stored, f"log entries {first} to {last}")
             known, entries = _unpack_log_row(first, data)
             if entries[-1].index != last:
-                raise ValueError(f"the row for log entries {first} to {last} holds {first} to {entries[-1].index}")
+                raise ValueError(
+                    f"the database row for log entries {first} to {last} instead holds entries {first} to "
+                    f"{entries[-1].index}"
+                )
             yield known, entries
 
     def _raise_format_for_entries(self, entries: Sequence[Entry]) -> None:
@@ -399,7 +404,7 @@ class Store:
     def _get(self, name: str) -> Any:
         row = self._db.execute("SELECT value, sum FROM meta WHERE name = ?", name).fetchone()
         if row is None:
-            raise ValueError(f"the metadata row {name} is missing")
+            raise ValueError(f"the database's metadata row {name} is missing")
         verify(name, row[0], row[1], name)
         return msgpack.unpackb(row[0])
 

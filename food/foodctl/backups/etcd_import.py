@@ -85,7 +85,9 @@ def _copied(pipe: IO[bytes], name: str, copy: IO[bytes]) -> IO[bytes]:
     except OSError as error:
         with suppress(OSError):  # closing fails too, which would hide the original error
             copy.close()
-        raise OSError(f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR") from None
+        raise OSError(
+            f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR to another directory"
+        ) from None
     return copy
 
 

@@ -182,7 +182,7 @@ class Reader:
         while done < self.header.keys:
             lines = self._take(self.header.keys - done)
             if not lines:
-                raise self._damaged(f"it ends after {done:,} of {pluralize(self.header.keys, 'key')}")
+                raise self._damaged(f"the file ends after {done:,} of {pluralize(self.header.keys, 'key')}")
             pairs = _plain_pairs(lines) or self._pairs(lines)
             done += len(pairs)
             yield pairs
@@ -190,7 +190,7 @@ class Reader:
         if (last := self._next()) != expected:
             raise self._damaged("its checksum does not match" if last else "its last line, the checksum, is missing")
         if self._next():
-            raise self._damaged(f"line {self._number:,} comes after the checksum")
+            raise self._damaged(f"line {self._number:,} comes after the checksum, which must end the backup")
 
     def _pairs(self, lines: list[bytes]) -> list[Pair]:
         """Parse the backup lines just read into (key, value) pairs, one by one, so that an error can name its line."""
@@ -204,7 +204,7 @@ class Reader:
             except UnicodeDecodeError:
                 raise self._damaged(f"line {number:,} is not UTF-8: was it saved in another encoding?") from None
             except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
-                raise self._damaged(f"line {number:,} is not a key with its value") from None
+                raise self._damaged(f"line {number:,} of the backup is not a key with its value") from None
             if not 0 < len(key) <= KEY_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
                 error = check(Request("w", "put", pair))
                 raise InvalidBackup(f"{self._name} cannot be restored: line {number:,}: {error}")
@@ -215,7 +215,9 @@ class Reader:
         try:
             return parse_users(unpack(base64.b64decode(json.loads(line)["users_base64"]), USERS_BYTES_MAX))
         except (ValueError, LookupError, TypeError, RecursionError, FoodError):
-            raise self._damaged(f"line {self._number:,} is not the table of users and roles") from None
+            raise self._damaged(
+                f"line {self._number:,} should hold the backup's users and roles, but is malformed"
+            ) from None
 
     def _parse_header(self, line: bytes) -> tuple[str, BackupHeader]:
         if not line:
@@ -233,7 +235,7 @@ class Reader:
         except (ValueError, RecursionError):
             pass
         if line.startswith(tuple(b'{"kind": "%b"' % kind.encode() for kind in KINDS)):
-            raise self._damaged("its first line was changed")
+            raise self._damaged("the backup's first line was changed")
         raise self._no_backup()
 
     def _next(self) -> bytes:

@@ -239,7 +239,9 @@ def verified_backup(
                 raise
             with suppress(OSError):  # closing fails too, which would hide the original error
                 copy.close()
-            raise OSError(f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR") from None
+            raise OSError(
+                f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR to another directory"
+            ) from None
 
         def reopen() -> Reader:
             (copy or file).seek(start)

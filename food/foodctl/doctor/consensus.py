@@ -133,4 +133,10 @@ def _pause_unnoticed(facts: Facts, totem: Totem) -> Iterator[Finding]:
     elif outdated and (pause_threshold_ms(facts.corosync) or 0) < totem.token_ms and totem.is_shortened:
         text += f", which the older food on {', '.join(outdated)} may not notice. {harm}"
         undo, command = change(facts, "")
-        yield Finding(WARNING, "pause-unnoticed", text, f"Upgrade food there, or restore the default. {undo}", command)
+        yield Finding(
+            WARNING,
+            "pause-unnoticed",
+            text,
+            f"Upgrade food there, or restore Corosync's default consensus timeout. {undo}",
+            command,
+        )

@@ -50,7 +50,7 @@ def _versions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     name = food.resource.id
     if not food.versions:
         text = f"no daemon of {name} answers, so versions and members were not checked"
-        yield Finding(WARNING, "no-answer", text, "To see the cause", "crm_mon -A1f")
+        yield Finding(WARNING, "no-answer", text, "To see why no daemon answers", "crm_mon -A1f")
     elif len({*food.versions.values()}) > 1:
         others = (node for node, version in food.versions.items() if version != facts.version)
         node = min(others, key=lambda node: (node == food.primary, node))

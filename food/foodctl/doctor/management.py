@@ -20,7 +20,11 @@ def examine_cluster(facts: Facts) -> Iterator[Finding]:
     if is_true(facts.cib.option("maintenance-mode")):
         text = "the cluster is in maintenance mode, so Pacemaker neither promotes nor fences"
         yield Finding(
-            DANGER, "maintenance", text, "When the work is done", facts.commands.option("maintenance-mode", "false")
+            DANGER,
+            "maintenance",
+            text,
+            "When the maintenance is done",
+            facts.commands.option("maintenance-mode", "false"),
         )
     if not facts.foods:
         command = facts.commands.create_food()
@@ -33,21 +37,23 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
         text = f"{resource.top} is not a promotable clone, so no node becomes the primary"
         wrap = facts.commands.only_pcs(pcs("resource", "promotable", resource.top))
         command = facts.commands.meta(resource.clone, "promotable", "true") if resource.clone else wrap
-        yield Finding(DANGER, "not-promotable", text, "Make it one", command)
+        yield Finding(DANGER, "not-promotable", text, "Make the resource a promotable clone", command)
     yield from _options(facts, resource)
     yield from _monitors(facts, resource)
     yield from _nodes(facts, food)
     if food.hidden_failures is None:
         text = "attrd_updater or cibadmin failed or timed out, so hidden fail counts were not checked"
         show = shlex.join(["attrd_updater", "--query", "--all", "--name", f"{resource.id}-state"])
-        yield Finding(WARNING, "no-forecast", text, "To see the cause", show)
+        yield Finding(WARNING, "no-forecast", text, "To see why the query fails", show)
     for node, name in food.hidden_failures or ():
         text = (
             f"attrd has the fail count {name} for {node} that crm_mon does not show, and that can stop "
             f"{resource.id} there"
         )
         delete = shlex.join(["attrd_updater", "--node", node, "--name", name, "--delete"])
-        yield Finding(DANGER, "hidden-failure", f"{text} when another node leaves or joins", "Delete it", delete)
+        yield Finding(
+            DANGER, "hidden-failure", f"{text} when another node leaves or joins", "Delete the fail count", delete
+        )
     if is_true(resource.parameters.get("external")) and is_pair(facts, food):
         yield _external(facts, resource)
 
@@ -57,7 +63,7 @@ def _options(facts: Facts, resource: Resource) -> Iterator[Finding]:
     for name, default, is_set in (("is-managed", "true", is_false), ("maintenance", "false", is_true)):
         if is_set(resource.option(name)):
             text = f"Pacemaker does not manage {resource.id} ({name}={resource.option(name)}), so there is no failover"
-            yield Finding(DANGER, "maintenance", text, "When the work is done", unset(resource, name, default))
+            yield Finding(DANGER, "maintenance", text, "When the maintenance is done", unset(resource, name, default))
     if resource.is_disabled:
         text = f"{resource.id} has target-role={resource.option('target-role')}, so no node becomes the primary"
         yield Finding(DANGER, "disabled", text, "Enable it", unset(resource, "target-role", "Promoted"))
@@ -66,7 +72,11 @@ def _options(facts: Facts, resource: Resource) -> Iterator[Finding]:
             f"with migration-threshold={threshold}, one or two failures keep {resource.id} off a node until a cleanup"
         )
         yield Finding(
-            WARNING, "migration-threshold", text, "Remove the limit", unset(resource, "migration-threshold", "INFINITY")
+            WARNING,
+            "migration-threshold",
+            text,
+            "Remove the migration threshold",
+            unset(resource, "migration-threshold", "INFINITY"),
         )
 
 
@@ -93,11 +103,15 @@ def _nodes(facts: Facts, food: FoodResource) -> Iterator[Finding]:
         if is_true(attributes.get("maintenance")):
             text = f"{node} is in maintenance mode, so Pacemaker neither promotes nor demotes {resource.id} there"
             yield Finding(
-                DANGER, "maintenance", text, "When the work is done", facts.commands.end_mode(node, "maintenance")
+                DANGER,
+                "maintenance",
+                text,
+                "When the maintenance is done",
+                facts.commands.end_mode(node, "maintenance"),
             )
         if is_true(attributes.get("standby")):
             text = f"{node} is in standby, so {resource.id} has one copy less and cannot fail over to it"
-            remedy = "When the work is done"
+            remedy = "When the maintenance is done"
             if food.members and not food.primary:
                 text = f"{node} is in standby, and no node is primary: nothing can be written"
                 remedy = "End the standby"

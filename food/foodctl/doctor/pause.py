@@ -107,11 +107,11 @@ def estimate_pause(facts: Facts, findings: Sequence[Finding], sbd: SbdTimeouts) 
 def _check_failover(facts: Facts, findings: Sequence[Finding], food: FoodResource, node: str) -> None:
     """Raise NoEstimate unless food serves with all its members, and would recover from the loss of the node."""
     if not food.primary or food.outage_reason:
-        raise NoEstimate("no primary serves now")
+        raise NoEstimate("no primary serves clients now")
     if food.silent:
         raise NoEstimate(f"the member {food.silent[0]} does not answer")
     if list(food.members) == [node]:
-        raise NoEstimate("it is the only member, so writes would wait until it returns")
+        raise NoEstimate("the node is the only member, so writes would wait until it returns")
     for finding in findings:
         if finding.name in NO_QUORUM_AFTER_LOSS and len(facts.nodes) == 2:
             raise NoEstimate(f"the other node may not be able to continue (see the finding {finding.name})")
@@ -146,14 +146,14 @@ def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> t
     """
     if is_false(facts.cib.option("stonith-enabled")):
         if locations.is_pair(facts, food):
-            raise NoEstimate("fencing is off, so writes would wait until it returns")
+            raise NoEstimate("fencing is off, so writes would wait until the lost node returns")
         return Fencing(), False
     levels = fencing.usable_by_level(facts, node)
     if (
         not fencing.has_levels(facts, node)
         and len({_waits(facts, method, node, sbd) for method in levels.values()}) > 1
     ):
-        raise NoEstimate("its fence devices take different times, and no fencing levels give their order")
+        raise NoEstimate("the node's fence devices take different times, and no fencing levels give their order")
     # Pacemaker drops the priority's delay when it passes to a level above 1, even if there is no level 1.
     priority_s = facts.forecast.fencing_delays_s.get(node, 0) if facts.forecast and "1" in levels else 0
     tried = [Fencing(priority_fencing_delay=priority_s)]
@@ -164,7 +164,7 @@ def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> t
             break
     else:
         if not fencing.is_fenced_by_watchdog(facts, node):
-            raise NoEstimate("no device can fence it")
+            raise NoEstimate("no device can fence the node")
         tried.append(Fencing(watchdog_timeout=_watchdog_timeout_s(facts.cib, sbd)))
         has_device = False
     return Fencing(*map(sum, zip(*tried, strict=True))), has_device

@@ -75,7 +75,7 @@ def _preferences(facts: Facts, resource: Resource, nodes: list[str], found: list
             DANGER if strong else WARNING,
             "preference",
             f"the constraint {one.id} prefers {names} for {resource.top}, so Pacemaker may {harm}",
-            "To prefer a node, give the others a score of -5 for the promoted role. Remove this one",
+            "To prefer a node, give the others a score of -5 for the promoted role. Remove this constraint",
             facts.commands.delete("rsc_location", one.id),
         )
 
@@ -95,7 +95,9 @@ def _bans(facts: Facts, resource: Resource, nodes: list[str], found: list[Locati
         else:
             text = f"the constraint {one.id} keeps {resource.top} off {names}, although it is a voting member"
         remove = facts.commands.delete("rsc_location", one.id)
-        yield Finding(failover.level(facts, resource), "ban", text, "Unless that is intended, remove it", remove)
+        yield Finding(
+            failover.level(facts, resource), "ban", text, "Unless the ban is intended, remove the constraint", remove
+        )
 
 
 def _colocated(facts: Facts, resource: Resource) -> Iterator[Finding]:
@@ -112,7 +114,7 @@ def _colocated(facts: Facts, resource: Resource) -> Iterator[Finding]:
                 "colocation",
                 f"the constraint {one.id} places {resource.top} according to where {one.leader} runs, "
                 "so Pacemaker may demote a healthy primary or promote nobody",
-                f"Colocate {one.leader} with food's promoted role instead, and remove this one",
+                f"Colocate {one.leader} with food's promoted role instead, and remove this constraint",
                 facts.commands.delete("rsc_colocation", one.id),
             )
 

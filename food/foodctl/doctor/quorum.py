@@ -101,13 +101,17 @@ def _race(facts: Facts) -> Iterator[Finding]:
     recipe = _recommended_delay_commands(facts, first, priority_s)
     if not lead_s and not waits:
         text = "neither node waits before it fences the other, so a broken link can turn both off"
-        yield Finding(DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins", recipe)
+        yield Finding(
+            DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins a fence race", recipe
+        )
     elif not lead_s and _can_be_equal(weights):
         text = "a move can give both nodes the same priority, and then neither waits before it fences the other"
-        yield Finding(WARNING, "no-fencing-delay", text, "Add a small fencing delay that breaks the tie", recipe)
+        yield Finding(
+            WARNING, "no-fencing-delay", text, "Add a small fencing delay that breaks the tie in a fence race", recipe
+        )
     elif priority_s and weights and 2 * lead_s > priority_s:  # the margin that Pacemaker's manual asks for
         text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
-        yield Finding(WARNING, "competing-delays", text, "Keep only a small device delay", recipe)
+        yield Finding(WARNING, "competing-delays", text, "Keep only a small delay on the fence device", recipe)
 
 
 def _weights(cib: Cib) -> list[int]:

@@ -287,7 +287,7 @@ def _decode_other_field(schema: Schema, tag: int, data: bytes, at: int, limit: I
     if field is None:
         return _skip(tag, data, at, limit)
     if tag & 7 != BYTES or not field.repeated:  # as in etcd; ignoring the field would change the request's meaning
-        raise InvalidMessage(f"{schema.name}: {field.name} has the wrong wire type")
+        raise InvalidMessage(f"{schema.name}: the field {field.name} has the wrong protobuf wire type")
     size, at = _read_varint(data, at)
     end = at + size
     message[field.name] = values = message[field.name] or []

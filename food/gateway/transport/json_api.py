@@ -139,18 +139,18 @@ def parse_body(method: Method, body: bytes) -> list[Message]:
         while at < len(text):
             given, at = DECODER.raw_decode(text, at)
             if len(found) >= messages_max:
-                raise InvalidMessage(f"the body has more messages than the {messages_max} that this call takes")
+                raise InvalidMessage(f"the request body has more messages than the {messages_max} that this call takes")
             found.append(from_json(method.request, given))
             while text[at : at + 1].isspace():
                 at += 1
     except InvalidMessage:
         raise
     except RecursionError:
-        raise InvalidMessage("the body is nested too deeply") from None
+        raise InvalidMessage("the request body is nested too deeply") from None
     except ArithmeticError:
-        raise InvalidMessage("the exponent of a number in the body is too large") from None
+        raise InvalidMessage("the exponent of a number in the request body is too large") from None
     except ValueError as error:
-        raise InvalidMessage(f"the body is not JSON in UTF-8: {error}") from None
+        raise InvalidMessage(f"the request body is not JSON in UTF-8: {error}") from None
     return found
 
 

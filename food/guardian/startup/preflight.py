@@ -60,16 +60,22 @@ def check_program(program: parameters.Value) -> None:
         return
     name = str(program)
     if not os.path.exists(name):
-        raise StartRefused(EXIT_INSTALLED, f"daemon is {name!r}: no such file; leave it unset for the installed one")
+        raise StartRefused(
+            EXIT_INSTALLED, f"the parameter daemon is {name!r}: no such file; leave it unset for the installed one"
+        )
     if not os.path.isfile(name) or not (name.endswith(".py") or os.access(name, os.X_OK)):
-        raise StartRefused(EXIT_INSTALLED, f"daemon is {name!r}: not a program; leave it unset for the installed one")
+        raise StartRefused(
+            EXIT_INSTALLED, f"the parameter daemon is {name!r}: not a program; leave it unset for the installed one"
+        )
 
 
 def find_owner(name: str) -> Owner:
     try:
         entry = pwd.getpwnam(name)
     except KeyError:
-        raise StartRefused(EXIT_INSTALLED, f"user {name!r} does not exist: install food here, or set `user`") from None
+        raise StartRefused(
+            EXIT_INSTALLED, f"user {name!r} does not exist: install food here, or set the parameter `user`"
+        ) from None
     if os.geteuid() != 0:
         if entry.pw_uid != os.geteuid():
             raise StartRefused(EXIT_PERMISSION, f"must be root to run the daemon as user {name!r}")

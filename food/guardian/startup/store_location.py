@@ -46,7 +46,8 @@ def check_location(record_path: str, data_dir: str) -> None:
     if former_mtime > current_mtime + COPIED_S:
         found = "an older store" if current_mtime else "no store"
         raise InvalidParameter(
-            f"data_dir={data_dir} has {found}, and {former} has the one used last: move its files; {otherwise}"
+            f"data_dir={data_dir} has {found}, but the store used last is in {former}: move the files from there "
+            f"to {data_dir}. Or, {otherwise}"
         )
 
 

@@ -33,7 +33,7 @@ def test_the_file_is_read_back(tmp_path: Path) -> None:
     [
         (None, 0o600, "cannot be read: No such file or directory; create one with `foodctl client-key` on a node"),
         (b"", 0o600, "is not a client's key file"),
-        (bytes(range(256)), 0o600, "it is binary"),
+        (bytes(range(256)), 0o600, "the file is binary"),
         (b"server-public 00\nclient-secret 00\n", 0o600, "is not a client's key file"),
         (b"server-public " + b"0" * 64 + b"\n", 0o600, "is not a client's key file"),
         (b"server-public " + b"x" * 64 + b"\nclient-secret " + b"0" * 64, 0o600, "is not a client's key file"),

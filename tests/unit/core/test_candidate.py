@@ -430,7 +430,7 @@ def test_promoted_learner_fails_without_disturbing_the_primary() -> None:
     sim.run(500)
     order(sim, "n3")
     sim.run(200)
-    assert "not in member list 2" in failure(sim, "n3")
+    assert "not in member list version 2" in failure(sim, "n3")
     assert sim.role("n1") == "primary"
     assert promise(sim, "n1") == 1
 
@@ -443,7 +443,7 @@ def test_a_candidate_that_finds_itself_removed_fails() -> None:
     sim.drop()
     sim.promote("n4")
     sim.run(500)
-    assert "not in member list 2" in failure(sim, "n4")
+    assert "not in member list version 2" in failure(sim, "n4")
 
 
 def test_an_empty_store_beside_a_bootstrapped_cluster_does_not_disturb() -> None:
@@ -739,5 +739,7 @@ def test_a_candidate_that_won_or_failed_fetches_nothing_more() -> None:
     own.piece(B, Position(E1, 1), without)
     own.fetched()
     own.sealed(D, Position(E1, 1), now_ms=later_ms)
-    assert own.candidate.failed == "this store is not in member list 2: only a voting member can be primary"
+    assert (
+        own.candidate.failed == "this node's store is not in member list version 2: only a voting member can be primary"
+    )
     assert own.fetched() == []

@@ -7,7 +7,7 @@ from food.conditions.catalog import Code
 from food.core.commit_stall import FORGET_MS, STALL_MS, YIELD_MS
 from food.core.messages import Append, FetchReply
 
-UNREACHED = "writes wait: entries do not reach {}; check the network's MTU, and the disk there"
+UNREACHED = "writes wait: log entries do not reach {}; check the network's MTU, and the disk there"
 
 
 def without_entries(sim, ms, *names):

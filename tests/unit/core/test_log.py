@@ -200,7 +200,7 @@ def test_a_snapshot_beyond_the_log() -> None:
 def test_member_lists_survive_packing() -> None:
     assert unpack_members(pack_members(FIRST)) == FIRST
     for data in (b"\x93\x01\x02\x03", b"\x01", msgpack.packb([-1, "c", []]), msgpack.packb([True, "c", []])):
-        with pytest.raises(ValueError, match="not a member list"):
+        with pytest.raises(ValueError, match="malformed membership entry"):
             unpack_members(data)
     for member in (["n1"], ["n1", 1], "ab", 7, {"n1": "a", "n2": "b"}):
         with pytest.raises(ValueError, match="each member must be"):
@@ -233,5 +233,5 @@ def test_packing_preserves_away_and_replaces(away: tuple[str, ...], replaces: tu
 def test_a_malformed_membership_of_two_members_is_refused(
     number: int, away: list[object], replaces: list[object]
 ) -> None:
-    with pytest.raises(ValueError, match="not a member list"):
+    with pytest.raises(ValueError, match="malformed membership entry"):
         unpack_members(msgpack.packb([number, "cluster", [["n1", "a"]], away, replaces]))

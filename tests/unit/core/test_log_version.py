@@ -143,7 +143,7 @@ def test_older_release_does_not_start_on_a_newer_log() -> None:
 def test_invalid_version_is_refused() -> None:
     assert unpack_version(b"9" * 9) == 999_999_999
     for data in (b"", b"-1", b"two", b"1" * 10):
-        with pytest.raises(ValueError, match="not a version of the log"):
+        with pytest.raises(ValueError, match="malformed format version entry"):
             unpack_version(data)
     with pytest.raises(InvalidCommand, match="upgrade food on every member"):
         Machine()("grant", 1, 5_000)

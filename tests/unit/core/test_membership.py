@@ -84,7 +84,7 @@ def test_a_member_is_removed_and_answered_once_that_is_committed() -> None:
     result = sim.result(asked)
     assert result and result.status == 0
     assert result.value == replica(sim, "n1").local.log.members
-    assert "n1: member list 2: n3 removed on request" in sim.log
+    assert "n1: member list version 2: n3 removed on request" in sim.log
     sim.run(500)
     assert replica(sim, "n3").desired_score.score is None
     assert "foodctl member add n3" in replica(sim, "n3").desired_score.why
@@ -101,7 +101,7 @@ def test_a_learner_is_added() -> None:
     assert listed(sim, "n3") == STORES
     sim.run(2_000)
     assert replica(sim, "n3").desired_score.score == 100
-    assert "n1: member list 3: n3 added on request" in sim.log
+    assert "n1: member list version 3: n3 added on request" in sim.log
 
 
 def test_a_lost_disk_is_replaced_in_two_steps() -> None:
@@ -349,7 +349,7 @@ def test_a_bootstrap_node_that_was_not_given_the_names_prevents_bootstrap() -> N
     sim = awaiting()
     sim.set_bootstrap_nodes("n1", "n1", "n2")
     sim.run(1_000, "n1", "n2")
-    assert replica(sim, "n1").desired_score.why == "first start: n2 has another node list (n1, n2, n3)"
+    assert replica(sim, "n1").desired_score.why == "first start: n2 has another node list in Corosync (n1, n2, n3)"
     sim.promote("n1", "n1", "n2", ms=1_000)
     sim.run(500, "n1", "n2")
     assert replica(sim, "n1").failure == "n2 has another node list than n1, n2: not bootstrapping"

@@ -396,7 +396,7 @@ def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
     sim.run(1_000, "n1")
     assert (
         replica(sim, "n1").desired_score.why
-        == "isolated: member list 2 needs the member that it removes; start that node"
+        == "isolated: a member's removal (member list version 2) needs that member to finish; start that node"
     )
 
 
@@ -714,7 +714,7 @@ def test_survive_is_refused_while_the_peer_has_data() -> None:
     assert texts[0] == "cannot abandon nodes that are running with data: n1"
     assert texts[1:] == [
         "cannot abandon nodes that are running with data: n2",
-        "n2 has no data: run member survive on a node that has some",
+        "n2 has no data: run foodctl member survive on a node that has some",
     ]
 
 

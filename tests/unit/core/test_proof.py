@@ -137,7 +137,10 @@ def test_after_an_early_report_the_state_names_the_remedy():
     sim.run(500)
     sim.node("n2").crash()
     sim.run(2_000, "n1")
-    assert "report is doubtful: make sure it is off, then pcs stonith confirm n2, which can lose" in why(sim, "n1")
+    assert (
+        "reported as fenced, but may still run: make sure it is off, then pcs stonith confirm n2, which can lose"
+        in why(sim, "n1")
+    )
     report_fenced(sim, "n1", "n2", 7, 8)
     sim.run(100, "n1")
     assert pair(sim, "n1").is_alone_without("n2")

@@ -561,7 +561,7 @@ def test_copies_of_an_empty_store_can_bootstrap() -> None:
     for node in sim.nodes:
         node.start()
     sim.run(START_MS + 2_000)
-    assert {replica(sim, name).desired_score.why for name in sim.names} == {"ready for the first start"}
+    assert {replica(sim, name).desired_score.why for name in sim.names} == {"ready for the cluster's first start"}
 
 
 def test_original_store_is_quarantined_after_its_clone_took_over() -> None:

@@ -427,13 +427,13 @@ def test_a_reload_of_anything_else_is_refused(node: Node, settings: Any) -> None
 
 def test_status_is_one_line_of_text(node: Node) -> None:
     [reply] = node.request("status")
-    assert reply["rc"] == 0 and reply["status"] == "backup, epoch 0, ready for the first start"
+    assert reply["rc"] == 0 and reply["status"] == "backup, epoch 0, ready for the cluster's first start"
 
 
 NOISE = {
     "noise": (b"\xc1\xff", "is not valid in food's msgpack protocol"),
     "nothing": (b"", "is not valid in food's msgpack protocol"),
-    "a list": (pack([1, 2]), "expected a map with v: 1"),
+    "a list": (pack([1, 2]), "request is not in protocol version 1"),
     "another version": (pack({"v": 2, "action": "monitor", "timeout_ms": 1}), "of different versions"),
     "no timeout": (pack({"v": 1, "action": "monitor"}), "timeout_ms must be"),
     "a timeout of text": (pack({"v": 1, "action": "monitor", "timeout_ms": "1"}), "timeout_ms must be"),
@@ -578,11 +578,18 @@ def test_only_an_adopted_daemon_requests_peer_checks(outside: Node, monkeypatch:
 
 
 def test_a_daemon_that_was_not_adopted_is_not_running(outside: Node) -> None:
-    assert outside.request("monitor")[0] == {"v": 1, "rc": 7, "reason": "not adopted by Pacemaker", "role": "backup"}
+    assert outside.request("monitor")[0] == {
+        "v": 1,
+        "rc": 7,
+        "reason": "running, but not adopted by Pacemaker",
+        "role": "backup",
+    }
     assert outside.request("promote")[0]["rc"] == 7
     assert outside.scores() == [] and outside.orders("attributes") == [] and outside.orders("fail") == []
     assert outside.replica.desired_score.score is None, "so no other node waits for it to be promoted"
-    assert outside.request("status")[0]["status"].endswith("not adopted by Pacemaker; ready for the first start")
+    assert outside.request("status")[0]["status"].endswith(
+        "not adopted by Pacemaker; ready for the cluster's first start"
+    )
 
 
 def test_an_adopt_is_answered_when_the_guardian_has_it_and_the_score_comes_at_once(outside: Node) -> None:

@@ -90,7 +90,7 @@ def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.parametrize(
     ("cause", "why"),
     [
-        ({"adopted": False}, "{0} is not adopted by Pacemaker"),
+        ({"adopted": False}, "food on {0} is not adopted by Pacemaker"),
         (
             {"no_space": "no space: 3 MiB are left"},
             "{0} is out of disk space, and would accept only deletes: free some space there",
@@ -138,7 +138,7 @@ def test_one_of_two_that_was_renamed_really_cannot_continue_alone() -> None:
     sim.drop()
     sim.node("n1").update_node_list()
     sim.power_on("N2", "n1")
-    assert blocked(sim)["n1"] == "N2 cannot continue alone while it is listed as n2"
+    assert blocked(sim)["n1"] == "N2 cannot continue alone while it is listed as n2, its former name"
     sim.power_off("n1", "N2")
     sim.run(3_000)
     assert renamed.running.desired_score.score is None

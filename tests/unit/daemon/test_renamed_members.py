@@ -42,7 +42,7 @@ def test_only_member_is_not_told_to_move_its_role() -> None:
     sim.power_off("n2", "n1")
     rename(sim, "n1", "n2")
     serve(sim, "N1", "N2")
-    assert rename_texts(sim, "N1") == ["N1 is listed as n1"]
+    assert rename_texts(sim, "N1") == ["N1 is listed as n1, its former name"]
 
 
 @pytest.mark.parametrize("running", [("N2", "n3"), ("N2",)])

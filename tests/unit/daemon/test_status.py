@@ -232,7 +232,7 @@ def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -
     found = report(replica, transport, 400)
     row = found["members"][1]
     assert row["differs"] == {"entry": 3, "here": "0000000000000000", "there": "0000000000000abc"}
-    assert row["state"] == "its data differs at entry 3: hash 0000000000000abc, here 0000000000000000"
+    assert row["state"] == "its data differs at log entry 3: hash 0000000000000abc there, 0000000000000000 here"
     assert found["self"]["votes"] is True
     replica.demote(400, 0)
     replica.tick(400)
@@ -304,7 +304,11 @@ def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
     left = "left Corosync: foodctl member remove n2"
     assert summary(replica, 2_000) == f"primary, epoch 2, ALONE (n2 {left}): on one disk only"
     (_, row) = report(replica, transport, 2_000)["members"]
-    assert (row["node"], row["away"], row["state"]) == ("n2", True, f"away, {left}")
+    assert (row["node"], row["away"], row["state"]) == (
+        "n2",
+        True,
+        "away, left Corosync's node list: foodctl member remove n2",
+    )
 
 
 def test_a_primary_whose_writes_wait_says_for_whom(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -124,7 +124,7 @@ def test_truncation_or_bit_flip_is_refused(reading):
     for at in [*range(0, len(data), 997), len(data) - 1]:
         with pytest.raises(InvalidSnapshot):
             reading(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
-    with pytest.raises(InvalidSnapshot, match=r"damaged or incomplete: it ends after 30,000 of 53,248 bytes"):
+    with pytest.raises(InvalidSnapshot, match=r"damaged or incomplete: the file ends after 30,000 of 53,248 bytes"):
         reading(data[:30_000], need_hash=False)
     with pytest.raises(InvalidSnapshot, match="something was appended"):
         reading(data + b"\n", need_hash=False)
@@ -174,7 +174,7 @@ HOSTILE = {
     "is not valid etcd protobuf": bolt(key=[(place(2), b"\x10" + b"\xff" * 99)], meta=[]),
     "not valid etcd protobuf": bolt(key=[(place(2), b"\x08\x01")], meta=[]),
     "valid etcd protobuf": bolt(key=[(place(2), b"\x10\x01" * 99)], meta=[]),
-    "a lease's ID is 0": bolt(key=[], meta=[], lease=[(bytes(8), pack_lease(0, 5))]),
+    "has an ID that is 0": bolt(key=[], meta=[], lease=[(bytes(8), pack_lease(0, 5))]),
     "authEnabled record is neither": bolt(key=[], meta=[], auth=[(b"authEnabled", b"\2")]),
     "not read, write or readwrite": bolt(key=[], meta=[], authRoles=[(b"r", b"\x12\x02\x08\x03")]),
 }

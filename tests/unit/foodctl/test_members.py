@@ -149,7 +149,7 @@ def test_replace_removes_then_adds() -> None:
     said: list[str] = []
     assert change(client, "replace", "n3", False, 5, said.append) == six
     assert client.asked == [(4, "remove", "n3", "old", False), (5, "add", "n3", "new", False)]
-    assert said == ["the former store of n3 is no longer a member (list 5)"]
+    assert said == ["the former store of n3 is no longer a member (member list version 5)"]
 
 
 def test_a_disk_that_was_replaced_a_moment_ago_is_noticed() -> None:
@@ -189,7 +189,7 @@ def test_uncommitted_membership_is_not_reported_as_done() -> None:
     """The primary's membership already excludes n3, but n3 has not learned that and may still continue alone."""
     rows = [row("n1", "s1"), row("n3", "old", voting=False, answers=False)]
     pending = Status(A, {A: {"self": {"member_list": 5, "member_list_pending": True}, "members": rows}})
-    why = "list 5 is not committed yet: no answer from n3; .* confirm n3, which can lose .* foodctl member survive"
+    why = "version 5 is not committed yet: no answer from n3; .* confirm n3, which can lose .* foodctl member survive"
     with pytest.raises(OutcomeUnknown, match=why):
         change(Scripted([pending], []), "remove", "n3", False, 0, print)
     committed = look(*rows, number=5)
@@ -198,13 +198,17 @@ def test_uncommitted_membership_is_not_reported_as_done() -> None:
 
 def test_the_remedies_for_two_nodes_are_not_offered_if_several_are_silent() -> None:
     silent = view(row("n1", "s1"), row("n2", "s2", answers=False), GONE)._replace(pending=True)
-    assert next_step("remove", "n4", silent) == WaitStep("member list 4 is not committed yet: no answer from n2, n3")
+    assert next_step("remove", "n4", silent) == WaitStep(
+        "member list version 4 is not committed yet: no answer from n2, n3"
+    )
 
 
 def test_fencing_is_not_offered_if_the_new_list_needs_the_silent_node() -> None:
     added = view(row("n1", "s1"), row("n2", "s2", answers=False))._replace(pending=True)
     remedy = f"start it; only if its disk is lost for good, {SURVIVE}"
-    assert next_step("add", "n2", added) == WaitStep(f"member list 4 is not committed yet: no answer from n2; {remedy}")
+    assert next_step("add", "n2", added) == WaitStep(
+        f"member list version 4 is not committed yet: no answer from n2; {remedy}"
+    )
 
 
 def test_a_refusal_is_reported_at_once() -> None:
@@ -312,7 +316,7 @@ def test_bootstrap_fails_for_unknown_node_or_silent_cluster() -> None:
 def test_repeated_bootstrap_succeeds_only_with_same_members() -> None:
     ruling = look(row("n1", "s1"), row("n2", "s2"), number=1)
     assert bootstrap_cluster(Scripted([ruling], []), ["n2", "n1"], False, 5, print).number == 1
-    with pytest.raises(Refused, match="already bootstrapped: member list 1 is n1, n2"):
+    with pytest.raises(Refused, match=r"already bootstrapped: its members \(member list version 1\) are n1, n2"):
         bootstrap_cluster(Scripted([ruling], []), ["n1"], False, 5, print)
 
 

@@ -36,7 +36,11 @@ def test_a_refusal_names_the_cause(tmp_path, data, words):
 
 def test_endless_or_blocking_files_are_refused(tmp_path):
     os.mkfifo(tmp_path / "pipe")
-    for path, words in (("/dev/zero", "larger than"), (tmp_path / "pipe", "it is a pipe"), (tmp_path, "Is a dir")):
+    for path, words in (
+        ("/dev/zero", "larger than"),
+        (tmp_path / "pipe", "the file is a pipe"),
+        (tmp_path, "Is a dir"),
+    ):
         with pytest.raises(UnreadableFile, match=words):
             read_text(str(path), 1024)
     assert read_text(os.devnull, 1024) == ""

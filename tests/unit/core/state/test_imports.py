@@ -289,7 +289,7 @@ def test_invalid_command_changes_nothing(node, bad, monkeypatch):
 
 @pytest.mark.parametrize("record", [[3, 0, "", 0, 0, 0, 0, b""], [1, -1, "", 0, 0, 0, 0, b""], 1])
 def test_a_damaged_record_is_refused(record):
-    with pytest.raises(ValueError, match="not an import"):
+    with pytest.raises(ValueError, match="record of an etcd snapshot import is damaged"):
         imports.Import.unpack(msgpack.packb(record))
 
 

@@ -85,7 +85,7 @@ def test_a_state_whose_leases_and_keys_do_not_fit_is_refused(machine: Machine) -
     with pytest.raises(ValueError, match="leases that do not exist: \\[7\\]"):
         State().restore(3, machine.state.numbers._replace(hash=draft.hash), draft)
     draft.records = {-7: b"\xa1x"}
-    with pytest.raises(ValueError, match="not a lease"):
+    with pytest.raises(ValueError, match="lease record is damaged"):
         State().restore(3, machine.state.numbers, draft)
 
 

@@ -170,7 +170,7 @@ def test_history_is_rebuilt_from_previous_rows(bytes_max: int, compacted: int) -
 @pytest.mark.parametrize("changes", [[(4, b"k", b"")], [(5, b"gone", None)]])
 def test_changes_that_do_not_fit_the_state_are_refused(machine: Machine, changes: list[object]) -> None:
     again = RecentChanges(5)
-    with pytest.raises(ValueError, match="does not fit the state"):
+    with pytest.raises(ValueError, match="contradicts the stored keys"):
         again.restore([SavedHistory(1, changes, [])], machine.state.rows, 0)
     again.restore([], machine.state.rows, 0)
     assert (again.since, again.size, again.take_unsaved(5, 1).follows) == (5, 0, False)

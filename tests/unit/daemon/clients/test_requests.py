@@ -99,7 +99,7 @@ def test_no_part_of_a_malformed_batch_is_executed(node, parts):
 def test_an_empty_node_has_nothing_that_could_survive(node: Node) -> None:
     assert node.ask([3, "m", ["survive"]])[1:] == [
         "refused",
-        {"text": "n1 has no data: run member survive on a node that has some"},
+        {"text": "n1 has no data: run foodctl member survive on a node that has some"},
     ]
 
 

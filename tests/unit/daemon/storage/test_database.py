@@ -99,7 +99,7 @@ def test_a_failed_checkpoint_is_fatal(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         store._db.uncheckpointed_bytes = CHECKPOINT_BYTES
         store.close()
-        with pytest.raises(StoreBroken, match="the checkpoint of the write-ahead log failed"):
+        with pytest.raises(StoreBroken, match="checkpointing SQLite's write-ahead log failed"):
             store.checkpoint_if_due()
 
 

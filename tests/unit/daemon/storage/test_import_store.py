@@ -55,7 +55,7 @@ class World:
         if self.store:
             self.store.close()
         self.store = Store(self.directory, "n1")
-        assert "does not fit the state" not in self.store.history.warning
+        assert "contradicts the stored keys" not in self.store.history.warning
         self.follower = ReplicaState(self.store.recovered, "x", ENVIRONMENT)
         if self.follower.promise != ONE:
             self.follower.promise_epoch(ONE)

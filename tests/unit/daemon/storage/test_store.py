@@ -245,7 +245,7 @@ def test_a_failed_save_leaves_nothing(tmp_path: Path) -> None:
     [
         ("UPDATE log SET data = CAST(data || x'00' AS BLOB)", "checksum of log entries 1 to 10"),
         ("UPDATE log SET first = 2", "checksum of log entries 2"),
-        ("UPDATE log SET last = 2", "the row for log entries 1 to 2 holds 1 to 10"),
+        ("UPDATE log SET last = 2", "the database row for log entries 1 to 2 instead holds entries 1 to 10"),
         ("DELETE FROM log", "commit 10"),
         ("UPDATE segments SET data = x'90'", "checksum of segment 1 of the state"),
         ("UPDATE segments SET number = 2", "checksum of segment 2 of the state"),
@@ -289,7 +289,7 @@ def test_an_unknown_format_is_refused_with_the_remedy(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         store._put("format", 99)
     with pytest.raises(
-        StoreBroken, match="has format 99, but this version reads 1 to 6: install the one that wrote it"
+        StoreBroken, match="has format 99, but this version reads 1 to 6: install the version of food that wrote it"
     ) as caught:
         Store(tmp_path, "n1")
     assert not isinstance(caught.value, StoreCorrupt), "the store is whole"

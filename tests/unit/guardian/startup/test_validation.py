@@ -6,6 +6,7 @@ import errno
 import json
 import os
 import pwd
+import re
 import shutil
 import tempfile
 from pathlib import Path
@@ -109,7 +110,7 @@ def test_a_store_that_was_left_behind_is_found_by_both(given, tmp_path, monkeypa
     monkeypatch.setattr(validation, "location_file", lambda *_: f"{tmp_path}/place")
     (tmp_path / "food.db").touch()
     (tmp_path / "place").write_text(json.dumps({"data_dir": str(tmp_path), "mount": "/"}))
-    assert "has the one used last: move its files" in refusal(given())
+    assert re.search("the store used last is in .*: move the files", refusal(given()))
 
 
 @as_root
@@ -203,7 +204,7 @@ def test_last_good_values_and_location_are_read_however_they_were_saved(given, t
     assert LastGoodParameters(wrong).start(wrong).parameters["watchdog_ms"] == 2000
     (tmp_path / "food.db").touch()
     (tmp_path / "place").write_bytes(FORMS[form](json.dumps({"data_dir": str(tmp_path)}, indent=1) + "\n"))
-    with pytest.raises(InvalidParameter, match="has the one used last"):
+    with pytest.raises(InvalidParameter, match="the store used last is in"):
         check_location(f"{tmp_path}/place", f"{tmp_path}/data")
 
 
