@@ -98,7 +98,7 @@ class Code(Enum):
         doc="This node was ALONE, but the other node has continued since. It catches up once that node is promoted.")
     REJOINING = Entry(Kind.ROLE, WARNING, "catching up: rejoins as a voter once it has all writes",
         doc="The peer continued alone. This node rejoins by itself.")
-    SURVIVING = Entry(Kind.ROLE, WARNING, "continues without the other members, as an operator requested",
+    SURVIVING = Entry(Kind.ROLE, WARNING, "this node continues without the others, as an operator requested",
         doc="An operator ran `foodctl member survive`. Pacemaker promotes this node next.")
     SPLIT_BRAIN = Entry(Kind.ROLE, WARNING, "split brain: this node and {node} have both written alone",
         "move one data directory away, which loses the writes that only it holds",
@@ -106,8 +106,9 @@ class Code(Enum):
     FALSE_FENCING_REPORT = Entry(Kind.FENCING, WARNING, "{node} was reported as fenced while food ran there",
         "{restart}check the fence device, and never suspend a node",
         doc="The fence device cannot be trusted. See [a false fencing report](two-nodes.md#a-false-fencing-report).")
-    FALSE_STOP_REPORT = Entry(Kind.FENCING, WARNING, "{node} was reported as stopped while food ran there",
-        "{restart}see the log there", doc="Pacemaker showed food as stopped on a node where it still answered.")
+    FALSE_STOP_REPORT = Entry(Kind.FENCING, WARNING,
+        "{node} was reported as stopped by Pacemaker while food still ran there",
+        "{restart}see the system log there", doc="Pacemaker showed food as stopped on a node where it still answered.")
 
     # --- A node that cannot be promoted ---
 
@@ -132,7 +133,7 @@ class Code(Enum):
         " run foodctl member survive on {here}, which loses any writes that {here} lacks",
         doc="The silent nodes are not in this node's member list, but they may have joined while this node was off.")
     REMOVAL_PENDING = Entry(Kind.ROLE, WARNING,
-        "isolated: a member's removal (member list version {number}) needs that member to finish; start that node",
+        "isolated: a member's removal (member list version {number}) cannot finish while that node is down; start it",
         doc="A `foodctl member remove` was interrupted. Start the node that was being removed.")
     MEMBER_LIST_OUTDATED = Entry(Kind.ROLE, WARNING, "catching up: {node} knows a newer member list",
         doc="The node can be promoted again once it has received that list.")
@@ -140,7 +141,7 @@ class Code(Enum):
         "learner: this node's store is not a voting member (member list version {number})", "{command}",
         doc="The node receives all data but does not vote ([members](members.md)). The command needs a primary, so it"
             " is shown only while there is one.")
-    YIELDING = Entry(Kind.ROLE, WARNING, "gave up the primary role because it could not commit writes",
+    YIELDING = Entry(Kind.ROLE, WARNING, "this node gave up the primary role because it could not commit writes",
         doc="The node gave up the primary role because its commits stalled. This ends after 10 s.")
     PROMOTION_LOST = Entry(Kind.ROLE, WARNING, "promotion failed or lost in epoch {epoch}: {cause}",
         doc="The promotion failed, or another node has taken over. Pacemaker moves the role.")
@@ -181,10 +182,11 @@ class Code(Enum):
         doc="Make corosync.conf the same on all nodes.")
     EMPTY_AWAITING_LOG = Entry(Kind.ROLE, WARNING, "empty: waiting for the log from {node}",
         doc="This node is empty, and the others have data. Wait until it is a learner.")
-    EMPTY_AWAITING_PRIMARY = Entry(Kind.ROLE, WARNING, "empty: {node} has data, but cannot be primary",
+    EMPTY_AWAITING_PRIMARY = Entry(Kind.ROLE, WARNING,
+        "empty: waiting for a primary; {node} has data, but cannot be promoted",
         "see its food-state in crm_mon -A1", doc="This node is empty, and only a primary can send it the data.")
     EMPTY_AWAITING_PEERS = Entry(Kind.ROLE, WARNING,
-        "empty, but had a store: waiting for {missing}, which may have the data",
+        "empty, but this node once had data: waiting for {missing}, which may still have it",
         doc="Start these nodes. This node then copies the data by itself.")
     EMPTY_PEER_HAD_STORE = Entry(Kind.ROLE, WARNING, "empty, and {node} had a store: not bootstrapping",
         "see its food-state in crm_mon -A1", doc="This node is new, and the other node has lost its store.")
@@ -255,7 +257,8 @@ class Code(Enum):
         "{file} has changed: a node that starts now could not talk to the others",
         "see Changing the secret in the handbook", doc="See [changing the secret](security.md#changing-the-secret).")
     BOOTSTRAP_RECORD_UNWRITABLE = Entry(Kind.GUARDIAN, WARNING, "{file} cannot be written ({error})",
-        "make it writable, or food may bootstrap an empty cluster if all stores vanish",
+        "make it writable: it records that this node had data, so that food does not start an empty cluster if every"
+        " node loses its data directory",
         doc="Make /etc/food writable. Until then, food remembers that this node had a store only until the next boot.")
     GATEWAY_DOWN = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway is down: {cause}",
         doc="The guardian keeps restarting the gateway. food's own clients are not affected.")
@@ -272,7 +275,8 @@ class Code(Enum):
         doc="Start food there, or check the network and the firewall.")
     PEER_RECEIVING_SNAPSHOT = Entry(Kind.PEER, WARNING, "{state}: snapshot, {progress}",
         doc="The node is too far behind for the log, and copies the whole store.")
-    PEER_DIVERGED = Entry(Kind.PEER, WARNING, "its data differs at log entry {entry}: hash {there} there, {here} here",
+    PEER_DIVERGED = Entry(Kind.PEER, WARNING,
+        "its data differs at log entry {entry}: its hash is {there}, the reporting node's is {here}",
         doc=_DIVERGED)
     PEER_AWAY = Entry(Kind.PEER, WARNING, "away, {state}: rejoins once it has caught up",
         doc="The primary continued without this node.")
@@ -291,16 +295,19 @@ class Code(Enum):
     BLOCKED_CATCHING_UP = Entry(Kind.FAILOVER, WARNING, "{node} is still catching up", doc="Wait.")
     BLOCKED_DEPARTED = Entry(Kind.FAILOVER, WARNING, "{node} left Corosync, but is still a voter",
         "foodctl member remove {node}", doc="Run that command. It is shown only while the primary has a majority.")
-    BLOCKED_NEW_STORE = Entry(Kind.FAILOVER, WARNING, "{node} has a new store, which does not vote", "{command}",
+    BLOCKED_NEW_STORE = Entry(Kind.FAILOVER, WARNING,
+        "{node} has a new data directory, which does not vote yet", "{command}",
         doc="Run that command. It is shown only while the primary has a majority.")
     BLOCKED_DIVERGED = Entry(Kind.FAILOVER, WARNING, "{node} does not vote, because its data has diverged",
         "see its food-state in crm_mon -A1", doc=_DIVERGED)
     BLOCKED_NO_SCORE = Entry(Kind.FAILOVER, WARNING, "{node} has no promotion score",
         "see its food-state in crm_mon -A1",
         doc="No backup node may be promoted.")
-    BLOCKED_NO_SPACE = Entry(Kind.FAILOVER, WARNING, "{node} is out of disk space, and would accept only deletes",
+    BLOCKED_NO_SPACE = Entry(Kind.FAILOVER, WARNING,
+        "{node} is out of disk space, and as primary would accept only deletes",
         "free some space there", doc="Free disk space on that backup node.")
-    BLOCKED_NOT_ADOPTED = Entry(Kind.FAILOVER, WARNING, "food on {node} is not adopted by Pacemaker",
+    BLOCKED_NOT_ADOPTED = Entry(Kind.FAILOVER, WARNING,
+        "food on {node} runs, but Pacemaker has not started the resource there",
         doc="With `external=true`: let Pacemaker start the resource there.")
     BLOCKED_AGENT_BROKEN = Entry(Kind.FAILOVER, WARNING, "the agent on {node} cannot use its Python libraries",
         "see its food-state in crm_mon -A1",
@@ -322,10 +329,11 @@ class Code(Enum):
         "food has failed on {node}, and Pacemaker is about to restart it",
         doc="Wait. After a restart, one of two nodes must hear from its peer before it can continue alone.")
     BLOCKED_PEER_NOT_SHOWN = Entry(Kind.FAILOVER, WARNING,
-        "Pacemaker does not show food on {peer}, so {node} could not prove that it has terminated", "see the log there",
+        "Pacemaker does not show food on {peer}, so {node} could not prove that it has terminated",
+        "see the system log on {peer}",
         doc="The peer lacks the attribute `food-store`. This is normal for a few seconds after a start.")
     BLOCKED_PEER_CHECK_FAILS = Entry(Kind.FAILOVER, WARNING, "{node} gets no answer from Pacemaker about {peer}",
-        "see the log on {node}", doc="Pacemaker's commands fail on the first node. Its log names the command.")
+        "see the system log on {node}", doc="Pacemaker's commands fail on the first node. Its log names the command.")
     BLOCKED_PACEMAKER_STOPPED = Entry(Kind.FAILOVER, WARNING,
         "Pacemaker does not run on {peer}, so nobody would fence it", "pcs cluster start {peer}",
         doc="Start the cluster there.")
@@ -381,7 +389,7 @@ class Code(Enum):
     KEYS_DIFFER = Entry(Kind.CLUSTER, CRITICAL, "the nodes have different encryption keys",
         "foodctl doctor shows how to fix that", doc="See [changing the secret](security.md#changing-the-secret).")
     PRIMARY_UNREACHABLE = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker shows the primary on {node}, which does not answer",
-        "check the network and the firewall, and see the log there",
+        "check the network and the firewall, and see the system log there",
         doc="The daemon hangs, or its ports are blocked. It may still serve clients that reach it.")
 
     # fmt: on

@@ -117,7 +117,8 @@ class Fetcher:
         if not local.staged_only and growth.size(local.state) + receiver.size > local.budget.default_quota:
             local.staged_only = True
             local.outbox.log(
-                "notice", "catch-up: the snapshot does not fit beside the old keys in memory: staging it on disk"
+                "notice",
+                "catch-up: the snapshot does not fit in memory beside this node's current data: staging it on disk",
             )
         if local.staged_only:
             receiver.discard_rows()

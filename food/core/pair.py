@@ -204,7 +204,10 @@ class Pair:
     def _record_false_proof(self, node: str, process: ProcessId, how: str, now_ms: int) -> None:
         if (self._false_proof or ())[:3] != (node, process, how):
             self._false_proof = node, process, how, now_ms
-            self._local.outbox.log("error", f"FALSE PROOF: {node} was reported as {how}, but food still runs there")
+            self._local.outbox.log(
+                "error",
+                f"FALSE PROOF: Pacemaker reported {node} as {how}, but food still runs there: risk of split brain",
+            )
 
     def on_poll(self, sender: Member, now_ms: int) -> None:
         """Record that a daemon is running on the sender's node."""

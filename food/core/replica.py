@@ -375,10 +375,14 @@ class Replica:
             reply = Result("refused", {"text": text})
         elif with_data:
             reply = Result(
-                "refused", {"text": f"cannot abandon nodes that are running with data: {', '.join(with_data)}"}
+                "refused",
+                {"text": f"cannot continue without nodes that still run and have data: {', '.join(with_data)}"},
             )
         elif local.is_quorum({local.store}) and not self.pair.leadership_blocker(self.pair.absent_since(now_ms)):
-            reply = Result("refused", {"text": f"{local.member.node} can already continue without the other members"})
+            reply = Result(
+                "refused",
+                {"text": f"{local.member.node} needs no foodctl member survive: it can already continue alone"},
+            )
         else:
             abandoned = self.pair.survive(members)
             local.outbox.log(

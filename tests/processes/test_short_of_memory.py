@@ -39,7 +39,7 @@ def test_a_snapshot_that_does_not_fit_beside_the_old_keys_is_installed(tmp_path:
         fill(cluster, b"k", 80, b"y")
         cluster["n3"].start()
         wait_for_same_state(cluster)
-        assert "does not fit beside the old keys" in logged(tmp_path)
+        assert "does not fit in memory beside" in logged(tmp_path)
         fill(cluster, b"k", 3, b"z")
         wait_for_same_state(cluster)
         peak = mib(cluster["n3"].process.pid, "VmHWM")

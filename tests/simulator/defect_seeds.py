@@ -64,7 +64,7 @@ DEFECT_SEEDS: dict[str, DefectSeed] = {
     "revision_outside_the_snapshot": DefectSeed(0, None, "Violation: the state equals the log replayed up to the "),
     "list_outside_the_snapshot": DefectSeed(38, None, "Violation: a snapshot carries its member list"),
     "suffix_of_another_epoch_kept": DefectSeed(0, None, "Violation: an Ack covers only entries in the primary's "),
-    "half_installed_snapshot": DefectSeed(47, "calm", "ValueError: state hash 63b2b7aa16e4376e of 5 rows, expe"),
+    "half_installed_snapshot": DefectSeed(47, "calm", "ValueError: state hash 63b2b7aa16e4376e of 5 keys, expe"),
     "failed_save_ignored": DefectSeed(3, None, "Violation: acknowledged entries are durable"),
     "voters_taken_from_corosync": DefectSeed(6, None, "Violation: a majority durably promised an epoch before "),
     "list_published_before_its_save": DefectSeed(0, None, "Violation: a member list is saved before it is publishe"),

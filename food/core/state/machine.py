@@ -633,7 +633,9 @@ class State:
         try:
             transaction.check_structure(args)
             if not transaction.is_read_only(args[1:]):
-                raise InvalidCommand("bad_request", "a transaction with put or del is a command: send it as a write")
+                raise InvalidCommand(
+                    "bad_request", "a transaction with put or del was sent as a read: send it as a write"
+                )
             self.work += transaction.check_compares(self, *args)
             chosen = transaction.choose(self, *args)
             transaction.check_chosen(self, chosen)
@@ -706,11 +708,13 @@ class State:
         found = reduce(xor, (lease.hash(number) for number, lease in leases.items()), found)
         if found != numbers.hash:
             raise ValueError(
-                f"the loaded data fails its checksum: state hash {found:016x} of {builder.added} rows, expected "
-                f"{numbers.hash:016x}"
+                f"state hash {found:016x} of {builder.added} keys, expected {numbers.hash:016x}: "
+                "the data fails its checksum and was not loaded"
             )
         if builder.added != len(builder.rows):
-            raise ValueError(f"duplicate keys in the loaded state: {len(builder.rows)} keys of {builder.added} rows")
+            raise ValueError(
+                f"the data is damaged: it has duplicate keys ({builder.added} stored, {len(builder.rows)} distinct)"
+            )
         if builder.leased:
             raise ValueError(f"loaded keys refer to leases that do not exist: {sorted(builder.leased)[:3]}")
         self.applied, self.access = applied, access_control

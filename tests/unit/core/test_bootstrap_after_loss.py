@@ -79,7 +79,7 @@ def test_single_emptied_node_catches_up_and_is_never_advised_to_bootstrap() -> N
     sim.node("n3").start()
     sim.node("n3").change_environment(recovery_commands="THE COMMANDS")
     sim.tick("n3")
-    assert why(sim, "n3") == "empty, but had a store: waiting for n1, n2, which may have the data"
+    assert why(sim, "n3") == "empty, but this node once had data: waiting for n1, n2, which may still have it"
     for _ in range(30):
         sim.run(50)
         assert "member bootstrap" not in why(sim, "n3")

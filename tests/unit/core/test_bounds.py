@@ -89,7 +89,7 @@ def test_a_snapshot_frees_the_former_state_even_under_an_export(quota: int) -> N
         assert [one() for one in former] == [None, None]
     finally:
         gc.enable()
-    assert is_level(sim) and logged(sim, "does not fit beside the old keys") == (quota < MIB)
+    assert is_level(sim) and logged(sim, "does not fit in memory beside") == (quota < MIB)
     assert own.query("export", [name, 1]).status == "refused"
     write(sim, b"later")
     assert is_level(sim) and logged(sim, "installed a snapshot") == 1

@@ -396,7 +396,7 @@ def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
     sim.run(1_000, "n1")
     assert (
         replica(sim, "n1").desired_score.why
-        == "isolated: a member's removal (member list version 2) needs that member to finish; start that node"
+        == "isolated: a member's removal (member list version 2) cannot finish while that node is down; start it"
     )
 
 
@@ -711,9 +711,9 @@ def test_survive_is_refused_while_the_peer_has_data() -> None:
     replica(sim, "n2").survive("empty", sim.node("n2").now)
     sim.run(50)
     texts = [result.value["text"] for name in ("backup", "primary", "empty") if (result := sim.result(name))]
-    assert texts[0] == "cannot abandon nodes that are running with data: n1"
+    assert texts[0] == "cannot continue without nodes that still run and have data: n1"
     assert texts[1:] == [
-        "cannot abandon nodes that are running with data: n2",
+        "cannot continue without nodes that still run and have data: n2",
         "n2 has no data: run foodctl member survive on a node that has some",
     ]
 
@@ -740,7 +740,7 @@ def test_survive_is_refused_if_no_other_member_is_needed() -> None:
     replica(sim, "n1").survive("command", sim.node("n1").now)
     sim.run(50, "n1")
     answer = sim.result("command")
-    assert answer and answer.value["text"] == "n1 can already continue without the other members"
+    assert answer and answer.value["text"] == "n1 needs no foodctl member survive: it can already continue alone"
 
 
 def test_primary_can_survive_while_its_writes_wait() -> None:

@@ -66,7 +66,7 @@ def test_a_new_disk_does_not_count_until_it_is_a_member() -> None:
     sim.node("n3").wipe()
     sim.start("n3")
     sim.run(2_000)
-    why = f"{NO_MAJORITY}: n3 has a new store, which does not vote: foodctl member replace n3"
+    why = f"{NO_MAJORITY}: n3 has a new data directory, which does not vote yet: foodctl member replace n3"
     assert blocked(sim) == {"n1": why, "n2": why}
 
 
@@ -90,10 +90,10 @@ def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.parametrize(
     ("cause", "why"),
     [
-        ({"adopted": False}, "food on {0} is not adopted by Pacemaker"),
+        ({"adopted": False}, "food on {0} runs, but Pacemaker has not started the resource there"),
         (
             {"no_space": "no space: 3 MiB are left"},
-            "{0} is out of disk space, and would accept only deletes: free some space there",
+            "{0} is out of disk space, and as primary would accept only deletes: free some space there",
         ),
         ({"promotion_blocker": Code.UNSPECIFIED(detail="it is banned")}, "it is banned"),
         ({"cib_update_error": Code.PACEMAKER_TOOL_FAILS(detail="its orders fail")}, "its orders fail"),

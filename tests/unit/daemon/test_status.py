@@ -232,7 +232,10 @@ def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -
     found = report(replica, transport, 400)
     row = found["members"][1]
     assert row["differs"] == {"entry": 3, "here": "0000000000000000", "there": "0000000000000abc"}
-    assert row["state"] == "its data differs at log entry 3: hash 0000000000000abc there, 0000000000000000 here"
+    assert (
+        row["state"]
+        == "its data differs at log entry 3: its hash is 0000000000000abc, the reporting node's is 0000000000000000"
+    )
     assert found["self"]["votes"] is True
     replica.demote(400, 0)
     replica.tick(400)

@@ -282,7 +282,7 @@ def test_builder_accepts_rows_in_any_order_and_each_key_once() -> None:
     assert list(state.keys) == [b"a", b"b"] and state.bytes == 4
     draft.add(b"a", b"1", 1)
     draft.add(b"a", b"1", 1)
-    with pytest.raises(ValueError, match="2 keys of 4 rows"):
+    with pytest.raises(ValueError, match="4 stored, 2 distinct"):
         State().restore(4, StateMetadata(4, draft.hash), draft)
 
 
