@@ -403,7 +403,7 @@ class _FakeShell:
         vars(self.daemon).update(
             replica=replica,
             _member=ALL[0],
-            _rounds=ReadRounds(local),
+            _read_rounds=ReadRounds(local),
             _dropped=self.dropped,
             _ticks=TickScheduler(replica, NOW_MS),
         )

@@ -158,7 +158,7 @@ FRAMES = (
         "two requests in one",
         command(0, 0, 0, "open") * 2,
         "bad_request",
-        "extra data follows the msgpack value",
+        "received extra data",
     ),
     Frame("deep nesting", b"\x91" * 100_000, "bad_request", "is not valid in food's msgpack protocol"),
     Frame("an extension type", b"\xd4\x05\x00", "bad_request", "is not valid in food's msgpack protocol"),
