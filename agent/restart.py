@@ -159,7 +159,7 @@ def is_restarting() -> bool:
 def wait_for_restart() -> None:
     while is_restarting():
         if timer.remaining_s() <= 0:
-            raise OcfError(OCF_ERR_GENERIC, "food is still restarting for new parameters")
+            raise OcfError(OCF_ERR_GENERIC, "timed out waiting for food to restart with its new parameters")
         time.sleep(POLL_INTERVAL_S)
 
 

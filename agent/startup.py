@@ -200,7 +200,9 @@ def request_adoption(timeout_s: float) -> None:
     try:
         write_run_file("adopting", f"{resource_name()}\n{crm_meta('on_node')}\n")
     except OSError as error:  # /run may have space again before the start times out
-        raise NotReady(OCF_ERR_GENERIC, f"{run_path('adopting')} cannot be written: {error.strerror}") from None
+        raise NotReady(
+            OCF_ERR_GENERIC, f"cannot adopt food: {run_path('adopting')} cannot be written: {error.strerror}"
+        ) from None
     code, reason = request("adopt", min(timeout_s, timer.remaining_s()), settings=reloadable_settings())
     if code != OCF_SUCCESS:
         raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon refused the adoption with OCF code {code}")

@@ -48,7 +48,7 @@ def main(argv: Sequence[str]) -> int:
         "--etcd-local",
         choices=("open", "group"),
         default="open",
-        help="who may connect to the etcd port; group allows only you, your group and root",
+        help="who may connect to the etcd port: 'open' allows every local user, 'group' only you, your group and root",
     )
     for name in OPTIONS:
         parser.add_argument(BY_NAME[name].option(), metavar="VALUE", help=BY_NAME[name].help())

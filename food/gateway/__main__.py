@@ -24,15 +24,17 @@ def options() -> argparse.ArgumentParser:
         "--local",
         choices=("open", "group", "certificate"),
         default="open",
-        help="who may connect on loopback, as the etcd_local parameter",
+        help="who may connect on loopback; see the resource parameter etcd_local",
     )
-    parser.add_argument("--hosts", default="", help="comma-separated extra host names to accept on loopback")
+    parser.add_argument(
+        "--hosts", default="", help="comma-separated extra names that loopback clients may send as Host header"
+    )
     parser.add_argument("--progress-s", type=int, help="seconds between watch progress notifications (default 600)")
     parser.add_argument("--cert", help="server certificate (PEM)")
     parser.add_argument("--key", help="the certificate's private key (PEM)")
     parser.add_argument("--ca", help="CA that signs the client certificates (PEM)")
     parser.add_argument("--crl", help="certificate revocation list (PEM or DER)")
-    parser.add_argument("--tls12", action="store_true", help="allow TLS 1.2, too")
+    parser.add_argument("--tls12", action="store_true", help="accept TLS 1.2 as well as TLS 1.3")
     parser.add_argument(
         "--plaintext", action="store_true", help="disable TLS: anyone who reaches the port can read and write"
     )

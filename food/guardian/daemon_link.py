@@ -73,7 +73,7 @@ class DaemonLink:
 
     def handle_packet(self, packet: bytes, now: float) -> None:
         if len(packet) > PACKET_BYTES_MAX:
-            raise ValueError(f"the daemon's packet to its supervisor is longer than {PACKET_BYTES_MAX} bytes")
+            raise ValueError(f"the packet from the daemon exceeds the limit of {PACKET_BYTES_MAX} bytes")
         message: ToGuardian = json.loads(packet)
         if "beat" in message:
             self._reconciler.watchdog.on_heartbeat(now)
@@ -82,7 +82,7 @@ class DaemonLink:
         if "voters" in message:
             voters, away = ([*map(str, nodes)] for nodes in (message["voters"], message["away"]))
             if not isinstance(message["needed"], int):
-                raise ValueError("the daemon's field 'needed' must be an integer")
+                raise ValueError("the field 'needed' in the daemon's packet must be an integer")
             self._reconciler.members_changed(voters, message["needed"], away)
         if "role" in message:
             self._reconciler.role_changed(str(message["role"]), now)
@@ -104,12 +104,12 @@ class DaemonLink:
         """
         number = message["order"]
         if not isinstance(number, int):
-            raise ValueError("the daemon's field 'order' (the request number) must be an integer")
+            raise ValueError("the field 'order' (the request number) in the daemon's packet must be an integer")
         why = str(message.get("why", ""))
         if "score" in message:
             score = message["score"]
             if score is not None and not (isinstance(score, int) and abs(score) <= pacemaker.INFINITY):
-                raise ValueError("the daemon's field 'score' must be null or an integer within Pacemaker's score range")
+                raise ValueError("the field 'score' in the daemon's packet must be null or a valid Pacemaker score")
             self._reconciler.request_score(number, score, why, bool(message.get("if_replaceable")), now)
         elif "attributes" in message:
             self._request_attributes(number, message["attributes"], message.get("will") or {})
@@ -129,11 +129,11 @@ class DaemonLink:
         elif "release" in message:
             self._reconciler.request_release(number, now)
         else:
-            raise ValueError("the daemon sent a request number, but no known request type")
+            raise ValueError("the daemon's packet contains a request of an unknown type")
 
     def _request_attributes(self, number: int, attributes: object, exit_attributes: object) -> None:
         if not isinstance(attributes, dict) or not isinstance(exit_attributes, dict):
-            raise ValueError("the daemon's fields 'attributes' and 'will' must be JSON objects")
+            raise ValueError("the fields 'attributes' and 'will' in the daemon's packet must be JSON objects")
         texts = {
             escape_control_chars(name): None if text is None else escape_control_chars(str(text))
             for name, text in attributes.items()
@@ -143,7 +143,7 @@ class DaemonLink:
         }
         names = texts | exit_texts
         if not all(name.startswith(prefixes(self._identity, self._instance.resource)) for name in names):
-            raise ValueError("a node attribute's name must begin with the resource's name")
+            raise ValueError("node attribute names in the daemon's packet must begin with the resource's name")
         if texts and (failure := self._files.last_failure):
             texts[f"{self._instance.resource}-last-failure"] = escape_control_chars(failure)
         self._reconciler.request_attributes(number, texts, exit_texts)
@@ -164,7 +164,7 @@ class DaemonLink:
 
     def _adopt(self, number: int, parameters: object) -> None:
         if not isinstance(parameters, dict):
-            raise ValueError("the daemon's field 'adopt' must be a JSON object")
+            raise ValueError("the field 'adopt' in the daemon's packet must be a JSON object")
         error = self._adoption.adopt()
         if error is None:
             self._reload(parameters)

@@ -285,7 +285,7 @@ class Guardian:
         if not self.files.is_same(locks.GUARDIAN_LOCK, os.fstat(self.lock)):
             self.log(
                 "error",
-                f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}: exiting, so that food can be restarted",
+                f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}: stopping food, so that it can be restarted",
             )
             self.stop(now)
             self.files.write_reason(f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}")
@@ -317,7 +317,9 @@ class Guardian:
                 continue
             elif pid == self.crash_reporter.pid:
                 self.crash_reporter.on_exit()
-                self.log("warning", f"the crash reporter exited ({describe_exit_status(status)}): starting another")
+                self.log(
+                    "warning", f"the standby crash reporter exited ({describe_exit_status(status)}): restarting it"
+                )
             else:
                 self.cli_runner.on_child_exit(pid, status, now)
 
@@ -338,7 +340,7 @@ class Guardian:
                 self.files.write_moving(now)  # before the exit, which a hanging disk may delay
             self.daemon.signal(signal.SIGKILL)
         if self.reconciler.awaits_role_move() and self.files.has("demoted"):
-            self.log("notice", "Pacemaker has demoted the dead daemon")
+            self.log("notice", "Pacemaker has demoted this node after its daemon died")
             self.reconciler.role_moved(now)
         if self.reconciler.release_completed(now):
             self.adoption.release()
@@ -419,7 +421,10 @@ class Guardian:
             try:
                 self.crash_reporter.start(now, self.take_over)
             except OSError as error:
-                self.log("warning", f"cannot start the crash reporter: {error.strerror}; retrying")
+                self.log(
+                    "warning",
+                    f"cannot start the crash reporter process: {error.strerror}; food keeps running, retrying",
+                )
         self.crash_reporter.send_state(self.handover())
 
     def handover(self) -> bytes:

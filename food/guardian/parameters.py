@@ -343,11 +343,13 @@ def parse_config(text: str) -> dict[str, object]:
         raise InvalidParameter(f"the configuration file is not TOML: {error}; {form}") from None
     for name in found:
         if isinstance(found[name], dict):
-            raise InvalidParameter(f"the configuration file has a section {name!r}: set the parameters without one")
+            raise InvalidParameter(f"the configuration file has a section {name!r}: remove the section header")
         if name not in IN_CONFIG and (suggestion := name.lower().replace("-", "_")) in IN_CONFIG:
-            raise InvalidParameter(f"the configuration file sets {name!r}: did you mean {suggestion}?")
+            raise InvalidParameter(
+                f"the configuration file sets the unknown parameter {name!r}: did you mean {suggestion}?"
+            )
         if name not in IN_CONFIG:
-            raise InvalidParameter(f"the configuration file sets {name!r}: may set only {', '.join(IN_CONFIG)}")
+            raise InvalidParameter(f"the configuration file sets {name!r}, but may set only {', '.join(IN_CONFIG)}")
     return found
 
 
@@ -375,7 +377,7 @@ def resolve_parameters(
                     value = replace(parameter, error)
         resolved[parameter.name] = value
     if resolved["id"] is None:
-        raise InvalidParameter("id is missing: give the resource's name with --id")
+        raise InvalidParameter("the parameter id is missing: give the resource's name with --id")
     if resolved["plaintext"] == INSECURE and resolved["key_file"]:
         both = InvalidParameter(f"key_file and plaintext={INSECURE} exclude each other: unset one of them")
         resolved["plaintext"] = replace(BY_NAME["plaintext"], both)

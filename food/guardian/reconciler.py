@@ -333,7 +333,7 @@ class Reconciler:
             self.reason = self.watchdog.reason_to_kill(now, self.nodes.describe_wait())
             if not self.reason:
                 return False
-            self.outbox.log("error", f"{self.reason}: killing it")
+            self.outbox.log("error", f"{self.reason}: killing the daemon")
         self._killed = True
         if self.phase == "up" and self.adopted:
             # Do not wait for the exit: with a dead disk, the process may hang in the kernel. It runs no more code, so

@@ -23,10 +23,12 @@ def parser(prog: str = "food install") -> argparse.ArgumentParser:
     )
     result.add_argument("--remove", action="store_true", help="uninstall food, but keep its data")
     result.add_argument("--python", default=sys.executable, help="the Python that runs food (default: this one)")
-    result.add_argument("--root", metavar="DIR", help="only write the files, below DIR; needs no root")
+    result.add_argument("--root", metavar="DIR", help="only write the files, below DIR; needs no root privileges")
     text = "with --root: lay the files out for a distribution's package, under /usr, with the library in SITE"
     result.add_argument("--site", help=text)
-    result.add_argument("--as-version", metavar="TEXT", help="with --site: the package's version")
+    result.add_argument(
+        "--as-version", metavar="TEXT", help="with --site: the version of the deb or RPM package being built"
+    )
     return result
 
 
@@ -34,11 +36,11 @@ def main(argv: Sequence[str], prog: str = "food install") -> int:
     command = parser(prog)
     args = command.parse_args(argv)
     if args.root == "":  # an unset variable in a script must not mean this machine
-        command.error("--root needs a directory")
+        command.error("--root is empty: give a directory")
     if args.site is not None and (not args.root or args.remove or not os.path.isabs(args.site)):
         command.error("--site needs --root and an absolute path, and cannot be combined with --remove")
     if args.as_version is not None and not args.site:
-        command.error("--as-version needs --site")
+        command.error("--as-version can be used only together with --site")
     os.umask(0o022)  # root's may be stricter, and the daemon's user must be able to read the library
     try:
         for line in _stage(args) if args.root else _on_this_node(args, argv):
@@ -66,7 +68,7 @@ def _stage(args: argparse.Namespace) -> Iterable[str]:
     """Write or remove the files below --root, without touching the system. Return the lines to print."""
     root = Path(args.root).resolve()
     if root == node.ROOT:
-        raise Refused("--root / would skip the checks and the creation of the user: to install here, omit --root")
+        raise Refused("--root / would skip the system checks and not create food's user: to install here, omit --root")
     if args.remove:
         files.remove(root, shared_with_package=True)
         return [f"food is removed from {root}"]

@@ -82,7 +82,9 @@ def remove() -> Iterator[str]:
 
 def refuse_if_packaged() -> None:
     if _has_package():
-        raise Refused("food's package is installed here: upgrade that (deploy/package), or remove it first")
+        raise Refused(
+            "food's package is installed here (deb or RPM): upgrade it with one built by deploy/package, or remove it"
+        )
 
 
 def has_user_and_data_directory() -> bool:

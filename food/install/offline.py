@@ -61,7 +61,7 @@ def _install(libraries: dict[Path, bytes]) -> bool:
     (environment / SUCCESS_MARKER).unlink(missing_ok=True)
     if subprocess.run(_install_command(environment), check=False).returncode:
         # The environment stays, because the remedy may apply to it: fapolicyd must be told to trust its files.
-        raise Refused(f"food install failed: fix the cause and run the bundle again, which will reuse {environment}")
+        raise Refused(f"food install failed: fix the cause and run this installer again; it will reuse {environment}")
     (environment / SUCCESS_MARKER).touch()
     # The previous one stays too: a command that was started a moment ago may not show in /proc yet.
     for unused in {*_environments()} - {environment, previous, *_running_environments()}:

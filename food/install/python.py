@@ -46,7 +46,7 @@ def find(name: str) -> str:
             f" {FIRST_LINE_BYTES_MAX} bytes: create the virtual environment in /opt/food"
         )
     if _run(python, "import sys; sys.exit(sys.version_info < (3, 11))").returncode:
-        raise Refused(f"{python} is older than 3.11: use --python")
+        raise Refused(f"{python} is older than 3.11: use --python to choose a newer Python")
     return python
 
 

@@ -148,7 +148,7 @@ def test_single_stalled_daemon_is_restarted(loaded, role):
     cluster.wait_restarted(node, pid)
     cluster.settle()
     assert (cluster.primary(), cluster.daemon(other)) == (other, kept)
-    stood_ms = re.findall(r"stalled for (\d+) ms: killing it", cluster.lab.path(node, FOOD_LOG).read_text())[-1]
+    stood_ms = re.findall(r"stalled for (\d+) ms: killing the daemon", cluster.lab.path(node, FOOD_LOG).read_text())[-1]
     assert int(stood_ms) < EXTENDED_TIMEOUT_S * 1000, "it was not killed early"
     wait_for_reason(cluster, node, "stalled")
 

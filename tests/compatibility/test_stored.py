@@ -158,5 +158,5 @@ def test_released_location_record_prevents_a_new_store_elsewhere(tmp_path, monke
     assert last_good.read(note)["data_dir"] == "/var/lib/food/food"
     monkeypatch.setattr(store_location, "_written_at", lambda directory: 1e9 * (directory == "/var/lib/food/food"))
     store_location.check_location(note, "/var/lib/food/food")
-    with pytest.raises(InvalidParameter, match="the store used last is in /var/lib/food/food"):
+    with pytest.raises(InvalidParameter, match="the most recently used store is in /var/lib/food/food"):
         store_location.check_location(note, str(tmp_path))

@@ -135,8 +135,8 @@ PARAMETERS = (
     Wrong("config", "/tmp", "configuration file /tmp cannot be read: Is a directory"),
     Wrong("config", "{config}", "the configuration file is not TOML", file="port = = 1\n"),
     Wrong("config", "{config}", "cannot be read: line 1 is not UTF-8 text", file=b"port = \xff\n"),
-    Wrong("config", "{config}", "the configuration file sets 'prot': may set only", file="prot = 9999\n"),
-    Wrong("config", "{config}", "the configuration file sets 'id': may set only", file='id = "food"\n'),
+    Wrong("config", "{config}", "the configuration file sets 'prot', but may set only", file="prot = 9999\n"),
+    Wrong("config", "{config}", "the configuration file sets 'id', but may set only", file='id = "food"\n'),
     Wrong("config", "{config}", "watchdog_ms is 1.5: must be a whole number", file="watchdog_ms = 1.5\n"),
     Wrong("config", "{config}", "data_dir is ['/a']: must be an absolute path", file='data_dir = ["/a"]\n'),
     Wrong("args", "--log-level 'debug", 'args is "--log-level \'debug": No closing quotation'),
@@ -863,7 +863,7 @@ def as_another_user(arguments: list[str]) -> tuple[int, str]:
 
 def test_non_root_cannot_start_a_daemon_as_another_user() -> None:
     code, text = as_another_user(["--id", "food", "--user", "root", "--check", *NO_KEYS])
-    assert (code, text) == (PERMISSION, "must be root to run the daemon as user 'root'\n")
+    assert (code, text) == (PERMISSION, "food must be started as root to run the daemon as user 'root'\n")
 
 
 def test_unwritable_run_directory_is_named() -> None:

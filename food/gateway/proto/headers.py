@@ -122,7 +122,7 @@ def parse_http2_headers(fields: tuple[Field, ...]) -> RequestHeaders:
     headers = merge_fields(fields)
     verb, scheme, path, authority = (headers.get(name, b"") for name in PSEUDO)
     if not (authority and not scheme and not path if verb == b"CONNECT" else scheme and path):
-        raise HttpError(400, "a request needs :method, :scheme and :path")
+        raise HttpError(400, "an HTTP/2 request must have the headers :method, :scheme and :path")
     parsed = parse_headers(verb, path, authority or headers.get(b"host", b""), headers)
     if size <= CACHED_BYTES_MAX:
         if len(_HEADER_CACHE) >= HEADER_CACHE_SIZE:

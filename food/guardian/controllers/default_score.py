@@ -81,7 +81,10 @@ class DefaultScoreController(Controller):
 
     def on_written(self, job: Job, result: JobResult, now: float) -> None:
         if result.succeeded:
-            self._outbox.log("notice", f"set the permanent promotion score of {job.name} to -INFINITY")
+            self._outbox.log(
+                "notice",
+                f"permanent promotion score of {job.name} set to -INFINITY; a score from food overrides it",
+            )
         self._finish_node(job.name, result, now)
 
     def _finish_node(self, node: str, result: JobResult, now: float) -> None:

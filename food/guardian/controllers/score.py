@@ -208,7 +208,9 @@ class ScoreController(Controller):
             return
         was = "deleted" if self.desired is None else f"set to {self.desired}"
         found = "missing" if lost else result.value
-        self._outbox.log("warning", f"the promotion score was {was}, and is {found} in the CIB: restoring it")
+        self._outbox.log(
+            "warning", f"the promotion score is {found} in the CIB, but food had it {was}: correcting the CIB"
+        )
         if lost:
             self._attributes.check(now)  # whatever lost the score has probably lost the attributes, too
         # LOST deletes the score before it is set, which would demote a healthy primary. So use it only if there is
@@ -238,6 +240,6 @@ class ScoreController(Controller):
             or not summarize_status(result.value, Instance(self._instance.resource, node))["ban"]
         ):
             self._outbox.log(
-                "warning", f"promotion score deleted, {node} can take over (score {peer_score}): {self._why}"
+                "warning", f"promotion score deleted, {node} can take over (score {peer_score}); reason: {self._why}"
             )
             self._set_desired(None, self._why)

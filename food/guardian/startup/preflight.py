@@ -61,11 +61,11 @@ def check_program(program: parameters.Value) -> None:
     name = str(program)
     if not os.path.exists(name):
         raise StartRefused(
-            EXIT_INSTALLED, f"the parameter daemon is {name!r}: no such file; leave it unset for the installed one"
+            EXIT_INSTALLED, f"the parameter daemon is {name!r}: no such file; unset it to run the installed daemon"
         )
     if not os.path.isfile(name) or not (name.endswith(".py") or os.access(name, os.X_OK)):
         raise StartRefused(
-            EXIT_INSTALLED, f"the parameter daemon is {name!r}: not a program; leave it unset for the installed one"
+            EXIT_INSTALLED, f"the parameter daemon is {name!r}: not a program; unset it to run the installed daemon"
         )
 
 
@@ -78,7 +78,7 @@ def find_owner(name: str) -> Owner:
         ) from None
     if os.geteuid() != 0:
         if entry.pw_uid != os.geteuid():
-            raise StartRefused(EXIT_PERMISSION, f"must be root to run the daemon as user {name!r}")
+            raise StartRefused(EXIT_PERMISSION, f"food must be started as root to run the daemon as user {name!r}")
         return Owner(name, None, None)
     return Owner(name, entry.pw_uid, entry.pw_gid)
 

@@ -38,7 +38,7 @@ def check_location(record_path: str, data_dir: str) -> None:
     otherwise = f"to start without that store, remove {record_path}"
     if not record and not current_mtime and os.path.lexists(record_path):
         raise InvalidParameter(
-            f"data_dir={data_dir} has no store, and {record_path}, which records its location, is damaged; {otherwise}"
+            f"data_dir={data_dir} has no store, and {record_path}, the store location record, is damaged; {otherwise}"
         )
     # The record dates from when the store got its location. So a newer store was moved here, and an older one is stale.
     if mount not in _mounts() and current_mtime + COPIED_S < _changed_at(record_path):
@@ -46,8 +46,8 @@ def check_location(record_path: str, data_dir: str) -> None:
     if former_mtime > current_mtime + COPIED_S:
         found = "an older store" if current_mtime else "no store"
         raise InvalidParameter(
-            f"data_dir={data_dir} has {found}, but the store used last is in {former}: move the files from there "
-            f"to {data_dir}. Or, {otherwise}"
+            f"data_dir={data_dir} has {found}, but the most recently used store is in {former}: move the files "
+            f"from there to {data_dir}. Or, {otherwise}"
         )
 
 

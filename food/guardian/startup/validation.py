@@ -119,7 +119,9 @@ def _check_address(address: str) -> None:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as trial:
             trial.bind((address, 0))
     except OSError as error:
-        raise InvalidParameter(f"address is {address}: {error.strerror}; set one of this node's, or unset it") from None
+        raise InvalidParameter(
+            f"address is {address}: {error.strerror}; use an IP address of this node, or unset it"
+        ) from None
 
 
 def gateway_options(resolved: Mapping[str, Value]) -> list[str]:

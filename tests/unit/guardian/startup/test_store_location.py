@@ -28,12 +28,13 @@ def test_changed_data_dir_is_refused_while_the_newest_store_is_elsewhere(tmp_pat
     begin_store(old, 1000.0)
     check_location(note, str(old))
     with pytest.raises(
-        InvalidParameter, match=f"data_dir={new} has no store, but the store used last is in {old}: move the files"
+        InvalidParameter,
+        match=f"data_dir={new} has no store, but the most recently used store is in {old}: move the files",
     ):
         check_location(note, str(new))
     begin_store(new, 500.0)
     with pytest.raises(
-        InvalidParameter, match=f"data_dir={new} has an older store, but the store used last is in {old}"
+        InvalidParameter, match=f"data_dir={new} has an older store, but the most recently used store is in {old}"
     ):
         check_location(note, str(new))
     begin_store(new, 999.0)  # a copy that has the time in whole seconds

@@ -81,10 +81,10 @@ def test_the_configuration_file_is_read_however_it_was_saved(given, form):
     ("config", "words"),
     [
         ("port = 10002\n# für n1\n".encode("latin-1"), "food.toml cannot be read: line 2 is not UTF-8 text: save it"),
-        (b'data-dir = "/srv"\n', "sets 'data-dir': did you mean data_dir?"),
+        (b'data-dir = "/srv"\n', "sets the unknown parameter 'data-dir': did you mean data_dir?"),
         ("port =\u00a010002\n".encode(), "column 7); replace the no-break spaces with ordinary ones"),
-        (b"Port = 10002\n", "sets 'Port': did you mean port?"),
-        (b"[food]\nport = 10002\n", "has a section 'food': set the parameters without one"),
+        (b"Port = 10002\n", "sets the unknown parameter 'Port': did you mean port?"),
+        (b"[food]\nport = 10002\n", "has a section 'food': remove the section header"),
         (b"data_dir = /srv\n", 'column 12); write lines such as port = 9999 and data_dir = "/srv/food"'),
         pytest.param(b"port = " + b"[" * 20_000, "nested too deeply", id="nested"),
         pytest.param(b"#" * (2**20 + 1), "larger than the limit of 1 MiB", id="large"),
@@ -110,7 +110,7 @@ def test_a_store_that_was_left_behind_is_found_by_both(given, tmp_path, monkeypa
     monkeypatch.setattr(validation, "location_file", lambda *_: f"{tmp_path}/place")
     (tmp_path / "food.db").touch()
     (tmp_path / "place").write_text(json.dumps({"data_dir": str(tmp_path), "mount": "/"}))
-    assert re.search("the store used last is in .*: move the files", refusal(given()))
+    assert re.search("the most recently used store is in .*: move the files", refusal(given()))
 
 
 @as_root
@@ -126,7 +126,7 @@ def test_what_the_daemons_user_cannot_have_is_refused_by_both(given, monkeypatch
 
 def test_an_address_of_another_machine_does_not_pass(given):
     validate(given(address="127.0.0.1"))
-    with pytest.raises(InvalidParameter, match=r"address is 192\.0\.2\.1: .*set one of this node's"):
+    with pytest.raises(InvalidParameter, match=r"address is 192\.0\.2\.1: .*use an IP address of this node"):
         validate(given(address="192.0.2.1"))
 
 
@@ -191,7 +191,7 @@ def test_the_certificates_are_checked_as_the_user_that_loads_them(given, monkeyp
 
 def test_damaged_location_file_does_not_allow_a_new_store(tmp_path):
     (tmp_path / "place").write_text('{"data_dir": "/srv/food",}')
-    with pytest.raises(InvalidParameter, match="place, which records its location, is damaged; to start"):
+    with pytest.raises(InvalidParameter, match="place, the store location record, is damaged; to start"):
         check_location(f"{tmp_path}/place", str(tmp_path))
     (tmp_path / "food.db").touch()
     check_location(f"{tmp_path}/place", str(tmp_path))
@@ -204,7 +204,7 @@ def test_last_good_values_and_location_are_read_however_they_were_saved(given, t
     assert LastGoodParameters(wrong).start(wrong).parameters["watchdog_ms"] == 2000
     (tmp_path / "food.db").touch()
     (tmp_path / "place").write_bytes(FORMS[form](json.dumps({"data_dir": str(tmp_path)}, indent=1) + "\n"))
-    with pytest.raises(InvalidParameter, match="the store used last is in"):
+    with pytest.raises(InvalidParameter, match="the most recently used store is in"):
         check_location(f"{tmp_path}/place", f"{tmp_path}/data")
 
 
