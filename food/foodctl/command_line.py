@@ -257,7 +257,7 @@ def parser() -> argparse.ArgumentParser:
         "--overdue-h",
         type=_deferring_errors(_integer(HOURS_MAX, 1)),
         metavar="HOURS",
-        help="make `foodctl check` warn if this backup fails, or if no other succeeds within HOURS; needs "
+        help="make `foodctl check` warn if this backup fails, or if no later backup succeeds within HOURS; needs "
         "--keep, and root on a node",
     )
     saving.add_argument("--no-users", action="store_true", help="omit users and roles from the backup")
@@ -342,7 +342,9 @@ def parser() -> argparse.ArgumentParser:
         commands.do_history,
         "Shows recent promotions: when, the previous primary, the cause, and the downtime.",
     )
-    history.add_argument("--stale", action="store_true", help="read from any node, even without a primary")
+    history.add_argument(
+        "--stale", action="store_true", help="read from any node, even without a primary; the result may be out of date"
+    )
     command(
         "check",
         commands.do_check,
@@ -460,7 +462,7 @@ def _add_common_options(to: argparse.ArgumentParser, suppress: dict[str, Any]) -
         "--timeout",
         type=_positive,
         metavar="SECONDS",
-        help=f"timeout for each request (default: {TIMEOUT_S:g}); for the whole command with member "
+        help=f"timeout for each request (default: {TIMEOUT_S:g}); for the whole command in the case of `member` "
         f"(default: {WAIT_S:g}) and switchover (default: {SWITCHOVER_S:g})",
         **suppress,
     )
@@ -505,8 +507,8 @@ def _add_coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -
         "--cluster",
         default="",
         metavar="NAME",
-        help="with --after: the `cluster` field that -w json printed with that revision; fail if the cluster "
-        "has been re-created since",
+        help="with --after: fail if the cluster has been re-created since that revision. NAME is the "
+        "`cluster` field that -w json printed with it",
     )
     watch.add_argument("--count", type=_count, metavar="N", help="exit after N changes")
     txn = command(
@@ -623,7 +625,7 @@ def _add_member_parsers(member: argparse.ArgumentParser) -> None:
     last.add_argument(
         "--yes",
         action="store_true",
-        help="confirm that writes held only by the other disks are lost, even if those disks come back",
+        help="confirm that writes held only by the other members are lost, even if their disks come back",
     )
 
 

@@ -166,7 +166,7 @@ def do_list(options: argparse.Namespace) -> int:
         # Suggest --from only if the key is displayed exactly: a truncated or escaped key could skip keys.
         key = display_text(following.key, 4 * KEY_BYTES_MAX)
         remedy = "raise --limit" + (f", or continue with --from {quote(key)}" if key.encode() == following.key else "")
-        warn(f"stopped after {pluralize(options.limit, 'key', grouped=False)}; {remedy}")
+        warn(f"stopped after {pluralize(options.limit, 'key', grouped=False)}, but more keys match; {remedy}")
     return 0
 
 
@@ -311,7 +311,7 @@ def _diagnosis(options: argparse.Namespace) -> Diagnosis | None:
 
 def do_client_key(options: argparse.Namespace) -> int:
     if options.endpoints or options.key_file:
-        raise ValueError("client-key queries the local instance: leave out --endpoints and --key-file")
+        raise ValueError("client-key gets the key from the food on this machine: leave out --endpoints and --key-file")
     with zmq.Context() as context:
         keys = request_keys(context, local_socket(options.id), LOCAL_WAIT_MS_MAX)
     if keys is None:

@@ -34,8 +34,8 @@ GRACE_S = 5.0  # time for the command to exit after SIGTERM
 STOP_MARGIN_S = 1.5
 EXIT_POLL_S = 0.02  # how often to check whether the command has exited
 TARGETS = ("value", "revision", "created", "version", "lease")
-CONDITION = f"a condition is 'KEY absent', 'KEY exists' or 'KEY {'|'.join(TARGETS)} =|!=|<|> OPERAND'"
-OPERATION = "an operation is 'put KEY VALUE [LEASE]', 'del KEY' or 'get KEY'"
+CONDITION = f"a condition must be 'KEY absent', 'KEY exists' or 'KEY {'|'.join(TARGETS)} =|!=|<|> OPERAND'"
+OPERATION = "an operation must be 'put KEY VALUE [LEASE]', 'del KEY' or 'get KEY'"
 
 
 def do_watch(options: argparse.Namespace) -> int:
@@ -197,12 +197,12 @@ def do_elect(options: argparse.Namespace) -> int:
                     code = _run(options, term, lease)
                     if code is not None:
                         return code
-                    warn(f"{options.key}: no longer elected; campaigning again")
+                    warn(f"{options.key}: this process is no longer elected leader; campaigning again")
                     with suppress(LeaseLost):
                         term.end()  # the lease may be renewed at the last moment
             # No primary is serving, so no other candidate can take over either.
             except (OutcomeUnknown, Unavailable) as error:
-                warn(f"{error}; campaigning again")
+                warn(f"{error}; campaigning again to be elected leader")
 
 
 def _holder_name(options: argparse.Namespace) -> bytes:
@@ -217,7 +217,9 @@ def _refuse_late_options(options: argparse.Namespace) -> None:
     for the lock, and then be run as a program.
     """
     if options.command and options.command[0].startswith("-") and options.command[0] != "--":
-        raise ValueError(f"{options.command[0]} would be run as the command: put options before the key")
+        raise ValueError(
+            f"{options.command[0]} comes after the key, so it would be run as the command: put options before the key"
+        )
 
 
 def _run(options: argparse.Namespace, term: Term, lease: Lease) -> int | None:

@@ -110,7 +110,7 @@ def next_step(op: str, node: str, view: MembershipView) -> ChangeStep | WaitStep
         return Done(f"{node} is already a member, with its current store")
     if op == "add":
         raise Refused(
-            f"{node} has a new data directory, but its former store is still a voting member: run foodctl "
+            f"{node} has a new data directory, but its former one is still listed as a voting member: run foodctl "
             f"member replace {node}"
         )
     if learner.lag is None or learner.lag > IN_SYNC_ENTRIES:
@@ -229,7 +229,7 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn:
             else:
                 if op == step.op or step.op == "add":
                     return done
-                warn(f"the former store of {node} is no longer a member (member list version {done.number})")
+                warn(f"removed {node}'s former data directory from the member list (now version {done.number})")
                 may_have_changed = True
                 continue
         waiting.wait(step.why, may_have_changed)
@@ -249,7 +249,7 @@ def bootstrap_cluster(
     waiting = Waiting(wait_s, warn, quiet_s=BOOTSTRAP_QUIET_S)
     status = client.status()
     if not status.nodes:
-        raise Unavailable(f"no node answered: {', '.join(status.answers)}")
+        raise Unavailable(f"cannot bootstrap, because no node answered: {', '.join(status.answers)}")
     if view := _existing_membership(status):
         if {*view.voting} == {*nodes}:
             return view  # an earlier run of the same command has done it
@@ -264,17 +264,19 @@ def bootstrap_cluster(
             raise Refused(f"there is no node {node}: did you mean {printable(known)}? Separate the names with spaces")
     if lost:
         raise Refused(
-            f"the address of {', '.join(lost)} is not known: food must run there; or give its address in --endpoints"
+            f"the address of {', '.join(lost)} is not known: start food on that node, or give its address in"
+            " --endpoints"
         )
     without = ", ".join(sorted(_known_nodes(status) - {*nodes}))
     if without and not confirmed:
         raise Refused(
-            f"this would bootstrap an empty cluster without {without}: add --yes if none of them ever held its data"
+            f"this would bootstrap an empty cluster without {without}: add --yes only if the omitted nodes never"
+            " held this cluster's data"
         )
     if not confirmed and (emptied := sorted(printable(node.node) for node in status.nodes.values() if node.had_store)):
         raise Refused(
-            f"this would bootstrap an empty cluster although {', '.join(emptied)} had data: restore that data as"
-            " the food-state node attribute describes, or add --yes to abandon it"
+            f"this would bootstrap an empty cluster although {', '.join(emptied)} had data before: restore that data as"
+            " the food-state node attribute describes (crm_mon -A1), or add --yes to abandon it"
         )
     _request_bootstrap(client, nodes, endpoints, warn)
     while True:
@@ -300,14 +302,20 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
     holders = nodes_with_data(status)
     names = ", ".join(holders)
     if len(holders) > 1:
-        raise Refused(f"several nodes have data: {names}; stop food on all but the one that you want to keep")
+        raise Refused(f"several nodes have data: {names}; stop food on all but the one that member survive should keep")
     if not with_data:
         hint = f"run this on {names}, which has data" if names else DOCTOR_HINT
-        raise Refused(f"no node that has data answers; {hint}")
+        raise Refused(f"member survive changed nothing, because no node that has data answers; {hint}")
     if not confirmed:
-        raise Refused(f"writes that {names} lacks will be lost: add --yes if the other disks are gone for good")
+        raise Refused(
+            f"{names} would become the only member, and writes that it lacks will be lost: add --yes if the other"
+            " members' disks are gone for good"
+        )
     endpoint = with_data[0]
-    warn(f"{names} continues without {', '.join(map(printable, client.survive(endpoint)))}, and waits to be promoted")
+    warn(
+        f"{names} continues without the former members {', '.join(map(printable, client.survive(endpoint)))}, and"
+        " waits to be promoted"
+    )
     while True:
         if primary := client.status().primary:
             return MembershipView.of(primary)
@@ -379,7 +387,10 @@ class Waiting:
         if now >= self._remind_at:
             self._remind_at = now + REMIND_S
             left_s = self._deadline - now
-            self._warn(f"waiting for up to {left_s:.0f} s more; Ctrl-C is safe, and the command can be run again")
+            self._warn(
+                f"waiting for up to {left_s:.0f} s more for the membership change; Ctrl-C is safe, and the"
+                " command can be run again"
+            )
         if now >= self._quiet_until:
             self._warn(why)
         time.sleep(POLL_S)

@@ -22,7 +22,7 @@ def read_clones(path: str) -> dict[str, dict[str, str]]:
     try:
         cib = ElementTree.fromstring(read_bytes(path, CIB_BYTES_MAX)[0])
     except ElementTree.ParseError as error:
-        raise UnreadableFile(f"the content is not XML: {error}") from None
+        raise UnreadableFile(f"the CIB file is not XML: {error}") from None
     return {
         resource.get("id", ""): {
             pair.get("name", ""): pair.get("value", "") for pair in resource.iterfind("instance_attributes/nvpair")

@@ -21,9 +21,14 @@ def split_arguments(text: str) -> list[str]:
     try:
         found = shlex.split(text)
     except ValueError as error:  # a quotation mark without its counterpart, or a backslash at the end
-        raise ValueError(f"{text}: {str(error).lower()}. This text is split as by a shell, so {REMEDY}") from None
+        raise ValueError(
+            f"{text}: {str(error).lower()}. foodctl splits this text into words by shell quoting rules, so {REMEDY}"
+        ) from None
     if lost := _dropped_data(text):
-        raise ValueError(f"{text}: this text is split as by a shell, which would drop {lost}. To keep that, {REMEDY}")
+        raise ValueError(
+            f"{text}: foodctl splits this text into words by shell quoting rules, which would drop {lost}. To"
+            f" keep that, {REMEDY}"
+        )
     return found
 
 

@@ -83,7 +83,9 @@ def _resource(cib: Cib, name: str | None) -> Resource:
     clones = [one for one in food_resources(cib) if one.promotable]
     chosen = [one for one in clones if name is None or name in one.family]
     if len(chosen) != 1:
-        raise ValueError(f"name a clone of food with --id; the cluster has {', '.join(c.id for c in clones) or 'none'}")
+        raise ValueError(
+            f"choose one promotable food clone with --id; the cluster has {', '.join(c.id for c in clones) or 'none'}"
+        )
     return chosen[0]
 
 

@@ -105,7 +105,9 @@ def add_parsers(group: Callable[[str, str], Verb]) -> None:
         subparser = verb(name, run, text)
         subparser.add_argument("role", help="the role's name")
         if name == "grant":
-            subparser.add_argument("access", choices=KINDS, help="the kind of access to allow")
+            subparser.add_argument(
+                "access", choices=KINDS, help="whether the role may read the keys, write them, or both"
+            )
         subparser.add_argument("key", help="a single key, or the prefix or first key of a range")
         how = subparser.add_mutually_exclusive_group()
         how.add_argument("--prefix", action="store_true", help="apply to all keys with the prefix KEY")
@@ -189,7 +191,7 @@ def do_user_add(options: argparse.Namespace) -> int:
     name, colon, _ = _name(options.user).partition(":")
     if colon and not options.no_password:
         raise ValueError(
-            f"a password after {name!r} and the colon would be part of the name, which `user list` shows: leave it out."
+            f"NAME:PASSWORD is not supported, because `user list` would show the password: give only {name!r}."
             " For a name with a colon, give --no-password, and then run `foodctl user passwd`"
         )
     password = _password(options)
@@ -224,7 +226,10 @@ def _password(options: argparse.Namespace) -> bytes:
         return b""
     password = _read_password(options.password_file) if options.password_file else _prompt_for_password(options.user)
     if not 0 < len(data := argument_bytes(password)) <= passwords.PASSWORD_BYTES_MAX or "\n" in password:
-        raise ValueError(f"a password is one line of 1 to {passwords.PASSWORD_BYTES_MAX} bytes; or give --no-password")
+        raise ValueError(
+            f"the password must be one line of 1 to {passwords.PASSWORD_BYTES_MAX} bytes; to set none, give"
+            " --no-password"
+        )
     if password != password.strip():
         warn(
             "the password begins or ends with a blank, which is part of the password: if that is unintended, "
@@ -256,7 +261,7 @@ def _prompt_for_password(user: str) -> str:
         if getpass("Repeat the password: ", sys.stderr) == password:
             return password
     except EOFError:
-        raise ValueError("no password was typed") from None
+        raise ValueError("no password was typed: nothing was changed") from None
     raise ValueError("the two passwords differ: nothing was changed")
 
 

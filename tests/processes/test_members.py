@@ -60,11 +60,11 @@ def test_a_lost_disk_is_replaced_under_load(cluster: Cluster, capsys: pytest.Cap
         eventually("the remedy is named", lambda: "foodctl member replace n3" in why(n3))
         eventually("the primary sees both stores", lambda: votes(n1, "n3") == [False, True])
         foodctl(cluster, "add", "n3", code=6)
-        assert "former store is still a voting member: run foodctl member replace n3" in capsys.readouterr().err
+        assert "former one is still listed as a voting member: run foodctl member replace n3" in capsys.readouterr().err
         foodctl(cluster, "replace", "n3")
         shown = capsys.readouterr()
         assert shown.out == "member list 3: n1, n2, n3; any 2 of 3 suffice for writes\n"
-        assert "the former store of n3 is no longer a member (member list version 2)" in shown.err
+        assert "removed n3's former data directory from the member list (now version 2)" in shown.err
         foodctl(cluster, "replace", "n3")  # again: nothing to do
         assert capsys.readouterr().out == "n3 is already a member, with its current store\n"
         foodctl(cluster, "list", "--output", "json")

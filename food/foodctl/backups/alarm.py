@@ -80,7 +80,7 @@ class Alarm:
             )
             self._write(self.clone, text, time.time() + 3600 * overdue_h)
         if self._is_enabled and self._is_misaddressed():
-            warn(f"foodctl check will not report on this scheduled backup: {self._address_problem()}")
+            warn(f"this scheduled backup runs, but foodctl check will not report on it: {self._address_problem()}")
 
     def fail(self, problem: str) -> None:
         """Record a failed backup, so that `foodctl check` warns from now on.

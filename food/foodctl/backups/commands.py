@@ -80,7 +80,9 @@ def do_restore(options: argparse.Namespace) -> int:
 
     if options.give_up:
         if options.file is not None:  # it would look as if that file had been restored
-            raise ValueError(f"--give-up takes no file: abort the import first, then restore {options.file}")
+            raise ValueError(
+                f"--give-up takes no file: run it alone to abort the unfinished restore, then restore {options.file}"
+            )
         return etcd_import.abort_import(options)
     if options.file is None:
         raise ValueError("restore needs a file, or - for standard input")

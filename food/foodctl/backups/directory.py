@@ -36,7 +36,7 @@ class ExpectedMounts:
                 if real.is_relative_to(point) and Path(mount.point) in point.parents:
                     raise Refused(
                         f"{point} is not mounted, so the backup would go to the file system of {mount.point}: mount"
-                        f" it. If that is intended, remove its line from {source}"
+                        f" it. If it is unmounted on purpose, remove that mount point's line from {source}"
                     )
 
     def record(self, directory: Path) -> None:
@@ -78,7 +78,9 @@ def exclusive_lock(path: Path) -> Iterator[None]:
     deadline = time.monotonic() + LOCK_WAIT_S
     while descriptor is None:
         if time.monotonic() > deadline:
-            raise Refused(f"another backup has held {path} for {LOCK_WAIT_S:,} s: stop that process, and try again")
+            raise Refused(
+                f"another backup has held the lock {path} for {LOCK_WAIT_S:,} s: stop that process, and try again"
+            )
         time.sleep(LOCK_POLL_S)
         descriptor = _try_lock(path)
     try:

@@ -127,7 +127,9 @@ def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
 
 def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     if options.missing:
-        raise ValueError(f"{name} is a snapshot of etcd, which needs an empty cluster: leave out --missing")
+        raise ValueError(
+            f"{name} is a snapshot of etcd, which can be restored only into an empty cluster: leave out --missing"
+        )
     with _contents(options, file, name) as (contents, created_at_s):
         _require_importable(contents, name)
         with make_client(options) as client:
@@ -187,7 +189,7 @@ def _import(client: Client, contents: Contents, revision: int, with_users: bool)
     try:
         already_imported = client.import_step("begin", contents.name, *announced)
     except OutcomeUnknown as error:
-        raise OutcomeUnknown(f"{error}: run the same command again") from None
+        raise OutcomeUnknown(f"{error}: the restore may not have begun, so run the same command again") from None
     except Refused as error:
         if error.reason == Reason.IMPORTED:
             if with_users and client.users().empty:

@@ -202,7 +202,9 @@ class Reader:
                 row = json.loads(line.decode())
                 key, value = pair = _data(row, "key"), _data(row, "value")
             except UnicodeDecodeError:
-                raise self._damaged(f"line {number:,} is not UTF-8: was it saved in another encoding?") from None
+                raise self._damaged(
+                    f"line {number:,} is not UTF-8: was the backup saved in another encoding?"
+                ) from None
             except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
                 raise self._damaged(f"line {number:,} of the backup is not a key with its value") from None
             if not 0 < len(key) <= KEY_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
@@ -235,7 +237,7 @@ class Reader:
         except (ValueError, RecursionError):
             pass
         if line.startswith(tuple(b'{"kind": "%b"' % kind.encode() for kind in KINDS)):
-            raise self._damaged("the backup's first line was changed")
+            raise self._damaged("the backup's first line was changed, and is not a valid header")
         raise self._no_backup()
 
     def _next(self) -> bytes:

@@ -102,9 +102,9 @@ def restoring(
     if keys and not (options.missing or marks.is_same_file):
         unfinished = ", from an unfinished restore of another file" if marks.leases else ""
         raise Refused(
-            f"the cluster has {pluralize(keys, 'key', grouped=False)}{unfinished}: a backup is restored into an empty"
-            " one. To add only the missing keys, use --missing. To undo all later writes, see Go back to a backup"
-            " in the handbook"
+            f"the cluster has {pluralize(keys, 'key', grouped=False)}{unfinished}: a backup can be restored only"
+            " into an empty one. To add only the missing keys, use --missing. To undo all later writes, see"
+            " 'Go back to a backup' in the handbook"
         )
     steps = _plan_steps(client, saved, bool(keys), marks, options)
     needed = RESTORE_LEASES if steps.has_grant else [RESTORE_LEASE]
@@ -228,7 +228,7 @@ def _load(client: Client, users: Users) -> None:
         client.change_users("load", pack(users.for_loading()))
     except Refused as error:
         if error.reason in (Reason.PLAINTEXT, Reason.OLDER_MEMBER):
-            raise _UsersRefused(f"{error}; or leave the users out with --no-users") from None
+            raise _UsersRefused(f"{error}; or restore without the backup's users and roles, with --no-users") from None
         raise
 
 

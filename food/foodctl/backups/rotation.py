@@ -59,8 +59,8 @@ def do_rotating_backup(options: argparse.Namespace) -> int:
         alarm.succeed(options.overdue_h or 0)
     if spared:
         warn(
-            f"{len(spared)} older backups have more than twice the keys of the new one, and stay until you "
-            f"delete them: {spared[0]} …"
+            f"{len(spared)} older backups have more than twice the keys of the new one, so in case keys were lost"
+            f" they stay until you delete them: {spared[0]} …"
         )
     keys = pluralize(header.keys, "key")
     text = f"{keys} at revision {header.revision}, saved and checked: {path}; {deleted} older deleted"
@@ -79,7 +79,10 @@ def _validate(options: argparse.Namespace) -> None:
     if options.format == "etcd" or options.stale or options.no_users:
         raise ValueError("--keep makes complete backups in food's format: leave out --format, --stale and --no-users")
     if not options.file:  # an empty variable, which Path would take for the current directory
-        raise ValueError("the backup directory's name is empty: set DIRECTORY, or give it as an argument")
+        raise ValueError(
+            "the backup directory's name is empty: set DIRECTORY in the backup's settings file, or give it as an"
+            " argument"
+        )
 
 
 def _add(

@@ -111,7 +111,9 @@ def require_one_node(client: Client) -> None:
     if not nodes:
         raise Unavailable("no node answers: food must run on the node whose keys are to be saved")
     if len(nodes) > 1:
-        raise Refused(f"{len(nodes)} nodes answer, and may have different keys: for --stale, stop food on all but one")
+        raise Refused(
+            f"{len(nodes)} nodes answer, and may have different data: to back up with --stale, stop food on all but one"
+        )
 
 
 @contextmanager

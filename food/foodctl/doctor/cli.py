@@ -43,7 +43,7 @@ def run(*argv: str, accepted: tuple[int, ...] = (0,), timeout_s: float | None = 
             argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=limit_s, env=env, check=False
         )
     except subprocess.TimeoutExpired:
-        raise Unavailable(f"{argv[0]}: no answer within {limit_s:g} s") from None
+        raise Unavailable(f"{argv[0]}: the command did not finish within {limit_s:g} s") from None
     except OSError as error:
         raise Unavailable(f"{argv[0]}: {error.strerror}") from None
     if done.returncode not in accepted:

@@ -82,7 +82,11 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
         )
         command = facts.commands.option("stonith-enabled", "true")
         yield Finding(
-            DANGER, "fencing-off", f"fencing is off: {harm}", "Once every node has a device, turn it on", command
+            DANGER,
+            "fencing-off",
+            f"fencing is off: {harm}",
+            "Once every node has a fence device, turn fencing on",
+            command,
         )
     in_use: dict[str, Resource] = {}
     for node in facts.nodes if len(facts.nodes) > 1 else ():

@@ -82,7 +82,7 @@ def _blocked_peers(
             text += ", so replication and failover break" if is_cut_off else ", so not every link can be used"
             command = join_commands(*(command_to_open(zone, closed) for zone, closed in closed_by_zone.items()))
             yield Finding(
-                DANGER if is_cut_off else WARNING, "firewall", text, "Open these ports on every node", command
+                DANGER if is_cut_off else WARNING, "firewall", text, "Open the blocked ports on every node", command
             )
             return
 

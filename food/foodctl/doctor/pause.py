@@ -114,9 +114,11 @@ def _check_failover(facts: Facts, findings: Sequence[Finding], food: FoodResourc
         raise NoEstimate("the node is the only member, so writes would wait until it returns")
     for finding in findings:
         if finding.name in NO_QUORUM_AFTER_LOSS and len(facts.nodes) == 2:
-            raise NoEstimate(f"the other node may not be able to continue (see the finding {finding.name})")
+            raise NoEstimate(
+                f"the other node may not be able to continue alone (see the doctor's finding {finding.name})"
+            )
     if facts.forecast is None:
-        raise NoEstimate("Pacemaker's scheduler could not be queried")
+        raise NoEstimate("Pacemaker's scheduler could not be queried to simulate the loss of the node")
     for outage in facts.forecast.outages[food.resource.id]:
         if tuple(outage.event) in ((), ("--node-fail", node)):
             raise NoEstimate(outage.text)
@@ -125,7 +127,7 @@ def _check_failover(facts: Facts, findings: Sequence[Finding], food: FoodResourc
 def _settings(facts: Facts) -> Settings:
     totem = consensus.Totem.of(facts.corosync)
     if totem is None:
-        raise NoEstimate("Corosync does not show its token and consensus timeouts")
+        raise NoEstimate("the token and consensus timeouts could not be read from Corosync")
     device_ms = facts.corosync.get("quorum.device.timeout", "")
     device_s = (int(device_ms) if device_ms.isdecimal() else QUORUM_DEVICE_TIMEOUT_MS) / 1000
     return Settings(
@@ -153,7 +155,9 @@ def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> t
         not fencing.has_levels(facts, node)
         and len({_waits(facts, method, node, sbd) for method in levels.values()}) > 1
     ):
-        raise NoEstimate("the node's fence devices take different times, and no fencing levels give their order")
+        raise NoEstimate(
+            "the node's fence devices take different times, and no fencing levels set the order to try them"
+        )
     # Pacemaker drops the priority's delay when it passes to a level above 1, even if there is no level 1.
     priority_s = facts.forecast.fencing_delays_s.get(node, 0) if facts.forecast and "1" in levels else 0
     tried = [Fencing(priority_fencing_delay=priority_s)]
@@ -200,7 +204,7 @@ def _watchdog_timeout_s(cib: Cib, sbd: SbdTimeouts) -> float:
     timeout_s = seconds(cib.option("stonith-watchdog-timeout"))
     if timeout_s < 0 and not sbd.watchdog_s:
         name = cib.option_name("stonith-watchdog-timeout")
-        raise NoEstimate(f"{name} is negative, and sbd's configuration here has no SBD_WATCHDOG_TIMEOUT")
+        raise NoEstimate(f"{name} is negative, so it depends on SBD_WATCHDOG_TIMEOUT, which is not set on this node")
     return timeout_s if timeout_s > 0 else 2 * sbd.watchdog_s
 
 

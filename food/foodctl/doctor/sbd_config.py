@@ -72,7 +72,7 @@ def examine(facts: Facts) -> Iterator[Finding]:
             "sbd-no-start-delay",
             f"{DELAY_START} is off in {path}, so {facts.local} can reboot and run food again before its fencing is"
             " reported",
-            "Set it on every node",
+            "Turn that setting on, on every node",
             shlex.join(edit) if has_lines else f"echo {DELAY_START}=yes >>{shlex.quote(path)}",
         )
 

@@ -144,7 +144,7 @@ def test_list(foodctl: Foodctl) -> None:
     assert foodctl("list", "a/").out == "KEY  REVISION  VALUE\na/1  1         v\na/2  2         v\n"
     cut = foodctl("list", "--limit", "2")
     assert len(cut.out.splitlines()) == 3
-    assert cut.err == "foodctl: stopped after 2 keys; raise --limit, or continue with --from b\n"
+    assert cut.err == "foodctl: stopped after 2 keys, but more keys match; raise --limit, or continue with --from b\n"
     assert foodctl("list", "--limit", "3").err == "", "three are all"
     assert foodctl("list", "nothing").out == ""
 
@@ -461,7 +461,7 @@ def test_json_list_reports_truncation_and_is_invalid_if_interrupted(
     for key in ("1", "2", "3"):
         foodctl("put", key, "v")
     cut = foodctl("list", "--output", "json", "--limit", "1")
-    assert len(cut.json()) == 1 and "stopped after 1 key;" in cut.err
+    assert len(cut.json()) == 1 and "stopped after 1 key, but more keys match;" in cut.err
     monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
     cluster.faults.extend(["ok", "too_large"])
     interrupted = foodctl("list", "--output", "json")

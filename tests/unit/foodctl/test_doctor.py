@@ -423,7 +423,7 @@ def test_it_says_why_it_cannot_examine(node: Node, monkeypatch: pytest.MonkeyPat
     assert PASSWORD not in said and command.report() in said
     monkeypatch.setattr(cli, "CLI_TIMEOUT_S", 0.1)
     node.tool("cibadmin", "exec sleep 3600")
-    assert "cibadmin: no answer within 0.1 s" in node.doctor()[1]
+    assert "cibadmin: the command did not finish within 0.1 s" in node.doctor()[1]
     assert node.doctor("--endpoints", "127.0.0.1:1")[0] == 2
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     answer = json.loads(node.doctor("--output", "json")[1])

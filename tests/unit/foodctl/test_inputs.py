@@ -109,7 +109,7 @@ def test_removing_can_still_be_repeated():
 def test_a_txn_stores_no_other_value_than_was_typed(foodctl, cluster, value):
     for option, text in (("--then", "put k "), ("--else", "put k "), ("--if", "k value = ")):
         refused = foodctl("txn", option, text + value)
-        assert refused.code == 2 and "split as by a shell" in refused.err and "quote the whole word" in refused.err
+        assert refused.code == 2 and "by shell quoting rules" in refused.err and "quote the whole word" in refused.err
     assert not cluster.requests
     assert foodctl("txn", "--then", f"put k {shlex.quote(value)}").code == 0
     assert cluster.state.rows[b"k"].value == value.encode()
@@ -311,7 +311,7 @@ BAD_BACKUPS = {
     "is a web page": lambda: b"<!DOCTYPE html>\n<title>404</title>",
     "decrypt it with age -d": lambda: b"age-encryption.org/v1\n",
     '"food backup 3", and this foodctl reads up to': lambda: b'{"kind": "food backup 3"}\n',
-    "line 2 is not UTF-8: was it saved in another": lambda: saved().replace("ä".encode(), b"\xe4"),
+    "line 2 is not UTF-8: was the backup saved in another": lambda: saved().replace("ä".encode(), b"\xe4"),
     "line 2 of the backup is not a key with its value": lambda: saved().replace(b'"value"', b'"Value"'),
     "line 5 of the backup is not a key with its value": lambda: saved().replace(b'7}\n{"key_', b'7}\r\n\r \n{}{"key_'),
     "line 3 of the backup is not a key with its value": lambda: saved().replace(

@@ -89,7 +89,7 @@ def test_next_step_follows_from_membership(op: str, rows: list[dict[str, Any]], 
 
 
 def test_a_second_store_of_one_node_is_not_added() -> None:
-    with pytest.raises(Refused, match="former store is still a voting member: run foodctl member replace n3"):
+    with pytest.raises(Refused, match="former one is still listed as a voting member: run foodctl member replace n3"):
         next_step("add", "n3", view(GONE, LEARNER))
 
 
@@ -149,7 +149,7 @@ def test_replace_removes_then_adds() -> None:
     said: list[str] = []
     assert change(client, "replace", "n3", False, 5, said.append) == six
     assert client.asked == [(4, "remove", "n3", "old", False), (5, "add", "n3", "new", False)]
-    assert said == ["the former store of n3 is no longer a member (member list version 5)"]
+    assert said == ["removed n3's former data directory from the member list (now version 5)"]
 
 
 def test_a_disk_that_was_replaced_a_moment_ago_is_noticed() -> None:
@@ -270,7 +270,8 @@ def test_long_wait_periodically_reports_remaining_time(monkeypatch: pytest.Monke
         change(Scripted([without_primary(GONE)], []), "remove", "n3", False, 70, told.append)
     assert told[0].startswith(NO_PRIMARY)
     assert [line for line in told if line != told[0]] == [
-        f"waiting for up to {left} s more; Ctrl-C is safe, and the command can be run again" for left in (65, 35, 5)
+        f"waiting for up to {left} s more for the membership change; Ctrl-C is safe, and the command can be run again"
+        for left in (65, 35, 5)
     ]
 
 
@@ -322,7 +323,7 @@ def test_repeated_bootstrap_succeeds_only_with_same_members() -> None:
 
 def test_bootstrap_that_omits_known_node_needs_yes() -> None:
     looks = [Status(None, {A: unfounded(row("n1", "s1"), row("n3", "", False, False), {"node": 7})})]
-    with pytest.raises(Refused, match="bootstrap an empty cluster without n3: add --yes if none of them ever held its"):
+    with pytest.raises(Refused, match="bootstrap an empty cluster without n3: add --yes only if the omitted nodes"):
         bootstrap_cluster(Scripted(looks, []), ["n1"], False, 5, print)
     client = Scripted([*looks, look(VOTER, number=1)], [Members(0, [])])
     assert bootstrap_cluster(client, ["n1"], True, 5, lambda text: None).number == 1
@@ -353,7 +354,7 @@ def test_survive_removes_other_members(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "survive", lambda endpoint: ["n1"] if endpoint == A else None)
     monkeypatch.setattr(members, "POLL_S", 0)
     assert survive(client, True, 5, told.append).number == 9
-    assert told[0] == "n2 continues without n1, and waits to be promoted"
+    assert told[0] == "n2 continues without the former members n1, and waits to be promoted"
     assert "first make sure that the other nodes are off, then pcs quorum unblock" in told[1]
 
 
@@ -376,7 +377,9 @@ def test_a_command_group_typed_alone_lists_its_commands(group: str, capsys: pyte
 def test_survive_refuses_unsafe_or_unconfirmed_requests() -> None:
     with pytest.raises(Refused, match="several nodes have data: n1, n2; stop food on all but the one"):
         survive(Scripted([Status(None, {A: with_data("n1"), B: with_data("n2")})], []), True, 5, print)
-    with pytest.raises(Refused, match="writes that n1 lacks will be lost: add --yes"):
+    with pytest.raises(
+        Refused, match="n1 would become the only member, and writes that it lacks will be lost: add --yes"
+    ):
         survive(Scripted([Status(None, {A: with_data("n1")})], []), False, 5, print)
     with pytest.raises(Refused, match="no node that has data answers"):
         survive(Scripted([Status(None, {A: None})], []), True, 5, print)

@@ -53,7 +53,7 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
     assert Path(file).stat().st_mode & 0o777 == 0o600
     assert foodctl(cluster, "backup", file) == 6, "it never overwrites a file"
     assert foodctl(cluster, "restore", file) == 6
-    assert "the cluster has 4 keys: a backup is restored into an empty one" in capsys.readouterr().err
+    assert "the cluster has 4 keys: a backup can be restored only into an empty one" in capsys.readouterr().err
     with fake_cluster_with_long_timeouts() as new:
         new.state.log_version = 2  # this version allows raising the revision
         assert foodctl(new, "restore", file) == 0
@@ -87,7 +87,7 @@ def test_without_a_primary_one_nodes_keys_are_saved(
 ) -> None:
     file = str(tmp_path / "backup")
     assert foodctl(cluster, "backup", "--stale", file) == 6
-    assert "3 nodes answer, and may have different keys" in capsys.readouterr().err
+    assert "3 nodes answer, and may have different data" in capsys.readouterr().err
     with Client(cluster.endpoints) as client:
         cluster.state.log_version = 9  # every member knows leases
         client.put("lock", "held", lease=client.grant(60.0))
