@@ -323,7 +323,7 @@ class Client(Keys):
         may_have_grant = not whole and not users.empty and ROOT in users.users[SHARED].roles
         has_grant = may_have_grant and RESTORE_GRANT_LEASE in await self._list("leases", (), stale)
         if await self.users(stale) != users:
-            raise Refused("users or roles changed while the backup was starting: start it again")
+            raise Refused("no backup was made: users or roles changed while it was starting; run it again")
         return export, users.with_shared_as_root(False) if has_grant else users
 
     async def users(self, stale: bool = False) -> Users:
@@ -366,4 +366,4 @@ def _member(member: Any) -> tuple[str, str]:
     match member:
         case [str(node), str(store)]:
             return node, store
-    raise ProtocolError("invalid member in the server's reply: expected [node, store]")
+    raise ProtocolError("invalid member in the server's reply: expected [node name, store ID]")

@@ -33,7 +33,8 @@ def zmq_address(endpoint: str) -> str:
     host, _, port = bare.rpartition(":")
     if not _is_host(host) or not port.isascii() or not port.isdigit() or not 0 < int(port[:6]) < 65536:
         raise ValueError(
-            f"endpoint {endpoint!r}: host:port is expected (the port is the resource's `port` + 2, 10001 by "
+            f"endpoint {endpoint!r}: host:port is expected (the client port is the resource parameter `port` plus 2,"
+            " 10001 by "
             "default), or the path of a client.sock"
         )
     return f"tcp://{host}:{port}"

@@ -81,7 +81,7 @@ def local_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
     if not found and node_id and (others := sorted(glob.glob(f"{glob.escape(run_dir)}/*/client.sock"))):
         names = ", ".join(path.split("/")[-2] for path in others)
         raise Unavailable(
-            f"no {run_dir}/{node_id}/client.sock: food does not run on this machine by that name, only as {names}"
+            f"no {run_dir}/{node_id}/client.sock: no food resource with that ID runs on this machine, only {names}"
         )
     if not found:
         raise Unavailable(

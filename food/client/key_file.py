@@ -45,7 +45,10 @@ def read_key_file(path: str) -> ClientKeys:
     except UnreadableFile as error:
         raise KeyUnusable(f"key file {path} is not a client's key file: {error}; {ONLY_ON_NODES}") from None
     if lines and lines[0].startswith('{"key_file":'):
-        raise KeyUnusable(f"key file {path} is JSON: run foodctl client-key without --output json")
+        raise KeyUnusable(
+            f"key file {path} is JSON, which clients cannot read: create it again with foodctl client-key,"
+            " without --output json"
+        )
     found = dict(line.split(None, 1) for line in lines if len(line.split()) == 2 and not line.startswith("#"))
     try:
         server, secret = (bytes.fromhex(found[name]) for name in ("server-public", "client-secret"))

@@ -96,7 +96,8 @@ def request_keys(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms
             return parse_keys_reply(socket.recv())
         except InvalidFrame:
             raise Unavailable(
-                f"food at {endpoint} sent an invalid reply to the key request: check that the versions match"
+                f"food at {endpoint} sent an invalid reply to the request for encryption keys:"
+                " check that the versions match"
             ) from None
 
 
@@ -113,4 +114,4 @@ def parse_keys_reply(frame: bytes) -> ClientKeys | None:
         ):
             proof = more.get("proof")
             return ClientKeys(server, secret, proof if type(proof) is bytes and len(proof) == PROOF_BYTES else b"")
-    raise InvalidFrame("the daemon's reply to the key request contains no valid keys")
+    raise InvalidFrame("the daemon's reply to the request for encryption keys contains no valid keys")

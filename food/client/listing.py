@@ -163,7 +163,7 @@ def parse_row(reply: Any) -> Row | None:
             return None
         case [bytes(value), int(revision)]:
             return Row(value, revision)
-    raise ProtocolError("invalid reply to a get request: expected a key-value row or nil")
+    raise ProtocolError("invalid reply to a get request: expected a value and its revision, or nil")
 
 
 def parse_page(reply: Any, start: bytes) -> Page:
@@ -174,7 +174,7 @@ def parse_page(reply: Any, start: bytes) -> Page:
     match reply:
         case [[*rows], None | bytes() as following, int(revision)] if following is None or following > start:
             return Page(parse_items(rows), following, revision)
-    raise ProtocolError("invalid reply to a range read: expected rows, the next key and a revision")
+    raise ProtocolError("invalid reply to a range read: expected key-value records, the next key and a revision")
 
 
 def parse_legacy_list(reply: Any, limit: int | None) -> list[Item] | None:
@@ -190,7 +190,7 @@ def parse_legacy_list(reply: Any, limit: int | None) -> list[Item] | None:
 
 def parse_items(rows: Any) -> list[Item]:
     if type(rows) is not list:
-        raise ProtocolError("invalid reply to a range read: expected a list of rows")
+        raise ProtocolError("invalid reply to a range read: expected a list of key-value records")
     return [parse_item(row) for row in rows]
 
 
@@ -198,7 +198,7 @@ def parse_item(row: Any) -> Item:
     match row:
         case [bytes(key), bytes(value), int(revision), *_]:
             return Item(key, value, revision)
-    raise ProtocolError("invalid row in the server's reply: expected [key, value, revision]")
+    raise ProtocolError("invalid key-value record in the server's reply: expected [key, value, revision]")
 
 
 def parse_rows(rows: Any, types: Sequence[type]) -> list[list[Any]]:
@@ -212,7 +212,7 @@ def parse_rows(rows: Any, types: Sequence[type]) -> list[list[Any]]:
             found = [row[: len(types)] for row in found]
         if not found or [{*map(type, column)} for column in zip(*found, strict=False)] == [{kind} for kind in types]:
             return found
-    raise ProtocolError("invalid reply to an export request: expected a list of rows")
+    raise ProtocolError("invalid reply to an export request: expected a list of key-value records")
 
 
 class LeaseInfo(NamedTuple):
@@ -276,4 +276,4 @@ def _event(row: Any) -> Event:
             return Event(key, value, revision, created, lease, 0, "")
         case [bytes(key), None, int(revision)]:
             return Event(key, None, revision, 0, 0, 0, "")
-    raise ProtocolError("invalid event in the reply to a watch request: expected a written or deleted row")
+    raise ProtocolError("invalid event in the reply to a watch request: expected a put or a delete of a key")

@@ -52,7 +52,9 @@ def main() -> int:
         return 1
     parser = argparse.ArgumentParser(description="food's daemon. Do not run it directly: the command `food` starts it.")
     parser.add_argument("--guardian-fd", type=int, required=True)
-    parser.add_argument("--lock-fd", type=int, required=True, help="descriptor of the lock file, held until exit")
+    parser.add_argument(
+        "--lock-fd", type=int, required=True, help="inherited file descriptor of the lock file, held until exit"
+    )
     arguments = parser.parse_args()
     if not exit_with_parent():
         return 1

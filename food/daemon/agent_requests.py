@@ -148,7 +148,7 @@ class AgentRequests:
         demote = Demote(request, now_ms, Handover(self.replica, now_ms))
         self._pending.append(demote)
         if node := self._step_down_if_due(demote, now_ms):
-            self._log("notice", f"demote: serving until {node} can take over")
+            self._log("notice", f"demote: this node keeps serving as primary until {node} can take over")
 
     def _step_down_if_due(self, demote: Demote, now_ms: int) -> str:
         """Continue a pending demote: step down once the peer can take over, or the wait for it has timed out.
@@ -161,7 +161,10 @@ class AgentRequests:
         if node and now_ms < demote.step_down_ms:
             return node
         if node:
-            self._log("warning", f"demote: {node} cannot take over yet; stepping down, as the wait timed out")
+            self._log(
+                "warning",
+                f"demote: {node} cannot take over yet, but the wait timed out: this node steps down as primary anyway",
+            )
         demote.handover = None
         self._step_down(demote.request, now_ms)
         return ""

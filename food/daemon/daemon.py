@@ -82,7 +82,10 @@ class Daemon:
         self._limits, self._memory_pressure = memory.limits(), MemoryPressure()
         self._warn_below_history_mib = float("inf")
         if low_memory:
-            self._logger.warning("the last start did not finish, perhaps for lack of memory: dropping watch history")
+            self._logger.warning(
+                "the last start did not finish, perhaps for lack of memory: dropping watch history,"
+                " so watches cannot resume from older revisions here"
+            )
         self._store = self._open_store(low_memory)
         self._former_store = FormerStore(self._settings, bool(hello.get("had_store")))
         address = self._settings.get("address") or self._addresses[self._node]
@@ -119,7 +122,8 @@ class Daemon:
         keys, last = len(local.state.rows), local.log.last.index
         self._logger.notice(
             f"up: food {__version__}, store {local.store}, start {local.starts}, epoch {local.promise.number},"
-            f" log to {last}, committed to {local.commit}, {pluralize(keys, 'key', grouped=False)}, on {address}"
+            f" last log index {last}, commit index {local.commit}, {pluralize(keys, 'key', grouped=False)},"
+            f" on {address}"
         )
         self._report_keys()
 
@@ -162,7 +166,10 @@ class Daemon:
 
     def _quarantine(self, why: str, empty: bool = False) -> None:
         location = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
-        self._logger.error(f"{why}; the store was moved to {location}; this node restarts as an empty learner")
+        self._logger.error(
+            f"{why}; the store was moved to {location}; this node restarts as an empty learner,"
+            " and must copy the data from a primary"
+        )
 
     def _feed_watchdog(self) -> None:
         self._pipe.feed_watchdog(monotonic_ms())
@@ -424,7 +431,10 @@ class Daemon:
         left, reserve = space.left_bytes // MIB, space.reserve_bytes // MIB
         text = f"{left} MiB are left for {self._data_dir} on {self._node}, {reserve} are reserved"
         if space.low and not environment.no_space:
-            self._logger.warning(f"no space: {text}: free some space; as primary this node accepts only deletes")
+            self._logger.warning(
+                f"no space: {text}: free some disk space; until then this node, if primary,"
+                " accepts no writes except deletes"
+            )
         elif environment.no_space and not space.low:
             self._logger.notice("disk space recovered: accepting all writes")
         no_space = f"no space: {text}: free disk space there, or delete keys" if space.low else ""

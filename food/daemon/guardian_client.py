@@ -281,6 +281,6 @@ class GuardianClient:
         elif now_ms - self._deposed_ms >= ROLE_MOVE_MS:
             self._deposed_ms = now_ms + FAIL_AGAIN_MS
             reason = self._replica.failure or "another node is primary"
-            self._log("error", f"reporting a failure to the cluster: {reason}")
+            self._log("error", f"reporting this instance to Pacemaker as failed: {reason}")
             self._pipe.request(fail=reason)
             self.on_failure()

@@ -89,7 +89,9 @@ class GuardianPipe:
 
     def send(self, **fields: Unpack[ToGuardian]) -> None:
         if len(self._unsent) >= UNSENT_MAX:
-            raise GuardianExited(f"the guardian (supervisor) is not reading: {UNSENT_MAX} packets are queued")
+            raise GuardianExited(
+                f"the guardian (supervisor) is not reading the daemon's messages: {UNSENT_MAX} are queued"
+            )
         self._unsent.append({name: _shortened(value) for name, value in fields.items()})
         self._flush()
 

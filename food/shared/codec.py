@@ -72,7 +72,7 @@ def unpack_request(frame: bytes) -> Any:
         return _unpack(frame, FRAME_BYTES_MAX, _REQUEST)
     except InvalidFrame as error:
         # msgpack has no exception type for an exceeded limit, so every failure states the rule.
-        raise InvalidFrame(f"{error}; a request is [id, kind, body], without any map") from None
+        raise InvalidFrame(f"{error}; a request is [id, kind, body], and must not contain a msgpack map") from None
 
 
 def _unpack(frame: bytes, limit_bytes: int, options: Mapping[str, Any]) -> Any:

@@ -123,7 +123,8 @@ def read_secret(path: str | None) -> tuple[bytes, str]:
     if path:
         raise KeyUnusable(f"key_file {path} does not exist: put the same file on every node, or unset key_file")
     raise KeyMissing(
-        f"no key: {CLUSTER_SECRET} does not exist: run corosync-keygen and copy it to every node, or set key_file"
+        f"no encryption key: {CLUSTER_SECRET} does not exist: run corosync-keygen and copy it to every node,"
+        " or set key_file"
     )
 
 
@@ -155,10 +156,10 @@ def _read(path: str) -> bytes:
 
 def _check_access(path: str, state: os.stat_result) -> None:
     if state.st_uid not in (0, os.geteuid(), _id_of("passwd", TRUSTED_USER)):
-        raise KeyUnusable(f"key file {path} belongs to another user: chown root {path}")
+        raise KeyUnusable(f"key file {path} belongs to another user: run chown root {path}")
     if state.st_mode & 0o027 or (state.st_mode & 0o040 and state.st_gid not in (0, _id_of("group", TRUSTED_GROUP))):
         mode = stat.S_IMODE(state.st_mode)
-        raise KeyUnusable(f"key file {path} has mode {mode:04o}, open to others: chmod 0400 {path}")
+        raise KeyUnusable(f"key file {path} has mode {mode:04o}, open to others: run chmod 0400 {path}")
 
 
 def _id_of(kind: str, name: str) -> int | None:

@@ -70,7 +70,10 @@ def _matches_bcrypt(password: bytes, stored: bytes) -> bool:
         password, data = password[:BCRYPT_PASSWORD_BYTES], ctypes.create_string_buffer(CRYPT_DATA_BYTES)
         if (found := crypt(password, setting, data) or b"").startswith(b"$2b"):
             return hmac.compare_digest(found, setting) and b"\0" not in password  # C would truncate at a NUL
-    raise OSError("a password from etcd needs a libcrypt with bcrypt: install libxcrypt, or set the password again")
+    raise OSError(
+        "cannot check a password imported from etcd, as libcrypt lacks bcrypt: install libxcrypt,"
+        " or set the password again"
+    )
 
 
 def verify_password(password: bytes, stored: bytes) -> bool:

@@ -70,7 +70,9 @@ def _canonical_blocks(data: bytes, kind: str) -> Iterator[bytes]:
         return "line " + str(data.count(b"\n", 0, offset) + 1)
 
     if (offset := find_hidden_block(data, kind)) is not None:
-        raise UnreadableFile(f"{line(offset)} is cut off, or is DER or UTF-16: join only whole PEM files in UTF-8")
+        raise UnreadableFile(
+            f"{line(offset)} is cut off, or is DER or UTF-16: the file must consist of whole PEM blocks in UTF-8"
+        )
     parsed, is_commented = 0, False
     for marker in re.finditer(rb"(BEGIN|END) %b(?! ?[A-Z])" % LABELS[kind], data):
         start, begins = marker.start(), marker[1] == b"BEGIN"
@@ -87,7 +89,7 @@ def _canonical_blocks(data: bytes, kind: str) -> Iterator[bytes]:
             raise UnreadableFile(f"{line(start)} ends a {kind.lower()} that has no BEGIN line: copy it again")
         if END_LINE.split(before)[-1].lstrip(BLANK) != b"-----":  # it may be joined to a block of another kind
             raise UnreadableFile(
-                f"{line(start)} has text before BEGIN, or not five hyphens: correct it, or begin it with #"
+                f"{line(start)} must start with exactly -----BEGIN: correct it, or skip that PEM block with a leading #"
             )
         block = BLOCK.match(data, start)
         try:

@@ -31,7 +31,7 @@ def read_options(resource: str, parameters: Collection[str] = ()) -> str:
         if name == VARIABLE and value is not None:
             if re.search(r"#\s", value):
                 raise UnreadableFile(
-                    f"line {line}: systemd passes the comment on as an option; give it a line of its own"
+                    f"line {line}: systemd would pass the # comment to food as an option; move it to a line of its own"
                 )
             options = value
         elif remedy := _remedy(name, value, parameters):

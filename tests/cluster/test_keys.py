@@ -97,7 +97,7 @@ def test_a_node_without_the_secret_says_so(settled: Cluster) -> None:
         refused = lab.run(node, agent, env=env, check=False)
     finally:
         lab.run(node, ["mv", f"{path}.away", str(path)])
-    assert refused.returncode == 5 and f"no key: {path} does not exist" in refused.stderr
+    assert refused.returncode == 5 and f"no encryption key: {path} does not exist" in refused.stderr
     lab.run(node, ["chmod", "0444", str(path)])
     try:
         refused = lab.run(node, agent, env=env, check=False)

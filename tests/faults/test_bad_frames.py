@@ -176,7 +176,7 @@ FRAMES = (
         "is not valid in food's msgpack protocol",
     ),
     Frame("as deep as msgpack reads", b"\x93\x07\xa1w" + b"\x91" * 1000 + b"\xc0", "bad_request", KINDS),
-    Frame("a map", pack({"id": 7}), "bad_request", f"{SHAPE}, without any map"),
+    Frame("a map", pack({"id": 7}), "bad_request", f"{SHAPE}, and must not contain a msgpack map"),
     Frame("a number that is text", pack(["7", "i", None]), "bad_request", SHAPE),
     Frame("an unknown kind", pack([7, "x", None]), "bad_request", KINDS),
     Frame("a command that is a list", pack([7, "w", [0, 0, 0, "open"]]), "bad_request", KINDS),

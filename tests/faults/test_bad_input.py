@@ -108,7 +108,7 @@ PARAMETERS = (
         "key_file", "/nowhere/key", "key_file /nowhere/key does not exist: put the same file on every node, or unset"
     ),
     Wrong("key_file", "/tmp", "key file /tmp is not a regular file"),
-    Wrong("key_file", "/etc/passwd", "key file /etc/passwd has mode 0644, open to others: chmod 0400 /etc/passwd"),
+    Wrong("key_file", "/etc/passwd", "key file /etc/passwd has mode 0644, open to others: run chmod 0400 /etc/passwd"),
     Wrong("key_file", "{config}", "has 10 bytes: must have 32 to 65536 random bytes", file="0123456789"),
     Wrong("plaintext", "yes", "plaintext is 'yes': must be one of no, insecure-no-keys"),
     Wrong("plaintext", "insecure-no-keys", "key_file and plaintext=insecure-no-keys exclude each other"),

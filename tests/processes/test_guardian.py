@@ -499,12 +499,12 @@ def wrong_secret(guarded: Guarded, fault: str) -> None:
         ("gone", "does not exist: put the same file on every node, or unset key_file"),
         ("short", "has 31 bytes: must have 32 to 65536 random bytes"),
         ("long", "has more bytes: must have 32 to 65536"),
-        ("readable", "has mode 0444, open to others: chmod 0400"),
-        ("writable", "has mode 0620, open to others: chmod 0400"),
+        ("readable", "has mode 0444, open to others: run chmod 0400"),
+        ("writable", "has mode 0620, open to others: run chmod 0400"),
         ("directory", "is not a regular file"),
         ("pipe", "is not a regular file"),
         *(
-            [("of a group", "has mode 0440"), ("another's", "belongs to another user: chown root")]
+            [("of a group", "has mode 0440"), ("another's", "belongs to another user: run chown root")]
             * (os.geteuid() == 0)
         ),
     ],

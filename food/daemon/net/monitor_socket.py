@@ -37,7 +37,9 @@ class MonitorSocket:
         except (OSError, ValueError, RecursionError) as error:
             raise InvalidFrame(f"cannot read the agent's request as JSON: {error}") from None
         if not sender or not isinstance(request, dict) or request.get("action") != "monitor":
-            raise InvalidFrame("the agent's monitor socket accepts only monitor requests with a reply address")
+            raise InvalidFrame(
+                "invalid request on the agent's monitor socket: must be a monitor action from a bound socket"
+            )
 
         def reply(frame: bytes) -> None:
             with suppress(OSError):  # the agent stopped waiting

@@ -170,7 +170,9 @@ def _incarnation(value: Any) -> tuple[int, str] | None:
 
 def _marks(value: Any) -> tuple[tuple[int, int], ...]:
     if len(value) > MARKS_MAX:
-        raise ValueError(f"a peer sent {len(value)} state hashes in one message; the limit is {MARKS_MAX}")
+        raise ValueError(
+            f"invalid message from a peer: it has {len(value)} state hashes (data checksums); the limit is {MARKS_MAX}"
+        )
     return tuple((_int(index), _hash(found)) for index, found in value)
 
 

@@ -72,7 +72,9 @@ class Database:
         except OSError as error:
             raise StoreBroken(describe(self._wal_path, error)) from error
         if damaged_at is not None:
-            raise StoreCorrupt(f"{self._wal_path}: damaged at byte {damaged_at}, before later valid writes")
+            raise StoreCorrupt(
+                f"{self._wal_path}: damaged at byte {damaged_at}, before later valid writes, which SQLite would lose"
+            )
 
     def _configure(self) -> None:
         self.execute("PRAGMA locking_mode=EXCLUSIVE")

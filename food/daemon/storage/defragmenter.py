@@ -58,7 +58,7 @@ def _rewrite(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
         )
     if 2 * used_bytes > disk_free_bytes:
         raise CannotDefragment(
-            f"defragmenting needs {2 * used_bytes // MIB + 1} MiB of free disk: free some space, or {remedy}"
+            f"cannot defragment: it needs {2 * used_bytes // MIB + 1} MiB of free disk: free some space, or {remedy}"
         )
     try:
         with _feeding_watchdog(db):

@@ -85,5 +85,5 @@ def is_damage(path: Path, finding: str) -> bool:
     """
     if NOT_LOADED.search(finding):
         text = " ".join(finding.split())[:200]
-        raise StoreBroken(f"{path} could not be checked ({text}): {MEMORY_REMEDY}; else {DISK_REMEDY}")
+        raise StoreBroken(f"{path} could not be checked for damage ({text}): {MEMORY_REMEDY}; else {DISK_REMEDY}")
     return finding != "ok"

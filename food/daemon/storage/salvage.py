@@ -142,7 +142,9 @@ class Salvage(Store):
         """
         self.path, self.rows = directory / "food.db", rows
         if not self.path.is_file():
-            raise StoreBroken(f"{self.path} does not exist: name the data directory, such as /var/lib/food/food")
+            raise StoreBroken(
+                f"{self.path} does not exist: the path must be food's data directory, such as /var/lib/food/food"
+            )
         self._db = Database(self.path)
         self._state = _DiskState()
         self._members: MemberList | None = None
@@ -158,7 +160,8 @@ class Salvage(Store):
                 raise classify(self.path, error) from error
         if self._state.importing:
             raise StoreBroken(
-                f"{self.path} holds only a part of an import from an etcd snapshot: restore that snapshot instead"
+                f"{self.path} cannot be salvaged: it holds only a part of an import from an etcd snapshot;"
+                " restore that snapshot instead"
             )
         self.revision = self._state.revision
         self.users = self._state.access.table.to_wire()
@@ -196,12 +199,14 @@ class Salvage(Store):
         for _, entries in self._saved_entries():
             for entry in (entry for entry in entries if entry.index > index):
                 if entry.index != last.index + 1:
-                    raise ValueError(f"gap in the stored log: entry {entry.index} follows entry {last.index}")
+                    raise ValueError(
+                        f"gap in the stored replication log: entry {entry.index} follows entry {last.index}"
+                    )
                 last = Position(entry.epoch, entry.index)
                 self._apply(entry)
         if not index <= self._state.applied == last.index >= self._get("commit"):
             raise ValueError(
-                f"the stored log (entries {index} to {last.index}) contradicts the applied index "
+                f"the stored replication log (entries {index} to {last.index}) contradicts the applied index "
                 f"({self._state.applied}) or the commit index"
             )
         return last

@@ -200,9 +200,10 @@ class Store:
         base, applied = log.base.index, state.applied
         if not base <= applied <= commit <= log.last.index or promise.number < log.last.epoch.number:
             raise ValueError(
-                f"the database has inconsistent log positions: base {base}, applied {applied}, commit {commit}, "
+                f"the database has inconsistent log positions: compacted to {base}, applied {applied},"
+                f" commit {commit}, "
                 f"last {log.last},"
-                f" promise {promise}"
+                f" promised epoch {promise}"
             )
         meta = {name: self._get(name) for (name,) in self._db.rows("SELECT name FROM meta")}  # verifies every row
         known_starts = {name.removeprefix(SEEN): tuple(at) for name, at in meta.items() if name.startswith(SEEN)}
@@ -517,7 +518,7 @@ def _require_sound_machine(directory: Path) -> None:
         raise classify(directory, error) from error
     except Exception as error:
         raise StoreBroken(
-            f"{sys.executable} cannot read back a sample store ({type(error).__name__}: {error}): reinstall Python,"
+            f"{sys.executable} failed food's storage self-test ({type(error).__name__}: {error}): reinstall Python,"
             f" SQLite, msgpack and sortedcontainers; {untouched}"
         ) from error
 
@@ -542,7 +543,9 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
         if empty:
             (target / WAS_EMPTY).touch()
     except (OSError, StopIteration) as error:
-        raise StoreBroken(f"{why}; and it cannot be quarantined: {describe(directory, error)}") from error
+        raise StoreBroken(
+            f"{why}; moving the database to a quarantine directory also failed: {describe(directory, error)}"
+        ) from error
     return target
 
 

@@ -88,7 +88,7 @@ def test_a_guardian_that_does_not_read_blocks_nothing(ends: tuple[GuardianPipe, 
 def test_a_guardian_that_never_reads_counts_as_gone(ends: tuple[GuardianPipe, Guardian]) -> None:
     pipe, _ = ends
     fill(pipe)
-    with pytest.raises(GuardianExited, match=f"not reading: {UNSENT_MAX} packets are queued"):
+    with pytest.raises(GuardianExited, match=f"not reading the daemon's messages: {UNSENT_MAX} are queued"):
         for _ in range(UNSENT_MAX):
             pipe.request(fail="again")
 

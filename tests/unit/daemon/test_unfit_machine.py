@@ -69,7 +69,7 @@ def test_without_the_hash_function_no_store_is_opened_or_quarantined(
     [
         (msgpack, "unpackb", TypeError("unexpected keyword argument 'use_list'"), "reinstall Python, SQLite, msgpack"),
         (msgpack, "unpackb", MemoryError(), "out of memory: free memory"),
-        (state_machine, "SortedList", IndexError("pop from empty list"), "cannot read back a sample store"),
+        (state_machine, "SortedList", IndexError("pop from empty list"), "failed food's storage self-test"),
         (rows, "blake2b", ValueError("unsupported"), r"\(ValueError: unsupported\)"),
         (leases, "blake2b", ValueError("unsupported"), "was left as it is"),
         (sqlite3, "connect", sqlite3.NotSupportedError("too old"), "NotSupportedError: too old"),

@@ -126,7 +126,7 @@ def test_quoting_keeps_its_meaning(word):
 def test_a_wrong_id_is_answered_with_the_ones_that_exist(tmp_path):
     (tmp_path / "food").mkdir()
     (tmp_path / "food" / "client.sock").touch()
-    with pytest.raises(Unavailable, match="by that name, only as food"):
+    with pytest.raises(Unavailable, match="with that ID runs on this machine, only food"):
         local_socket("food-clone", str(tmp_path))
 
 
@@ -382,7 +382,7 @@ def test_a_key_file_may_have_any_comment_and_come_from_a_pipe(tmp_path):
 
 
 def test_a_wrong_key_file_is_refused_with_the_true_cause(tmp_path):
-    with pytest.raises(KeyUnusable, match="is JSON: run foodctl client-key without --output json"):
+    with pytest.raises(KeyUnusable, match=r"is JSON, .* foodctl client-key, without --output json"):
         key_of(tmp_path, json.dumps({"key_file": format_key_file(KEYS, "of food")}).encode())
     with pytest.raises(KeyUnusable, match="larger than the limit of 64 KiB"):
         read_key_file("/dev/zero")

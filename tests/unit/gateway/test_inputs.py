@@ -171,7 +171,7 @@ def test_a_pem_file_is_read_or_its_form_is_named(issued, tmp_path, name, form):
         ("node.pem locked.key ca.pem", "etcd_key .* has a passphrase: remove that with openssl pkey"),
         ("node.der node.key ca.pem", "etcd_cert .* the file is DER"),
         ("node.pem node.key cut.pem", "etcd_ca .*cut.pem cannot be used: the certificate at line 1 is cut off"),
-        ("node.pem node.key quoted.pem", "etcd_ca .* line 1 has text before BEGIN"),
+        ("node.pem node.key quoted.pem", "etcd_ca .* line 1 must start with exactly -----BEGIN"),
         ("node.pem node.key windows.cer", "etcd_ca .* the file is PKCS #7: convert it"),
         ("node.pem node.key ca.gz", "etcd_ca .* the file is compressed"),
         ("node.pem node.key /dev/zero", "etcd_ca .* larger than the limit of 4 MiB"),

@@ -87,8 +87,8 @@ def test_a_request_with_a_map_is_explained_whatever_msgpack_says(monkeypatch: py
         raise ValueError("another wording")
 
     frame = pack([7, "i", {"a": 1}])
-    with pytest.raises(InvalidFrame, match="without any map"):
+    with pytest.raises(InvalidFrame, match="not contain a msgpack map"):
         codec.unpack_request(frame)
     monkeypatch.setattr(codec, "unpackb", refuse)
-    with pytest.raises(InvalidFrame, match=r"another wording; .* without any map"):
+    with pytest.raises(InvalidFrame, match=r"another wording; .* not contain a msgpack map"):
         codec.unpack_request(frame)

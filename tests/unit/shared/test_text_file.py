@@ -92,7 +92,7 @@ def test_the_units_options_are_read_as_systemd_reads_them(options, data):
         (b'# options\n\nexport FOOD_OPTIONS="--port 10002"\n', "line 3 has no effect: systemd does not know `export`"),
         (b'\xef\xbb\xbfFOOD_OPTIONS="--port 10002"\n', "line 1 has no effect: systemd does not skip the byte order"),
         ('FOOD_OPTIONS="--port 10002"\n'.encode("utf-16"), "systemd cannot read UTF-16"),
-        (b'FOOD_OPTIONS="--port 10002" # checked\n', "line 1: systemd passes the comment on as an option"),
+        (b'FOOD_OPTIONS="--port 10002" # checked\n', "line 1: systemd would pass the # comment to food as an option"),
         (b"port=10002\n", 'write FOOD_OPTIONS="--port VALUE"'),
         (b"export FOOD_PORT=10002\n", 'write FOOD_OPTIONS="--port VALUE"'),
         (b'FOOD_OPTIONS="--port 10002"\n--data-dir /srv\n', 'line 2 has no effect: write FOOD_OPTIONS="--data-dir'),

@@ -131,7 +131,7 @@ REFUSED = {
     "a hash of text": (frame([[1, "0"]], True, code=13), "is not a valid hash"),
     "more marks than anybody keeps": (
         frame([[1, 1]] * 65, True, code=13),
-        "65 state hashes in one message; the limit is 64",
+        "it has 65 state hashes (data checksums); the limit is 64",
     ),
     "a member list that is none": (frame(E1, [E1, 0], [[E1, [[2, b"\x01"]]]], 0), "malformed membership entry"),
     "a version of the log that is none": (

@@ -322,5 +322,5 @@ def test_a_failed_quarantine_is_reported(tmp_path: Path, monkeypatch: pytest.Mon
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     monkeypatch.setattr(os, "rename", fails)
-    with pytest.raises(StoreBroken, match="cannot be quarantined"):
+    with pytest.raises(StoreBroken, match="quarantine directory also failed"):
         quarantine(tmp_path, "why", "20300101-000000")
