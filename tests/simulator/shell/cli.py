@@ -113,7 +113,7 @@ class VirtualCliProcess(CliProcess):
     def kill(self):
         self._killed = True
 
-    def printed(self):
+    def stdout_text(self):
         return "" if self._killed else self._result[1]
 
     def read(self):

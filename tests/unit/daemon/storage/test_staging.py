@@ -49,7 +49,7 @@ def test_an_incomplete_snapshot_is_not_installed(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         for save in pieces[:-1]:
             store.save(save)
-        with pytest.raises(AssertionError, match="staged"):
+        with pytest.raises(AssertionError, match="but announced"):
             store.save(Save(snapshot=snapshot, promise=TWO, commit=9))
 
 
