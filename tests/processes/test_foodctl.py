@@ -6,7 +6,6 @@ import json
 import os
 import pty
 import re
-import runpy
 import shlex
 import shutil
 import signal
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from generators import subcommands
 from support.daemons import Cluster, client, query_node, report
 from support.marks import only_long
 from support.paths import ROOT, SUPPORT
@@ -30,7 +30,6 @@ from food.foodctl import commands, endpoints
 from food.foodctl.command_line import main, parser
 from food.shared.encryption_keys import derive
 
-MANUAL = runpy.run_path(str(ROOT / "deploy" / "manual"))
 PORT = 19_960
 RESOURCE = "food-of-this-test"  # no clone on this machine has this name, so food is down here
 
@@ -179,7 +178,7 @@ REFUSED = "member survive"  # because others run; a refusal is JSON, too
 def test_every_command_prints_json(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    known = {name for name, command in MANUAL["commands"](parser()) if not MANUAL["below"](command)}
+    known = {name for name, command in subcommands.commands(parser()) if not subcommands.subcommands(command)}
     assert ASKED.keys() == known - {"doctor", "switchover"}  # which need Pacemaker: tests/cluster reads their JSON
     monkeypatch.setattr(commands, "local_socket", lambda _: str(cluster["n1"].run_dir / "client.sock"))
     given = {"file": tmp_path / "backup"}

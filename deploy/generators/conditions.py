@@ -1,0 +1,37 @@
+"""Generate the reference page of conditions from the catalog."""
+
+from __future__ import annotations
+
+import re
+
+from food.conditions.catalog import Code
+from food.conditions.entry import Kind
+from generators import markdown
+
+INTRODUCTION = """\
+food reports these conditions in the node attribute `food-state`, in `foodctl status`, `check` and `doctor`, in the
+metrics and in the log. [Monitor a cluster](../guides/monitoring.md) shows where to find each of those.
+
+Each heading below is a condition's code. Programs should decide by the code, because messages may be reworded. In the
+messages, words in capitals stand for values. food leaves a remedy out of a message when the remedy cannot work at that
+moment. Any condition that stops the primary's writes is reported as critical.
+"""
+DEFAULT_TITLE = "Conditions in `food-state`"
+TITLES = {
+    Kind.PEER: "States of other nodes in `foodctl status`",
+    Kind.FAILOVER: "Failover blockers",
+    Kind.CLUSTER: "Causes that `foodctl` finds in Pacemaker",
+}
+
+
+def reference_page() -> str:
+    sections: dict[str, list[str]] = {}
+    for code in Code:
+        entry = code.value
+        message = re.sub(r"\{(\w+)\}", lambda name: name[1].upper(), entry.template).replace("`", "")
+        explanation = f"Severity: {entry.severity.name.lower()}. {markdown.from_handbook_root(entry.doc)}".rstrip()
+        sections.setdefault(TITLES.get(entry.kind, DEFAULT_TITLE), []).append(
+            f"### `{code}`\n\n`{message}`\n\n{explanation}"
+        )
+    blocks = (block for title, entries in sections.items() for block in (f"## {title}", *entries))
+    return markdown.page("Conditions", "food/conditions/catalog.py", INTRODUCTION, *blocks)
