@@ -1,0 +1,69 @@
+"""Follows a page of the handbook on a real cluster, as a new user would."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from cluster.operations import Cluster
+from lab import layout
+from lab.clone import COMMAND_S
+
+PROMPT = "n1# "
+
+
+class Reader:
+    """Types the commands of a page's section, word for word, and compares what they print with what the page shows.
+
+    The line before a code block says where it runs: on all nodes if it contains "every node", on the client host if it
+    contains "checkout", and otherwise on n1. Python programs are skipped, because test_examples.py runs them.
+    """
+
+    def __init__(self, cluster: Cluster, checkout: Path):
+        self.cluster, self.checkout = cluster, checkout
+
+    def follow(self, page: str, heading: str) -> None:
+        """Run the code blocks below a second-level heading. `page` is a path from the repository's root."""
+        blocks = code_blocks((self.checkout / page).read_text(), heading)
+        assert blocks, f"{page} has no commands below {heading}"
+        for before, code in ((before, code) for before, language, code in blocks if language != "python"):
+            if "every node" in before:
+                hosts = self.cluster.lab.nodes
+            else:
+                hosts = [layout.CLIENT if "checkout" in before else "n1"]
+            for host in hosts:
+                if PROMPT in code:
+                    self.compare(host, code)
+                else:
+                    self.run(host, code)
+
+    def compare(self, host: str, code: str) -> None:
+        for step in code.removeprefix(PROMPT).split(f"\n{PROMPT}"):
+            self.cluster.settle()
+            command, *printed = self.here(step).splitlines()
+            shown = self.run(host, command)
+            missing = {*map(general, printed)} - {*map(general, shown.splitlines()), "  …"}
+            assert not missing, shown
+
+    def run(self, host: str, code: str) -> str:
+        print(f"{host}# {code}")
+        argv = ["env", "--chdir", str(self.checkout), "bash", "-ec", code]
+        return self.cluster.lab.run(host, argv, timeout_s=COMMAND_S).stdout
+
+    def here(self, text: str) -> str:
+        """Swap this cluster's primary with n2, which is the primary on the pages."""
+        primary = self.cluster.primary()
+        names = {"n2": primary, primary: "n2"}
+        return re.sub(r"\bn\d\b", lambda found: names.get(found[0], found[0]), text)
+
+
+def code_blocks(text: str, heading: str) -> list[tuple[str, str, str]]:
+    """Return (preceding line of text, language, code) for each code block of a section, also inside list items."""
+    section = text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    found = re.findall(r"([^\n]*)\n+ *```(\w*)\n(.*?)\n( *)```", section, re.S)
+    return [(before, language, re.sub(f"(?m)^{indent}", "", code)) for before, language, code, indent in found]
+
+
+def general(line: str) -> str:
+    """Normalize a line: replace IDs and numbers with 0, and strip trailing spaces."""
+    return re.sub(r"\b([0-9a-f]{8,}|\d+)\b", "0", line).rstrip()
