@@ -43,7 +43,7 @@ def test_pacemaker_accepts_all_xml(tmp_path, schema):
     (food,) = run(commands.create_food()).resources
     preference = ET.tostring(switchover._preference(food, "n2", 60), "unicode")
     (ban,) = re.findall(r"^cibadmin .*", RECIPE.read_text(), re.M)
-    assert ban in (ROOT / "deploy/handbook/third-machine.md").read_text()
+    assert ban in (ROOT / "deploy/handbook/guides/third-machine.md").read_text()
     cib = run(
         ban,
         shlex.join(["cibadmin", "--create", "--scope", "constraints", "--xml-text", preference]),
