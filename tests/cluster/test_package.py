@@ -5,7 +5,6 @@ Every node of the lab has its own list of packages, so installing one there does
 
 from __future__ import annotations
 
-import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -13,17 +12,15 @@ from typing import Any
 
 import pytest
 from cluster.operations import Cluster, assert_clean
+from cluster.page_reader import Reader
 from cluster.upgrading import install, restart, restart_all, upgrade_command, versions
-from lab import Lab, layout
-from lab.clone import COMMAND_S
+from lab import Lab
 from support.built_package import build
 from support.marks import only_long
 from support.paths import ROOT
 from support.wheel import copy_source
 
 pytestmark = pytest.mark.cluster
-
-PROMPT = "n1# "
 
 
 @only_long
@@ -61,69 +58,20 @@ def test_a_running_cluster_changes_to_the_package_to_a_newer_one_and_back(tmp_pa
 # --- The pages ---
 
 
-class Reader:
-    """Types the commands of a page's section, word for word, and compares what they print with what the page shows.
-
-    The programs in Python are for test_examples.py.
-    """
-
-    def __init__(self, cluster: Cluster, checkout: Path):
-        self.cluster, self.checkout = cluster, checkout
-
-    def follow(self, page: str, heading: str) -> None:
-        section = (self.checkout / page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-        blocks = re.findall(r"([^\n]*)\n```(\w*)\n(.*?)\n```", section, re.S)
-        assert blocks, f"{page} has no commands below {heading}"
-        for before, code in ((before, code) for before, language, code in blocks if language != "python"):
-            if "every node" in before:
-                hosts = self.cluster.lab.nodes
-            else:
-                hosts = [layout.CLIENT if "checkout" in before else "n1"]
-            for host in hosts:
-                if PROMPT in code:
-                    self.compare(host, code)
-                else:
-                    self.run(host, code)
-
-    def compare(self, host: str, code: str) -> None:
-        for step in code.removeprefix(PROMPT).split(f"\n{PROMPT}"):
-            self.cluster.settle()
-            command, *printed = self.here(step).splitlines()
-            shown = self.run(host, command)
-            missing = {*map(general, printed)} - {*map(general, shown.splitlines()), "  …"}
-            assert not missing, shown
-
-    def run(self, host: str, code: str) -> str:
-        print(f"{host}# {code}")
-        argv = ["env", "--chdir", str(self.checkout), "bash", "-ec", code]
-        return self.cluster.lab.run(host, argv, timeout_s=COMMAND_S).stdout
-
-    def here(self, text: str) -> str:
-        """Swap this cluster's primary with n2, which is the primary on the pages."""
-        primary = self.cluster.primary()
-        names = {"n2": primary, primary: "n2"}
-        return re.sub(r"\bn\d\b", lambda found: names.get(found[0], found[0]), text)
-
-
-def general(line: str) -> str:
-    """Normalize a line: replace IDs and numbers with 0, and strip trailing spaces."""
-    return re.sub(r"\b([0-9a-f]{8,}|\d+)\b", "0", line).rstrip()
-
-
 @only_long
 def test_the_pages_lead_from_no_food_to_the_first_write(tmp_path: Path) -> None:
     checkout = tmp_path / "food"
     shutil.copytree(ROOT, checkout, ignore=shutil.ignore_patterns(".*", "__pycache__"))
     with Lab("pages-tests", 3) as lab:
         reader = Reader(Cluster(lab), checkout)
-        reader.follow("README.md", "Install")
-        reader.follow("deploy/README.md", "Check")
-        reader.follow("deploy/README.md", "Use it")
+        reader.follow("deploy/handbook/guides/install.md", "Install the Debian package")
+        for heading in ("Create the resource", "Check the cluster", "Write the first key"):
+            reader.follow("deploy/handbook/guides/create-clone.md", heading)
 
 
 @only_long
 def test_after_pip_install_any_user_runs_food_dev(readable_path: Path) -> None:
-    """Follow food/client/README.md. This needs no cluster, but network access."""
+    """Install with pip and run `food dev`, as the README does. This needs no cluster, but network access."""
     source, venv, home = (readable_path / part for part in ("source", "venv", "home"))
     copy_source(source)
     subprocess.run(["/usr/bin/python3", "-m", "venv", venv], check=True)

@@ -12,9 +12,12 @@ INSTALL_S = 300.0
 
 
 def upgrade_command(beginning: str, name: str = "", to: object = "") -> list[str]:
-    """Return the page's command that starts with `beginning`, with `name` replaced by `to`."""
-    page = (ROOT / "deploy/handbook/upgrading.md").read_text()
-    found = re.search(f"`({re.escape(beginning)}[^`]*)`", page)
+    """Return the first command in the page's code blocks that starts with `beginning`.
+
+    `name` is replaced by `to` in it.
+    """
+    page = (ROOT / "deploy/handbook/guides/upgrade.md").read_text()
+    found = re.search(f"^ *(?:n1# )?({re.escape(beginning)}.*)$", page, re.M)
     assert found, f"the handbook has no {beginning}"
     return found[1].replace(name, str(to)).split()
 
