@@ -15,7 +15,7 @@ Result = Mapping[str, Any]
 Results = Mapping[str, Result]  # by part; one that was not measured is missing
 
 PAGES = {
-    "tests/bench/README.md": ("machine", "recommended", "three-nodes", "two-nodes", "small", "large"),
+    "deploy/handbook/reference/figures.md": ("machine", "recommended", "three-nodes", "two-nodes", "small", "large"),
     "README.md": ("headline",),
 }
 END = "<!-- end of figures -->"
@@ -48,14 +48,14 @@ COLOURS = {"food": plot.BLUE, "gateway-grpc": plot.OCHRE, "plaintext": plot.LIGH
 
 STEPS = {  # of large.py; the plan fills the braces
     "range_ms": ("read all {keys:,} keys in one range", "ms"),
-    "page_ms": ("read one page of 500 of them, at an older revision", "ms"),
-    "prefix_watches_ms": ("a write that {prefix_watches:,} watches of its prefix receive", "ms"),
-    "key_watches_ms": ("a write while {key_watches:,} keys have a watch each", "ms"),
-    "large_put_ms": ("a write of 100 KB", "ms"),
+    "page_ms": ("read one page of 500 keys at an older revision", "ms"),
+    "prefix_watches_ms": ("write a key whose prefix has {prefix_watches:,} watches", "ms"),
+    "key_watches_ms": ("write a key while {key_watches:,} keys have one watch each", "ms"),
+    "large_put_ms": ("write a value of 100 KB", "ms"),
     "backup_s": ("back up {keys:,} keys", "s"),
-    "restore_s": ("restore them into three new members", "s"),
-    "start_s": ("restart a member that holds them", "s"),
-    "catch_up_s": ("a member catches up on {keys:,} writes of 1 KB", "s"),
+    "restore_s": ("restore {keys:,} keys into three new members", "s"),
+    "start_s": ("restart a member with {keys:,} keys", "s"),
+    "catch_up_s": ("catch up on {keys:,} writes of 1 KB", "s"),
     "memory_mib": ("memory of the leader's node with {keys:,} keys", "MiB"),
 }
 
@@ -120,10 +120,10 @@ def write_gaps(result: Result) -> str:
             goal = GOALS_MS[event]
             row.append(f"{'Pacemaker + ' if alone else ''}{goal:,}: {'met' if gap <= floor + goal else 'missed'}")
         rows.append(row)
-    head = ["event", "times", "write gap, ms", "Pacemaker alone, ms", "ratio", *["goal, ms"] * with_goals]
+    head = ["Event", "Samples", "Write gap, ms", "Pacemaker alone, ms", "Ratio", *["Goal, ms"] * with_goals]
     return (
         f"{_table(head, rows)}\n\nCorosync's token timeout was {result['plan']['token_ms']:,} ms. "
-        f"Of {result['acknowledged']:,} acknowledged writes none was lost or duplicated, and no read was stale."
+        f"Of {result['acknowledged']:,} acknowledged writes, none was lost or duplicated, and no read was stale."
     )
 
 
@@ -142,9 +142,17 @@ def recommended(results: Results) -> str:
                 doctor = f"{statistics.median(estimates_s) * 1000:,.0f}" if estimates_s and all(estimates_s) else ""
                 cells = [_spread(samples) if samples else "" for samples in (ours, *others)]
                 rows.append([f"{EVENTS[event]}: {label}", str(len(ours)), *cells, doctor])
-    head = ["event", "times", "write gap, ms", "untuned, ms", "Pacemaker alone, ms", "etcd, ms", "the doctor, ms"]
+    head = [
+        "Event",
+        "Samples",
+        "Write gap, ms",
+        "Untuned, ms",
+        "Pacemaker alone, ms",
+        "etcd, ms",
+        "Doctor's estimate, ms",
+    ]
     acknowledged = sum(result["acknowledged"] for result in measured.values())
-    notes = [f"Of {acknowledged:,} acknowledged writes none was lost or duplicated, and no read was stale."]
+    notes = [f"Of {acknowledged:,} acknowledged writes, none was lost or duplicated, and no read was stale."]
     notes += [NOT_MEASURED.format(part) for part in (*SETUPS, ETCD_PAUSES) if part not in results]
     return "\n\n".join([_table(head, rows), *notes])
 
@@ -156,7 +164,7 @@ def comparison(checkouts: Sequence[Result]) -> str:
         for result in checkouts
         for untuned in [result["untuned_ms"][event]]
     ]
-    return _table(["two nodes", "write gap, ms", "untuned, ms"], rows)
+    return _table(["Two nodes", "Write gap, ms", "Untuned, ms"], rows)
 
 
 def small(result: Result) -> str:
@@ -172,7 +180,7 @@ def small(result: Result) -> str:
         rows.append(row)
     plan = result["plan"]
     note = f"Medians of {plan['rounds']} rounds of {plan['seconds']:g} s each."
-    return f"{_table(['', 'etcd', *WAYS.values()], rows)}\n\n{note}"
+    return f"{_table(['Load', 'etcd', *WAYS.values()], rows)}\n\n{note}"
 
 
 def _stages(result: Result) -> list[tuple[str, int]]:
@@ -211,7 +219,7 @@ def small_picture(result: Result) -> str:
         "etcd",
         {label: COLOURS[system] for system, label in WAYS.items()},
         panels,
-        ["Higher is better. Bars: medians. Lines: minimum and maximum. Gateway and etcd are asked by gRPC."],
+        ["Higher is better. Bars: medians. Lines: minimum and maximum. Gateway and etcd are called over gRPC."],
     )
 
 
@@ -222,7 +230,7 @@ def large(result: Result) -> str:
         cells = [f"{number(ours)} {unit}", f"{number(theirs)} {unit}", f"**{ratio(ours / theirs)}**"]
         rows.append([label.format(**result["plan"]), *cells])
     note = f"Medians of {result['plan']['rounds']} rounds; restore, catch-up and memory are measured once."
-    return f"{_table(['', 'food', 'etcd', 'food ÷ etcd'], rows)}\n\n{note}"
+    return f"{_table(['Operation', 'food', 'etcd', 'food ÷ etcd'], rows)}\n\n{note}"
 
 
 def _medians(result: Result, step: str) -> tuple[float, float]:
@@ -238,14 +246,14 @@ def headline(results: Results) -> str:
                 " / ".join(ratio(_beside_etcd(found, system, kind, clients)) for clients in counts)
                 for system in ("food", "gateway-grpc")
             )
-            label = f"{kind} per second with {' / '.join(map(str, counts))} clients, as a ratio to etcd by gRPC"
+            label = f"{kind} per second with {' / '.join(map(str, counts))} clients, as a ratio to etcd over gRPC"
             rows.append([label, f"food's own client {own}; etcd's clients {gateway}"])
     if found := results.get("large"):
         shares = (_medians(found, step) for step in ("range_ms", "backup_s", "restore_s"))
-        label = f"cost of a range / backup / restore of {found['plan']['keys']:,} keys, as a ratio to etcd"
+        label = f"cost of a range read / backup / restore of {found['plan']['keys']:,} keys, as a ratio to etcd"
         rows.append([label, " / ".join(ratio(ours / theirs) for ours, theirs in shares)])
     where = "; ".join(_grouped(results, _hardware))
-    others = _table(["what", "measured"], rows, "---")
+    others = _table(["Benchmark", "Result"], rows, "---")
     return f"{_headline_pauses(results)}\n\n{others}\n\nMeasured by `tests/bench/figures` on {where}."
 
 
@@ -260,7 +268,7 @@ def _headline_pauses(results: Results) -> str:
             label = f"{EVENTS[event]}: {SETUPS[part]}"
             columns = (result["food_ms"][event], result["pacemaker_ms"][event], etcd_ms.get(event))
             rows.append([label, *(f"{number(statistics.median(ms) / 1000)} s" if ms else "" for ms in columns)])
-    head = ["pause in writes when", "food", "Pacemaker alone", "etcd, three members"]
+    head = ["Pause in writes when", "food", "Pacemaker alone", "etcd, three members"]
     return _table(head, rows) if rows else NOT_MEASURED.format("recommended")
 
 

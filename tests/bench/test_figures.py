@@ -11,7 +11,8 @@ from bench.systems import ROOT, BenchError
 from support.marks import only_long
 
 MACHINE = {"processors": 2, "processor": "Some CPU", "memory_gib": 23.5, "fsync_ms": 0.16}
-PAGE = "tests/bench/README.md"
+PAGE = "deploy/handbook/reference/figures.md"
+IMAGES = "deploy/handbook/images"
 
 
 def gaps(nodes):
@@ -160,7 +161,7 @@ def test_the_picture_shows_the_saved_results():
     """If this fails, run tests/bench/figures --write."""
     saved = ROOT / "tests/bench/results"
     result = json.loads((saved / "small.json").read_text())
-    assert (saved / "throughput.svg").read_text() == tables.small_picture(result)
+    assert (ROOT / IMAGES / "throughput.svg").read_text() == tables.small_picture(result)
 
 
 # --- The command ---
@@ -205,7 +206,7 @@ def test_a_part_that_fails_loses_no_other_and_can_be_repeated(run, tmp_path, cap
     assert run("--write") == (1, [])
 
     assert run("--only", "two-nodes") == (0, ["two-nodes"])
-    assert (tmp_path / "tests/bench/results/demo.svg").read_text() == "<svg>3</svg>"
+    assert (tmp_path / IMAGES / "demo.svg").read_text() == "<svg>3</svg>"
     for page in tables.PAGES:
         assert (tmp_path / page).read_text() == tables.filled(page, empty(page), RESULTS)
     assert run("--write") == (0, [])
