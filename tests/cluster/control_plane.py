@@ -1,4 +1,4 @@
-"""Runs Kubernetes' control plane on the lab's two nodes, set up by the commands of deploy/handbook/kubernetes.md.
+"""Runs Kubernetes' control plane on the lab's two nodes, set up as deploy/handbook/guides/kubernetes.md says.
 
 There is no kubelet. `ControlPlane.run_manifests` starts and stops the programs in its place, and restarts none that has
 exited by itself. kubeadm runs inside the nodes, which have their own /etc and no route to anywhere else.
@@ -27,7 +27,7 @@ from support.kubernetes_api import Api, collection
 from support.kubernetes_programs import API_SERVER, CONTROLLER_MANAGER, SCHEDULER, SERVERS, link_programs, version
 from support.paths import ROOT
 
-PAGE = ROOT / "deploy" / "handbook" / "kubernetes.md"
+PAGE = ROOT / "deploy" / "handbook" / "guides" / "kubernetes.md"
 DOCUMENTED_SUBNET = "192.0.2"
 CONFIG, MANIFESTS = "/etc/kubernetes", "/etc/kubernetes/manifests"
 API_PORT = 6443

@@ -32,8 +32,8 @@ from food.gateway.services.auth.tokens import STEP_S, TOKEN_S
 
 pytestmark = pytest.mark.cluster
 
-PAGE = ROOT / "deploy" / "handbook" / "patroni.md"
-MOVES = ROOT / "deploy" / "handbook" / "etcd.md"
+PAGE = ROOT / "deploy" / "handbook" / "guides" / "patroni.md"
+MOVES = ROOT / "deploy" / "handbook" / "guides" / "migrate-etcd.md"
 CONFIG, DATA = "/etc/patroni/config.yml", "/var/lib/postgresql"
 DISK = "/var/cache"  # private to the node, while DATA is shared with the host
 SUPERUSER = {"PGPASSWORD": "SECRET", "PGUSER": "postgres", "PGCONNECT_TIMEOUT": "3"}

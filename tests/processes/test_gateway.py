@@ -197,9 +197,9 @@ def test_watch_ends_if_its_gateway_hangs(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to add an address")
 def test_clients_on_other_machines_use_tls_as_the_page_says(tmp_path: Path) -> None:
-    page = (ROOT / "deploy" / "handbook" / "security.md").read_text()
-    (parameters,) = re.findall(r"^pcs resource update food (etcd_cert=.*)$", page, re.MULTILINE)
-    (command,) = re.findall(r"^\$ etcdctl (--endpoints=https:.*) get lamp$", page, re.MULTILINE)
+    page = (ROOT / "deploy" / "handbook" / "guides" / "etcd-tls.md").read_text()
+    (parameters,) = re.findall(r"^ *pcs resource update food (etcd_cert=.*)$", page, re.MULTILINE)
+    (command,) = re.findall(r"^ *\$ etcdctl (--endpoints=https:.*) get lamp$", page, re.MULTILINE)
     issue(tmp_path, ELSEWHERE)
     given = dict(word.replace("/etc/food", str(tmp_path)).split("=") for word in parameters.split())
     options = re.sub(r"https://\S+", f"https://{ELSEWHERE}:23793", command).split()

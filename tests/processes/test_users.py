@@ -57,7 +57,7 @@ class Root:
 
 
 def test_the_handbooks_steps_work_as_printed(capsys, monkeypatch, tmp_path):
-    page = (ROOT / "deploy/handbook/users.md").read_text()
+    page = (ROOT / "deploy/handbook/guides/users.md").read_text()
     monkeypatch.chdir(tmp_path)
     with Cluster(1, PORT) as cluster:
         cluster.promote("n1")
