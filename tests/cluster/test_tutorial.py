@@ -1,0 +1,72 @@
+"""Follows the cluster part of the handbook's tutorial, and compares the output with the page."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+
+import pytest
+from cluster.operations import Cluster
+from cluster.page_reader import PROMPT, Reader, code_blocks
+from lab import Lab
+from support.marks import only_long
+from support.paths import ROOT
+
+pytestmark = pytest.mark.cluster
+
+PAGE = "deploy/handbook/tutorial.md"
+LAB = "tutorial-tests"  # not the page's default name, which a developer's own lab may have
+
+
+def normalize(output: str) -> str:
+    """Remove what differs between runs: node names, times, column widths, and how Pacemaker words a failed action."""
+    output = re.sub(r"\bn\d\b", "NODE", output)
+    output = re.sub(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", "…", output)
+    output = re.sub(r"(?m)^.*food.asyncmon.*(Simulated failure).*$", r"\1", output)
+    output = re.sub(r", at \S+ Revision", ", at ADDRESS. Revision", output)  # a socket's path if n1 is the primary
+    output = re.sub(r"read_s=\S+", "read_s=0", output)
+    return re.sub(r"(?<=\S) +", " ", output)
+
+
+class TutorialReader(Reader):
+    """A reader that accepts any node names in the output, because Pacemaker chooses each new primary."""
+
+    def here(self, text: str) -> str:
+        command, newline, output = text.partition("\n")
+        return super().here(command) + newline + normalize(output)
+
+    def run(self, host: str, code: str) -> str:
+        return normalize(super().run(host, f"exec 2>&1; {code}"))  # pcs prints its progress to stderr
+
+
+def type_on_this_machine(heading: str, stdin: str = "") -> str:
+    """Run the `deploy/lab` commands of a section, and return the output of the last one."""
+    blocks = code_blocks((ROOT / PAGE).read_text(), heading)
+    commands = [shlex.split(line) for _, _, code in blocks for line in code.splitlines()]
+    assert commands and all(argv[0] == "deploy/lab" for argv in commands)
+    for program, *arguments in commands:
+        argv = [program, "--name", LAB, *arguments]
+        output = subprocess.run(argv, cwd=ROOT, input=stdin, stdout=subprocess.PIPE, text=True, check=True).stdout
+    return output
+
+
+@only_long
+def test_the_tutorial_leads_through_two_failovers() -> None:
+    sections = ["Create the clone", "Write and read", "Move the primary", "Inject a failure"]
+    page = (ROOT / PAGE).read_text()
+    checked = "\n".join(code for heading in sections for _, _, code in code_blocks(page, heading))
+    assert checked.count(PROMPT) == page.count(f"\n{PROMPT}"), "the page has commands outside of these sections"
+    try:
+        assert type_on_this_machine("Start a cluster", stdin="uname -n\n") == "n1\n"
+        cluster = Cluster(Lab.attach(LAB))
+        reader = TutorialReader(cluster, ROOT)
+        for heading in sections[:2]:
+            reader.follow(PAGE, heading)
+        for heading in sections[2:]:
+            before = cluster.primary()
+            reader.follow(PAGE, heading)
+            assert cluster.primary() != before, f"no failover in {heading}"
+        assert not cluster.failures()
+    finally:
+        type_on_this_machine("Clean up")
