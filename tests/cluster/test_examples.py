@@ -13,7 +13,7 @@ from support.paths import ROOT
 
 pytestmark = pytest.mark.cluster
 
-# What the front page's example leaves to the reader. The transaction takes a job that nobody else has taken.
+# What the election example leaves to the reader. The transaction takes a job that nobody else has taken.
 ITS_FUNCTIONS = """
 from itertools import count
 from food import Delete, Put
@@ -29,16 +29,20 @@ def work():
 """
 
 
-def programs(page: str) -> list[str]:
-    return re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.S)
+def example(guide: str, heading: str) -> str:
+    """Return the Python example under a heading of one of the handbook's guides."""
+    page = (ROOT / "deploy/handbook/guides" / guide).read_text()
+    section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    (text,) = re.findall(r"```python\n(.*?)```", section, re.S)
+    return str(text)
 
 
 @only_long
 def test_the_callers_see_no_error(settled: Cluster) -> None:
-    (leading,) = programs("food/client/README.md")
+    leading = example("locks.md", "Elect a leader in Python")
     assert "term.wait(60)" in leading
     leading = ITS_FUNCTIONS + leading.replace("term.wait(60)", "term.wait(0.05)")
-    following = programs("food/client/PYTHON.md")[2]
+    following = example("python.md", "Watch for changes")
     endpoints = ",".join(f"{settled.lab.address(node)}:{settled.client_port}" for node in settled.hosts)
     env = {**settled.client_env(settled.directory), "FOOD_ENDPOINTS": endpoints, "PYTHONPATH": str(ROOT)}
     seen, errors = settled.directory / "settings.txt", settled.directory / "errors.txt"

@@ -36,7 +36,7 @@ from food.gateway.proto.messages import SCHEMAS, decode, encode, to_json
 
 pytestmark = only_long  # it starts thousands of clients
 ROUTES = "direct", "tls", "nginx", "haproxy"
-PAGE = ROOT / "food" / "gateway" / "HTTP.md"
+PAGE = ROOT / "deploy/handbook/reference/etcd-http.md"
 ROUNDS = count(1_000)
 TRIES = 8
 # Debian 12's etcd 3.4 responds differently to these, so food is checked against the status of 3.5.
@@ -348,16 +348,16 @@ def http_requests(number, version):
 
 WEBSOCKET = {"connection": "upgrade", "upgrade": "websocket", "sec-websocket-version": "13"}
 HTTP_DIFFERENCES = {
-    "put by PUT": (405, "a call with another method than POST"),
-    "range by GET": (405, "a call with another method than POST"),
+    "put by PUT": (405, "a call with a method other than POST"),
+    "range by GET": (405, "a call with a method other than POST"),
     "put from a web page": (403, "with the header `Origin`"),
     "put of two messages": (400, "two messages for a call that takes one"),
     "unknown call": (501, "an unknown call"),
-    "range with an unknown order": (400, "an unknown name of an enum's value"),
+    "range with an unknown order": (400, "an unknown enum value name"),
     "WebSocket": (405, "WebSocket"),
     "HEAD /health": (200, "`HEAD`"),
     "/readyz/data_corruption": (404, "`/readyz/data_corruption`"),
-    "gRPC": (415, "a path of gRPC's over HTTP/1"),
+    "gRPC": (415, "a gRPC path over HTTP/1"),
     "gRPC with another content type": (415, "or with another content type"),
     "gRPC with a broken deadline": (("grpc", 13), "a malformed `grpc-timeout`"),
     "gRPC that is cut off": (("grpc", 13), "a message that is cut off"),

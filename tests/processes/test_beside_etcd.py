@@ -374,7 +374,7 @@ def test_etcdctl_prints_the_same_with_users(etcd: Side, food_with_tls: Side) -> 
 
 @only_release  # tests/run installs tooz only then
 def test_toozs_own_tests_have_the_same_results(etcd: Side, food: Side) -> None:
-    (url,) = re.findall(r"`backend_url = (\S+)`", (ROOT / "food" / "gateway" / "README.md").read_text())
+    (url,) = re.findall(r"`backend_url = (\S+)`", (ROOT / "deploy/handbook/guides/etcd-clients.md").read_text())
 
     def run(side: Side) -> str:
         """Run tooz's tests, and summarize how many ran, whether all passed, and how many were skipped."""

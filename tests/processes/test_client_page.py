@@ -9,6 +9,7 @@ import subprocess
 import sys
 from typing import Any
 
+import pytest
 import zmq
 from support.daemons import Cluster, client, promote_best, report
 from support.paths import ROOT
@@ -16,9 +17,17 @@ from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.shared.codec import pack, unpack
 
-PAGE = (ROOT / "food/client/WIRE.md").read_text()
-PROGRAMS = re.findall(r"```python\n(.*?)```", (ROOT / "food/client/PYTHON.md").read_text(), re.S)
+HANDBOOK = ROOT / "deploy" / "handbook"
+PAGE = (HANDBOOK / "reference/wire-protocol.md").read_text()
+GUIDES = "".join((HANDBOOK / "guides" / name).read_text() for name in ("python.md", "locks.md"))
 PORT = 20_040
+
+
+def example(heading: str) -> str:
+    """Return the Python example under a heading of the guides."""
+    section = GUIDES.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    (text,) = re.findall(r"```python\n(.*?)```", section, re.S)
+    return str(text)
 
 
 def frame_of(request: list[Any]) -> bytes:
@@ -48,20 +57,29 @@ def test_documented_exchange_matches_real_replies(cluster: Cluster) -> None:
             assert answer == reply
 
 
-def test_the_python_example_runs(cluster: Cluster) -> None:
+def test_the_short_python_examples_run_in_order(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     eventually("the members have told each other what they know", lambda: report(cluster["n1"])["revision"] == 1)
-    example = printed = PROGRAMS[0]
+    connecting = example("Connect")
     for shown, real in (
         ('["n1:10001", "n2:10001", "n3:10001"]', repr(cluster.endpoints)),
         ('"food.key"', repr(str(cluster.key_file))),
-        ("    food.range(", "    items = food.range("),
     ):
-        assert example.count(shown) == 1
-        example = example.replace(shown, real)
-    names: dict[str, Any] = {}
-    exec(example, names)
-    assert f"# {names['row']}, or None" in printed
-    assert f"# {names['items']}\n" in printed
+        assert connecting.count(shown) == 1
+        connecting = connecting.replace(shown, real)
+    exec(connecting, {})
+
+    def run(heading: str) -> dict[str, Any]:
+        names: dict[str, Any] = {}
+        exec(example(heading), names)
+        return names
+
+    monkeypatch.setenv("FOOD_ENDPOINTS", ",".join(cluster.endpoints))
+    monkeypatch.setenv("FOOD_KEY_FILE", str(cluster.key_file))
+    assert f"# {run('Read and write keys')['row']}, or None" in GUIDES
+    assert f"# {run('List keys')['items']}\n" in GUIDES
+    assert run("Change several keys in a transaction")["moved"]
+    run("Let a key expire")
+    run("Take a lock in Python")
 
 
 # --- The three programs, as they are printed ---
@@ -95,7 +113,8 @@ class Program:
 
 
 def test_cron_example_runs_on_one_machine(cluster: Cluster) -> None:
-    with Program(cluster, PROGRAMS[1], "echo", "done") as one, Program(cluster, PROGRAMS[1], "echo", "done") as other:
+    cron = example("Run a daily job on one machine")
+    with Program(cluster, cron, "echo", "done") as one, Program(cluster, cron, "echo", "done") as other:
         with client(cluster) as food:
             eventually("the job has run", lambda: food.get("cron/last"))
             first = food.get("cron/leader")
@@ -106,7 +125,7 @@ def test_cron_example_runs_on_one_machine(cluster: Cluster) -> None:
 def test_settings_example_stays_up_to_date(cluster: Cluster) -> None:
     with client(cluster) as food:
         food.put("settings/colour", "green")
-        with Program(cluster, PROGRAMS[2]) as program:
+        with Program(cluster, example("Watch for changes")) as program:
             assert program.line() == "{'colour': 'green'}"
             food.put("settings/size", "7")
             assert program.line() == "{'colour': 'green', 'size': '7'}"
@@ -117,9 +136,10 @@ def test_settings_example_stays_up_to_date(cluster: Cluster) -> None:
 
 
 def test_work_example_does_each_job_once(cluster: Cluster) -> None:
+    mail = example("Run a work queue")
     jobs = [f"letter {number}" for number in range(10)]
-    with Program(cluster, PROGRAMS[3], *jobs) as adding:
+    with Program(cluster, mail, *jobs) as adding:
         assert adding.process.wait(HANG_TIMEOUT_S) == 0
-    with Program(cluster, PROGRAMS[3]) as one, Program(cluster, PROGRAMS[3]) as other, client(cluster) as food:
+    with Program(cluster, mail) as one, Program(cluster, mail) as other, client(cluster) as food:
         eventually("no job is left", lambda: food.count("mail/") == 0)
         assert sorted((one.rest() + other.rest()).splitlines()) == [f"sending {job}" for job in jobs]

@@ -98,7 +98,10 @@ def test_every_example_uses_the_documented_ttl_and_timeout() -> None:
     pages = "\n".join(path.read_text() for path in paths)
     sources = "\n".join(path.read_text() for path in (ROOT / "food").rglob("*.py"))
     assert {*re.findall(r"food\.lease\((.*?)\)", pages + sources)} == {f"ttl_s={TTL_S}"}
-    programs = [text for text in re.findall(r"```python\n(.*?)```", pages, re.S) if ".lease(" in text]
+    # The examples of the API reference share one client, which its first example creates.
+    api = (ROOT / "deploy/handbook/reference/python.md").read_text()
+    assert {*re.findall(r"with (?:aio\.)?Client\((.*?)\)", api)} == {f"timeout_s={TIMEOUT_S}"}
+    programs = [text for text in re.findall(r"```python\n(.*?)```", pages.replace(api, ""), re.S) if ".lease(" in text]
     assert programs and all(f"timeout_s={TIMEOUT_S}" in text for text in programs)
     commands = [
         *re.findall(r"^(?:\S*[#$] )?foodctl ((?:lock|elect) .*)", pages, re.M),
