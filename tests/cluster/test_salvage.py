@@ -11,7 +11,7 @@ from support.paths import ROOT
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-PAGE = ROOT / "deploy" / "handbook" / "recovery.md"
+PAGE = ROOT / "deploy" / "handbook" / "guides" / "recovery.md"
 # A daemon that runs under a limit on its data, for the parameter `daemon`.
 LIMITED = """\
 import resource, sys
@@ -24,13 +24,13 @@ sys.exit(main())
 
 def steps() -> list[tuple[bool, str]]:
     """Return (whether it runs on every node, command) for each of the page's commands."""
-    text = PAGE.read_text().partition("**Rebuild the cluster without some keys**")[2].partition("\n## ")[0]
+    text = PAGE.read_text().partition("### Rebuild the cluster without some keys")[2].partition("\n## ")[0]
     text = text.replace("/var/tmp/", "/var/lib/food/")  # the nodes of a lab share the former
     numbered = re.split(r"\n\d\. ", text)[1:]
     return [
         (step.startswith("On each node"), one)
         for step in numbered
-        for one in re.findall(r"`((?:pcs|food|mv)\w* .*?)`", step)
+        for one in re.findall(r"^ +((?:pcs|food|mv)\w* .*)$", step, re.M)
     ]
 
 

@@ -177,6 +177,6 @@ def test_the_timers_hour_exists_on_every_day_in_every_time_zone():
 
 
 def test_the_handbooks_cron_job_finds_foodctl_however_it_was_installed():
-    page = (ROOT / "deploy/handbook/backup.md").read_text()
+    page = (ROOT / "deploy/handbook/guides/backup.md").read_text()
     path = re.search(r"^PATH=(.*)\n0 4 \* \* \* root foodctl backup ", page, re.M)[1]
     assert {f"{LOCAL.prefix}/bin", "/usr/bin"} <= {*path.split(":")}
