@@ -25,8 +25,9 @@ from food.install.command import parser as install_parser
 ROOT = Path(__file__).resolve().parents[2]
 FRONT = ROOT / "README.md"
 HANDBOOK = ROOT / "deploy" / "README.md"
-TROUBLESHOOTING = ROOT / "deploy" / "TROUBLESHOOTING.md"
-CONFIGURATION, TWO_NODES = (ROOT / "deploy" / "handbook" / f"{name}.md" for name in ("configuration", "two-nodes"))
+MESSAGES = ROOT / "deploy" / "handbook" / "reference" / "messages.md"
+TWO_NODE_RECOVERY = ROOT / "deploy" / "handbook" / "guides" / "two-node-recovery.md"
+CONFIGURATION = ROOT / "deploy" / "handbook" / "configuration.md"
 PAGES = sorted(
     # Not the whole checkout: the pages have their readers make a virtual environment in it.
     [*ROOT.glob("*.md"), *(page for folder in ("deploy", "food", "tests") for page in (ROOT / folder).rglob("*.md"))]
@@ -382,18 +383,24 @@ def is_in_the_code(quote: str) -> bool:
 
 
 def quotes(text: str) -> list[str]:
-    heads = ("reason", "line", "message", "a connection was refused because", "`food-state` says", "the reason says")
-    return [quote for head in heads for row in table(text, head) for quote in INLINE.findall(row[0])]
+    """Return the quoted messages of all list items whose first paragraph is only inline code, separated by commas."""
+    heads = re.findall(r"^- ((?:`[^`\n]+`,\s+)*`[^`\n]+`)\n\n", text, re.M)
+    return [quote for head in heads for quote in INLINE.findall(head)]
+
+
+def test_quotes_are_taken_only_from_the_heads_of_list_items() -> None:
+    text = "- `one`, `two, too`,\n  `three`\n\n  Run `this`.\n\n- `a name`: prose\n\n- `four`\n\n  Text.\n"
+    assert quotes(text) == ["one", "two, too", "three", "four"]
 
 
 @pytest.mark.parametrize(
     "page, minimum",
-    [(TROUBLESHOOTING, 120), (TWO_NODES, 8)],  # conditions.md is generated from the code
-    ids=["troubleshooting", "two nodes"],
+    [(MESSAGES, 120), (TWO_NODE_RECOVERY, 8)],  # conditions.md is generated from the code
+    ids=["messages", "two-node-recovery"],
 )
 def test_quoted_messages_are_in_the_code(page: Path, minimum: int) -> None:
     found = quotes(page.read_text())
-    assert len(found) >= minimum, "are the tables' heads still the same?"
+    assert len(found) >= minimum, "does each list item still begin with its quoted messages?"
     assert [quote for quote in found if not is_in_the_code(quote)] == []
 
 

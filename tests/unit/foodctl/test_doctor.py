@@ -86,11 +86,11 @@ def test_findings(name: str) -> None:
     assert not [one for one in judge(dataclasses.replace(facts, has_pcs=False)) if "pcs " in one.line()]
 
 
-def test_the_page_has_a_row_for_every_finding() -> None:
+def test_the_page_has_an_entry_for_every_finding() -> None:
     source = "".join(path.read_text() for path in Path(command.__file__).parent.glob("*.py"))
     made = set(re.findall(r'Finding\(\s*[^"]+?,\s*"([a-z-]+)"', source))
-    rows = (ROOT / "deploy" / "handbook" / "doctor.md").read_text().partition("\n## Findings")[2]
-    assert len(made) > 25 and made == set(re.findall(r"^\| `([a-z-]+)` \|", rows, re.M))
+    page = (ROOT / "deploy" / "handbook" / "reference" / "findings.md").read_text()
+    assert len(made) > 25 and made == set(re.findall(r"^- `([a-z-]+)`$", page, re.M))
 
 
 def test_remedy_keeps_fabric_agent_and_adds_power_device() -> None:
