@@ -1,5 +1,6 @@
 ---
-# Install food on every node of a running Pacemaker cluster, and create its clone. See README.md.
+# Install food on every node of a running Pacemaker cluster, and create its clone.
+# See ../handbook/guides/ansible.md.
 - name: Install food and create the clone
   hosts: food
   strategy: linear

@@ -1,5 +1,6 @@
 ---
-# Upgrade food on one node at a time, the primary last. The first failure ends the run. See README.md.
+# Upgrade food on one node at a time, the primary last. The first failure ends the run.
+# See ../handbook/guides/ansible.md.
 - name: Check the cluster
   hosts: food
   strategy: linear

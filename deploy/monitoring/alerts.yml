@@ -12,7 +12,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No node reaches both a primary and a majority, so nothing can be written or read. Or Prometheus reaches no node.
-          remedy: "`crm_mon -A1f` shows what each node waits for; TROUBLESHOOTING.md begins with what to do. If food works, check the scrape's certificates and the firewall."
+          remedy: "`crm_mon -A1f` shows what each node waits for; handbook/guides/outage.md says what to do. If food works, check the scrape's certificates and the firewall."
 
       - alert: FoodWritesWait
         expr: max by (job, cluster) (food_trouble{kind="writes"}) == 1
@@ -36,7 +36,7 @@ groups:
             {{- range printf "max by (node, why) (food_trouble{job=%q, cluster=%q}) == 1" $labels.job $labels.cluster | query | sortByLabel "node" }}
             {{ .Labels.node }}: {{ .Labels.why }}.
             {{- end }}
-          remedy: "handbook/monitoring.md explains each text, and `foodctl doctor` names a command where there is one."
+          remedy: "handbook/reference/conditions.md explains each text, and `foodctl doctor` names a command where there is one."
 
       - alert: FoodTwoPrimaries
         expr: count by (job, cluster) (food_primary == 1) > 1
@@ -59,7 +59,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "food has failed on {{ $labels.instance }} within the last hour, and Pacemaker had to restart it."
-          remedy: "`journalctl -t food` there says why, and TROUBLESHOOTING.md what to do about it. Then run `pcs resource cleanup food`."
+          remedy: "`journalctl -t food` there says why, and handbook/reference/messages.md what to do about it. Then run `pcs resource cleanup food`."
 
       - alert: FoodOnOneDisk
         expr: food_alone == 1
@@ -95,7 +95,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} and another node hold different data after applying the same writes."
-          remedy: "Delete no data directory. Run `foodctl collect` on both nodes, then do what handbook/recovery.md says under \"States that differ\"."
+          remedy: "Delete no data directory. Run `foodctl collect` on both nodes, then do what handbook/guides/recovery.md says under \"States that differ\"."
 
       - alert: FoodNoSpace
         expr: food_no_space == 1

@@ -1,4 +1,4 @@
-# Two servers and a small third machine, here n3, without a fence device: see ../handbook/third-machine.md.
+# Two servers and a small third machine, here n3, without a fence device: see ../handbook/guides/third-machine.md.
 # sbd must run on all three, with their watchdogs. Paste the lines on one node after those of food.pcs.sh.
 #
 # The first line lets Pacemaker consider a lost node fenced after twice SBD_WATCHDOG_TIMEOUT.

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Shortens Corosync's consensus timeout to 600 ms, so that one of two nodes takes over 3 s sooner. It works with pcs, with
-# crmsh and with a hand-edited corosync.conf, and needs no pcsd. See ../handbook/two-nodes.md#shorten-the-failover.
+# crmsh and with a hand-edited corosync.conf, and needs no pcsd. See ../handbook/guides/faster-failover.md.
 #
 # First upgrade and restart food on BOTH nodes: with this timeout, 0.3.0 and older can miss that their node was suspended
 # and fenced. A node that pauses for about 3 s is then fenced, instead of after about 6 s.

@@ -217,7 +217,7 @@ class Client(Keys):
 
         Args:
             step: `"begin"`, `"rows"`, `"end"` or `"give_up"`.
-            *args: The step's arguments, as described in food/client/WIRE.md.
+            *args: The step's arguments, as described in wire-protocol.md.
 
         Returns:
             The store's revision for `"end"`, and a number of keys for the other steps.
@@ -344,7 +344,7 @@ class Client(Keys):
         """Change users, roles or permissions.
 
         Args:
-            change: The name of the change, such as `"grant_role"`. food/client/WIRE.md lists them.
+            change: The name of the change, such as `"grant_role"`. wire-protocol.md lists them.
             *args: The change's arguments.
 
         Raises:

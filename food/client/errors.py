@@ -18,7 +18,7 @@ class FoodError(Exception):
         maybe_executed: Whether the request may have taken effect. True means "possibly", never "certainly".
         executed: An alias of `maybe_executed`.
         code: The server's error code if it refused the request, otherwise empty.
-        reason: The specific cause, such as `"key_size"`, or empty. food/client/WIRE.md lists the reasons.
+        reason: The specific cause, such as `"key_size"`, or empty. wire-protocol.md lists the reasons.
         detail: A refinement of `reason`, or empty.
 
     Example:
@@ -158,7 +158,7 @@ class SessionLost(FoodError):
     """
 
 
-# Exceptions by error code (food/client/WIRE.md lists all codes). `_error_of` handles replies with extra fields.
+# Exceptions by error code (wire-protocol.md lists all codes). `_error_of` handles replies with extra fields.
 _BY_CODE: dict[str, type[FoodError]] = {
     "bad_request": BadRequest,
     "denied": PermissionDenied,

@@ -18,8 +18,8 @@ OK, WARNING, CRITICAL = Severity
 
 _SILENT = "writes wait: {node} is silent, not known to be down"
 _CONFIRM = "make sure it is off, then pcs stonith confirm {node}, which can lose writes if it still runs"
-_TWO_NODES = "[Two nodes: when writes wait](two-nodes.md#when-writes-wait)."
-_DIVERGED = "See [states that differ](recovery.md#states-that-differ)."
+_TWO_NODES = "[Two nodes: when writes wait](guides/two-node-recovery.md#when-writes-wait)."
+_DIVERGED = "See [states that differ](guides/recovery.md#states-that-differ)."
 _NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
 _DETAIL = "{detail}"  # the reporting process supplies the text, which names the value and the remedy
 
@@ -51,7 +51,7 @@ class Code(Enum):
     PRIMARY = Entry(Kind.ROLE, OK, "primary", doc="The node serves clients.")
     IN_SYNC = Entry(Kind.ROLE, OK, "in sync", doc="A backup node that can take over at once.")
     CATCHING_UP = Entry(Kind.ROLE, OK, "catching up",
-        doc="A backup node that is fetching the writes it lacks. See [catching up](size.md#catching-up).")
+        doc="A backup node that is fetching the writes it lacks. See [catching up](concepts/memory.md#catching-up).")
     ALL_IN_SYNC = Entry(Kind.MEMBERS, OK, "{in_sync} of {members} in sync", doc="Every member follows the primary.")
 
     # --- The primary acknowledges no writes ---
@@ -70,7 +70,8 @@ class Code(Enum):
     # --- Two members ---
 
     ALONE = Entry(Kind.MEMBERS, WARNING, "ALONE ({peers}): on one disk only",
-        doc="The primary of [two nodes](two-nodes.md) continues without its peer. Repair the peer and start it.")
+        doc="The primary of [two nodes](concepts/two-nodes.md) continues without its peer. Repair the peer and start"
+            " it.")
     AWAITING_TAKEOVER = Entry(Kind.ROLE, WARNING, "in sync; {node} is silent",
         doc="The primary does not answer. This node takes over once Pacemaker has fenced it or stopped food there.")
     PEER_SILENT = Entry(Kind.ROLE, WARNING, _SILENT, doc=f"Pacemaker must fence the peer first. {_TWO_NODES}")
@@ -89,11 +90,11 @@ class Code(Enum):
     PEER_NOT_SEEN = Entry(Kind.ROLE, WARNING, "isolated: no answer from {node}, which may have written alone",
         "start food on {node}, or check the network",
         doc="food started here while its peer was silent. If you cannot start the peer, see"
-            " [two nodes](two-nodes.md#if-the-other-node-cannot-be-started).")
+            " [two nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).")
     PEER_MAY_BE_NEWER = Entry(Kind.ROLE, WARNING,
         "{node} may hold newer writes: it does not answer, and is not known to be down", "start {node}",
         doc="This node was ALONE before it restarted. If you cannot start the peer, see"
-            " [two nodes](two-nodes.md#if-the-other-node-cannot-be-started).")
+            " [two nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).")
     PEER_IS_NEWER = Entry(Kind.ROLE, WARNING, "{node} has a newer member list, so this node cannot be promoted",
         doc="This node was ALONE, but the other node has continued since. It catches up once that node is promoted.")
     REJOINING = Entry(Kind.ROLE, WARNING, "catching up: rejoins as a voter once it has all writes",
@@ -102,10 +103,11 @@ class Code(Enum):
         doc="An operator ran `foodctl member survive`. Pacemaker promotes this node next.")
     SPLIT_BRAIN = Entry(Kind.ROLE, WARNING, "split brain: this node and {node} have both written alone",
         "move one data directory away, which loses the writes that only it holds",
-        doc="See [after a split brain](two-nodes.md#after-a-split-brain).")
+        doc="See [after a split brain](guides/two-node-recovery.md#after-a-split-brain).")
     FALSE_FENCING_REPORT = Entry(Kind.FENCING, WARNING, "{node} was reported as fenced while food ran there",
         "{restart}check the fence device, and never suspend a node",
-        doc="The fence device cannot be trusted. See [a false fencing report](two-nodes.md#a-false-fencing-report).")
+        doc="The fence device cannot be trusted. See [a false fencing"
+            " report](guides/two-node-recovery.md#a-false-fencing-report).")
     FALSE_STOP_REPORT = Entry(Kind.FENCING, WARNING,
         "{node} was reported as stopped by Pacemaker while food still ran there",
         "{restart}see the system log there", doc="Pacemaker showed food as stopped on a node where it still answered.")
@@ -120,13 +122,13 @@ class Code(Enum):
         "isolated: the former store of {nodes} is missing, and may hold newer writes",
         "put the old data directory back there",
         doc="The node answers, but with a new store, which has no vote. See"
-            " [a replaced disk](recovery.md#a-lost-damaged-or-copied-disk).")
+            " [a replaced disk](guides/recovery.md#a-lost-damaged-or-copied-disk).")
     LAST_STORE = Entry(Kind.ROLE, WARNING,
         "isolated: the former store of {nodes} is missing, and may hold newer writes",
         "put the old data directory back there; only if it is lost for good, run foodctl member survive on {here},"
         " which loses any writes that {here} lacks",
         doc="All other nodes answer with empty stores, so this node has the only data. See"
-            " [a replaced disk](recovery.md#a-lost-damaged-or-copied-disk).")
+            " [a replaced disk](guides/recovery.md#a-lost-damaged-or-copied-disk).")
     LAST_ANSWERING_STORE = Entry(Kind.ROLE, WARNING,
         "isolated: the former store of {nodes} is missing, and it or {silent} may hold newer writes",
         "start food on {silent}, or put the old data directory back on {nodes}; only if all of these are lost for good,"
@@ -139,7 +141,8 @@ class Code(Enum):
         doc="The node can be promoted again once it has received that list.")
     LEARNER = Entry(Kind.ROLE, WARNING,
         "learner: this node's store is not a voting member (member list version {number})", "{command}",
-        doc="The node receives all data but does not vote ([members](members.md)). The command needs a primary, so it"
+        doc="The node receives all data but does not vote ([members](guides/members.md)). The command needs a"
+            " primary, so it"
             " is shown only while there is one.")
     YIELDING = Entry(Kind.ROLE, WARNING, "this node gave up the primary role because it could not commit writes",
         doc="The node gave up the primary role because its commits stalled. This ends after 10 s.")
@@ -174,7 +177,7 @@ class Code(Enum):
         doc="All nodes answer and are empty. This may still show for a moment after the first promotion.")
     BOOTSTRAP_NEEDS_ALL = Entry(Kind.ROLE, WARNING, "first start needs every node: waiting for {missing}",
         "to start with fewer: foodctl member bootstrap",
-        doc="There is no data yet. See [first start](members.md#first-start).")
+        doc="There is no data yet. See [first start](guides/members.md#first-start).")
     BOOTSTRAP_NEEDS_NAMED = Entry(Kind.ROLE, WARNING, "first start needs {nodes}: waiting for {missing}",
         doc="Start food on the nodes that `foodctl member bootstrap` named.")
     BOOTSTRAP_NODES_DIFFER = Entry(Kind.ROLE, WARNING,
@@ -193,7 +196,7 @@ class Code(Enum):
     ALL_STORES_LOST = Entry(Kind.ROLE, WARNING, "no node has data, but {node} had a store: not bootstrapping",
         "to bring the data back from /OLD: {recovery}. Only if it is lost for good, begin empty:"
         " `foodctl member bootstrap {nodes}`. To restore a backup: begin empty, then `foodctl restore FILE`",
-        doc="See [when all stores are gone](recovery.md#when-all-stores-are-gone).")
+        doc="See [when all stores are gone](guides/recovery.md#when-all-stores-are-gone).")
 
     # --- Members ---
 
@@ -209,27 +212,28 @@ class Code(Enum):
         doc="The node counts towards the majority until you remove it.")
     MEMBER_RENAMED = Entry(Kind.MEMBERS, WARNING, "{node} is listed as {former}, its former name",
         "{first}foodctl member remove {former}, then foodctl member add {node}",
-        doc="The node was [renamed](members.md#rename-hosts).")
+        doc="The node was [renamed](guides/members.md#rename-a-node).")
 
     # --- Capacity, restores and backups ---
 
     QUOTA_REACHED = Entry(Kind.QUOTA, WARNING, "the store is at its quota",
-        doc="The [store is full](size.md#when-the-store-is-full), or was full and is still above 90 %. Delete keys, or"
+        doc="The [store is full](guides/full-store.md#when-the-store-is-full), or was full and is still above 90 %."
+            " Delete keys, or"
             " raise `quota_mib`.")
     NO_SPACE = Entry(Kind.SPACE, WARNING, "no space",
         doc="Free space on the file system of `data_dir` on that node. See"
-            " [when a disk fills](size.md#when-a-disk-fills).")
+            " [when a disk fills](guides/full-store.md#when-a-disk-fills).")
     FEW_INODES = Entry(Kind.INODES, WARNING, "hardly any inodes are left for {directory}",
         "delete files there, or food may not start again", doc="`df -i` counts the inodes.")
     LOW_MEMORY = Entry(Kind.MEMORY, WARNING, "short of memory, so food keeps less watch history and log",
-        "delete keys, or give the node more memory", doc="See [sizing](size.md).")
+        "delete keys, or give the node more memory", doc="See [sizing](concepts/memory.md).")
     IMPORT_UNFINISHED = Entry(Kind.IMPORT, CRITICAL, "import unfinished",
         doc="No key is served. Wait for `foodctl restore`. If it has exited,"
-            " [finish the import or give it up](etcd.md#during-the-import).")
+            " [finish the import or give it up](guides/migrate-etcd.md#finish-or-abort-an-interrupted-import).")
     RESTORE_UNFINISHED = Entry(Kind.RESTORE, WARNING, "restore unfinished", "wait for foodctl restore, or run it again",
-        doc="See [an interrupted restore](backup.md#if-a-restore-is-interrupted).")
+        doc="See [an interrupted restore](guides/restore.md#if-a-restore-is-interrupted).")
     BACKUP_FAILED = Entry(Kind.BACKUP, WARNING, _DETAIL,
-        doc="A [scheduled backup](backup.md#on-a-schedule) failed or is overdue. The text begins"
+        doc="A [scheduled backup](guides/backup.md#schedule-backups) failed or is overdue. The text begins"
             " with `scheduled backup`.")
 
     # --- Configuration and the node's environment ---
@@ -239,7 +243,8 @@ class Code(Enum):
     AGENT_BROKEN = Entry(Kind.RESOURCE, WARNING, "the agent cannot promote, demote or restart food here: {detail}",
         "if Python was changed, switch back; otherwise reinstall the libraries",
         doc="The node's Python or its libraries changed. The daemon keeps running, but [the role cannot"
-            " move](failover.md#when-python-changes-under-a-running-daemon). After a repair, it ends by itself.")
+            " move](concepts/failover.md#when-python-changes-under-a-running-daemon). After a repair, it ends by"
+            " itself.")
     LINK_UNUSED = Entry(Kind.LINKS, WARNING, "{detail}, and restart food here",
         doc="The daemon cannot listen on a link that was added to Corosync.")
     PACEMAKER_TOOL_FAILS = Entry(Kind.PACEMAKER, WARNING, _DETAIL,
@@ -247,7 +252,7 @@ class Code(Enum):
             " node's score or attributes, which blocks a failover. food retries, waiting up to two minutes each time.")
     SETTING_REPLACED = Entry(Kind.GUARDIAN, WARNING, _DETAIL,
         doc="A parameter or its file is invalid, and the text says what food uses instead. Correct it"
-            " ([wrong values](configuration.md#wrong-values)).")
+            " ([wrong values](guides/configure.md#correct-an-invalid-value)).")
     START_WOULD_FAIL = Entry(Kind.GUARDIAN, WARNING, "{detail}; food would not start again",
         doc="A parameter or a file is invalid, and there is no fallback. Correct it before food restarts.")
     CONFIGURATION_CHANGED = Entry(Kind.GUARDIAN, WARNING,
@@ -255,7 +260,7 @@ class Code(Enum):
         doc="If you did not intend that, correct the file before food restarts.")
     SECRET_CHANGED = Entry(Kind.GUARDIAN, WARNING,
         "{file} has changed: a node that starts now could not talk to the others",
-        "see Changing the secret in the handbook", doc="See [changing the secret](security.md#changing-the-secret).")
+        "see handbook/guides/change-secret.md", doc="See [changing the secret](guides/change-secret.md).")
     BOOTSTRAP_RECORD_UNWRITABLE = Entry(Kind.GUARDIAN, WARNING, "{file} cannot be written ({error})",
         "make it writable: it records that this node had data, so that food does not start an empty cluster if every"
         " node loses its data directory",
@@ -283,7 +288,7 @@ class Code(Enum):
     PEER_DEPARTED = Entry(Kind.PEER, WARNING, "away, left Corosync's node list", "foodctl member remove {node}",
         doc="The node cannot rejoin, because it is not in Corosync's node list.")
     PEER_LEARNER = Entry(Kind.PEER, WARNING, "learner, {state}", "{command}",
-        doc="The node receives all data but does not vote ([members](members.md)).")
+        doc="The node receives all data but does not vote ([members](guides/members.md)).")
 
     # --- Failover blockers ---
 
@@ -313,7 +318,8 @@ class Code(Enum):
         "see its food-state in crm_mon -A1",
         doc="Promote and demote would fail there. See `agent_broken`.")
     BLOCKED_NEVER_LEADS = Entry(Kind.FAILOVER, WARNING, "{node} is deliberately banned from promotion",
-        doc="That is the [small third machine](third-machine.md). The text also says what the other server lacks.")
+        doc="That is the [small third machine](guides/third-machine.md). The text also says what the other server"
+            " lacks.")
     BLOCKED_BANNED = Entry(Kind.FAILOVER, WARNING, "{constraint} bans {node}, see pcs constraint; to lift it",
         "{command}", doc="A constraint, often left by a move, keeps the role from the backup node. Run the command.")
     BLOCKED_UNMANAGED = Entry(Kind.FAILOVER, WARNING, "{clone} is unmanaged or in maintenance, see pcs status",
@@ -350,14 +356,15 @@ class Code(Enum):
     NO_QUORUM = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has no quorum without {nodes}",
         "start the cluster there, or repair Corosync's network",
         doc="Pacemaker stops food without quorum. If the nodes are lost for good, see"
-            " [recovery](recovery.md#a-majority-of-the-disks-is-lost-for-good).")
+            " [recovery](guides/recovery.md#a-majority-of-the-disks-is-lost-for-good).")
     QUORUM_CAN_BE_FORCED = Entry(Kind.CLUSTER, CRITICAL, "Only if the missing nodes cannot be started",
         "first make sure that {nodes} are off and stay off, or they are fenced and writes can be lost, then {command}",
         doc="This follows `no_quorum`. It only lets Pacemaker start food, which still needs a majority of its members.")
     NO_QUORUM_OF_TWO = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has no quorum until it has seen {node}",
         "start the cluster there, or repair Corosync's network. Only if that is impossible: first make sure that {node}"
         " is off and stays off, or acknowledged writes can be lost, then {command}",
-        doc="One of two nodes has booted alone. See [two nodes](two-nodes.md#if-the-other-node-cannot-be-started).")
+        doc="One of two nodes has booted alone. See [two"
+            " nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).")
     NODE_UNFENCED = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker waits until {node} is fenced",
         "repair its fence device. Otherwise first make sure that {node} is off, or acknowledged writes can be lost,"
         " then {command}", doc="Pacemaker promotes no node while another one is `UNCLEAN`.")
@@ -367,7 +374,7 @@ class Code(Enum):
         "start the missing nodes; only if the data of {nodes} is lost for good, run {command} on {here}, which loses"
         " any writes that {here} lacks",
         doc="All other nodes are offline or empty. Starting them loses nothing. See"
-            " [recovery](recovery.md#a-majority-of-the-disks-is-lost-for-good).")
+            " [recovery](guides/recovery.md#a-majority-of-the-disks-is-lost-for-good).")
     NODE_STANDBY = Entry(Kind.CLUSTER, WARNING, "{node} is in standby", "{command}",
         doc="food does not run on a node in standby.")
     NODE_MAINTENANCE = Entry(Kind.CLUSTER, WARNING, "{node} is in maintenance mode", "{command}",
@@ -387,7 +394,7 @@ class Code(Enum):
         "if that persists, check the constraints and crm_mon -A1f",
         doc="foodctl found no cause. `foodctl doctor` examines the constraints.")
     KEYS_DIFFER = Entry(Kind.CLUSTER, CRITICAL, "the nodes have different encryption keys",
-        "foodctl doctor shows how to fix that", doc="See [changing the secret](security.md#changing-the-secret).")
+        "foodctl doctor shows how to fix that", doc="See [changing the secret](guides/change-secret.md).")
     PRIMARY_UNREACHABLE = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker shows the primary on {node}, which does not answer",
         "check the network and the firewall, and see the system log there",
         doc="The daemon hangs, or its ports are blocked. It may still serve clients that reach it.")

@@ -4,7 +4,7 @@ from enum import StrEnum, auto
 
 
 class Reason(StrEnum):
-    """The cause of a refusal, where several share one status. food/client/WIRE.md describes each.
+    """The cause of a refusal, where several share one status. wire-protocol.md describes each.
 
     The value is the name in lower case. `FoodError.reason` is a plain string, because a newer daemon may send others.
     """

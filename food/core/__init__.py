@@ -1,7 +1,7 @@
 """The replication protocol: pure and deterministic.
 
 Messages and time in, effects out. Nothing in this package reads a clock, opens a socket or a file, starts a thread or
-draws a random number; tests/unit/test_layers.py checks that. Begin with replica.py; PROTOCOL.md has the rules.
+draws a random number; tests/unit/test_layers.py checks that. Begin with replica.py; protocol.md has the rules.
 
 state/ is the data model: what a committed command does. The modules here replicate those commands.
 """

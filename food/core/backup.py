@@ -1,7 +1,7 @@
 """The backup role (Raft's follower): match the primary's log, fetch missing entries and acknowledge them.
 
 replica.py has already checked the epoch of every message that arrives here. Invariant: commit <= matched. An Ack
-reports the matched index, never the length of the local log (PROTOCOL.md, L2).
+reports the matched index, never the length of the local log (protocol.md, L2).
 """
 
 from __future__ import annotations

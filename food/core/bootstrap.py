@@ -1,6 +1,6 @@
 """Which nodes must bootstrap a new cluster together, and whether this node may take part.
 
-candidate.py performs the bootstrap (PROTOCOL.md, M7 and M10).
+candidate.py performs the bootstrap (protocol.md, M7 and M10).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Detect diverged replicas by comparing state hashes at common log indexes (PROTOCOL.md, D1).
+"""Detect diverged replicas by comparing state hashes at common log indexes (protocol.md, D1).
 
 All states result from the same log. If two hashes at one index differ, one state is corrupt, through a tampered
 disk, a flipped memory bit or a bug.

@@ -53,7 +53,7 @@ def finish_iteration(replica: Replica, shell: Shell, now_ms: int) -> None:
 
     A primary may publish entries before saving them, because it counts itself toward the quorum only after the save.
     Fetch requests promise nothing, so they go first too. Nothing else leaves this node before the state that it refers
-    to is durable (PROTOCOL.md, L5).
+    to is durable (protocol.md, L5).
     """
     readies = []
     while True:

@@ -96,7 +96,7 @@ def _without_removed(removed: Member, current: MemberList, local: ReplicaState) 
 def _check_both_responsive(current: MemberList, present: Collection[str]) -> Result | None:
     """Refuse a membership change if the cluster has exactly two members and one is unresponsive; else return None.
 
-    `present` holds the responsive store IDs. Such a change commits only once both members have it (PROTOCOL.md, T6).
+    `present` holds the responsive store IDs. Such a change commits only once both members have it (protocol.md, T6).
     Otherwise the member that missed it could later continue alone, without the writes made after the change.
     """
     silent = [member.node for member in current.members if member.store not in present]
@@ -153,7 +153,7 @@ def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:
     """Set the nodes that must bootstrap the cluster, as named by an operator; return them or a refusal.
 
     The operator runs this on each of them. It is safe because every named node must still be empty and have been given
-    the same names. It is also the consent that a node which once had a store needs to bootstrap (PROTOCOL.md, M10). The
+    the same names. It is also the consent that a node which once had a store needs to bootstrap (protocol.md, M10). The
     setting lasts until this process exits.
     """
     node, nodes = local.member.node, local.nodes

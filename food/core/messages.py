@@ -1,6 +1,6 @@
 """The replication protocol's value types and messages.
 
-food/daemon/net/wire.py encodes them, and PROTOCOL.md has the rules. The Raft equivalents are:
+food/daemon/net/wire.py encodes them, and protocol.md has the rules. The Raft equivalents are:
 
   Epoch              term
   Poll, PollReply    Pre-Vote, also used for continuous health checks

@@ -2,7 +2,7 @@
 
 With two members, every acknowledged write is on both disks. Either may therefore continue alone, but never both, and
 never one that missed writes. So a member continues alone only after the peer's process has terminated. Each of these
-rules prevents lost writes (PROTOCOL.md, "Two members"):
+rules prevents lost writes (protocol.md, "Two members"):
 
 - **Paired**: the peer's latest process has told this process that it committed the same two-member list. From then
   on the peer knows of this process, and cannot continue alone until this process has terminated.
@@ -104,7 +104,7 @@ class Pair:
     def paired_peer(self) -> Peer | None:
         """Return the other of two members if it is known to have committed the same membership, else None.
 
-        This is called being paired, and is a precondition for continuing alone (PROTOCOL.md, T1).
+        This is called being paired, and is a precondition for continuing alone (protocol.md, T1).
         """
         members, peer = self._local.committed_members, self._other_member()
         return peer if members and peer and self._paired == (members.number, _process(peer)) else None
@@ -113,7 +113,7 @@ class Pair:
         """Return the other member of a two-member cluster, with its last poll reply.
 
         Return None for other cluster sizes, if its process is unknown, or if it has restarted since that reply
-        (PROTOCOL.md, T3).
+        (protocol.md, T3).
         """
         own, members, peers = self._local.member, self._local.committed_members, self._peers
         if members is None or len(members.members) != 2 or own not in members.members:
@@ -195,7 +195,7 @@ class Pair:
         """Discard evidence of the sender's termination that its poll reply disproves.
 
         If the sender had been reported as fenced or stopped, log an error. If this node has already removed the sender
-        from the membership because of that report, the removal stays in effect (PROTOCOL.md, T8).
+        from the membership because of that report, the removal stays in effect (protocol.md, T8).
         """
         process = _process_id(sender, reply.own_incarnation)
         if how := self._proofs.on_poll_reply(sender.node, process, reply.round):
@@ -260,7 +260,7 @@ class Pair:
         """Forbid continuing alone until the peer replies again, because this process was paused for a long time.
 
         During the pause, the peer may have concluded that this node was fenced, and continued alone. If this node did
-        the same, both would accept writes (PROTOCOL.md, T9).
+        the same, both would accept writes (protocol.md, T9).
         """
         self._unpair(f"this node was paused for {paused_s:.1f} s")
 
@@ -273,7 +273,7 @@ class Pair:
     def verdict_on(self, sender: Member, poll: Poll) -> Verdict:
         """Return whether this node regards the process that sent `poll` as running, terminated or evicted.
 
-        Evicted means that this node has already continued alone without that process. See PROTOCOL.md, T10.
+        Evicted means that this node has already continued alone without that process. See protocol.md, T10.
         """
         process = _process_id(sender, poll.incarnation)
         if self._evicted.get(sender.node) == process:
@@ -311,7 +311,7 @@ class Pair:
         return members is not None and members.members == (self._local.member,) and node in members.away
 
     def may_follow(self, sender: Member) -> bool:
-        """Return whether this node may follow `sender` as primary (PROTOCOL.md, T11).
+        """Return whether this node may follow `sender` as primary (protocol.md, T11).
 
         If this node has continued alone without the sender's node, both may have accepted writes, and following the
         sender could discard ours. It then follows only a sender that has a newer membership.
@@ -378,7 +378,7 @@ class Pair:
         """Return the other of two members if its process has provably terminated, else None.
 
         The peer must be known to have committed the same membership as this node. Pacemaker's report of the termination
-        may be wrong, so it counts only once the peer has also stopped replying to status polls (PROTOCOL.md, T13). A
+        may be wrong, so it counts only once the peer has also stopped replying to status polls (protocol.md, T13). A
         report by the process itself or by its supervisor counts at once.
         """
         peer = self.paired_peer()
@@ -454,7 +454,7 @@ class Pair:
             self._local.outbox.log("warning", "foodctl member survive canceled: another node has data")
 
     def leadership_blocker(self, since_ms: int) -> Condition | None:
-        """Return why a process that started as the only member must not lead yet, or None if it may (PROTOCOL.md, T5).
+        """Return why a process that started as the only member must not lead yet, or None if it may (protocol.md, T5).
 
         Its membership may be outdated: another node may have created a newer one while this node was down, or this
         node's disk may have been restored from an older copy. So it waits until each other node has either replied, or

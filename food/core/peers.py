@@ -1,7 +1,7 @@
 """Poll the other nodes continuously and keep each one's latest reply.
 
 The replies also reveal whether the local store was copied or rolled back. A member that restarts from older data has
-lost promises and must not vote (PROTOCOL.md, M8).
+lost promises and must not vote (protocol.md, M8).
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ class Peers:
         """Record a poll reply; return an error text if it shows that our store was rolled back or copied."""
         if reply.incarnation != self._local.incarnation:
             return None
-        if reply.round > self._replaced_round.get(sender.store, reply.round):  # it runs after all: PROTOCOL.md, T8
+        if reply.round > self._replaced_round.get(sender.store, reply.round):  # it runs after all: protocol.md, T8
             del self.replaced[sender.store], self._replaced_round[sender.store]
             self._local.outbox.log(
                 "error", f"FALSE PROOF: {sender.node} answers from a data directory that was believed to be replaced"

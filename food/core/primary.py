@@ -297,7 +297,7 @@ class Primary:
             entries = log.after(self._published.index, APPEND_BYTES_MAX)
             append = Append(self.epoch, self._published, entries, self._local.commit)
             # A membership must be saved before it is published, because it takes effect on append
-            # (PROTOCOL.md, M5).
+            # (protocol.md, M5).
             after_save = ready.publish_saved or any(entry.kind == Kind.MEMBERS for entry in entries)
             (ready.publish_saved if after_save else ready.publish).append(append)
             self._published = Position(entries[-1].epoch, entries[-1].index)

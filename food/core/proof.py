@@ -1,11 +1,11 @@
-"""Collect and invalidate evidence that a peer's process has terminated (PROTOCOL.md, T2 and T8).
+"""Collect and invalidate evidence that a peer's process has terminated (protocol.md, T2 and T8).
 
 Pacemaker's report alone is no proof. Fence agents can report a suspended machine as off, and an operator can push an
 outdated CIB status section. Only new evidence counts: newer than when Pacemaker first showed the process running,
 and newer than the process's last poll reply.
 
 A peer check takes time, and its observations may date from any moment of it. It is therefore stamped with the poll
-rounds at both its start and its end (PROTOCOL.md, T12).
+rounds at both its start and its end (protocol.md, T12).
 
 Invariants:
 - No proof rests on a peer check that began before a poll to which the process replied.

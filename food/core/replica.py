@@ -228,7 +228,7 @@ class Replica:
 
         Do nothing while a dropped member is expected to rejoin, because it might not support the new version. Once the
         log has reached ON_DEMAND_VERSION, food can no longer be downgraded. That version is therefore enabled only if
-        `demanded` is set, which means that a client's command needs it (PROTOCOL.md, U4).
+        `demanded` is set, which means that a client's command needs it (protocol.md, U4).
         """
         local, members = self.local, self.local.log.members
         if primary.log_version >= self.environment.log_version or members is None or members.away:
@@ -525,7 +525,7 @@ class Replica:
 
         A data directory that was copied or rolled back has forgotten its votes, and could vote twice. Peers remember
         this daemon's starts, so their replies to status polls expose such a directory (peers.py). This node therefore
-        waits until a majority, and `sender` itself, have replied (PROTOCOL.md, M8). It does so even if its own
+        waits until a majority, and `sender` itself, have replied (protocol.md, M8). It does so even if its own
         membership does not list it, because peers may hold a newer one that does. An empty node has no membership, and
         needs no majority.
         """
@@ -577,7 +577,7 @@ class Replica:
         if refused.led:
             self._step_down(f"superseded: {sender.node} follows a primary of epoch {refused.promise.number}")
         elif primary.serving and not primary.draining and self._has_no_rival(now_ms):
-            # The sender promised a candidate that failed, and would refuse this epoch forever (PROTOCOL.md, P7).
+            # The sender promised a candidate that failed, and would refuse this epoch forever (protocol.md, P7).
             number = primary.epoch.number
             self.local.outbox.log(
                 "notice", f"new election: {sender.node} rejects epoch {number}, having voted for a failed candidate"
@@ -755,7 +755,7 @@ class Replica:
 
         Otherwise return None. Without that acknowledgment, the entry that added the peer was never committed, so the
         peer never became a full member. This node may therefore continue alone without proof that the peer's process
-        has terminated (PROTOCOL.md, T7).
+        has terminated (protocol.md, T7).
         """
         log, (index, since_ms) = self.local.log, primary.rejoin_index
         if index != log.members_index or not self.local.members_pending:

@@ -192,7 +192,7 @@ class ReplicaState:
 
         There are two exceptions. A member whose process has provably terminated is not needed. Nor is one that the new
         membership lists as `away` (dropped until it rejoins), because its process had terminated or its rejoin was
-        never committed. A majority of the new membership is then enough. See PROTOCOL.md, T6.
+        never committed. A majority of the new membership is then enough. See protocol.md, T6.
         """
         log = self.log
         if log.members is None or log.members_index <= self.commit:

@@ -173,7 +173,7 @@ class GuardianClient:
         """Return why this node could not take over if Pacemaker is about to restart it, otherwise None.
 
         This applies only to a two-node cluster, where a restarted process cannot continue alone until it has been in
-        contact with its peer (core/PROTOCOL.md, T1).
+        contact with its peer (protocol.md, T1).
         """
         local = self._replica.local
         if self._now_ms >= self._restart_until_ms or len(local.voters) != 2 or self._external:

@@ -1,1 +1,1 @@
-"""Read (reader.py) and write (writer.py) etcd's snapshot files. FORMAT.md describes the format."""
+"""Read (reader.py) and write (writer.py) etcd's snapshot files. stored-formats.md describes the format."""

@@ -166,7 +166,7 @@ def _has_broken_agent(node: NodeStatus) -> bool:
 
 
 def summary(status: Status) -> dict[str, Any]:
-    """Return the stable fields of the JSON status, as documented in deploy/handbook/monitoring.md."""
+    """Return the stable fields of the JSON status, as documented in deploy/handbook/reference/status.md."""
     health, primary = evaluate_status(status), status.primary
     usage = status.best_informed.usage if status.best_informed else None
     return {

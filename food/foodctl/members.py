@@ -179,7 +179,7 @@ def _no_primary(status: Status) -> str:
     ]
     # `member survive` is refused while another node with data runs.
     last_resort = (
-        SURVIVE if len(nodes_with_data(status)) <= 1 else "follow Recovery in the handbook, which can lose writes"
+        SURVIVE if len(nodes_with_data(status)) <= 1 else "follow handbook/guides/recovery.md, which can lose writes"
     )
     return (
         f"{text}: a majority of the {len(voters)} members must answer, and {printable(', '.join(lost))} do not:"

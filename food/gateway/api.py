@@ -243,6 +243,6 @@ async def _call_if_authorized(logins: Logins, need: str, call: Unary, request: M
 
 def unknown_method_error(path: str) -> EtcdError:
     """Return the UNIMPLEMENTED error for an unknown API path, with a hint at the alternative."""
-    default_hint = "food/gateway/README.md lists the supported methods"
+    default_hint = "handbook/reference/etcd-api.md lists the supported methods"
     instead = next((text for part, text in ALTERNATIVES.items() if part in path.lower()), default_hint)
     return EtcdError(UNIMPLEMENTED, f"food: the method {path} is not supported: {instead}")

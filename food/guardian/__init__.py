@@ -1,6 +1,6 @@
 """The guardian: the daemon's parent process, which runs as root and talks to Pacemaker and Corosync on its behalf.
 
-Start with the main loop in guardian.py. ../GLOSSARY.md defines the terms.
+Start with the main loop in guardian.py. The handbook's glossary defines the terms.
 
 decisions (pure)      reconciler, adaptive_timeout, controllers/
 cluster CLI tools     pacemaker, node_state, cli_runner, cleanup

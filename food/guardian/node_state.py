@@ -219,7 +219,7 @@ class Membership:
     def pause_threshold_s(self) -> float | None:
         """Return how many seconds this machine can be paused without the risk of having been fenced meanwhile.
 
-        After a longer pause, Corosync on the other nodes may have declared it lost (core/PROTOCOL.md, T9). Return None
+        After a longer pause, Corosync on the other nodes may have declared it lost (protocol.md, T9). Return None
         if Corosync's timeouts are unknown.
         """
         threshold_ms = pause_threshold_ms(self._values)

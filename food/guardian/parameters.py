@@ -212,18 +212,19 @@ PARAMETERS = (
         " them at the moment, so they suit a virtual IP that follows the primary, as well as a client network.",
         reloadable=True),
     Parameter("etcd_port", Port(), "Port for etcd clients, usually 2379",
-        "The TCP port for [etcd's v3 API](../../food/gateway/README.md), usually 2379. Unless you also set"
+        "The TCP port for [etcd's v3 API](guides/etcd-clients.md), usually 2379. Unless you also set"
         " `etcd_local`, every local user of a node can read and write every key through this port.",
         if_unset="off"),
     Parameter("etcd_local", OneOf("open", "group", "certificate"), "Who may use the etcd port on loopback",
-        "Who may [use the etcd port on loopback](security.md#local-clients-of-the-etcd-port). With `open`, every local"
+        "Who may [use the etcd port on loopback](guides/security.md#local-clients-of-the-etcd-port). With `open`,"
+        " every local"
         " user may. With `group`, only root and the group food may, as on client.sock. With `certificate`, local"
         " clients need TLS and a client certificate, like remote ones.",
         default="open", gateway_option="--local"),
     Parameter("etcd_hosts", host_names, "Additional host names that loopback clients may use",
         f"Up to {HOSTS_MAX} additional host names, separated by commas. Without TLS, the host in a loopback request"
         " must be an address, localhost, the node's name or one of these. This [blocks requests from web"
-        " pages](security.md#web-pages).",
+        " pages](guides/security.md#requests-from-web-pages).",
         gateway_option="--hosts"),
     Parameter("etcd_cert", path, "Server certificate of the etcd port (PEM)",
         "The server certificate of the etcd port, as a PEM file. Without it, the port serves only local clients.",
@@ -235,7 +236,7 @@ PARAMETERS = (
         "The trusted certificate authorities, as a PEM file. Remote clients need a certificate signed by one of them.",
         gateway_option="--ca"),
     Parameter("etcd_crl", path, "Certificate revocation list for etcd clients (PEM or DER)",
-        "A [certificate revocation list](security.md#withdrawing-a-clients-certificate), as a PEM or DER file. Clients"
+        "A [certificate revocation list](guides/etcd-tls.md#revoke-a-client-certificate), as a PEM or DER file. Clients"
         " with a revoked certificate are rejected, and their open connections are closed.",
         gateway_option="--crl"),
     Parameter("etcd_tls12", flag, "Allow TLS 1.2 on the etcd port",
@@ -247,14 +248,15 @@ PARAMETERS = (
         " Kubernetes, set it to 5.",
         default=600, gateway_option="--progress-s"),
     Parameter("metrics_port", Port(), "Port for /metrics and the health endpoints, usually 2381",
-        "The TCP port for [Prometheus and health checks](monitoring.md#prometheus), usually 2381. It requires no"
+        "The TCP port for [Prometheus and health checks](guides/monitoring.md#prometheus), usually 2381. It requires no"
         " authentication and serves no keys.",
         if_unset="off", gateway_option="--metrics-port"),
     Parameter("data_dir", path, "Data directory",
-        "The [data directory](#the-data-directory), on a local file system. ID stands for the resource's name.",
+        "The [data directory](guides/configure.md), on a local file system. ID stands for the resource's name.",
         if_unset="/var/lib/food/ID"),
     Parameter("key_file", path, "File with the cluster's secret",
-        "The file with the [cluster's secret](security.md#the-secret): at least 32 random bytes, identical on every"
+        "The file with the [cluster's secret](guides/security.md#the-clusters-secret): at least 32 random bytes,"
+        " identical on every"
         " node and readable only by root. Keys derived from it encrypt the traffic of nodes and remote clients.",
         if_unset=CLUSTER_SECRET, reloadable=True),
     Parameter("plaintext", OneOf("no", INSECURE), "Disable encryption: anyone can then read and write everything",
@@ -265,17 +267,19 @@ PARAMETERS = (
     Parameter("user", word, "User that the daemon runs as", default="food"),
     Parameter("watchdog_ms", Integer(300, 600_000, "ms"), "Timeout for a stalled daemon",
         "A daemon whose main loop stalls for this long is killed and restarted [if the other nodes can continue without"
-        " it](failover.md#a-stalled-daemon). Otherwise the timeout is at least 10 seconds.",
+        " it](concepts/failover.md#a-stalled-daemon). Otherwise the timeout is at least 10 seconds.",
         default=1500, reloadable=True),
     Parameter("isolation_ms", Integer(300, 600_000, "ms"), "Timeout for a primary without a majority",
         "A primary that cannot reach a majority for this long gives up its role, if another node can take over.",
         default=1500, reloadable=True),
     Parameter("quota_mib", Integer(1, MIB_MAX, "MiB"), "Size quota of the store",
-        "Writes that would grow the store beyond this [quota](size.md#the-quota) are rejected. Lower it if other"
+        "Writes that would grow the store beyond this [quota](concepts/memory.md#the-quota) are rejected. Lower it if"
+        " other"
         " programs on the nodes need much memory.",
         if_unset="what the smallest member's memory allows", reloadable=True),
     Parameter("history_mib", Integer(HISTORY_MIB_MIN, MIB_MAX, "MiB"), "Memory for the history of changes",
-        "Memory for the [history of changes](size.md#history), which serves watches and reads at older revisions. It"
+        "Memory for the [history of changes](concepts/memory.md#history), which serves watches and reads at older"
+        " revisions. It"
         " reduces the default quota. A node that cannot afford this much keeps less, and logs a warning.",
         if_unset="1/14 of the node's memory, at most 256", reloadable=True),
     Parameter("degraded", flag, "Report degraded states to Pacemaker",
@@ -284,12 +288,12 @@ PARAMETERS = (
         " such a result can delay a later failover by a minute.",
         default=False, reloadable=True),
     Parameter("log_level", OneOf(*LOG_LEVELS), "Lowest severity that is logged",
-        "The lowest [severity](monitoring.md#the-log) that the daemon and the guardian log.",
+        "The lowest [severity](guides/monitoring.md#the-log) that the daemon and the guardian log.",
         default="info", reloadable=True),
     Parameter("external", flag, "Run outside Pacemaker, until a resource adopts the instance",
-        "The systemd unit food@ID.service [starts food outside Pacemaker](#started-outside-pacemaker); the start action"
-        " adopts it, and the stop action releases it. Set the parameters that are not reloadable in the unit. Use this"
-        " only if food must run while Pacemaker does not, because two managers can contradict each other.",
+        "The systemd unit food@ID.service [starts food outside Pacemaker](guides/outside-pacemaker.md); the start"
+        " action adopts it, and the stop action releases it. Set the parameters that are not reloadable in the unit."
+        " Use this only if food must run while Pacemaker does not, because two managers can contradict each other.",
         default=False, sources=(RESOURCE, COMMAND_LINE)),
     Parameter("config", path, "Configuration file (TOML)",
         "A TOML file with defaults for the other parameters, identical on every node.",

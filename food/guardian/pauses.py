@@ -1,7 +1,7 @@
 """Detect pauses of the whole machine.
 
 During a pause, the peer of a two-node cluster may have fenced this node with a fence agent that mistakes a suspended
-machine for one that is off (PROTOCOL.md, T9). The guardian measures this, because a daemon that waits for its disk does
+machine for one that is off (protocol.md, T9). The guardian measures this, because a daemon that waits for its disk does
 not mean that the node was suspended.
 """
 

@@ -2,7 +2,7 @@
 
 Invariant: the threshold is below the shortest pause that can get the node fenced. The margin is the hardware clock's
 resolution, or half of that pause if that is less. The threshold never exceeds the token timeout, and equals it with
-Corosync's default consensus. See core/PROTOCOL.md, T9.
+Corosync's default consensus. See protocol.md, T9.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Typed builders for the gateway's requests to a daemon, and their reply types. See food/client/WIRE.md.
+"""Typed builders for the gateway's requests to a daemon, and their reply types. See wire-protocol.md.
 
 On the wire, every tuple is an array. The compares and operations in a transaction have a grammar of their own:
 food/core/state/transaction.py.

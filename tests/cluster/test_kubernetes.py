@@ -1,4 +1,4 @@
-"""Kubernetes' control plane on two nodes, with food in etcd's place, as deploy/handbook/kubernetes.md says.
+"""Kubernetes' control plane on two nodes, with food in etcd's place, as deploy/handbook/guides/kubernetes.md says.
 
 Only `tests/run --kubernetes` runs these tests. They share one cluster, and the last two empty its store.
 FOOD_EVENTS=3,7 chooses among the ten events.

@@ -11,7 +11,7 @@ SETUP = functools.partial(two_with_power_fencing, commit=RELEASE)
 
 
 def test_the_package_is_upgraded_while_food_runs(cluster):
-    """Follow the steps of upgrading.md."""
+    """Follow the steps of upgrade.md."""
 
     def restart(node):
         cluster.operator("pcs", "node", "standby", node, "--wait")

@@ -299,7 +299,7 @@ def assert_closed_in_food(file, passwords):
 def assert_closed_in_etcd_until_root_comes_by_certificate(directory):
     """Assert that the restored etcd denies access until root connects with a certificate.
 
-    This follows deploy/handbook/backup.md. food then imports etcd's users, not its own older ones that etcd has kept.
+    This follows guides/backup.md. food then imports etcd's users, not its own older ones that etcd has kept.
     """
     issue(directory, "127.0.2.1", client="root")
     tls = "--cert-file=node.pem", "--key-file=node.key", "--trusted-ca-file=ca.pem", "--client-cert-auth"

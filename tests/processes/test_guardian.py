@@ -624,7 +624,7 @@ def complaints(guarded: Guarded) -> str:
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=only_long)])
 def test_dead_or_hung_gateway_is_restarted(guarded: Guarded, number: int) -> None:
-    assert HEARTBEAT_TIMEOUT_S < 5, "food/gateway/README.md promises that its streams end by then"
+    assert HEARTBEAT_TIMEOUT_S < 5, "deploy/handbook/reference/etcd-api.md promises that its streams end by then"
     guarded.up("backup", 100, "--etcd-port", "23799")
     first = eventually("a gateway", lambda: looping_gateway(guarded))
     time.sleep(1.5)  # now it has told the guardian so

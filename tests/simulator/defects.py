@@ -1,4 +1,4 @@
-"""Seeded defects. Each removes one rule of food/core/PROTOCOL.md, to show that the tests detect it.
+"""Seeded defects. Each removes one rule of protocol.md, to show that the tests detect it.
 
 A defect is a context manager that patches the product's code while it is active.
 """

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class UndetectableLoss(Exception):
-    """Ends a run that would lose writes in a way that no node could detect (deploy/handbook/two-nodes.md)."""
+    """Ends a run that would lose writes in a way that no node could detect (deploy/handbook/concepts/two-nodes.md)."""
 
 
 class FalseFencing:

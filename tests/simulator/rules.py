@@ -1,6 +1,6 @@
 """The rules that tests/simulator/invariants.py checks, each with its text and its source.
 
-E1, P2, L3 and so on are the numbers in food/core/PROTOCOL.md, which also names the papers. Raft and VSR are cited by
+E1, P2, L3 and so on are the numbers in protocol.md, which also names the papers. Raft and VSR are cited by
 section, and Ongaro's dissertation as Raft D.
 """
 
@@ -103,7 +103,7 @@ SERVED_AFTER_BARRIER = Rule("nothing is served before the barrier is committed",
 RESULT_STAYS = Rule("a client session's result never changes", "C2; Raft D 6.3; VSR 4.1, client-table")
 SESSION_KNOWN = Rule("a session that is neither evicted nor closed is known", "C2; Raft D 6.3")
 READ_LATEST = Rule("a linearizable read returns at least the latest acknowledged write", "C3; Raft D 6.4")
-STALE_IS_PAST_STATE = Rule("a stale read returns some past state", "food/client/README.md")
+STALE_IS_PAST_STATE = Rule("a stale read returns some past state", "guarantees.md")
 
 # --- The log's version, watches, older revisions and leases ---
 

@@ -1,4 +1,4 @@
-"""Scripted scenarios that each depend on a rule of food/core/PROTOCOL.md: they pass with it, and fail without it."""
+"""Scripted scenarios that each depend on a rule of protocol.md: they pass with it, and fail without it."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Random simulation runs of the real core.
 
-The rules of food/core/PROTOCOL.md hold at every step, a seed replays exactly, and seeded defects are detected.
+The rules of protocol.md hold at every step, a seed replays exactly, and seeded defects are detected.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Two-member clusters: random runs in which one member continues alone, and scripts that each depend on a rule.
 
-The rules are in food/core/PROTOCOL.md, "Two members".
+The rules are in protocol.md, "Two members".
 """
 
 from __future__ import annotations

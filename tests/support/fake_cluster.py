@@ -1,6 +1,6 @@
 """A fake cluster with fault injection: the client ports of several nodes, backed by one state.
 
-It gives exactly the guarantees of food/client/WIRE.md, and no more. tests/processes shows that real daemons give the
+It gives exactly the guarantees of wire-protocol.md, and no more. tests/processes shows that real daemons give the
 same ones. Everything runs in one thread; a test may set `primary` from its own thread at any time.
 """
 

@@ -24,10 +24,10 @@ from food.install.command import parser as install_parser
 
 ROOT = Path(__file__).resolve().parents[2]
 FRONT = ROOT / "README.md"
-HANDBOOK = ROOT / "deploy" / "README.md"
-MESSAGES = ROOT / "deploy" / "handbook" / "reference" / "messages.md"
-TWO_NODE_RECOVERY = ROOT / "deploy" / "handbook" / "guides" / "two-node-recovery.md"
-CONFIGURATION = ROOT / "deploy" / "handbook" / "configuration.md"
+HANDBOOK = ROOT / "deploy" / "handbook"
+MESSAGES = HANDBOOK / "reference" / "messages.md"
+TWO_NODE_RECOVERY = HANDBOOK / "guides" / "two-node-recovery.md"
+PARAMETERS = HANDBOOK / "reference" / "parameters.md"
 PAGES = sorted(
     # Not the whole checkout: the pages have their readers make a virtual environment in it.
     [*ROOT.glob("*.md"), *(page for folder in ("deploy", "food", "tests") for page in (ROOT / folder).rglob("*.md"))]
@@ -85,11 +85,29 @@ def test_every_link_leads_somewhere(page: Path) -> None:
     assert broken_links(page, page.read_text()) == []
 
 
-def test_links_lead_from_the_front_page_to_every_other_page() -> None:
-    reached = [FRONT]
-    for page in reached:
-        reached += {target_of(page, link) for link in links(page.read_text())} & {*PAGES} - {*reached}
-    assert sorted(reached) == PAGES
+def linked_pages(page: Path) -> set[Path]:
+    return {target_of(page, link) for link in links(page.read_text())} & {*PAGES}
+
+
+def test_every_page_is_two_clicks_from_the_front_page() -> None:
+    contents = HANDBOOK / "README.md"
+    assert contents in linked_pages(FRONT)
+    assert linked_pages(contents) == {*HANDBOOK.glob("*/*.md"), HANDBOOK / "tutorial.md"}
+
+
+@each_page
+def test_a_page_outside_the_handbook_only_points_there(page: Path) -> None:
+    if page != FRONT and HANDBOOK not in page.parents:
+        assert len(page.read_text().split()) < 80
+        assert any(HANDBOOK in target.parents for target in linked_pages(page))
+
+
+def test_messages_alerts_recipes_and_comments_name_only_pages_that_exist() -> None:
+    files = [path for top in ("agent", "deploy", "food") for path in (ROOT / top).rglob("*") if path.is_file()]
+    files = [path for path in files if path.suffix not in (".md", ".pyc") and "generators" not in path.parts]
+    named = {name for path in files for name in re.findall(r"\w[\w/-]*\.md\b", path.read_text())}
+    assert len(named) > 20
+    assert [name for name in named if not any(page.match(name) for page in PAGES)] == []
 
 
 def test_wrong_links_are_found() -> None:
@@ -179,7 +197,7 @@ def wrong_arguments(parser: argparse.ArgumentParser, words: list[str]) -> Iterat
     rest = iter(words)
     for word in rest:
         option, _, value = word.partition("=")
-        if option.startswith("--"):
+        if option.startswith("--") or option in known:
             if option not in known:
                 yield option
             elif known[option].nargs != 0 and not value:
@@ -281,11 +299,11 @@ def wrong_parameters(text: str) -> list[str]:
 
 
 def test_the_parameter_table_is_the_agents() -> None:
-    assert wrong_parameters(CONFIGURATION.read_text()) == []
+    assert wrong_parameters(PARAMETERS.read_text()) == []
 
 
 def test_wrong_parameters_are_found() -> None:
-    text = CONFIGURATION.read_text()
+    text = PARAMETERS.read_text()
     for right, wrong, name in (
         ("| `port` | 9999 | no |", "| `port` | 9998 | no |", "port"),
         ("| `port` | 9999 | no |", "| `port` | 9999 | yes |", "port"),
@@ -297,21 +315,13 @@ def test_wrong_parameters_are_found() -> None:
 def test_the_handbook_creates_the_clone_as_the_recipe_does() -> None:
     lines = (ROOT / "deploy" / "recipes" / "food.pcs.sh").read_text().splitlines()
     commands = [line for line in lines if line and not line.startswith("#")]
-    assert commands and "\n".join(commands) in HANDBOOK.read_text()
+    assert commands and "\n".join(commands) in (HANDBOOK / "guides" / "create-clone.md").read_text()
 
 
 @pytest.mark.parametrize("recipe", [*ROOT.glob("deploy/recipes/*.crm")], ids=lambda path: path.name)
 def test_crmsh_recipe_comments_have_no_double_dash(recipe: Path) -> None:
     """crmsh stores them as XML comments, which must not contain two consecutive dashes."""
     assert not [line for line in recipe.read_text().splitlines() if line.startswith("#") and "--" in line]
-
-
-def test_the_handbook_installs_food_as_the_front_page_does() -> None:
-    """tests/cluster/test_package.py runs the front page's commands."""
-    section = FRONT.read_text().partition("\n## Install\n")[2].partition("\n## ")[0]
-    typed = [*commands("\n".join(block[0] for block in FENCE.finditer(section) if "n1# " not in block[0]))]
-    known = [*commands(HANDBOOK.read_text())]
-    assert len(typed) == 4 and [words for words in typed if words not in known] == []
 
 
 # Messages
@@ -420,5 +430,8 @@ def test_wrong_quotes_are_found(quote: str) -> None:
 
 
 def test_each_of_etcds_tests_that_is_excused_names_a_listed_difference():
-    page, excused = (ROOT / "food/gateway/README.md").read_text(), (ROOT / "tests/etcd_suite/excused.txt").read_text()
+    page, excused = (
+        (HANDBOOK / "reference/etcd-api.md").read_text(),
+        (ROOT / "tests/etcd_suite/excused.txt").read_text(),
+    )
     assert [line for line in excused.splitlines()[1:] if line.split(None, 1)[1] not in page] == []

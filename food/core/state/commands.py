@@ -1,6 +1,6 @@
 """The format of commands: their arguments, their limits, and the log version that each requires.
 
-A command is msgpack [session, seq, done, op, args…] (food/client/WIRE.md).
+A command is msgpack [session, seq, done, op, args…] (wire-protocol.md).
 
 Every member must be able to apply every entry, so the log has a version. The primary raises it with a special entry
 once all members support the next version. Until then, newer operations are refused.

@@ -561,7 +561,7 @@ class State:
     def query(self, op: object, args: list[Any]) -> Result:
         """Run a read-only query, and return its result.
 
-        food/client/WIRE.md lists the queries. The gateway uses `together` and `gets`; legacy clients use `range`.
+        wire-protocol.md lists the queries. The gateway uses `together` and `gets`; legacy clients use `range`.
         """
         match op, args:
             case "get", [bytes(key)]:

@@ -37,7 +37,7 @@ class PeerCheckController(Controller):
         self._membership: Membership | None = None
         # The jobs of this check. Results of an earlier check may predate the fencing history.
         self._started_jobs: list[Job] = []
-        # A shorter pause cannot get this node fenced (core/PROTOCOL.md, T9).
+        # A shorter pause cannot get this node fenced (protocol.md, T9).
         self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S
         self._started_outside: set[str] = set()  # nodes whose food-store attribute last said "external"
         self._backoff = Backoff("checking the peer's state in Pacemaker", outbox)

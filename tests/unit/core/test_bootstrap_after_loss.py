@@ -1,4 +1,4 @@
-"""Tests that a node that had a store takes part in a bootstrap only by command (PROTOCOL.md, M7)."""
+"""Tests that a node that had a store takes part in a bootstrap only by command (protocol.md, M7)."""
 
 from __future__ import annotations
 

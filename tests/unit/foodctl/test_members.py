@@ -248,7 +248,7 @@ LAST_STORE = Code.LAST_STORE(nodes="n2, n3", here="n1").text
             f"{NO_PRIMARY}: a majority of the 3 members must answer, and n1, n3 do not:"
             " start food on n1, or put the old data directory back on n3."
             " Only if their disks are lost for good, and no other unreachable node has data,"
-            " follow Recovery in the handbook, which can lose writes",
+            " follow handbook/guides/recovery.md, which can lose writes",
         ),
         (
             without_primary(row("n1", "s1", troubles=[["role", LAST_STORE]], trouble_codes=["last_store"])),

@@ -1,6 +1,6 @@
 """Differential tests: random requests go to the gateway and a model of etcd, and all results and events must match.
 
-The gateway runs on the core's state machine and watches, without processes. food/gateway/README.md lists where food
+The gateway runs on the core's state machine and watches, without processes. etcd-api.md lists where food
 differs.
 """
 

@@ -1,6 +1,6 @@
 """The state machine does what etcd does: random commands go to both, and every answer, event and older state is equal.
 
-Where food differs on purpose (food/gateway/README.md has the whole list):
+Where food differs on purpose (deploy/handbook/reference/etcd-api.md has the whole list):
 X1  `strict`: a key that is put and deleted in one transaction is always refused, deletions to the end included.
 X2  A transaction with several faults may be refused for another one of them.
 X3  food answers a compaction to revision 0, or below the last one, with "compacted"; etcd accepts 0 once.
