@@ -94,7 +94,7 @@ def launch_guardian(arguments: list[str]) -> None:
     problem = wait_until_ready(check_guardian, confirm_ready)
     if problem:
         reason = (problem == NOT_UP and recorded_reason()) or problem
-        raise OcfError(OCF_ERR_GENERIC, f"start timed out: {reason}")
+        raise OcfError(OCF_ERR_GENERIC, f"food's start timed out: {reason}")
 
 
 def wait_until_ready(check_guardian: "Callable[[bool], bool]", query_daemon: "Callable[[float], None]") -> str:

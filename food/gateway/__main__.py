@@ -36,7 +36,7 @@ def options() -> argparse.ArgumentParser:
     parser.add_argument("--crl", help="certificate revocation list (PEM or DER)")
     parser.add_argument("--tls12", action="store_true", help="accept TLS 1.2 as well as TLS 1.3")
     parser.add_argument(
-        "--plaintext", action="store_true", help="disable TLS: anyone who reaches the port can read and write"
+        "--plaintext", action="store_true", help="disable TLS: anyone who reaches the etcd port can read and write keys"
     )
     parser.add_argument(
         "--beats",

@@ -143,7 +143,7 @@ class DaemonLink:
         }
         names = texts | exit_texts
         if not all(name.startswith(prefixes(self._identity, self._instance.resource)) for name in names):
-            raise ValueError("node attribute names in the daemon's packet must begin with the resource's name")
+            raise ValueError("the daemon asked to set a node attribute whose name lacks the resource's name as prefix")
         if texts and (failure := self._files.last_failure):
             texts[f"{self._instance.resource}-last-failure"] = escape_control_chars(failure)
         self._reconciler.request_attributes(number, texts, exit_texts)

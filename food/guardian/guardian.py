@@ -318,7 +318,7 @@ class Guardian:
             elif pid == self.crash_reporter.pid:
                 self.crash_reporter.on_exit()
                 self.log(
-                    "warning", f"the standby crash reporter exited ({describe_exit_status(status)}): restarting it"
+                    "warning", f"food's crash reporter process exited ({describe_exit_status(status)}): restarting it"
                 )
             else:
                 self.cli_runner.on_child_exit(pid, status, now)
@@ -340,7 +340,7 @@ class Guardian:
                 self.files.write_moving(now)  # before the exit, which a hanging disk may delay
             self.daemon.signal(signal.SIGKILL)
         if self.reconciler.awaits_role_move() and self.files.has("demoted"):
-            self.log("notice", "Pacemaker has demoted this node after its daemon died")
+            self.log("notice", "Pacemaker has demoted food on this node after food's daemon died")
             self.reconciler.role_moved(now)
         if self.reconciler.release_completed(now):
             self.adoption.release()
@@ -463,7 +463,7 @@ class Guardian:
         """
         locks.write_holder(self.lock, os.getpid())
         role, reason, exit_values, stop_requested = json.loads(handover)
-        self.log("error", "the guardian died: its standby process reports the failure to Pacemaker")
+        self.log("error", "food's supervisor (guardian) died, which stops food: reporting the failure to Pacemaker")
         while locks.holder(self.files.file(locks.DAEMON_LOCK)) is not None:
             time.sleep(DAEMON_EXIT_POLL_S)
         # A tool of the killed guardian may still set what is deleted now. Then the agent's stop has to clear once more.

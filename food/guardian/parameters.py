@@ -387,7 +387,7 @@ def resolve_parameters(
         resolved["plaintext"] = replace(BY_NAME["plaintext"], both)
     certificates = [bool(resolved[name]) for name in ("etcd_cert", "etcd_key", "etcd_ca")]
     if any(certificates) and not all(certificates):
-        raise InvalidParameter("etcd_cert, etcd_key and etcd_ca belong together: set all three, or none")
+        raise InvalidParameter("only some of etcd_cert, etcd_key and etcd_ca are set: set all three, or none")
     port = int(resolved["port"] or 0)
     if resolved["etcd_port"] in range(port, port + 3):
         raise InvalidParameter(

@@ -350,7 +350,7 @@ class Reconciler:
         came_up = self.phase == "up"
         self.phase = "dead"
         self.reason = self._exit_reason or self.reason or text
-        self.outbox.log("error", f"the daemon exited ({self.role}): {self.reason}")
+        self.outbox.log("error", f"the daemon exited (last role: {self.role}): {self.reason}")
         if not came_up or not self.adopted:
             # There is nothing to report. Either the agent's start is still waiting, finds the daemon's lock free and
             # fails with the reason, or Pacemaker does not know this daemon.

@@ -38,7 +38,7 @@ def main(argv: Sequence[str], prog: str = "food install") -> int:
     if args.root == "":  # an unset variable in a script must not mean this machine
         command.error("--root is empty: give a directory")
     if args.site is not None and (not args.root or args.remove or not os.path.isabs(args.site)):
-        command.error("--site needs --root and an absolute path, and cannot be combined with --remove")
+        command.error("--site must be an absolute path, and must be used with --root and without --remove")
     if args.as_version is not None and not args.site:
         command.error("--as-version can be used only together with --site")
     os.umask(0o022)  # root's may be stricter, and the daemon's user must be able to read the library

@@ -61,8 +61,8 @@ def remove() -> Iterator[str]:
         return
     for name in _running():  # without the agent, Pacemaker cannot stop it, and fences the node
         raise Refused(
-            f"{name} still runs here: disable or delete the resource first, and"
-            f" systemctl disable --now food@{name} if that started it"
+            f"cannot uninstall, {name} still runs here: disable or delete that resource first, and run"
+            f" systemctl disable --now food@{name} if systemd started it"
         )
     purge = (files.SOURCE / "deploy/debian/food.postrm").read_text("utf-8")  # before it is removed with the library
     files.remove(ROOT, shared_with_package=True)

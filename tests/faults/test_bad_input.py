@@ -443,7 +443,7 @@ PLACES = (
         "a data directory under a file",
         with_parameters(data_dir="/etc/passwd/food"),
         PERMISSION,
-        "directory /etc/passwd/food cannot be prepared: Not a directory",
+        "directory /etc/passwd/food cannot be set up for food: Not a directory",
     ),
     Place(
         "a data directory of another user",
@@ -869,7 +869,7 @@ def test_non_root_cannot_start_a_daemon_as_another_user() -> None:
 def test_unwritable_run_directory_is_named() -> None:
     user = pwd.getpwuid(os.geteuid() or 65534).pw_name
     code, text = as_another_user(["--id", "food", "--user", user, "--run-dir", "/proc/food", *NO_KEYS])
-    assert code == PERMISSION and "directory /proc/food cannot be prepared: " in text
+    assert code == PERMISSION and "directory /proc/food cannot be set up for food: " in text
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for a time namespace")

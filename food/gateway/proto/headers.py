@@ -60,7 +60,7 @@ def merge_fields(fields: Sequence[Field]) -> dict[bytes, bytes]:
         if name not in found:
             found[name] = value
         elif name == b"host" or name in PSEUDO:
-            raise HttpError(400, f"the header {name.decode()} is repeated")
+            raise HttpError(400, f"the request header {name.decode()} must not be repeated")
         elif name not in (b"token", b"authorization"):  # etcd uses the first of these
             found[name] += b"," + value
     return found
@@ -148,5 +148,5 @@ def _size(fields: Sequence[Field]) -> int:
     """
     size = sum(FIELD_BYTES + len(name) + len(value) for name, value in fields)
     if size > HEADER_BYTES_MAX:
-        raise HttpError(431, f"the headers exceed the limit of {HEADER_BYTES_MAX} bytes")
+        raise HttpError(431, f"the request headers exceed the limit of {HEADER_BYTES_MAX} bytes")
     return size

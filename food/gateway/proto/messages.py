@@ -195,7 +195,7 @@ class ItemLimit:
     def take(self, items: int) -> None:
         self.left -= items
         if self.left < 0:
-            raise InvalidMessage(f"the message exceeds the limit of {ITEMS_MAX} items (fields and list elements)")
+            raise InvalidMessage(f"the request exceeds the limit of {ITEMS_MAX} items (fields and list elements)")
 
 
 # --- Protobuf ---
@@ -412,7 +412,7 @@ def from_json(schema: Schema, given: Any, limit: ItemLimit | None = None) -> Mes
     """Convert a parsed JSON object into a message. Raises InvalidMessage."""
     limit = limit or ItemLimit()
     if type(given) is not dict:
-        raise InvalidMessage(f"{schema.name}: a JSON object is expected")
+        raise InvalidMessage(f"{schema.name} in the request must be a JSON object")
     message = schema.defaults.copy()
     for name, value in given.items():
         field = schema.by_json_name.get(name)

@@ -511,7 +511,10 @@ def txn_of(request: Message, old: Old) -> tuple[list[Any], list[Any], list[Any]]
 def translate_compare(compare: Message) -> list[Any]:
     target, result = compare["target"], compare["result"]
     if not (0 <= target < len(TARGETS) and 0 <= result < len(RELATIONS)):
-        raise EtcdError(INVALID_ARGUMENT, "food: unknown comparison in a transaction: invalid target or result")
+        raise EtcdError(
+            INVALID_ARGUMENT,
+            "food: unknown comparison in a transaction: Compare.target or Compare.result is out of range",
+        )
     keys = span(compare) if compare["range_end"] else [compare["key"]]
     return [TARGETS[target], RELATIONS[result], compare[OPERANDS[target]], *keys]
 

@@ -44,7 +44,9 @@ def check_control(kind: int, flags: int, stream: int, payload: bytes) -> None:
     """
     size = len(payload)
     if kind in (PUSH_PROMISE, CONTINUATION):
-        raise Http2ConnectionError(PROTOCOL_ERROR, "the client sent PUSH_PROMISE, or CONTINUATION without HEADERS")
+        raise Http2ConnectionError(
+            PROTOCOL_ERROR, "the client sent a forbidden HTTP/2 frame (PUSH_PROMISE, or CONTINUATION without HEADERS)"
+        )
     if kind in ((SETTINGS, PING, GOAWAY) if stream else (PRIORITY, RST_STREAM)):
         raise Http2ConnectionError(PROTOCOL_ERROR, f"HTTP/2 frame type {kind} is not allowed on stream {stream}")
     bad_settings = kind == SETTINGS and (size if flags & ACK else size % SETTING.size)

@@ -378,11 +378,11 @@ def _decompress(sent: bytes, bytes_max: int) -> bytes | None:
     try:
         message = inflater.decompress(memoryview(sent)[5:], bytes_max + 1)
     except zlib.error as error:
-        raise InvalidMessage(f"the message is not valid gzip data: {error}") from None
+        raise InvalidMessage(f"the gRPC request is not valid gzip data: {error}") from None
     if len(message) > bytes_max:
         return None
     if not inflater.eof or inflater.unused_data:
-        raise InvalidMessage("the message's gzip data is truncated or followed by extra bytes")
+        raise InvalidMessage("the gRPC request's gzip data is truncated or followed by extra bytes")
     return message
 
 

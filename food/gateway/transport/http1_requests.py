@@ -31,7 +31,7 @@ ABSOLUTE = re.compile(rb"https?://([^/?@]*)(/[^?]*)?(\?.*)?", re.I)  # 3.2.2: th
 FOLD = re.compile(rb"\r?\n[ \t]+")  # 5.2: obsolete line folding
 CONTROL = re.compile(rb"[\0-\x08\n-\x1f\x7f]")
 CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]+)[ \t]*(?:;[^\0\r\n]*)?\r\n")
-HEADER_TOO_LARGE = 431, f"the headers exceed the limit of {HEADER_BYTES_MAX} bytes"
+HEADER_TOO_LARGE = 431, f"the request headers exceed the limit of {HEADER_BYTES_MAX} bytes"
 
 
 class Request(NamedTuple):
@@ -104,7 +104,7 @@ class RequestParser:
             if len(self._body) + size > BODY_BYTES_MAX:
                 raise HttpError(*BODY_TOO_LARGE)
             if self._chunks >= CHUNKS_MAX:
-                raise HttpError(413, f"the body exceeds the limit of {CHUNKS_MAX} chunks")
+                raise HttpError(413, f"the request body exceeds the limit of {CHUNKS_MAX} chunks")
             end = begin + size
             if len(buffer) < end + 2:
                 return None
@@ -164,6 +164,6 @@ def _fields(lines: bytes) -> list[Field]:
     for line in FOLD.sub(b" ", lines).split(b"\n") if lines else ():
         name, colon, value = line.removesuffix(b"\r").partition(b":")
         if not colon or not TOKEN.fullmatch(name) or CONTROL.search(value):
-            raise HttpError(400, "a header must consist of a name, a colon and a value")
+            raise HttpError(400, "malformed request header: expected a name, a colon and a value")
         found.append((name.lower(), value.strip(b" \t")))
     return found

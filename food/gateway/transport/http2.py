@@ -174,9 +174,13 @@ class Http2:
         assert self._headers
         first_flags, first_stream_id, block = self._headers
         if kind != CONTINUATION or stream_id != first_stream_id:
-            raise Http2ConnectionError(PROTOCOL_ERROR, "expected a CONTINUATION frame for the unfinished header block")
+            raise Http2ConnectionError(
+                PROTOCOL_ERROR, "the client did not finish its HTTP/2 header block: expected a CONTINUATION frame"
+            )
         if len(block) + len(payload) > HEADER_BYTES_MAX:
-            raise Http2ConnectionError(ENHANCE_YOUR_CALM, f"the headers exceed the limit of {HEADER_BYTES_MAX} bytes")
+            raise Http2ConnectionError(
+                ENHANCE_YOUR_CALM, f"the request headers exceed the limit of {HEADER_BYTES_MAX} bytes"
+            )
         self._headers = None
         self._on_headers(first_flags | flags & END_HEADERS, stream_id, block + payload)
 
@@ -227,7 +231,9 @@ class Http2:
             if streams.ignores(stream_id, True):
                 return None
             code = STREAM_CLOSED if stream_id and stream_id == self._last_stream_id else PROTOCOL_ERROR
-            raise Http2ConnectionError(code, f"a new HTTP/2 stream needs an odd ID above {self._last_stream_id}")
+            raise Http2ConnectionError(
+                code, f"invalid ID for a new HTTP/2 stream: must be odd and above {self._last_stream_id}"
+            )
         if stream.ended:
             return streams.reset(stream_id, STREAM_CLOSED)
         try:
@@ -320,7 +326,8 @@ class Http2:
             credit = max((stream.credit for stream in streams.open.values()), default=0)
             if streams.initial_window + credit > WINDOW_LIMIT:
                 raise Http2ConnectionError(
-                    FLOW_CONTROL_ERROR, "SETTINGS_INITIAL_WINDOW_SIZE overflows a stream's window"
+                    FLOW_CONTROL_ERROR,
+                    "the client's SETTINGS_INITIAL_WINDOW_SIZE makes an HTTP/2 stream's window too large",
                 )
         self._window_changed = self._initial_window_changed = False
         streams.send_blocked()

@@ -83,7 +83,8 @@ class DefaultScoreController(Controller):
         if result.succeeded:
             self._outbox.log(
                 "notice",
-                f"permanent promotion score of {job.name} set to -INFINITY; a score from food overrides it",
+                f"permanent promotion score of {job.name} set to -INFINITY, so that Pacemaker promotes"
+                " that node only while food sets a transient score there",
             )
         self._finish_node(job.name, result, now)
 

@@ -117,7 +117,7 @@ class FailureReportController(Controller):
         if not result.succeeded:
             self._failed(result, now)
             return
-        self._outbox.log("warning", f"failure reported to Pacemaker: {job.why}")
+        self._outbox.log("warning", f"resource failure reported to Pacemaker: {job.why}")
         self._backoff.on_success()
         self._reply(None)
         if self._daemon_died:

@@ -69,7 +69,7 @@ class ScoreController(Controller):
         self._attributes.defer_writes(now)
         if score != self.desired:
             # Debug level, because the daemon logs its own requests.
-            self._outbox.log("debug", f"promotion score {score if score is not None else 'deleted'}: {why}")
+            self._outbox.log("debug", f"this node's promotion score {score if score is not None else 'deleted'}: {why}")
         self._pending_request = number
         self._set_desired(score, why)
         if self._is_converged():
@@ -172,7 +172,7 @@ class ScoreController(Controller):
 
     def on_written(self, job: Job, result: JobResult, now: float) -> None:
         if result.status == EXIT_NOT_FOUND and self._instance.has_crm_master:
-            self._outbox.log("notice", "crm_master is missing: using crm_attribute --promotion")
+            self._outbox.log("notice", "crm_master is missing: setting promotion scores with crm_attribute instead")
             self._instance.has_crm_master = False
         if not result.succeeded:
             if self.observed is not LOST:
@@ -209,7 +209,7 @@ class ScoreController(Controller):
         was = "deleted" if self.desired is None else f"set to {self.desired}"
         found = "missing" if lost else result.value
         self._outbox.log(
-            "warning", f"the promotion score is {found} in the CIB, but food had it {was}: correcting the CIB"
+            "warning", f"this node's promotion score is {found} in the CIB, but should be {was}: correcting the CIB"
         )
         if lost:
             self._attributes.check(now)  # whatever lost the score has probably lost the attributes, too

@@ -141,7 +141,7 @@ def check_directory(path: str, owner: Owner) -> None:
                 raise StartRefused(EXIT_PERMISSION, f"{path} belongs to another user: chown -R {owner.name} {path}")
             if names and not any(name.startswith(FILES_OF_FOOD) for name in names):
                 raise StartRefused(
-                    EXIT_PERMISSION, f"{path} has files that are not food's: choose a dedicated directory"
+                    EXIT_PERMISSION, f"directory {path} has files that are not food's: give food a directory of its own"
                 )
 
 
@@ -153,7 +153,7 @@ def refuse_on_os_error(path: str) -> Iterator[None]:
     except OSError as error:
         why = "it is not a directory: move it away" if isinstance(error, FileExistsError) else error.strerror
         remedy = f"; {REMEDIES[error.errno]}" if error.errno in REMEDIES else ""
-        raise StartRefused(EXIT_PERMISSION, f"directory {path} cannot be prepared: {why}{remedy}") from None
+        raise StartRefused(EXIT_PERMISSION, f"directory {path} cannot be set up for food: {why}{remedy}") from None
 
 
 def prepare_log(resource: str, owner: Owner) -> None:
@@ -192,7 +192,9 @@ def acquire_shared_lock(path: str) -> int:
     try:
         return locks.acquire_shared(path)
     except locks.LockHeld as held:
-        raise StartRefused(EXIT_GENERIC, f"{held}, which is not food: terminate that process") from None
+        raise StartRefused(
+            EXIT_GENERIC, f"cannot start food: {held}, which is not food; terminate that process"
+        ) from None
     except OSError as error:
         raise _cannot_lock(path, error) from None
 

@@ -211,7 +211,7 @@ def test_last_good_values_and_location_are_read_however_they_were_saved(given, t
 @pytest.mark.parametrize("number", [errno.EIO, errno.EROFS])
 def test_a_file_system_that_has_failed_is_named_with_the_remedy(number):
     with (
-        pytest.raises(StartRefused, match=r"/var/lib/food cannot be prepared: .*; see dmesg"),
+        pytest.raises(StartRefused, match=r"/var/lib/food cannot be set up for food: .*; see dmesg"),
         refuse_on_os_error("/var/lib/food"),
     ):
         raise OSError(number, os.strerror(number))
