@@ -137,7 +137,7 @@ def test_a_failing_cli_tool_is_tried_again_later_and_logged_once() -> None:
 def test_a_lost_score_is_deleted_and_set() -> None:
     reconciler = up()
     assert run(reconciler, 2.0, {"get_score": None}) == ["get_score", "delete_score in sync", "set_score 100"]
-    assert logged(reconciler, "restoring")
+    assert logged(reconciler, "correcting the CIB")
 
 
 def test_another_value_is_overwritten_without_deleting_which_would_demote() -> None:

@@ -53,6 +53,7 @@ def test_nobody_is_killed_if_too_few_would_be_left(nodes, names):
             guardians.logged(name, "recovered from its stall"),
         ) == (1, 1)
         assert not guardians.logged(name, "restoring")
+        assert not guardians.logged(name, "correcting the CIB")
 
 
 @pytest.mark.parametrize(("watchdog_ms", "after_s"), [(1500, EXTENDED_TIMEOUT_S), (30_000, 30.0)])
