@@ -41,7 +41,7 @@ def options() -> argparse.ArgumentParser:
     parser.add_argument(
         "--beats",
         action="store_true",
-        help="write heartbeats and certificate expiry times to stderr for the supervising process",
+        help="report heartbeats and TLS certificate expiry times on stderr, for food's supervisor",
     )
     parser.add_argument(
         "--check", action="store_true", help="check the required modules and the certificates, then exit"
