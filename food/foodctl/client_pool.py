@@ -248,5 +248,7 @@ def _allow_open_files(count: int) -> None:
     if soft == resource.RLIM_INFINITY or soft >= count:
         return
     if hard != resource.RLIM_INFINITY and hard < count:
-        raise OSError(f"{count} open files are needed, the limit is {hard}: raise it (ulimit -Hn) or use fewer clients")
+        raise OSError(
+            f"foodctl needs {count} open files, but the limit is {hard}: raise it (ulimit -Hn) or use fewer clients"
+        )
     resource.setrlimit(resource.RLIMIT_NOFILE, (count, hard))

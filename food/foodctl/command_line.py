@@ -234,7 +234,9 @@ def parser() -> argparse.ArgumentParser:
         "Discards the history before a revision, which can then no longer be read or watched. Current values "
         "are not affected.",
     )
-    compact.add_argument("revision", type=_integer(NUMBER_MAX, 1), help="the oldest revision to keep")
+    compact.add_argument(
+        "revision", type=_integer(NUMBER_MAX, 1), help="the oldest revision to keep; the history before it is discarded"
+    )
     _add_coordination_parsers(command)
     saving = command(
         "backup",
@@ -307,21 +309,23 @@ def parser() -> argparse.ArgumentParser:
         action="append",
         default=[],
         metavar="PREFIX",
-        help="count the keys with this prefix, which `restore --without` would skip (repeatable)",
+        help="also report how many keys `restore --without` would skip for this prefix (repeatable)",
     )
     for subparser in (checking, restoring):
         subparser.add_argument(
             "--no-users", action="store_true", help="skip users and roles, even if that leaves the keys unprotected"
         )
         subparser.add_argument(
-            "--no-hash", action="store_true", help="accept a copy of etcd's member/snap/db, which has no SHA-256"
+            "--no-hash",
+            action="store_true",
+            help="accept an etcd snapshot that has no SHA-256 checksum, such as a copy of etcd's member/snap/db",
         )
     restoring.add_argument(
         "--above",
         type=_integer(ABOVE_MAX),
         default=0,
         metavar="REVISION",
-        help="make the restored cluster's revisions start above REVISION; give the highest that any client "
+        help="make the restored cluster's revisions start above REVISION; give the highest revision that any client "
         "may have seen",
     )
     restoring.add_argument(
@@ -508,7 +512,7 @@ def _add_coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -
         default="",
         metavar="NAME",
         help="with --after: fail if the cluster has been re-created since that revision. NAME is the "
-        "`cluster` field that -w json printed with it",
+        "`cluster` field that -w json printed with that revision",
     )
     watch.add_argument("--count", type=_count, metavar="N", help="exit after N changes")
     txn = command(
@@ -593,7 +597,7 @@ def _add_member_parsers(member: argparse.ArgumentParser) -> None:
         subparser.add_argument(
             "--force",
             action="store_true",
-            help="make the change even if writes must then wait for members to catch up, or the new member has "
+            help="make the change even if writes must then wait for members to catch up, or if the new member has "
             "too little memory",
         )
     for name, text in (
@@ -625,7 +629,7 @@ def _add_member_parsers(member: argparse.ArgumentParser) -> None:
     last.add_argument(
         "--yes",
         action="store_true",
-        help="confirm that writes held only by the other members are lost, even if their disks come back",
+        help="confirm that writes held only by the other members will be lost for good, even if their disks come back",
     )
 
 

@@ -86,7 +86,8 @@ def _read_value() -> bytes:
     value = standard_input().read(VALUE_BYTES_MAX + 1)
     if len(value) > VALUE_BYTES_MAX:
         raise TooLarge(
-            f"standard input has more than {VALUE_BYTES_MAX} bytes, the limit for a value: split it over several keys"
+            f"the value on standard input has more than {VALUE_BYTES_MAX} bytes, the limit for a value:"
+            " split it over several keys"
         )
     return value
 
@@ -189,7 +190,7 @@ def _items(client: Client, where: dict[str, Any], limit: int | None, keys_only: 
 
 def _print_count(options: argparse.Namespace, where: dict[str, Any]) -> int:
     if options.keys_only or options.limit is not None:
-        raise ValueError("list --count counts all keys: leave out --limit and --keys-only")
+        raise ValueError("list --count prints only the number of matching keys: leave out --limit and --keys-only")
     with make_client(options) as client:
         try:
             count = client.count(**where)
@@ -311,7 +312,9 @@ def _diagnosis(options: argparse.Namespace) -> Diagnosis | None:
 
 def do_client_key(options: argparse.Namespace) -> int:
     if options.endpoints or options.key_file:
-        raise ValueError("client-key gets the key from the food on this machine: leave out --endpoints and --key-file")
+        raise ValueError(
+            "client-key works only with the food instance on this machine: leave out --endpoints and --key-file"
+        )
     with zmq.Context() as context:
         keys = request_keys(context, local_socket(options.id), LOCAL_WAIT_MS_MAX)
     if keys is None:

@@ -83,8 +83,8 @@ def find(resource: str | None) -> tuple[list[str], str | None]:
         raise Unavailable(
             "food is down on this machine, and with external=true its port and key are not in the CIB, so the "
             "other nodes cannot be contacted. "
-            f"Start it (systemctl start food@{name}), run foodctl on another node, or name one with "
-            "--endpoints HOST:PORT, and with --key-file a file that `foodctl client-key` made there"
+            f"Start it (systemctl start food@{name}), run foodctl on another node, or give another node's address with "
+            "--endpoints HOST:PORT and its key with --key-file (run `foodctl client-key` there to create the file)"
         )
     try:
         parameters = in_effect(name, clones[name])

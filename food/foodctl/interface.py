@@ -39,7 +39,7 @@ def write_private_file(path: str | None, text: str) -> None:
 
 def standard_input() -> IO[bytes]:
     if sys.stdin is None:
-        raise ValueError("- means standard input, which is closed")
+        raise ValueError("cannot read from '-' (standard input): it is closed")
     return sys.stdin.buffer
 
 

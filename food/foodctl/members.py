@@ -270,8 +270,8 @@ def bootstrap_cluster(
     without = ", ".join(sorted(_known_nodes(status) - {*nodes}))
     if without and not confirmed:
         raise Refused(
-            f"this would bootstrap an empty cluster without {without}: add --yes only if the omitted nodes never"
-            " held this cluster's data"
+            f"this would bootstrap an empty cluster without {without} among its members:"
+            " add --yes only if the omitted nodes never held this cluster's data"
         )
     if not confirmed and (emptied := sorted(printable(node.node) for node in status.nodes.values() if node.had_store)):
         raise Refused(
@@ -302,18 +302,20 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
     holders = nodes_with_data(status)
     names = ", ".join(holders)
     if len(holders) > 1:
-        raise Refused(f"several nodes have data: {names}; stop food on all but the one that member survive should keep")
+        raise Refused(
+            f"several nodes have data: {names}; stop food on all but the one that is to become the only member"
+        )
     if not with_data:
         hint = f"run this on {names}, which has data" if names else DOCTOR_HINT
-        raise Refused(f"member survive changed nothing, because no node that has data answers; {hint}")
+        raise Refused(f"`foodctl member survive` changed nothing, because no node that has data answers; {hint}")
     if not confirmed:
         raise Refused(
-            f"{names} would become the only member, and writes that it lacks will be lost: add --yes if the other"
-            " members' disks are gone for good"
+            f"{names} would become the only member, and writes that only the other members have would be lost:"
+            " add --yes if the other members' disks are gone for good"
         )
     endpoint = with_data[0]
     warn(
-        f"{names} continues without the former members {', '.join(map(printable, client.survive(endpoint)))}, and"
+        f"{names} is now the only member (removed: {', '.join(map(printable, client.survive(endpoint)))}), and"
         " waits to be promoted"
     )
     while True:

@@ -84,7 +84,8 @@ def _resource(cib: Cib, name: str | None) -> Resource:
     chosen = [one for one in clones if name is None or name in one.family]
     if len(chosen) != 1:
         raise ValueError(
-            f"choose one promotable food clone with --id; the cluster has {', '.join(c.id for c in clones) or 'none'}"
+            "choose one promotable food clone with --id; the cluster's food clones are:"
+            f" {', '.join(c.id for c in clones) or 'none'}"
         )
     return chosen[0]
 

@@ -172,7 +172,8 @@ def test_a_backup_goes_through_pipes_into_another_cluster_unless_it_is_cut() -> 
         ready(new)
         cut = shell(f"{command(old)} backup - | head -n 101 | {command(new)} restore -")
         assert (
-            cut.returncode == 6 and "standard input is damaged or incomplete: the file ends after 100 of" in cut.stderr
+            cut.returncode == 6
+            and "standard input is damaged or incomplete: the backup file ends after 100 of" in cut.stderr
         )
         assert "the backup is incomplete" in cut.stderr and report(new["n1"])["revision"] == 1
         whole = shell(f"{command(old)} backup - | gzip | gzip -dc | {command(new)} restore -")

@@ -55,7 +55,10 @@ class ExpectedMounts:
         except (FileNotFoundError, PermissionError):
             pass  # not root on a node: only /etc/fstab is checked
         except OSError as error:
-            warn(f"{self._path} cannot be written, so an unmounted {mount.point} may go unnoticed: {error.strerror}")
+            warn(
+                f"{self._path} cannot be written, so later backups may not notice if {mount.point} is not mounted:"
+                f" {error.strerror}"
+            )
             with suppress(OSError):
                 new.unlink()
 
@@ -74,7 +77,7 @@ def exclusive_lock(path: Path) -> Iterator[None]:
     """
     descriptor = _try_lock(path)
     if descriptor is None:
-        warn(f"waiting for another backup into {path.parent}")
+        warn(f"waiting for another backup to finish writing to {path.parent}")
     deadline = time.monotonic() + LOCK_WAIT_S
     while descriptor is None:
         if time.monotonic() > deadline:
@@ -105,7 +108,9 @@ def _try_lock(path: Path) -> int | None:
     except OSError as error:
         if error.errno not in (errno.EAGAIN, errno.EACCES, errno.ENOENT, errno.ESTALE):
             # Some shares have no locks. A backup without one is better than none.
-            warn(f"{path} cannot be locked, so do not run two backups at once: {error.strerror}")
+            warn(
+                f"{path} cannot be locked; the backup goes ahead, but do not run two backups at once: {error.strerror}"
+            )
             return descriptor
     os.close(descriptor)
     return None

@@ -73,7 +73,9 @@ def _contents(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterat
         except reader.InvalidSnapshot as error:
             raise Refused(str(error)) from None
         except MemoryError:
-            raise Unavailable(f"out of memory: {name} was not checked: free memory, and try again") from None
+            raise Unavailable(
+                f"out of memory: the backup in {name} was not checked: free memory, and try again"
+            ) from None
         yield contents, status.st_mtime if snapshot.created_s is None else snapshot.created_s
 
 
@@ -189,7 +191,9 @@ def _import(client: Client, contents: Contents, revision: int, with_users: bool)
     try:
         already_imported = client.import_step("begin", contents.name, *announced)
     except OutcomeUnknown as error:
-        raise OutcomeUnknown(f"{error}: the restore may not have begun, so run the same command again") from None
+        raise OutcomeUnknown(
+            f"{error}: it is unknown whether the restore began, so run the same command again"
+        ) from None
     except Refused as error:
         if error.reason == Reason.IMPORTED:
             if with_users and client.users().empty:

@@ -38,7 +38,9 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
     if piped:
         options.output = "text"  # so that an error goes to standard error, and not into the file
         if sys.stdout is None or sys.stdout.isatty():
-            raise ValueError("- means standard output, which is closed or a terminal: redirect it, or name a file")
+            raise ValueError(
+                "cannot write to '-' (standard output), which is closed or a terminal: redirect it, or name a file"
+            )
     with guarded_stdout() if piped else atomic_create(options.file) as file:
         with make_client(options) as client:
             writer, users = _fetch(client, options)
@@ -93,4 +95,6 @@ def _write(writer: Writer, file: IO[bytes]) -> None:
                 progress.add(len(chunk))
         file.flush()
     except BrokenPipeError:  # `main` would treat this as the normal end of `| head`
-        raise FoodError("the snapshot is incomplete: the program that reads standard output has closed it") from None
+        raise FoodError(
+            "the snapshot is incomplete: the program that reads foodctl's output has closed the pipe"
+        ) from None

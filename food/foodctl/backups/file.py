@@ -182,7 +182,7 @@ class Reader:
         while done < self.header.keys:
             lines = self._take(self.header.keys - done)
             if not lines:
-                raise self._damaged(f"the file ends after {done:,} of {pluralize(self.header.keys, 'key')}")
+                raise self._damaged(f"the backup file ends after {done:,} of {pluralize(self.header.keys, 'key')}")
             pairs = _plain_pairs(lines) or self._pairs(lines)
             done += len(pairs)
             yield pairs
@@ -203,7 +203,7 @@ class Reader:
                 key, value = pair = _data(row, "key"), _data(row, "value")
             except UnicodeDecodeError:
                 raise self._damaged(
-                    f"line {number:,} is not UTF-8: was the backup saved in another encoding?"
+                    f"line {number:,} is not UTF-8: was the backup file converted to another encoding?"
                 ) from None
             except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
                 raise self._damaged(f"line {number:,} of the backup is not a key with its value") from None
@@ -237,7 +237,7 @@ class Reader:
         except (ValueError, RecursionError):
             pass
         if line.startswith(tuple(b'{"kind": "%b"' % kind.encode() for kind in KINDS)):
-            raise self._damaged("the backup's first line was changed, and is not a valid header")
+            raise self._damaged("the backup's first line was changed after it was saved, and is not a valid header")
         raise self._no_backup()
 
     def _next(self) -> bytes:

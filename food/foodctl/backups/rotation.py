@@ -54,13 +54,13 @@ def do_rotating_backup(options: argparse.Namespace) -> int:
         alarm.fail(f"failed: {ignored}; {error}" if ignored else f"failed: {error}")
         raise
     if ignored:
-        alarm.fail(f"deletes no old backups until its settings file is fixed: {ignored}")
+        alarm.fail(f"will not delete old backup files until its settings file is fixed: {ignored}")
     else:
         alarm.succeed(options.overdue_h or 0)
     if spared:
         warn(
-            f"{len(spared)} older backups have more than twice the keys of the new one, so in case keys were lost"
-            f" they stay until you delete them: {spared[0]} …"
+            f"{len(spared)} older backups have more than twice the keys of the new one,"
+            f" so the cluster may have lost keys. Those backups stay until you delete them: {spared[0]} …"
         )
     keys = pluralize(header.keys, "key")
     text = f"{keys} at revision {header.revision}, saved and checked: {path}; {deleted} older deleted"
@@ -123,7 +123,7 @@ def _cluster_digest(client: Client) -> str:
         raise Refused("a restore is unfinished, so the store lacks keys: finish it, or run foodctl restore --give-up")
     known = client.status().best_informed
     if not (known and known.cluster):
-        raise Unavailable("no node reports the cluster's identity, which names the backup file: see foodctl status")
+        raise Unavailable("no backup was made: no node reports the cluster ID for the file's name; see foodctl status")
     return _digest(known.cluster)
 
 

@@ -109,7 +109,7 @@ def sync_directory(path: str) -> None:
 def require_one_node(client: Client) -> None:
     nodes = [node for node in client.status(everybody=True).nodes.values() if node.revision is not None]
     if not nodes:
-        raise Unavailable("no node answers: food must run on the node whose keys are to be saved")
+        raise Unavailable("no node answers: start food on the node that you want to back up")
     if len(nodes) > 1:
         raise Refused(
             f"{len(nodes)} nodes answer, and may have different data: to back up with --stale, stop food on all but one"
@@ -176,7 +176,9 @@ def stream(client: Client, warn: Warn, stale: bool = False, with_users: bool = T
         with guarded_stdout() as file:
             return _save(client, file, warn, stale, with_users)
     except BrokenPipeError:  # `main` would treat this as the normal end of `| head`
-        raise FoodError("the backup is incomplete: the program that reads standard output has closed it") from None
+        raise FoodError(
+            "the backup is incomplete: the program that reads foodctl's output has closed the pipe"
+        ) from None
 
 
 # --- Check ---
@@ -189,7 +191,10 @@ def open_input(path: str) -> Iterator[tuple[IO[bytes], str]]:
         with _open(path) as file:
             yield file, path
     elif (given := standard_input()).isatty():
-        raise ValueError("- means standard input, which is a terminal: pipe a backup in, or name a file (./- for -)")
+        raise ValueError(
+            "cannot read from '-' (standard input), which is a terminal: pipe a backup in,"
+            " or name a file (./- for a file named -)"
+        )
     else:
         yield given, "standard input"
 
@@ -217,7 +222,7 @@ def check(
                 if on_chunk:
                     on_chunk(chunk)
     except MemoryError:
-        raise Unavailable(f"out of memory: {name} was not checked: free memory, and try again") from None
+        raise Unavailable(f"out of memory: the backup in {name} was not checked: free memory, and try again") from None
     return reader.header
 
 

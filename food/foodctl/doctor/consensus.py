@@ -101,7 +101,7 @@ def _not_loaded(facts: Facts, totem: Totem) -> Iterator[Finding]:
             WARNING,
             "consensus-differs",
             f"Corosync on {facts.local} runs with a consensus of {totem.consensus_ms} ms, but its corosync.conf gives "
-            f"{in_file_ms} ms. If the nodes come to differ, the wrong one can win a fence race",
+            f"{in_file_ms} ms. If the nodes end up with different values, the wrong node can win a fence race",
             "Give corosync.conf the same value on every node, and then reload",
             "corosync-cfgtool -R",
         )
@@ -128,7 +128,10 @@ def _pause_unnoticed(facts: Facts, totem: Totem) -> Iterator[Finding]:
         longer = f"Raise `token` to {DEFAULT_TOKEN_MS} in corosync.conf on every node, and then reload"
         remedy = change(facts, "") if totem.is_shortened else (longer, "corosync-cfgtool -R")
         yield Finding(
-            WARNING, "pause-unnoticed", f"{text}, too short for food to detect with the hardware clock. {harm}", *remedy
+            WARNING,
+            "pause-unnoticed",
+            f"{text}; food cannot detect so short a pause with the hardware clock. {harm}",
+            *remedy,
         )
     elif outdated and (pause_threshold_ms(facts.corosync) or 0) < totem.token_ms and totem.is_shortened:
         text += f", which the older food on {', '.join(outdated)} may not notice. {harm}"
@@ -137,6 +140,6 @@ def _pause_unnoticed(facts: Facts, totem: Totem) -> Iterator[Finding]:
             WARNING,
             "pause-unnoticed",
             text,
-            f"Upgrade food there, or restore Corosync's default consensus timeout. {undo}",
+            f"Upgrade the older food, or restore Corosync's default consensus timeout. {undo}",
             command,
         )

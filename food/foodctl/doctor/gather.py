@@ -79,7 +79,8 @@ def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:
     chosen = [one for one in known if resource is None or resource in one.family]
     if resource is not None and not chosen:
         raise ValueError(
-            f"{resource} is not a food resource; the cluster has {', '.join(one.id for one in known) or 'none'}"
+            f"{resource} is not a food resource; the cluster's food resources are:"
+            f" {', '.join(one.id for one in known) or 'none'}"
         )
     foods = [ask_daemons(one, timeout_s) for one in chosen]
     if any(food.outage_reason for food in foods):  # those queries took seconds, in which Pacemaker may have acted

@@ -89,7 +89,11 @@ def _keys(facts: Facts, resource: Resource) -> Iterator[Finding]:
         text = f"{resource.id} runs without encryption keys, so whoever reaches its ports can read and write everything"
         command = facts.commands.parameters(resource, plaintext="no")
         yield Finding(
-            WARNING, "plaintext", text, "Enable encryption, and give clients on other machines a key file", command
+            WARNING,
+            "plaintext",
+            text,
+            "Enable encryption, and give clients on other machines a key file from `foodctl client-key`",
+            command,
         )
     if keys_differ(facts, resource):
         text = f"the nodes have different keys for {resource.id} ({_by_value(names)}), so they cannot replicate"

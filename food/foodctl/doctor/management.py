@@ -23,12 +23,14 @@ def examine_cluster(facts: Facts) -> Iterator[Finding]:
             DANGER,
             "maintenance",
             text,
-            "When the maintenance is done",
+            "When the maintenance is done, return control to Pacemaker",
             facts.commands.option("maintenance-mode", "false"),
         )
     if not facts.foods:
         command = facts.commands.create_food()
-        yield Finding(DANGER, "no-resource", "the cluster has no resource of ocf:food:food", "Create it", command)
+        yield Finding(
+            DANGER, "no-resource", "the cluster has no resource of ocf:food:food", "Create the resource", command
+        )
 
 
 def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
@@ -44,7 +46,7 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     if food.hidden_failures is None:
         text = "attrd_updater or cibadmin failed or timed out, so hidden fail counts were not checked"
         show = shlex.join(["attrd_updater", "--query", "--all", "--name", f"{resource.id}-state"])
-        yield Finding(WARNING, "no-forecast", text, "To see why the query fails", show)
+        yield Finding(WARNING, "no-forecast", text, "To see why the node attribute query fails", show)
     for node, name in food.hidden_failures or ():
         text = (
             f"attrd has the fail count {name} for {node} that crm_mon does not show, and that can stop "
@@ -63,7 +65,13 @@ def _options(facts: Facts, resource: Resource) -> Iterator[Finding]:
     for name, default, is_set in (("is-managed", "true", is_false), ("maintenance", "false", is_true)):
         if is_set(resource.option(name)):
             text = f"Pacemaker does not manage {resource.id} ({name}={resource.option(name)}), so there is no failover"
-            yield Finding(DANGER, "maintenance", text, "When the maintenance is done", unset(resource, name, default))
+            yield Finding(
+                DANGER,
+                "maintenance",
+                text,
+                "When the maintenance is done, return control to Pacemaker",
+                unset(resource, name, default),
+            )
     if resource.is_disabled:
         text = f"{resource.id} has target-role={resource.option('target-role')}, so no node becomes the primary"
         yield Finding(DANGER, "disabled", text, "Enable it", unset(resource, "target-role", "Promoted"))
@@ -106,12 +114,12 @@ def _nodes(facts: Facts, food: FoodResource) -> Iterator[Finding]:
                 DANGER,
                 "maintenance",
                 text,
-                "When the maintenance is done",
+                "When the maintenance is done, return control to Pacemaker",
                 facts.commands.end_mode(node, "maintenance"),
             )
         if is_true(attributes.get("standby")):
             text = f"{node} is in standby, so {resource.id} has one copy less and cannot fail over to it"
-            remedy = "When the maintenance is done"
+            remedy = "When the maintenance is done, return control to Pacemaker"
             if food.members and not food.primary:
                 text = f"{node} is in standby, and no node is primary: nothing can be written"
                 remedy = "End the standby"

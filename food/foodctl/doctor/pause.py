@@ -107,7 +107,7 @@ def estimate_pause(facts: Facts, findings: Sequence[Finding], sbd: SbdTimeouts) 
 def _check_failover(facts: Facts, findings: Sequence[Finding], food: FoodResource, node: str) -> None:
     """Raise NoEstimate unless food serves with all its members, and would recover from the loss of the node."""
     if not food.primary or food.outage_reason:
-        raise NoEstimate("no primary serves clients now")
+        raise NoEstimate("no primary is accepting client requests now")
     if food.silent:
         raise NoEstimate(f"the member {food.silent[0]} does not answer")
     if list(food.members) == [node]:
@@ -155,9 +155,7 @@ def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> t
         not fencing.has_levels(facts, node)
         and len({_waits(facts, method, node, sbd) for method in levels.values()}) > 1
     ):
-        raise NoEstimate(
-            "the node's fence devices take different times, and no fencing levels set the order to try them"
-        )
+        raise NoEstimate("the node's fence devices differ in how long they take, and no fencing levels set their order")
     # Pacemaker drops the priority's delay when it passes to a level above 1, even if there is no level 1.
     priority_s = facts.forecast.fencing_delays_s.get(node, 0) if facts.forecast and "1" in levels else 0
     tried = [Fencing(priority_fencing_delay=priority_s)]
@@ -168,7 +166,7 @@ def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> t
             break
     else:
         if not fencing.is_fenced_by_watchdog(facts, node):
-            raise NoEstimate("no device can fence the node")
+            raise NoEstimate("no fence device is configured that can fence the node")
         tried.append(Fencing(watchdog_timeout=_watchdog_timeout_s(facts.cib, sbd)))
         has_device = False
     return Fencing(*map(sum, zip(*tried, strict=True))), has_device
@@ -187,7 +185,9 @@ def _waits(facts: Facts, method: list[Resource], node: str, sbd: SbdTimeouts) ->
             break
         if device.agent in fence_agents.SBD:
             if device.id not in sbd.msgwait_s:
-                raise NoEstimate(f"`sbd dump` cannot read msgwait from the disks of the fence device {device.id}")
+                raise NoEstimate(
+                    f"`sbd dump` cannot read the msgwait timeout from the disks of the fence device {device.id}"
+                )
             msgwait_s += sbd.msgwait_s[device.id]
     return Fencing(kdump=kdump_s, device_delay=delay_s, sbd_msgwait=msgwait_s)
 
@@ -204,7 +204,9 @@ def _watchdog_timeout_s(cib: Cib, sbd: SbdTimeouts) -> float:
     timeout_s = seconds(cib.option("stonith-watchdog-timeout"))
     if timeout_s < 0 and not sbd.watchdog_s:
         name = cib.option_name("stonith-watchdog-timeout")
-        raise NoEstimate(f"{name} is negative, so it depends on SBD_WATCHDOG_TIMEOUT, which is not set on this node")
+        raise NoEstimate(
+            f"{name} is negative, so the fencing time depends on SBD_WATCHDOG_TIMEOUT, which is not set on this node"
+        )
     return timeout_s if timeout_s > 0 else 2 * sbd.watchdog_s
 
 

@@ -111,7 +111,13 @@ def _race(facts: Facts) -> Iterator[Finding]:
         )
     elif priority_s and weights and 2 * lead_s > priority_s:  # the margin that Pacemaker's manual asks for
         text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
-        yield Finding(WARNING, "competing-delays", text, "Keep only a small delay on the fence device", recipe)
+        yield Finding(
+            WARNING,
+            "competing-delays",
+            text,
+            "Reduce the fence device's own delay, so that priority-fencing-delay decides a fence race",
+            recipe,
+        )
 
 
 def _weights(cib: Cib) -> list[int]:

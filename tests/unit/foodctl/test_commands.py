@@ -450,7 +450,7 @@ def test_list_shows_a_part_the_keys_alone_or_their_number(foodctl: Foodctl) -> N
         refused = foodctl("list", "--count", *more)
         assert (refused.code, refused.err) == (
             2,
-            "foodctl: list --count counts all keys: leave out --limit and --keys-only\n",
+            "foodctl: list --count prints only the number of matching keys: leave out --limit and --keys-only\n",
         )
 
 

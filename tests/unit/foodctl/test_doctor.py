@@ -372,7 +372,7 @@ def test_only_danger_exits_with_1(node: Node) -> None:
     assert node.doctor() == (0, "")
     code, said = node.doctor("--output", "json")
     assert code == 0 and said.startswith('{"safe": true, "findings": [], "pause": {"estimates": [{')
-    no_estimate = "no estimate, because no primary serves clients now."
+    no_estimate = "no estimate, because no primary is accepting client requests now."
     assert node.doctor("--pause") == (0, f"food: losing n1: {no_estimate}\nfood: losing n2: {no_estimate}\n")
     assert command.report() == "no findings"
     node.has("external")
@@ -391,7 +391,10 @@ def test_id_chooses_a_resource_by_any_of_its_names(node: Node) -> None:
     for name in ("kv", "store"):
         code, said = node.doctor("--id", name)
         assert code == 1 and said.endswith(": pcs resource clear store\n")
-    assert node.doctor("--id", "food") == (2, "foodctl: food is not a food resource; the cluster has kv\n")
+    assert node.doctor("--id", "food") == (
+        2,
+        "foodctl: food is not a food resource; the cluster's food resources are: kv\n",
+    )
 
 
 def test_a_fail_count_that_only_attrd_has_is_found(node: Node) -> None:

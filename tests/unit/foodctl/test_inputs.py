@@ -311,14 +311,14 @@ BAD_BACKUPS = {
     "is a web page": lambda: b"<!DOCTYPE html>\n<title>404</title>",
     "decrypt it with age -d": lambda: b"age-encryption.org/v1\n",
     '"food backup 3", and this foodctl reads up to': lambda: b'{"kind": "food backup 3"}\n',
-    "line 2 is not UTF-8: was the backup saved in another": lambda: saved().replace("ä".encode(), b"\xe4"),
+    "line 2 is not UTF-8: was the backup file converted to": lambda: saved().replace("ä".encode(), b"\xe4"),
     "line 2 of the backup is not a key with its value": lambda: saved().replace(b'"value"', b'"Value"'),
     "line 5 of the backup is not a key with its value": lambda: saved().replace(b'7}\n{"key_', b'7}\r\n\r \n{}{"key_'),
     "line 3 of the backup is not a key with its value": lambda: saved().replace(
         b'"", "revision": 7}', b'"", "revision": 7}{}'
     ),
     "line 2 of the backup is not a key with its val": lambda: saved().replace(b'7}\n{"key_', b'7},{"key_'),
-    "the file ends after 1 of 2 keys": lambda: b"".join(saved().splitlines(keepends=True)[:2]),
+    "the backup file ends after 1 of 2 keys": lambda: b"".join(saved().splitlines(keepends=True)[:2]),
     "its last line, the checksum, is missing": lambda: b"".join(saved().splitlines(keepends=True)[:3]),
     "its checksum does not match": lambda: saved().replace(b"two", b"too"),
     "line 5 comes after the checksum": lambda: saved() * 2,

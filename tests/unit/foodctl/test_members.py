@@ -323,7 +323,9 @@ def test_repeated_bootstrap_succeeds_only_with_same_members() -> None:
 
 def test_bootstrap_that_omits_known_node_needs_yes() -> None:
     looks = [Status(None, {A: unfounded(row("n1", "s1"), row("n3", "", False, False), {"node": 7})})]
-    with pytest.raises(Refused, match="bootstrap an empty cluster without n3: add --yes only if the omitted nodes"):
+    with pytest.raises(
+        Refused, match="bootstrap an empty cluster without n3 among its members: add --yes only if the omitted nodes"
+    ):
         bootstrap_cluster(Scripted(looks, []), ["n1"], False, 5, print)
     client = Scripted([*looks, look(VOTER, number=1)], [Members(0, [])])
     assert bootstrap_cluster(client, ["n1"], True, 5, lambda text: None).number == 1
@@ -354,7 +356,7 @@ def test_survive_removes_other_members(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "survive", lambda endpoint: ["n1"] if endpoint == A else None)
     monkeypatch.setattr(members, "POLL_S", 0)
     assert survive(client, True, 5, told.append).number == 9
-    assert told[0] == "n2 continues without the former members n1, and waits to be promoted"
+    assert told[0] == "n2 is now the only member (removed: n1), and waits to be promoted"
     assert "first make sure that the other nodes are off, then pcs quorum unblock" in told[1]
 
 
@@ -378,7 +380,8 @@ def test_survive_refuses_unsafe_or_unconfirmed_requests() -> None:
     with pytest.raises(Refused, match="several nodes have data: n1, n2; stop food on all but the one"):
         survive(Scripted([Status(None, {A: with_data("n1"), B: with_data("n2")})], []), True, 5, print)
     with pytest.raises(
-        Refused, match="n1 would become the only member, and writes that it lacks will be lost: add --yes"
+        Refused,
+        match="n1 would become the only member, and writes that only the other members have would be lost: add --yes",
     ):
         survive(Scripted([Status(None, {A: with_data("n1")})], []), False, 5, print)
     with pytest.raises(Refused, match="no node that has data answers"):

@@ -105,7 +105,7 @@ def test_without_any_node_there_is_nothing_to_save(
 ) -> None:
     cluster.stopped |= {0, 1, 2}
     assert foodctl(cluster, "backup", "--stale", str(tmp_path / "backup")) == 3
-    assert "food must run on the node whose keys are to be saved" in capsys.readouterr().err
+    assert "start food on the node that you want to back up" in capsys.readouterr().err
 
 
 def test_backup_works_without_hard_links(cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
