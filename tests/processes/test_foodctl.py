@@ -279,7 +279,9 @@ def test_check_reports_unknown_without_a_key(
 
         def does_not_know() -> bool:
             code, line = check(capsys, "--endpoints", cluster.endpoints[0])
-            return code == 3 and line.startswith(f"FOOD UNKNOWN - {cluster.endpoints[0]}: it ")
+            return (
+                code == 3 and line.startswith(f"FOOD UNKNOWN - {cluster.endpoints[0]}: ") and "requires a key" in line
+            )
 
         eventually("it says what it lacks", does_not_know)
     assert check(capsys, "--endpoints", "nonsense")[0] == 3
