@@ -18,6 +18,7 @@ from food.client.errors import (
     BadRequest,
     Compacted,
     CompareFailed,
+    FoodError,
     LeaseLost,
     OlderNode,
     OutcomeUnknown,
@@ -538,7 +539,8 @@ class Keys:
     def delete_all(self, prefix: Text) -> int:
         """Delete all keys with a prefix.
 
-        This is not atomic: keys are deleted in batches of up to 5,000, each under its own revision.
+        This is not atomic: keys are deleted in batches of up to 5,000, each under its own revision. If a later batch
+        fails, the exception's `maybe_executed` is true.
 
         Args:
             prefix: The prefix of the keys. An empty prefix deletes every key.
@@ -562,6 +564,10 @@ class Keys:
             if not deleted:
                 raise
             raise OutcomeUnknown(f"{error}; {pluralize(deleted, 'key')} already deleted") from None
+        except FoodError as error:
+            if deleted:
+                error.maybe_executed = error.executed = True
+            raise
         return deleted
 
     def compact(self, revision: int) -> None:

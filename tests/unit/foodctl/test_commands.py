@@ -23,7 +23,7 @@ from unit.manual_timeouts import fake_cluster_with_long_timeouts, timing_out
 from food import __version__
 from food.client import leases
 from food.client.client import Client
-from food.client.errors import OutcomeUnknown, Unavailable
+from food.client.errors import OutcomeUnknown, PermissionDenied, Unavailable
 from food.client.leases import Term
 from food.client.status import Status
 from food.foodctl import bench, coordination
@@ -280,6 +280,27 @@ def test_an_unknown_outcome_has_its_own_code(foodctl: Foodctl, cluster: FakeClus
         result = foodctl("put", "k", "v")
     assert result.code == 4
     assert "Outcome unknown: the change took effect once, still may, or never will" in result.err
+
+
+@pytest.mark.parametrize("batches", [0, 1])
+def test_refusal_during_delete_all_says_whether_keys_were_deleted(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, batches: int
+) -> None:
+    monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)
+    with Client(cluster.endpoints) as client:
+        for key in "123":
+            client.put(key, "v")
+        read_page, allowed = client._page, iter(range(batches))
+
+        def page_until_access_is_revoked(*args, **options):
+            if next(allowed, None) is None:
+                raise PermissionDenied("revoked")
+            return read_page(*args, **options)
+
+        monkeypatch.setattr(client, "_page", page_until_access_is_revoked)
+        with pytest.raises(PermissionDenied) as raised:
+            client.delete_all("")
+        assert (raised.value.maybe_executed, client.count()) == (bool(batches), 3 - batches)
 
 
 def test_a_command_that_was_done_in_part_does_not_claim_that_nothing_was_changed(
