@@ -16,6 +16,8 @@ Each heading below is a condition's code. Programs should decide by the code, be
 messages, words in capitals stand for values. food leaves a remedy out of a message when the remedy cannot work at that
 moment. Any condition that stops the primary's writes is reported as critical.
 """
+# A placeholder without a space before or after it stands for an optional clause, which brings its own separator.
+OPTIONAL = re.compile(r"(?<=[a-z}])\{\w+\}|\{\w+\}(?=[a-z])")
 DEFAULT_TITLE = "Conditions in `food-state`"
 TITLES = {
     Kind.PEER: "States of other nodes in `foodctl status`",
@@ -28,7 +30,7 @@ def reference_page() -> str:
     sections: dict[str, list[str]] = {}
     for code in Code:
         entry = code.value
-        message = re.sub(r"\{(\w+)\}", lambda name: name[1].upper(), entry.template).replace("`", "")
+        message = re.sub(r"\{(\w+)\}", lambda name: name[1].upper(), OPTIONAL.sub("", entry.template)).replace("`", "")
         explanation = f"Severity: {entry.severity.name.lower()}. {markdown.from_handbook_root(entry.doc)}".rstrip()
         sections.setdefault(TITLES.get(entry.kind, DEFAULT_TITLE), []).append(
             f"### `{code}`\n\n`{message}`\n\n{explanation}"

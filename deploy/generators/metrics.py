@@ -54,12 +54,12 @@ def families() -> list[Metric]:
     return sorted(metrics.collect(), key=lambda family: family.name)
 
 
-def row(family: Metric) -> tuple[str, str, str]:
+def list_item(family: Metric) -> str:
     name = family.name + ("_total" if family.type == "counter" else "")
     labels = ", ".join(f"`{label}`" for label in family.samples[0].labels if label != "le")
-    return f"`{name}`", family.type, family.documentation + (f" Labels: {labels}." if labels else "")
+    return f"- `{name}` ({family.type}): {family.documentation}" + (f" Labels: {labels}." if labels else "")
 
 
 def reference_page() -> str:
-    table = markdown.table(("metric", "type", "meaning"), map(row, families()))
-    return markdown.page("Metrics", "food/gateway/services/metrics.py", INTRODUCTION, table)
+    items = "\n".join(map(list_item, families()))
+    return markdown.page("Metrics", "food/gateway/services/metrics.py", INTRODUCTION, items)

@@ -115,7 +115,8 @@ foodctl COMMAND --help shows a command's options, and an example.
 EXIT_CODES = """\
 exit codes:
   0   success
-  1   get: no such key; status: there is no primary; lock --wait: someone else holds the lock;
+  1   get: no such key, or none with the prefix; status: there is no primary;
+      lock --wait: someone else holds the lock;
       doctor: there is an outage, or a finding endangers data or failover
   2   wrong usage
   3   no primary answered in time; nothing was changed. doctor: the configuration cannot be read
@@ -353,8 +354,9 @@ def parser() -> argparse.ArgumentParser:
         "check",
         commands.do_check,
         "Prints one line for monitoring systems, with the exit codes of Nagios: 0 (OK); 1 (WARNING) if food "
-        "serves but is degraded, for example by a missing member; 2 (CRITICAL) if no primary serves, an etcd "
-        "import is unfinished, the quota is reached or the primary's disk is full; 3 (UNKNOWN).",
+        "serves but is degraded, for example by a missing member; 2 (CRITICAL) if no primary serves, commits are "
+        "stalled, an etcd import is unfinished, the quota is reached, the primary's disk is full or a certificate has "
+        "expired; 3 (UNKNOWN).",
     )
     doctor = command(
         "doctor",
