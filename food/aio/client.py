@@ -229,7 +229,7 @@ class Client(Keys):
             return await self._revision(Request("w", f"import_{step}", args))
         except BadRequest as error:
             if error.reason == Reason.UNKNOWN_OPERATION:
-                raise Refused("imports need food 0.2.0 or newer on every member: update them") from None
+                raise Refused("imports need food 0.2.0 or newer on every member: update food there") from None
             raise
 
     async def change_members(self, number: int, op: str, node: str, store: str, force: bool = False) -> Members:
@@ -355,7 +355,7 @@ class Client(Keys):
             await self._run(Request("w", "auth", (change, [*args])))
         except BadRequest as error:
             if error.reason == Reason.UNKNOWN_OPERATION:
-                raise Refused("users and roles need food 0.2.0 or newer on every member: update them") from None
+                raise Refused("users and roles need food 0.2.0 or newer on every member: update food there") from None
             raise
         except Refused as error:
             if error.reason != Reason.NO_USERS:  # without users there is nothing to change

@@ -155,7 +155,7 @@ class Lease:
         sent = now_s()
         self.food.renew(self, timeout_s)
         if now_s() >= until:
-            raise LeaseLost("the lease is lost: it expired before its renewal was confirmed")
+            raise LeaseLost("this client's lease is lost: it expired before its renewal was confirmed")
         self._expires_at = sent + self.ttl_s
 
     def _check_terms(self) -> None:
@@ -338,7 +338,7 @@ def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = None, *,
         after, cluster, deleted = found.revision, "", False
         while not deleted and not (elect and which in lease.left):
             if lease.stopped:
-                raise LeaseLost(f"{display_text(to_bytes(key))}: the lease was ended while waiting for the lock")
+                raise LeaseLost(f"{display_text(to_bytes(key))}: lock not acquired: the lease was ended meanwhile")
             if wait_s is not None and now_s() - started_s >= wait_s:
                 holder = found.answers[0] if found.answers else None
                 raise Taken(

@@ -390,8 +390,8 @@ def _parse_request(frame: bytes, reply: Reply) -> Request:
     found = unpack(frame, FRAME_BYTES_MAX, REQUEST_ITEMS_MAX)
     if not isinstance(found, dict) or found.get("v") != VERSION:
         raise InvalidFrame(
-            f"the agent's request is not in protocol version {VERSION}: the agent and the daemon are of different "
-            "versions"
+            f"the agent's request is not in protocol version {VERSION}: the resource agent and the daemon are of "
+            "different versions of food"
         )
     timeout_ms = found.get("timeout_ms")
     if type(timeout_ms) is not int or not 0 < timeout_ms <= TIMEOUT_MS_MAX:

@@ -83,8 +83,8 @@ class Daemon:
         self._warn_below_history_mib = float("inf")
         if low_memory:
             self._logger.warning(
-                "the last start did not finish, perhaps for lack of memory: dropping watch history,"
-                " so watches cannot resume from older revisions here"
+                "the daemon's last start did not finish, perhaps for lack of memory: dropping watch history,"
+                " so watches on this node cannot resume from revisions before this start"
             )
         self._store = self._open_store(low_memory)
         self._former_store = FormerStore(self._settings, bool(hello.get("had_store")))
@@ -337,7 +337,9 @@ class Daemon:
     def _receive_from_guardian(self, now_ms: int) -> None:
         for packet in self._pipe.receive():
             if packet.get("error"):
-                self._logger.warning(f"request to the guardian (supervisor) failed: {packet['error']}")
+                self._logger.warning(
+                    f"the daemon's supervisor process (guardian) could not carry out a request: {packet['error']}"
+                )
             if "settings" in packet:
                 self._settings = packet["settings"]
                 for error in self._apply_settings():
@@ -436,7 +438,7 @@ class Daemon:
                 " accepts no writes except deletes"
             )
         elif environment.no_space and not space.low:
-            self._logger.notice("disk space recovered: accepting all writes")
+            self._logger.notice("disk space recovered: this node no longer refuses writes for lack of disk space")
         no_space = f"no space: {text}: free disk space there, or delete keys" if space.low else ""
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
         self._guardian.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
@@ -507,7 +509,9 @@ class Daemon:
     def send(self, node: str, message: Message) -> None:
         self._ticks.on_sent(message)
         if address := self._transport.send(node, self._encode(message)):
-            self._logger.warning(f"lost the connection to {node}: using another link, {address}")
+            self._logger.warning(
+                f"lost the connection to {node} on one network link: switching to its address {address}"
+            )
 
     def reply(self, request: object, result: Result) -> None:
         assert isinstance(request, ClientRequest)  # opaque to the core, which only passes it back

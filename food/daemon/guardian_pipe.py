@@ -66,7 +66,7 @@ class GuardianPipe:
         except ConnectionError:
             data = b""
         if not data:
-            raise GuardianExited("the guardian (supervisor) has exited")
+            raise GuardianExited("the daemon's supervisor process (guardian) has exited")
         packet: ToDaemon = json.loads(data)
         return packet
 
@@ -115,7 +115,7 @@ class GuardianPipe:
             except (BlockingIOError, TimeoutError):
                 return
             except OSError:
-                raise GuardianExited("the guardian (supervisor) has exited") from None
+                raise GuardianExited("the daemon's supervisor process (guardian) has exited") from None
             self._unsent.pop(0)
 
 

@@ -27,7 +27,9 @@ def read_pem(path: str, kind: str) -> bytes:
     data, _ = read_bytes(path, FILE_BYTES_MAX)
     labels = [label.decode() for label in re.findall(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----", data)]
     if kind == PRIVATE_KEY and ("ENCRYPTED PRIVATE KEY" in labels or b"Proc-Type: 4,ENCRYPTED" in data):
-        raise UnreadableFile("the key has a passphrase: remove that with openssl pkey -in FILE -out NEW")
+        raise UnreadableFile(
+            "the private key has a passphrase: remove the passphrase with openssl pkey -in FILE -out NEW"
+        )
     if kind == CERTIFICATE and PKCS7.search(data):  # whatever its label says
         raise UnreadableFile("the file is PKCS #7: convert it with openssl pkcs7 -print_certs -in FILE")
     if any(re.fullmatch(LABELS[kind], label.encode()) for label in labels):
@@ -37,7 +39,7 @@ def read_pem(path: str, kind: str) -> bytes:
     if labels:
         raise UnreadableFile(f"the file has no {kind.lower()} in PEM format, only {', '.join(dict.fromkeys(labels))}")
     if other := describe_file_type(data):
-        raise UnreadableFile(f"the file is {other}")
+        raise UnreadableFile(f"the file is not in PEM format; it is {other}")
     if encoding_of(data) in ("utf-16", "utf-32") or b"-\0-\0-\0" in data:
         raise UnreadableFile("the file is UTF-16 or UTF-32 text: save it as UTF-8")
     if data.startswith(DER_SEQUENCE):
@@ -71,7 +73,7 @@ def _canonical_blocks(data: bytes, kind: str) -> Iterator[bytes]:
 
     if (offset := find_hidden_block(data, kind)) is not None:
         raise UnreadableFile(
-            f"{line(offset)} is cut off, or is DER or UTF-16: the file must consist of whole PEM blocks in UTF-8"
+            f"{line(offset)} is not valid PEM (cut off, DER or UTF-16): the file must hold whole PEM blocks in UTF-8"
         )
     parsed, is_commented = 0, False
     for marker in re.finditer(rb"(BEGIN|END) %b(?! ?[A-Z])" % LABELS[kind], data):
@@ -94,7 +96,7 @@ def _canonical_blocks(data: bytes, kind: str) -> Iterator[bytes]:
         block = BLOCK.match(data, start)
         try:
             if not block:
-                raise ValueError("a PEM block has no END line, or a character outside base64")
+                raise ValueError("a PEM block is malformed: it must hold only base64 and finish with an END line")
             content = base64.b64encode(base64.b64decode(b"".join(block[2].split()), validate=True))
         except ValueError:
             raise UnreadableFile(f"the {kind.lower()} at {line(start)} is cut off or damaged: copy it again") from None

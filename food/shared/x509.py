@@ -86,7 +86,7 @@ def revoked_serials(data: bytes) -> frozenset[int]:
         raise ValueError("the file has no revocation list in PEM or DER format: make one with openssl ca -gencrl")
     try:
         if not len(found) == data.count(b"BEGIN X509 CRL") == data.count(b"END X509 CRL"):
-            raise ValueError("the certificate data is truncated")
+            raise ValueError("a certificate or revocation list is truncated: a DER field is incomplete")
         if found and find_hidden_block(data, "X509 CRL") is not None:
             raise ValueError("the revocation list mixes PEM with other data")
         lists = [base64.b64decode(text) for text in found] or [data]
@@ -108,7 +108,7 @@ def _revoked(der: bytes) -> list[int]:
     ((_, whole),) = _items(der)  # a second list behind it must not go unnoticed
     fields = [field for field in _items(next(_items(whole))[1]) if field[0] != INTEGER]
     if fields[2][0] not in (UTC_TIME, GENERALIZED_TIME):
-        raise ValueError("the DER data is not a revocation list")
+        raise ValueError("the file's content is not a certificate revocation list")
     entries = [entry for tag, content in fields[3:] if tag == SEQUENCE for _, entry in _items(content)]
     return [int.from_bytes(next(_items(entry))[1], signed=True) for entry in entries]
 
@@ -141,6 +141,6 @@ def _items(der: bytes) -> Iterator[tuple[int, bytes]]:
             start += size & 0x7F
             size = int.from_bytes(der[at + 2 : start])
         if start + size > len(der):
-            raise ValueError("the certificate data is truncated")
+            raise ValueError("a certificate or revocation list is truncated: a DER field is incomplete")
         yield der[at], der[start : start + size]
         at = start + size

@@ -234,7 +234,16 @@ POINTS = [
         "checkpoint",
     ),
     Point("daemon", "install", STORE + "_install", "fall behind", "", "after", IO, "saving failed"),
-    Point("daemon", "room", "os:statvfs", "write at primary", "", "before", "os EIO", "measuring free space failed"),
+    Point(
+        "daemon",
+        "room",
+        "os:statvfs",
+        "write at primary",
+        "",
+        "before",
+        "os EIO",
+        "measuring free disk space for the database failed",
+    ),
     Point(
         "daemon",
         "aside",

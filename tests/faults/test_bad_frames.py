@@ -322,11 +322,9 @@ PEERS = (
         "a field as deep as msgpack reads",
         FIELD + nested(1_015) + b"\0",
         None,
-        "invalid message of type 8 from 'n9': [[[...]]] in a peer's message is not",
+        "invalid message of type 8 from 'n9': malformed peer message: the value [[[...]]] is not",
     ),
-    Frame(
-        "a number below nothing", from_peer(9, [1, "s"], -1), None, "-1 in a peer's message is not a valid whole number"
-    ),
+    Frame("a number below nothing", from_peer(9, [1, "s"], -1), None, "-1 is not a valid whole number"),
     Frame(
         "another cluster",
         from_peer(9, [1, "s"], 1, cluster="theirs"),

@@ -28,5 +28,5 @@ class Denials:
         if self._counts and now_ms - self._logged_ms >= LOG_EVERY_MS:
             self._logged_ms = now_ms
             for what, count in self._counts.most_common():
-                warn(f"denied {pluralize(count, 'request', grouped=False)}: {what}")
+                warn(f"denied {pluralize(count, 'client request', grouped=False)}: {what}")
             self._counts.clear()

@@ -25,8 +25,8 @@ class DroppedFrames:
         if (self.counts or refused) and now_ms - self._logged_ms >= LOG_EVERY_MS:
             self._logged_ms = now_ms
             for what, count in self.counts.most_common():
-                warn(f"dropped {pluralize(count, 'frame', grouped=False)} {what}")
+                warn(f"dropped {pluralize(count, 'message', grouped=False)} {what}")
             for what, count in refused.most_common():
-                warn(f"refused {pluralize(count, 'connection', grouped=False)} {what}")
+                warn(f"refused {pluralize(count, 'incoming connection', grouped=False)} {what}")
             self.counts.clear()
             refused.clear()

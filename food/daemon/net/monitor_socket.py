@@ -38,7 +38,7 @@ class MonitorSocket:
             raise InvalidFrame(f"cannot read the agent's request as JSON: {error}") from None
         if not sender or not isinstance(request, dict) or request.get("action") != "monitor":
             raise InvalidFrame(
-                "invalid request on the agent's monitor socket: must be a monitor action from a bound socket"
+                "invalid request on the agent's monitor socket: expected a monitor action with a reply address"
             )
 
         def reply(frame: bytes) -> None:

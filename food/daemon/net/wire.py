@@ -121,25 +121,25 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
 
 def _int(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= NUMBER_MAX:
-        raise ValueError(f"{short_repr(value)} in a peer's message is not a valid whole number")
+        raise ValueError(f"malformed peer message: the value {short_repr(value)} is not a valid whole number")
     return value
 
 
 def _text(value: Any) -> str:
     if type(value) is not str:
-        raise ValueError(f"{short_repr(value)} in a peer's message is not a string")
+        raise ValueError(f"malformed peer message: the value {short_repr(value)} is not a string")
     return value
 
 
 def _bool(value: Any) -> bool:
     if type(value) is not bool:
-        raise ValueError(f"{short_repr(value)} in a peer's message is not a boolean")
+        raise ValueError(f"malformed peer message: the value {short_repr(value)} is not a boolean")
     return value
 
 
 def _bytes(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise ValueError(f"{short_repr(value)} in a peer's message is not a byte string")
+        raise ValueError(f"malformed peer message: the value {short_repr(value)} is not a byte string")
     return value
 
 
@@ -178,7 +178,7 @@ def _marks(value: Any) -> tuple[tuple[int, int], ...]:
 
 def _hash(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= HASH_MAX:
-        raise ValueError(f"{short_repr(value)} in a peer's message is not a valid hash")
+        raise ValueError(f"malformed peer message: the value {short_repr(value)} is not a valid hash")
     return value
 
 
@@ -192,7 +192,7 @@ def _append(fields: list[Any]) -> Append:
     entries = unpack_runs(position.index, runs)
     if entries and not position.epoch <= entries[0].epoch <= entries[-1].epoch <= epoch:
         raise ValueError(
-            "a peer sent log entries with invalid epochs: older than the preceding entry, or newer than the peer's own"
+            "a peer sent invalid log entries: their epochs must lie between the preceding entry's and the sender's"
         )
     return Append(epoch, position, entries, _int(commit))
 
@@ -222,7 +222,7 @@ def _decoder(
 
     def decode_fields(fields: list[Any]) -> Message:
         if len(fields) < len(parts):
-            raise ValueError(f"a peer's message has {len(fields)} fields, but {len(parts)} are needed")
+            raise ValueError(f"malformed peer message: it has only {len(fields)} fields, but {len(parts)} are needed")
         return message(*(part(field) for part, field in zip((*parts, *later), fields, strict=False)))
 
     return decode_fields

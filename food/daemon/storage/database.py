@@ -73,7 +73,8 @@ class Database:
             raise StoreBroken(describe(self._wal_path, error)) from error
         if damaged_at is not None:
             raise StoreCorrupt(
-                f"{self._wal_path}: damaged at byte {damaged_at}, before later valid writes, which SQLite would lose"
+                f"{self._wal_path}: damaged at byte {damaged_at}; "
+                "opening the database would lose the valid writes later in this write-ahead log"
             )
 
     def _configure(self) -> None:
@@ -86,8 +87,8 @@ class Database:
         level = self.execute("PRAGMA synchronous").fetchone()[0]
         if (mode, level) != ("wal", 2):
             raise StoreBroken(
-                f"{self.path}: SQLite cannot use a synced WAL here (journal_mode={mode}, synchronous={level}):"
-                " use a local file system"
+                f"{self.path}: SQLite cannot keep a crash-safe write-ahead log at this path (journal_mode={mode},"
+                f" synchronous={level}): put the data directory on a local file system"
             )
         self.execute("PRAGMA wal_autocheckpoint=0")
         self.execute(f"PRAGMA journal_size_limit={WAL_KEPT_BYTES_MAX}")

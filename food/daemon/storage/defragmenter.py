@@ -53,7 +53,7 @@ def _rewrite(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
     remedy = "rebuild this node's data with `foodctl member replace`"
     if used_bytes > REWRITE_BYTES_MAX:
         raise CannotDefragment(
-            f"cannot defragment: the database was created by food 0.2.0 or older, and holds more than"
+            f"cannot defragment a database that food 0.2.0 or older created and that holds more than"
             f" {REWRITE_BYTES_MAX // MIB} MiB: {remedy}"
         )
     if 2 * used_bytes > disk_free_bytes:

@@ -20,7 +20,9 @@ def add_checksums(db: Database, defaults: Mapping[str, Any], seen: str) -> None:
     """
     for first, data, stored in db.execute("SELECT first, data, sum FROM log").fetchall():
         if stored != blake2b(data, digest_size=8, key=first.to_bytes(8, "big")).digest():
-            raise ValueError(f"the checksum of the replication log's entries from {first} on does not match")
+            raise ValueError(
+                f"the stored replication log entries starting at index {first} do not match their checksum"
+            )
         db.execute("UPDATE log SET sum = ? WHERE first = ?", checksum(first, data), first)
     remembered = {seen + store: at for store, *at in db.execute("SELECT store, starts, life FROM remembers").fetchall()}
     db.execute("DROP TABLE remembers")

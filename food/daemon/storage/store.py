@@ -157,8 +157,8 @@ class Store:
         if found not in FORMATS_READ:  # written by a newer version: the store is intact, so do not quarantine it
             newest = FORMATS_READ[-1]
             raise StoreBroken(
-                f"{self.path} has format {found}, but this version reads 1 to {newest}: install the version of "
-                "food that wrote it"
+                f"the database file {self.path} has format {found}, but this version reads 1 to {newest}: "
+                "install the version of food that wrote it"
             )
         if found < FORMAT:
             self._convert()
@@ -167,7 +167,7 @@ class Store:
         self._put("starts", starts)
         self._format = FORMAT
         if type(store := self._get("store")) is not str:
-            raise ValueError("the store's ID in the database is not a string")
+            raise ValueError("the store ID saved in the database is invalid: it must be a string")
         recovered = self._recover(Member(node, store), starts)
         self._put("format", self._format)  # only known after the memberships were read
         return recovered
@@ -299,7 +299,7 @@ class Store:
         try:
             return self._recover_state()
         except (sqlite3.Error, OSError) as error:
-            raise self._db.failure("loading a snapshot", error) from error
+            raise self._db.failure("loading a snapshot into this node's database", error) from error
         except ValueError as error:
             raise classify(self.path, error) from error
         finally:
@@ -405,7 +405,7 @@ class Store:
     def _get(self, name: str) -> Any:
         row = self._db.execute("SELECT value, sum FROM meta WHERE name = ?", name).fetchone()
         if row is None:
-            raise ValueError(f"the database's metadata row {name} is missing")
+            raise ValueError(f"the database's metadata row {name} is missing, so the store cannot be loaded")
         verify(name, row[0], row[1], name)
         return msgpack.unpackb(row[0])
 
@@ -461,7 +461,9 @@ class Store:
             unused_pages = self._db.execute("PRAGMA freelist_count").fetchone()[0]
             unused = unused_pages * self._db.execute("PRAGMA page_size").fetchone()[0]
         except (OSError, sqlite3.Error) as error:
-            raise StoreBroken(f"measuring free space failed: {describe(self.path, error)}") from error
+            raise StoreBroken(
+                f"measuring free disk space for the database failed: {describe(self.path, error)}"
+            ) from error
         free = found.f_bavail * found.f_frsize
         pending_bytes = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
         left = max(0, free + min(free, unused) - pending_bytes)

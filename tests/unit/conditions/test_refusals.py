@@ -153,8 +153,8 @@ def test_denials_are_logged_with_the_whole_key_and_without_the_remedy():
         denials.count(core_result(name).value["text"])
     denials.log(lines.append, 0)
     assert lines == [
-        "denied 1 request: the user 'alice' may not write ': foodctl needs the role root for this'",
-        "denied 1 request: this key has been withdrawn",
+        "denied 1 client request: the user 'alice' may not write ': foodctl needs the role root for this'",
+        "denied 1 client request: this key has been withdrawn",
     ]
 
 

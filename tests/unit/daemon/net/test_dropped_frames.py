@@ -12,7 +12,7 @@ def test_counts_are_logged_once_a_minute() -> None:
     refused = Counter({"from n9: no key": 2})
     dropped.count("from a peer: noise")
     dropped.log(lines.append, refused, LOG_EVERY_MS)
-    assert lines == ["dropped 1 frame from a peer: noise", "refused 2 connections from n9: no key"]
+    assert lines == ["dropped 1 message from a peer: noise", "refused 2 incoming connections from n9: no key"]
     assert not refused and not dropped.counts
     dropped.count("from a peer: noise")
     dropped.log(lines.append, refused, 2 * LOG_EVERY_MS - 1)

@@ -34,7 +34,7 @@ def test_damage_in_the_middle_of_the_write_ahead_log_is_corruption(tmp_path: Pat
     data = wal(tmp_path)
     data[32 + int((len(data) - 32) * part) + 1000] ^= 1
     (tmp_path / "food.db-wal").write_bytes(data)
-    assert "before later valid writes" in corruption_of(tmp_path)
+    assert "would lose the valid writes later in this write-ahead log" in corruption_of(tmp_path)
 
 
 @pytest.mark.parametrize("place", [2000, 23])  # in the page; in the checksum, which the next frame continues
@@ -46,7 +46,7 @@ def test_damage_to_the_only_earlier_commit_is_corruption(tmp_path: Path, place: 
     assert first < second
     data[first + place] ^= 1
     (tmp_path / "food.db-wal").write_bytes(data)
-    assert f"damaged at byte {first}, before later valid writes" in corruption_of(tmp_path)
+    assert f"damaged at byte {first}; opening the database would lose the valid writes" in corruption_of(tmp_path)
 
 
 @pytest.mark.parametrize("at", [0, 9, 17, 25])
