@@ -1,4 +1,4 @@
-"""Programs and scripts that were written for the releases 979db28 and 6071b96 work with today's food.
+"""Programs and scripts that were written for released versions work with today's food.
 
 Do not adapt them to a change of food: users cannot adapt theirs. Add a program for each new release.
 """
@@ -516,3 +516,44 @@ def test_the_etcd_port_of_the_second_release(node, ctl):
     has(etcd("/version")[1], etcdserver=str, etcdcluster=str)
     metrics = (SECOND / "metrics.txt").read_text().split()
     assert sorted({*metrics} - {*re.findall(r"^# TYPE (\S+)", etcd("/metrics")[1], re.M)}) == [], "lost metrics"
+
+
+# --- Programs for 0.4.0 ---
+
+
+def test_error_reasons_of_0_4_0(node):
+    with food.Client([node.endpoint], timeout_s=60, key_file=node.keys[SECOND]) as client:
+        with raises(TooLarge, reason="key_size", detail="", maybe_executed=False):
+            client.put("k" * 1025, "v")
+        with raises(BadRequest, code="bad_request", reason="duplicate_key", detail=""):
+            client.txn(then=[Put("lamp", "on"), Put("lamp", "off")])
+        with raises(Refused, code="refused", reason="no_import", detail=""):
+            client.import_step("give_up")
+    with Wire(node.endpoint, node.keys[SECOND]) as wire:
+        for kind, body in (("r", ["frobnicate"]), ("w", [0, 0, 0, "frobnicate"])):
+            code, answer = wire.ask(kind, body)
+            has(answer | {"code": code}, code="bad_request", reason="unknown_operation", text=str)
+
+
+def test_condition_codes_and_metrics_of_0_4_0(node, ctl):
+    def metrics():
+        return etcd("/metrics")[1]
+
+    status = has(ctl("status"), conditions=[])
+    has(status["members"][0], node="n1", code="primary")
+    has(status["failover"], obstacles=list)
+    eventually("the etcd port answers", etcd_is_up)
+    with node.client(60) as client:
+        client.grant(600, number=int.from_bytes(b"restore"))  # as an interrupted restore leaves it
+        try:
+            [condition] = eventually("a condition is reported", lambda: client.status().conditions.get("n1"))
+            assert [str(condition.code), condition.severity.name] == ["restore_unfinished", "WARNING"]
+            [reported] = ctl("status")["conditions"]
+            has(reported, node="n1", code="restore_unfinished", severity="warning", text=condition.text)
+            series = 'food_condition{code="restore_unfinished",node="n1",severity="warning"} 1'
+            eventually("the metrics show the condition", lambda: series in metrics())
+        finally:
+            ctl("restore", "--give-up")
+    histograms = re.findall(r"^# TYPE (\S+) histogram", metrics(), re.M)
+    assert {"food_commit_duration_seconds", "food_disk_sync_duration_seconds"} <= {*histograms}
+    assert "--pause" in ctl("doctor", "--help", text=True)

@@ -4,22 +4,27 @@ import json
 import lzma
 import shutil
 import signal
-from contextlib import closing
+from contextlib import closing, contextmanager
+from pathlib import Path
 
 import msgpack
 import pytest
-from compatibility.released import FIRST, SAMPLES, SECOND, THIRD, SampleNode, Wire, has, private
+from compatibility.released import FIFTH, FIRST, FOURTH, SAMPLES, SECOND, THIRD, SampleNode, Wire, has, private
 from support.daemons import Cluster
 from support.waiting import eventually
 
-from food import Client
+from food import Client, Refused
 from food.core.state.commands import LOG_VERSION
 from food.daemon.storage.store import FORMATS_READ, Store
+from food.foodctl.backups import alarm
+from food.foodctl.backups import directory as backup_directory
 from food.foodctl.backups.file import KINDS
 from food.foodctl.command_line import main as foodctl
+from food.foodctl.mounts import Mount
 from food.guardian.parameters import InvalidParameter
 from food.guardian.startup import last_good, store_location
 from food.guardian.startup.bootstrap_record import BootstrapRecord
+from food.shared.backup_status import BACKUP_STATUS_FILE, read_backup_status
 
 PORT = 21_350
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(SAMPLES.glob("*/expected.json"))}
@@ -160,3 +165,101 @@ def test_released_location_record_prevents_a_new_store_elsewhere(tmp_path, monke
     store_location.check_location(note, "/var/lib/food/food")
     with pytest.raises(InvalidParameter, match="the most recently used store is in /var/lib/food/food"):
         store_location.check_location(note, str(tmp_path))
+
+
+# --- Backups and restores ---
+
+
+@contextmanager
+def primary(sample=None):
+    """Start a cluster of one node, on the sample's store if there is one. Yield the node and a client that is root."""
+    cluster = Cluster(1, PORT)
+    if sample:
+        thaw(sample / "n1", cluster["n1"].data_dir)
+    with cluster, pytest.MonkeyPatch.context() as patch:
+        patch.delenv("FOOD_KEY_FILE")
+        patch.setenv("FOOD_ENDPOINTS", socket := str(cluster["n1"].run_dir / "client.sock"))
+        cluster.promote("n1")
+        with Client([socket], 60) as root:
+            yield cluster["n1"], root
+
+
+def json_of_foodctl(capsys, *argv):
+    assert foodctl(["--timeout", "60", "--output", "json", *map(str, argv)]) == 0
+    return json.loads(capsys.readouterr().out)
+
+
+@pytest.mark.parametrize("store", [None, FOURTH / "import"], ids=["new store", "interrupted import"])
+def test_etcd_snapshot_with_users_is_imported(store, tmp_path, capsys):
+    expected, snapshot = json.loads((FOURTH / "etcd.json").read_text()), tmp_path / "etcd.db"
+    snapshot.write_bytes(lzma.decompress((FOURTH / "etcd.db.xz").read_bytes()))
+    present = 1 if store else 0
+    with primary(store) as (_, root):
+        if store:
+            with pytest.raises(Refused) as refusal:
+                root.get("empty")
+            assert refusal.value.reason == "importing"
+        else:
+            eventually("the log's version rises", root.revision)
+        has(json_of_foodctl(capsys, "restore", snapshot), written=3 - present, present=present, users_on=True)
+        assert in_hex(root.range(b"")) == expected["rows"]
+        # Only food's own bucket has the password hashes, the public key and the user `shared`.
+        assert in_hex(root.users().for_loading()) == expected["users"]
+
+
+@pytest.mark.parametrize(
+    ("release", "markers"), [(FOURTH, [b"restore"]), (FIFTH, [b"restore", b"restore+"])], ids=["0.3.0", "0.4.0"]
+)
+def test_interrupted_restore_is_resumed_and_its_grant_revoked(release, markers, capsys):
+    sample = release / "restore"
+    expected = json.loads((sample / "expected.json").read_text())
+    with primary(sample) as (node, root):
+        leases = sorted(root.leases())
+        assert leases == [int.from_bytes(marker) for marker in markers]
+        assert [[lease, root.lease_info(lease).ttl_s] for lease in leases] == expected["leases"]
+        assert root.users().users["shared"].roles == ["root"]
+        shared_key = "--endpoints", node.endpoint, "--key-file", node.cluster.key_file
+        has(json_of_foodctl(capsys, *shared_key, "restore", sample / "food.backup"), written=2, present=1)
+        assert in_hex([item[:2] for item in root.range(b"")]) == [row[:2] for row in expected["rows"]]
+        assert in_hex(root.users().for_loading()) == expected["users"]
+        assert root.leases() == []
+
+
+def test_restore_grant_of_0_4_0_is_revoked_without_the_backup_file(capsys):
+    with primary(FIFTH / "restore") as (_, root):
+        has(json_of_foodctl(capsys, "restore", "--give-up"), given_up=True)
+        assert (root.users().users["shared"].roles, root.leases(), root.count()) == ([], [], 1)
+
+
+def test_released_scheduled_backup_stays_in_the_rotation(tmp_path, monkeypatch, capsys):
+    backups = shutil.copytree(FOURTH / "scheduled/backups", tmp_path / "backups")
+    [released] = backups.iterdir()
+    has(json_of_foodctl(capsys, "check-backup", released), keys=1)
+    monkeypatch.setattr("socket.gethostname", lambda: "n1.example.org")
+    monkeypatch.setattr(alarm, "local_clones", lambda: ["food"])
+    monkeypatch.setattr(backup_directory, "MOUNT_RECORD", f"{tmp_path}/{{}}.backup-mounts")
+    with primary(FOURTH / "scheduled") as (_, root):
+        root.put("lamp", "off")
+        result = has(json_of_foodctl(capsys, "backup", "--keep", 1, backups), keys=1, deleted=1)
+    assert [*backups.iterdir()] == [Path(result["file"])] != [released]
+
+
+@pytest.mark.quick
+def test_released_backup_status_is_read():
+    assert BACKUP_STATUS_FILE.format("food") == "/etc/food/food.backup-note"
+    warning, from_s = json.loads((FOURTH / "scheduled/expected.json").read_text())["status"]
+    assert warning.startswith("scheduled backup is overdue")
+    assert read_backup_status(str(FOURTH / "scheduled/food.backup-note")) == (warning, from_s)
+
+
+@pytest.mark.quick
+def test_released_mount_record_prevents_backups_below_missing_mounts(monkeypatch):
+    assert backup_directory.MOUNT_RECORD.format("food") == "/etc/food/food.backup-mounts"
+    monkeypatch.setattr(backup_directory, "MOUNT_RECORD", f"{FIFTH}/{{}}.backup-mounts")
+    monkeypatch.setattr(backup_directory, "fstab_mount_points", list)
+    monkeypatch.setattr(backup_directory, "mount_of_directory", lambda _: Mount("/", "8:1", "ext4"))
+    mounts = backup_directory.ExpectedMounts("food")
+    mounts.require_mounted(Path("/mnt/other/food"))
+    for point in ("/mnt/backups", "/mnt/off site"):
+        with pytest.raises(Refused, match=f"{point} is not mounted"):
+            mounts.require_mounted(Path(point, "food"))

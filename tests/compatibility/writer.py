@@ -18,8 +18,9 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from unittest import mock
 
 import msgpack
 import zmq
@@ -314,6 +315,129 @@ def interface(sample):
     }
     lines = (f"{json.dumps(name)}: {json.dumps(value)}" for name, value in found.items())
     (sample / "interface.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+
+
+# --- Backups and restores, from 0.3.0 on ---
+
+# Each of these is a prelude for run_foodctl. The first two exit as if killed, after the first key.
+KILL_RESTORE = """
+from food.foodctl.backups import restore
+restore.CLIENTS = restore.BATCH_KEYS = 1
+one_round = restore.Restore._round
+restore.Restore._round = lambda *args: (one_round(*args), os._exit(137))
+"""
+KILL_IMPORT = """
+from food.foodctl.backups import etcd_import
+def first_row(rows):
+    yield [next(iter(rows))]
+    os._exit(137)
+etcd_import._pieces = first_row
+"""
+SCHEDULE_ON_N1 = """
+import socket
+from food.foodctl.backups import series
+socket.gethostname = lambda: "n1.example.org"
+series.BACKUP_NOTE = {!r}
+"""
+
+
+def run_foodctl(*argv, prelude="", code=0):
+    """Run foodctl after the Python statements in `prelude`, and check its exit code."""
+    program = f"import os, sys\n{prelude}\nfrom food.foodctl.command_line import main\nsys.exit(main(sys.argv[1:]))"
+    done = subprocess.run([sys.executable, "-c", program, "--timeout", "60", *map(str, argv)], check=False)
+    assert done.returncode == code, argv
+
+
+@contextmanager
+def new_primary():
+    """Start a cluster of one node. Yield the node, its client socket, and a client with the role root."""
+    from support.daemons import Cluster
+
+    from food import Client
+
+    with Cluster(1, PORT) as cluster:
+        cluster.promote("n1", 60)
+        del os.environ["FOOD_KEY_FILE"]
+        socket = str(cluster["n1"].run_dir / "client.sock")
+        with Client([socket], 60) as client:
+            while not client.revision():  # until the log's version has risen
+                time.sleep(0.1)
+            yield cluster["n1"], socket, client
+
+
+def add_keys_and_users(client):
+    """Write three keys, and enable authentication with no role for the shared key. Return the rows and users."""
+    pairs = [[b"empty", b""], [b"lamp", "größe\n".encode()], [b"\xff\x00", bytes(range(256))]]
+    rows = [[key, value, client.put(key, value)] for key, value in pairs]
+    for name in ("root", "billing"):
+        client.change_users("add_role", name)
+        client.change_users("add_user", name, b"a hash")
+        client.change_users("grant_role", name, name)
+    client.change_users("grant", "billing", b"lamp", b"lamq", 2)
+    client.change_users("add_key", "billing", b"billing".ljust(32))
+    client.change_users("enable")
+    client.change_users("revoke_role", "shared", "root")
+    return {"rows": rows, "users": client.users().for_loading()}
+
+
+def kill_and_freeze(directory, node, expected):
+    directory.mkdir(exist_ok=True)
+    node.kill()
+    freeze(directory, {"n1": node.data_dir}, expected)
+
+
+def snapshot_with_users(sample):
+    """Write an etcd snapshot with users, and a store in which the import of that snapshot was interrupted."""
+    with tempfile.TemporaryDirectory(prefix="food-") as name:
+        snapshot = Path(name, "etcd.db")
+        with new_primary() as (_, socket, client):
+            expected = add_keys_and_users(client)
+            run_foodctl("--endpoints", socket, "backup", "--format", "etcd", snapshot)
+        (sample / "etcd.db.xz").write_bytes(lzma.compress(snapshot.read_bytes()))
+        (sample / "etcd.json").write_text(json.dumps(expected, default=bytes.hex) + "\n")
+        with new_primary() as (node, socket, _):
+            run_foodctl("--endpoints", socket, "restore", snapshot, prelude=KILL_IMPORT, code=137)
+            kill_and_freeze(sample / "import", node, {})
+
+
+def scheduled_backup(sample):
+    """Write a scheduled backup, its status file, and the store whose cluster identity is in the backup's name."""
+    backups = sample / "scheduled/backups"
+    backups.mkdir(parents=True)
+    prelude = SCHEDULE_ON_N1.format(f"{backups.parent}/{{}}.backup-note")
+    with new_primary() as (node, socket, client):
+        client.put(b"lamp", b"on")
+        run_foodctl("--endpoints", socket, "backup", "--keep", 1, "--overdue-h", 26, backups, prelude=prelude)
+        from food.shared.marks import read_backup_note
+
+        kill_and_freeze(backups.parent, node, {"status": read_backup_note(f"{backups.parent}/food.backup-note")})
+
+
+def interrupted_restore(sample):
+    """Write a backup, and a store in which its restore with the shared key was interrupted."""
+    backup = sample / "restore/food.backup"
+    backup.parent.mkdir()
+    with new_primary() as (_, socket, client):
+        expected = add_keys_and_users(client)
+        run_foodctl("--endpoints", socket, "backup", backup)
+    with new_primary() as (node, _, client):
+        remote = "--endpoints", node.endpoint, "--key-file", node.cluster.key_file
+        run_foodctl(*remote, "restore", backup, prelude=KILL_RESTORE, code=137)
+        expected["leases"] = [[lease, client.lease_info(lease).ttl_s] for lease in sorted(client.leases())]
+        kill_and_freeze(backup.parent, node, expected)
+
+
+def backup_mounts(sample):
+    """Record two mount points of backup directories, without mounting anything."""
+    from food.foodctl.backups import directory
+    from food.foodctl.mounts import Mount
+
+    for point in ("/mnt/backups", "/mnt/off site"):
+        with (
+            mock.patch.object(directory, "MOUNT_RECORD", f"{sample}/{{}}.backup-mounts"),
+            mock.patch.object(directory, "mount_of_directory", return_value=Mount(point, "0:99", "nfs4")),
+        ):
+            directory.ExpectedMounts("food").record(Path(point, "food"))
 
 
 if __name__ == "__main__":
