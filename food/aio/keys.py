@@ -569,7 +569,7 @@ class Keys:
         except Unavailable as error:  # Unavailable promises that nothing was changed
             if not deleted:
                 raise
-            raise OutcomeUnknown(f"{error}; {pluralize(deleted, 'key')} already deleted") from None
+            raise OutcomeUnknown(f"{error}; this call had already deleted {pluralize(deleted, 'key')}") from None
         except FoodError as error:
             if deleted:
                 error.maybe_executed = error.executed = True
