@@ -159,7 +159,7 @@ def configuration_warning() -> str | None:
     Returns "" if nothing is, and None if this action cannot tell.
     """
     if is_external_configured() and misplaced_parameter_error():
-        return f"{misplaced_parameter_error()}; food would not start again"
+        return f"{misplaced_parameter_error()}; food would fail at its next start"
     if is_manual_run():
         return None
     if allows_multiple_primaries():

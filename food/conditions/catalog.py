@@ -69,10 +69,10 @@ class Code(Enum):
 
     # --- Two members ---
 
-    ALONE = Entry(Kind.MEMBERS, WARNING, "ALONE ({peers}): on one disk only",
+    ALONE = Entry(Kind.MEMBERS, WARNING, "ALONE ({peers}): new writes are on one disk only",
         doc="The primary of [two nodes](concepts/two-nodes.md) continues without its peer. Repair the peer and start"
             " it.")
-    AWAITING_TAKEOVER = Entry(Kind.ROLE, WARNING, "in sync; {node} is silent",
+    AWAITING_TAKEOVER = Entry(Kind.ROLE, WARNING, "in sync; the primary {node} is silent",
         doc="The primary does not answer. This node takes over once Pacemaker has fenced it or stopped food there.")
     PEER_SILENT = Entry(Kind.ROLE, WARNING, _SILENT, doc=f"Pacemaker must fence the peer first. {_TWO_NODES}")
     PEER_SILENT_FENCING_DISABLED = Entry(Kind.ROLE, WARNING, f"{_SILENT}; fencing is disabled", "start {node}",
@@ -85,9 +85,10 @@ class Code(Enum):
     PEER_SILENT_PACEMAKER_STOPPED = Entry(Kind.ROLE, WARNING,
         f"{_SILENT}; Pacemaker does not run there, and will not fence it", "pcs stonith fence {node}",
         doc="The cluster was stopped on the peer while food kept running.")
-    PAIRING_LOST = Entry(Kind.ROLE, WARNING, "writes wait: {cause}, and {node} may have written alone", "start {node}",
+    PAIRING_LOST = Entry(Kind.ROLE, WARNING,
+        "writes wait: {cause}, and {node} may have accepted writes alone", "start {node}",
         doc=f"This node was paused or reported as fenced, and its peer has not answered since. {_TWO_NODES}")
-    PEER_NOT_SEEN = Entry(Kind.ROLE, WARNING, "isolated: no answer from {node}, which may have written alone",
+    PEER_NOT_SEEN = Entry(Kind.ROLE, WARNING, "isolated: no answer from {node}, which may have accepted writes alone",
         "start food on {node}, or check the network",
         doc="food started here while its peer was silent. If you cannot start the peer, see"
             " [two nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).")
@@ -119,25 +120,25 @@ class Code(Enum):
     ISOLATED = Entry(Kind.ROLE, WARNING, "isolated: no answer from {nodes}", "start food there, or check the network",
         doc="The node reaches no majority of the members. food does not run on a node in `standby`.")
     STORE_MISSING = Entry(Kind.ROLE, WARNING,
-        "isolated: the former store of {nodes} is missing, and may hold newer writes",
+        "isolated: the old data directory of {nodes} is missing, and may hold newer writes",
         "put the old data directory back there",
         doc="The node answers, but with a new store, which has no vote. See"
             " [a replaced disk](guides/recovery.md#a-lost-damaged-or-copied-disk).")
     LAST_STORE = Entry(Kind.ROLE, WARNING,
-        "isolated: the former store of {nodes} is missing, and may hold newer writes",
+        "isolated: the old data directory of {nodes} is missing, and may hold newer writes",
         "put the old data directory back there; only if it is lost for good, run foodctl member survive on {here},"
         " which loses any writes that {here} lacks",
         doc="All other nodes answer with empty stores, so this node has the only data. See"
             " [a replaced disk](guides/recovery.md#a-lost-damaged-or-copied-disk).")
     LAST_ANSWERING_STORE = Entry(Kind.ROLE, WARNING,
-        "isolated: the former store of {nodes} is missing, and it or {silent} may hold newer writes",
+        "isolated: the old data directory of {nodes} is missing, and it or {silent} may hold newer writes",
         "start food on {silent}, or put the old data directory back on {nodes}; only if all of these are lost for good,"
         " run foodctl member survive on {here}, which loses any writes that {here} lacks",
         doc="The silent nodes are not in this node's member list, but they may have joined while this node was off.")
     REMOVAL_PENDING = Entry(Kind.ROLE, WARNING,
         "isolated: a member's removal (member list version {number}) cannot finish while that node is down; start it",
         doc="A `foodctl member remove` was interrupted. Start the node that was being removed.")
-    MEMBER_LIST_OUTDATED = Entry(Kind.ROLE, WARNING, "catching up: {node} knows a newer member list",
+    MEMBER_LIST_OUTDATED = Entry(Kind.ROLE, WARNING, "catching up: {node} has a newer member list than this node",
         doc="The node can be promoted again once it has received that list.")
     LEARNER = Entry(Kind.ROLE, WARNING,
         "learner: this node's store is not a voting member (member list version {number})", "{command}",
@@ -148,7 +149,7 @@ class Code(Enum):
         doc="The node gave up the primary role because its commits stalled. This ends after 10 s.")
     PROMOTION_LOST = Entry(Kind.ROLE, WARNING, "promotion failed or lost in epoch {epoch}: {cause}",
         doc="The promotion failed, or another node has taken over. Pacemaker moves the role.")
-    NOT_ADOPTED = Entry(Kind.ROLE, WARNING, "running, but not adopted by Pacemaker",
+    NOT_ADOPTED = Entry(Kind.ROLE, WARNING, "resource not started: food runs, but is not adopted by Pacemaker",
         doc="With `external=true`: let Pacemaker start the resource on this node.")
     FOREIGN_STORE = Entry(Kind.ROLE, WARNING, "this data directory is from a different cluster than {nodes}",
         doc="Move its data directory away. The node then starts again as a learner.")
@@ -181,9 +182,9 @@ class Code(Enum):
     BOOTSTRAP_NEEDS_NAMED = Entry(Kind.ROLE, WARNING, "first start needs {nodes}: waiting for {missing}",
         doc="Start food on the nodes that `foodctl member bootstrap` named.")
     BOOTSTRAP_NODES_DIFFER = Entry(Kind.ROLE, WARNING,
-        "first start: {node} has another node list in Corosync ({nodes})",
+        "first start blocked: {node} has a different node list in Corosync ({nodes})",
         doc="Make corosync.conf the same on all nodes.")
-    EMPTY_AWAITING_LOG = Entry(Kind.ROLE, WARNING, "empty: waiting for the log from {node}",
+    EMPTY_AWAITING_LOG = Entry(Kind.ROLE, WARNING, "empty: waiting to copy the data from {node}",
         doc="This node is empty, and the others have data. Wait until it is a learner.")
     EMPTY_AWAITING_PRIMARY = Entry(Kind.ROLE, WARNING,
         "empty: waiting for a primary; {node} has data, but cannot be promoted",
@@ -191,9 +192,9 @@ class Code(Enum):
     EMPTY_AWAITING_PEERS = Entry(Kind.ROLE, WARNING,
         "empty, but this node once had data: waiting for {missing}, which may still have it",
         doc="Start these nodes. This node then copies the data by itself.")
-    EMPTY_PEER_HAD_STORE = Entry(Kind.ROLE, WARNING, "empty, and {node} had a store: not bootstrapping",
+    EMPTY_PEER_HAD_STORE = Entry(Kind.ROLE, WARNING, "empty, and {node} once had data: not bootstrapping",
         "see its food-state in crm_mon -A1", doc="This node is new, and the other node has lost its store.")
-    ALL_STORES_LOST = Entry(Kind.ROLE, WARNING, "no node has data, but {node} had a store: not bootstrapping",
+    ALL_STORES_LOST = Entry(Kind.ROLE, WARNING, "no node has data, but {node} once had data: not bootstrapping",
         "to bring the data back from /OLD: {recovery}. Only if it is lost for good, begin empty:"
         " `foodctl member bootstrap {nodes}`. To restore a backup: begin empty, then `foodctl restore FILE`",
         doc="See [when all stores are gone](guides/recovery.md#when-all-stores-are-gone).")
@@ -225,7 +226,7 @@ class Code(Enum):
             " [when a disk fills](guides/full-store.md#when-a-disk-fills).")
     FEW_INODES = Entry(Kind.INODES, WARNING, "hardly any inodes are left for {directory}",
         "delete files there, or food may not start again", doc="`df -i` counts the inodes.")
-    LOW_MEMORY = Entry(Kind.MEMORY, WARNING, "short of memory, so food keeps less watch history and log",
+    LOW_MEMORY = Entry(Kind.MEMORY, WARNING, "short of memory, so food keeps less watch history and replication log",
         "delete keys, or give the node more memory", doc="See [sizing](concepts/memory.md).")
     IMPORT_UNFINISHED = Entry(Kind.IMPORT, CRITICAL, "import unfinished",
         doc="No key is served. Wait for `foodctl restore`. If it has exited,"
@@ -245,7 +246,7 @@ class Code(Enum):
         doc="The node's Python or its libraries changed. The daemon keeps running, but [the role cannot"
             " move](concepts/failover.md#when-python-changes-under-a-running-daemon). After a repair, it ends by"
             " itself.")
-    LINK_UNUSED = Entry(Kind.LINKS, WARNING, "{detail}, and restart food here",
+    LINK_UNUSED = Entry(Kind.LINKS, WARNING, "{detail}, then restart food on this node",
         doc="The daemon cannot listen on a link that was added to Corosync.")
     PACEMAKER_TOOL_FAILS = Entry(Kind.PACEMAKER, WARNING, _DETAIL,
         doc="One of Pacemaker's commands keeps failing or hangs, for example because /run is full. Pacemaker lacks this"
@@ -253,7 +254,7 @@ class Code(Enum):
     SETTING_REPLACED = Entry(Kind.GUARDIAN, WARNING, _DETAIL,
         doc="A parameter or its file is invalid, and the text says what food uses instead. Correct it"
             " ([wrong values](guides/configure.md#correct-an-invalid-value)).")
-    START_WOULD_FAIL = Entry(Kind.GUARDIAN, WARNING, "{detail}; food would not start again",
+    START_WOULD_FAIL = Entry(Kind.GUARDIAN, WARNING, "{detail}; food would fail at its next start",
         doc="A parameter or a file is invalid, and there is no fallback. Correct it before food restarts.")
     CONFIGURATION_CHANGED = Entry(Kind.GUARDIAN, WARNING,
         "the configuration file has changed: the next start uses {settings}",
@@ -267,7 +268,7 @@ class Code(Enum):
         doc="Make /etc/food writable. Until then, food remembers that this node had a store only until the next boot.")
     GATEWAY_DOWN = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway is down: {cause}",
         doc="The guardian keeps restarting the gateway. food's own clients are not affected.")
-    GATEWAY_DEGRADED = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway: {detail}",
+    GATEWAY_DEGRADED = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway has a problem: {detail}",
         doc="The gateway runs, but has a fault, such as a certificate file that it cannot load.")
     UNSPECIFIED = Entry(Kind.GUARDIAN, WARNING, _DETAIL,
         doc="The condition comes from another version of food, which sent no code or an unknown one. Read its text.")
@@ -278,21 +279,22 @@ class Code(Enum):
         doc="The node has not answered since the reporting daemon started.")
     PEER_UNREACHABLE = Entry(Kind.PEER, WARNING, "no answer for {seconds} s",
         doc="Start food there, or check the network and the firewall.")
-    PEER_RECEIVING_SNAPSHOT = Entry(Kind.PEER, WARNING, "{state}: snapshot, {progress}",
+    PEER_RECEIVING_SNAPSHOT = Entry(Kind.PEER, WARNING, "{state}: receiving a snapshot, {progress}",
         doc="The node is too far behind for the log, and copies the whole store.")
     PEER_DIVERGED = Entry(Kind.PEER, WARNING,
         "its data differs at log entry {entry}: its hash is {there}, the reporting node's is {here}",
         doc=_DIVERGED)
     PEER_AWAY = Entry(Kind.PEER, WARNING, "away, {state}: rejoins once it has caught up",
         doc="The primary continued without this node.")
-    PEER_DEPARTED = Entry(Kind.PEER, WARNING, "away, left Corosync's node list", "foodctl member remove {node}",
+    PEER_DEPARTED = Entry(Kind.PEER, WARNING,
+        "away, and cannot rejoin: not in Corosync's node list", "foodctl member remove {node}",
         doc="The node cannot rejoin, because it is not in Corosync's node list.")
     PEER_LEARNER = Entry(Kind.PEER, WARNING, "learner, {state}", "{command}",
         doc="The node receives all data but does not vote ([members](guides/members.md)).")
 
     # --- Failover blockers ---
 
-    BLOCKED_NO_MAJORITY = Entry(Kind.FAILOVER, WARNING, "no majority would be left: {causes}",
+    BLOCKED_NO_MAJORITY = Entry(Kind.FAILOVER, WARNING, "no majority would be left without the primary: {causes}",
         doc="Too few of the other members can acknowledge a write. The rest of the text names them.")
     BLOCKED_ALONE = Entry(Kind.FAILOVER, WARNING, "only {node} has the newest writes, until {peers} is a member again",
         doc="One of two nodes is ALONE. Bring its peer back.")
@@ -325,7 +327,7 @@ class Code(Enum):
     BLOCKED_UNMANAGED = Entry(Kind.FAILOVER, WARNING, "{clone} is unmanaged or in maintenance, see pcs status",
         doc="Pacemaker would promote nobody. End the maintenance.")
     BLOCKED_MAINTENANCE = Entry(Kind.FAILOVER, WARNING,
-        "the cluster is in maintenance mode, so Pacemaker would fence and promote nobody", doc="End the maintenance.")
+        "the cluster is in maintenance mode, so Pacemaker would neither fence nor promote", doc="End the maintenance.")
     BLOCKED_FENCING_DISABLED = Entry(Kind.FAILOVER, WARNING, "fencing is disabled",
         "pcs property set stonith-enabled=true", doc="Two nodes need fencing.")
     BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING,
@@ -341,7 +343,7 @@ class Code(Enum):
     BLOCKED_PEER_CHECK_FAILS = Entry(Kind.FAILOVER, WARNING, "{node} gets no answer from Pacemaker about {peer}",
         "see the system log on {node}", doc="Pacemaker's commands fail on the first node. Its log names the command.")
     BLOCKED_PACEMAKER_STOPPED = Entry(Kind.FAILOVER, WARNING,
-        "Pacemaker does not run on {peer}, so nobody would fence it", "pcs cluster start {peer}",
+        "Pacemaker does not run on {peer}, so that node would not be fenced if it failed", "pcs cluster start {peer}",
         doc="Start the cluster there.")
     BLOCKED_RENAMED = Entry(Kind.FAILOVER, WARNING,
         "{node} cannot continue alone while it is listed as {former}, its former name",

@@ -196,7 +196,7 @@ class Candidate:
         if any(reply.last != START for reply in sealed.values()):
             return
         if former := next((m.node for m, reply in sorted(sealed.items()) if reply.nodes == HAD_STORE), None):
-            self.failed = f"{former} had a store: not bootstrapping an empty cluster; see crm_mon -A1"
+            self.failed = f"{former} once had data: not bootstrapping an empty cluster; see crm_mon -A1"
             return
         nodes = local.bootstrap.nodes
         different = next((m.node for m, reply in sorted(sealed.items()) if reply.nodes != nodes), None)

@@ -267,7 +267,7 @@ class Pair:
     def _unpair(self, why: str) -> None:
         if self.paired_peer():
             self.unpaired_reason = why
-            self._local.outbox.log("warning", f"unable to continue alone until the peer replies again: {why}")
+            self._local.outbox.log("warning", f"this node cannot take over alone until its peer replies again: {why}")
         self._paired, self._unpaired_round = None, self._peers.round
 
     def verdict_on(self, sender: Member, poll: Poll) -> Verdict:
@@ -451,7 +451,9 @@ class Pair:
         # A member that replies with data is not lost, which cancels the operator's `survive` command.
         if self.forced_membership and reply.last != START:
             self.forced_membership = None
-            self._local.outbox.log("warning", "foodctl member survive canceled: another node has data")
+            self._local.outbox.log(
+                "warning", "foodctl member survive canceled: another node answered and still has data"
+            )
 
     def leadership_blocker(self, since_ms: int) -> Condition | None:
         """Return why a process that started as the only member must not lead yet, or None if it may (protocol.md, T5).

@@ -96,7 +96,8 @@ class Peers:
         if reply.round > self._replaced_round.get(sender.store, reply.round):  # it runs after all: protocol.md, T8
             del self.replaced[sender.store], self._replaced_round[sender.store]
             self._local.outbox.log(
-                "error", f"FALSE PROOF: {sender.node} answers from a data directory that was believed to be replaced"
+                "error",
+                f"FALSE PROOF: {sender.node} still runs on its supposedly replaced data directory: risk of split brain",
             )
         if (polled_ms := self._polled_ms.get(reply.round)) is not None:
             self._record_reply(sender, reply, polled_ms)

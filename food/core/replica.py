@@ -293,7 +293,8 @@ class Replica:
         nodes = [*(one.node for one in members.members if known.get(one.store, 1) < ON_DEMAND_VERSION), *members.away]
         remedy = "".join(f"; if {node} is lost for good, run foodctl member remove {node}" for node in members.away)
         return Result(
-            "refused", {"text": f"{why}: update or start {', '.join(nodes)}{remedy}", "reason": Reason.OLDER_MEMBER}
+            "refused",
+            {"text": f"{why}: upgrade or start food on {', '.join(nodes)}{remedy}", "reason": Reason.OLDER_MEMBER},
         )
 
     def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
@@ -580,7 +581,8 @@ class Replica:
             # The sender promised a candidate that failed, and would refuse this epoch forever (protocol.md, P7).
             number = primary.epoch.number
             self.local.outbox.log(
-                "notice", f"new election: {sender.node} rejects epoch {number}, having voted for a failed candidate"
+                "notice",
+                f"new election: {sender.node} voted for a failed candidate, so the primary must replace epoch {number}",
             )
             self._seal_again(primary, now_ms)
 

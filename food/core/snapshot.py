@@ -180,7 +180,7 @@ class SnapshotReceiver:
                     staged.records.append((number, packed))
                 case _:
                     raise ValueError(
-                        "invalid snapshot item: expected a key, or a session or lease whose ID is not a duplicate"
+                        "invalid snapshot item from a peer: it is malformed, or repeats a session or lease ID"
                     )
         return staged
 
@@ -189,7 +189,7 @@ class SnapshotReceiver:
         builder, snapshot = self._builder, self.snapshot
         if (len(builder.records), self.received_keys) != (snapshot.records, snapshot.keys):
             raise ValueError(
-                f"the snapshot has {len(builder.records)} sessions and leases and {self.received_keys} keys,"
+                f"the received snapshot has {len(builder.records)} sessions or leases and {self.received_keys} keys,"
                 f" but its header announced {snapshot.records} and {snapshot.keys}"
             )
         state = State()

@@ -123,7 +123,7 @@ def _leaf(page: bytes, position: int) -> Iterator[Element]:
         start = at + distance
         middle = start + key_bytes
         if start < end or (end := middle + value_bytes) > len(page):
-            raise CorruptFile(f"the values of the bbolt page at byte {position:,} overlap, or end beyond it")
+            raise CorruptFile(f"the bbolt page at byte {position:,} has values that overlap or exceed the page")
         yield flags, page[start:middle], page[middle:end], position + middle
         at += ELEMENT_BYTES
 

@@ -193,7 +193,7 @@ def _digest(file: _File, has_hash: bool, progress: Callable[[int], None]) -> byt
         digest.update(file.read_exactly(at, min(READ_BYTES, end - at)))
         progress(at)
     if has_hash and file.read_exactly(end, HASH_BYTES) != digest.digest():
-        raise CorruptFile("the snapshot's SHA-256 does not match")
+        raise CorruptFile("the snapshot's SHA-256 does not match its contents")
     return digest.digest()
 
 
@@ -227,7 +227,9 @@ def _keys(
                 index_bytes -= KEY_BYTES + len(key)
         elif record:  # `snapshot restore --bump-revision` leaves an empty one
             if not (key and 1 <= created <= changed == revision and version >= 1):
-                raise CorruptFile(f"the record of revision {revision} has an invalid key, revision or version")
+                raise CorruptFile(
+                    f"the snapshot's record of revision {revision} has an invalid key, revision or version"
+                )
             if key not in index and (index_bytes := index_bytes + KEY_BYTES + len(key)) > INDEX_BYTES_MAX:
                 raise InvalidSnapshot(
                     f"{name} has too many keys: more than {len(index):,} of them exceed the limit of"

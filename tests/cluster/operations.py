@@ -276,7 +276,7 @@ class Cluster(Operator):
 
     def wait_alone(self, node: str) -> None:
         """Wait until `node` continues alone, without its peer."""
-        self.wait_state(node, ": on one disk only")
+        self.wait_state(node, " on one disk only")
 
     def wait_primary_not(self, *nodes: str) -> str:
         """Wait until a node other than `nodes` is promoted, and return it."""

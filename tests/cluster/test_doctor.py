@@ -147,7 +147,7 @@ def test_only_one_node_returns_after_a_power_failure(by_recipes: Cluster) -> Non
     cluster.wait(lambda: "no quorum until it has seen n2" in check(), "the missing quorum", PATIENT_S)
     assert doctor.findings(cluster)[0][:2] == ("danger", "no-quorum")
     cluster.operator("pcs", "quorum", "unblock", "--force")
-    cluster.wait(lambda: "n2, which may have written alone" in check(), "food's own reason", PATIENT_S)
+    cluster.wait(lambda: "n2, which may have accepted writes alone" in check(), "food's own reason", PATIENT_S)
     outage = doctor.findings(cluster, "--timeout=3")[0]
     assert outage[:2] == ("danger", "outage") and "n2 is offline" in outage.text
     lab.start("n2")

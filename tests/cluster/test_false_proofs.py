@@ -236,7 +236,7 @@ def test_a_frozen_node_is_resumed_after_the_other_one_has_died(pair, role):
         lab.kill(survivor)
         resume(cluster, victim)
         lab.wait_fenced(survivor)
-        wait_says(cluster, victim, f"{survivor} may have written alone; start {survivor}")
+        wait_says(cluster, victim, f"{survivor} may have accepted writes alone; start {survivor}")
         assert "this node was paused for" in cluster.states(victim)[victim]
         assert_writes_wait(cluster, load)
         assert not times_logged(cluster, victim, ALONE)
@@ -456,7 +456,7 @@ def test_a_node_dies_while_its_food_runs_without_pacemaker(bare):
     with cluster.load() as load:
         lab.signal(backup, "^pacemakerd", "TERM")
         cluster.wait(lambda: not lab.pids_of(backup, "^pacemakerd"), "the end of Pacemaker")
-        warning = f"Pacemaker does not run on {backup}, so nobody would fence it"
+        warning = f"Pacemaker does not run on {backup}, so that node would not be fenced if it failed"
         cluster.wait(lambda: warning in lab.run(primary, ["foodctl", "check"], check=False).stdout, "check's warning")
         lab.kill(backup)
         wait_says(cluster, primary, f"will not fence it: pcs stonith fence {backup}")

@@ -92,7 +92,11 @@ def test_two_of_three_continue_without_a_primary_whose_large_packets_are_lost(se
 @pytest.mark.parametrize(
     ("harm", "mend", "words"),
     [
-        ("mv /etc/corosync/authkey /run/away", "mv /run/away /etc/corosync/authkey", "food would not start again"),
+        (
+            "mv /etc/corosync/authkey /run/away",
+            "mv /run/away /etc/corosync/authkey",
+            "food would fail at its next start",
+        ),
         (
             "mount -o remount,nr_inodes=$(($(df --output=iused /var/lib/food | tail -1) + 20)) /var/lib/food",
             "mount -o remount,nr_inodes=100000 /var/lib/food",

@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.cluster, only_long]
 DATA = f"/var/lib/food/{RESOURCE}"
 OLD = f"{DATA}.old"
 NOTE = f"/etc/food/{RESOURCE}.founded"
-WAITS = "had a store: not bootstrapping"
+WAITS = "once had data: not bootstrapping"
 NO_HISTORY = "can no longer be watched here"
 
 

@@ -78,7 +78,7 @@ def test_either_node_continues_alone(loaded: tuple[Cluster, Load]) -> None:
         victim, left = victim_and_survivor(cluster, role)
         cluster.lab.kill(victim)
         cluster.lab.wait_fenced(victim)
-        cluster.wait_state(left, f"ALONE ({victim} fenced): on one disk only")
+        cluster.wait_state(left, f"ALONE ({victim} fenced): new writes are on one disk only")
         wait_served(cluster, load)
         kept = cluster.primary(), cluster.daemon(left)
         cluster.lab.start(victim)
@@ -121,7 +121,7 @@ def test_the_primary_is_alone_until_the_backups_killed_daemon_is_back(loaded: tu
     cluster.operator("pcs", "resource", "unmanage", CLONE)
     try:
         cluster.operator("kill", "-KILL", str(cluster.daemon(backup)), node=backup)
-        cluster.wait_state(primary, f"ALONE ({backup} stopped): on one disk only")
+        cluster.wait_state(primary, f"ALONE ({backup} stopped): new writes are on one disk only")
         wait_served(cluster, load)
     finally:
         cluster.operator("pcs", "resource", "manage", CLONE)
@@ -236,11 +236,11 @@ def test_late_poll_from_the_former_primary_does_not_let_the_backup_lead(loaded: 
     cluster.lab.run(primary, ["nft", deaf])
     try:
         cluster.operator("kill", "-KILL", str(cluster.daemon(primary)), node=primary)
-        cluster.wait_state(backup, f"in sync; {primary} is silent")
+        cluster.wait_state(backup, f"in sync; the primary {primary} is silent")
         time.sleep(BLOCKED_WRITES_S)
         for action in ("stop", "start"):
             cluster.lab.run(primary, [AGENT, action], env=BY_HAND)
-        why = f"no answer from {primary}, which may have written alone"
+        why = f"no answer from {primary}, which may have accepted writes alone"
         cluster.wait_state(backup, why)
         cluster.lab.cut(primary, links="food")
         sender = former["cluster"], primary, former["self"]["store"], str(former["self"]["starts"])
@@ -585,7 +585,7 @@ def test_stale_node_that_returns_first_waits_for_its_peer(loaded: tuple[Cluster,
     wait_served(cluster, load)
     cluster.lab.kill(survivor)
     faults.start_without_quorum(stale)
-    cluster.wait_state(stale, f"no answer from {survivor}, which may have written alone")
+    cluster.wait_state(stale, f"no answer from {survivor}, which may have accepted writes alone")
     assert_writes_wait(cluster, load)
     key = f"{load.name}/first"
     assert cluster.lab.run(stale, ["foodctl", "--timeout", "2", "get", key], check=False).returncode == 3
@@ -602,7 +602,7 @@ def test_both_are_shut_down_and_the_former_primary_returns_first(loaded: tuple[C
     wait_served(cluster, load)
     cluster.lab.shut_down(last)
     Faults(cluster).start_without_quorum(first)
-    why = f"no answer from {last}, which may have written alone"
+    why = f"no answer from {last}, which may have accepted writes alone"
     cluster.wait_state(first, why)
     assert_writes_wait(cluster, load, why)
 
@@ -621,7 +621,7 @@ def test_both_nodes_lose_power_during_a_partition(loaded: tuple[Cluster, Load]) 
     cluster.lab.kill(primary, backup)
     cluster.lab.heal()
     Faults(cluster).start_without_quorum(primary)
-    why = f"no answer from {backup}, which may have written alone"
+    why = f"no answer from {backup}, which may have accepted writes alone"
     cluster.wait_state(primary, why)
     assert_writes_wait(cluster, load, why)
 
@@ -663,7 +663,7 @@ def test_survivor_dies_just_after_food_starts_on_its_peer(
     assert not (cut and taken_in)
     cluster.lab.wait_fenced(survivor)
     time.sleep(BLOCKED_WRITES_S)  # until then the state may be one of before the death
-    alone, waits = f"ALONE ({survivor} fenced)", f"no answer from {survivor}, which may have written alone"
+    alone, waits = f"ALONE ({survivor} fenced)", f"no answer from {survivor}, which may have accepted writes alone"
     # A member that had not yet seen the survivor's process in Pacemaker cannot prove its termination.
     outcomes = [alone, waits, f"writes wait: {survivor} is silent"] if taken_in else [waits]
     cluster.wait(lambda: any(one in cluster.states().get(returning, "") for one in outcomes), f"one of {outcomes}")
@@ -763,7 +763,7 @@ def test_the_other_disk_is_lost_for_good(two_nodes: Cluster, back: bool) -> None
     shutil.rmtree(cluster.lab.path(survivor, DATA))
     led = [times_logged(cluster, node, LEADS) for node in cluster.hosts]
     faults.start_without_quorum(left)
-    cluster.wait_state(left, "which may have written alone")
+    cluster.wait_state(left, "which may have accepted writes alone")
     if back:
         cluster.lab.start(survivor)
         cluster.lab.wait_online()

@@ -111,7 +111,7 @@ def test_a_paused_machine_does_not_serve_without_the_others_writes(cluster, role
     paused, other = cluster.node_as(role)
     with cluster.writing("--shared") as load:
         resumed = pausing.pause_until_peer_dies(cluster, paused, other)
-        cluster.wait_state(paused, f"{other} may have written alone")
+        cluster.wait_state(paused, f"{other} may have accepted writes alone")
         assert pausing.read(cluster, paused).returncode > 1, "neither the value nor its absence"
         assert not load.acknowledged(resumed)
         cluster.lab.start(other)
@@ -207,7 +207,7 @@ def test_daemon_that_waits_for_its_peer_uses_little_cpu(cluster, figure):
         cluster.operator("crm_resource", "--ban", "--resource", cluster.clone, "--node", node)
         cluster.wait(lambda node=node: not cluster.runs(node), f"the end of food on {node}")
     cluster.operator("crm_resource", "--clear", "--resource", cluster.clone, "--node", first)
-    cluster.wait_state(first, "may have written alone")
+    cluster.wait_state(first, "may have accepted writes alone")
     time.sleep(LONG_SILENCE_MS / 1000)
     waiting = share(first)
     cluster.operator("crm_resource", "--clear", "--resource", cluster.clone)

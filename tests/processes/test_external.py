@@ -292,7 +292,7 @@ def test_key_file_set_on_a_running_resource_is_reported_before_the_next_start_fa
     attribute = unit.cli.directory / "attribute.food-state"
     text = "key_file is set and external is true"
     eventually("food-state says so", lambda: attribute.exists() and text in attribute.read_text())
-    assert "food would not start again" in attribute.read_text()
+    assert "food would fail at its next start" in attribute.read_text()
     assert unit.pids() == before
 
 

@@ -240,9 +240,9 @@ def test_older_member_blocks_imports_and_negative_lease_ids(tmp_path, wanted, ca
         assert foodctl(cluster, "restore", path) == 6 and "on every member: update" in capsys.readouterr().err
         assert cluster["n3"].request("demote")["rc"] == 0
         cluster.promote("n1")
-        assert foodctl(cluster, "restore", path) == 6 and "update or start n3" in capsys.readouterr().err
+        assert foodctl(cluster, "restore", path) == 6 and "upgrade or start food on n3" in capsys.readouterr().err
         with gateway_of(cluster["n1"]) as gateway:
-            assert "update or start n3" in gateway.call("lease/grant", ID=-9, TTL=600)["message"]
+            assert "upgrade or start food on n3" in gateway.call("lease/grant", ID=-9, TTL=600)["message"]
             assert gateway.call("kv/put", key=b"k", lease=-9)["message"] == "etcdserver: requested lease not found"
             assert gateway.call("lease/revoke", ID=-9)["message"] == "etcdserver: requested lease not found"
         wait_for_same_state(cluster)

@@ -23,7 +23,7 @@ from food.foodctl.command_line import main as foodctl
 
 PORT = 20_410
 RELEASE = "6071b96"
-WAITS = "no node has data, but n1 had a store: not bootstrapping;"
+WAITS = "no node has data, but n1 once had data: not bootstrapping;"
 OK, INSTALLED = 0, 5
 
 
@@ -72,7 +72,7 @@ def test_new_bootstrap_needs_the_command_and_its_confirmation(
     assert node("stop") == OK
     shutil.rmtree(node.data_dir)
     _, *words = commands(restart_and_wait(node))[3].split()
-    assert node("promote") != OK and "n1 had a store: not bootstrapping" in node.reason
+    assert node("promote") != OK and "n1 once had data: not bootstrapping" in node.reason
     assert node("stop") == OK and node("start") == OK
     here = ["--endpoints", str(node.run_dir / "client.sock")]
     assert foodctl([*here, *words]) == 6

@@ -144,7 +144,7 @@ def test_a_configuration_file_that_breaks_is_noticed_and_the_next_start_survives
 def test_a_secret_that_is_lost_is_noticed_before_the_next_start(node: RealNode) -> None:
     node.up()
     Path(node.environment["OCF_RESKEY_key_file"]).unlink()
-    eventually("food-state says so", lambda: state(node).endswith("; food would not start again"))
+    eventually("food-state says so", lambda: state(node).endswith("; food would fail at its next start"))
 
 
 def test_food_warns_at_once_if_it_could_not_restart(node: RealNode) -> None:
@@ -154,7 +154,7 @@ def test_food_warns_at_once_if_it_could_not_restart(node: RealNode) -> None:
     Path(node.environment["OCF_RESKEY_key_file"]).unlink()
     wrong = parameters(key_file="/nowhere/key")
     assert node("reload-agent", **wrong) == 0
-    eventually("food-state says so", lambda: "food would not start again" in state(node))
+    eventually("food-state says so", lambda: "food would fail at its next start" in state(node))
     assert node("monitor", **wrong, **RECURRING) == 8, "it goes on"
     lose_power(node)
     assert node("start", **wrong) == 2

@@ -33,9 +33,7 @@ EXPORT_ABORTED = Result(
     "refused",
     {"text": "the export was aborted, because the node lacks memory for the changes since it began: start it again"},
 )
-NOTHING_YET = Result(
-    "busy", {"text": "the export has no keys to send yet, as it is skipping leased and newly created ones: try again"}
-)
+NOTHING_YET = Result("busy", {"text": "the export is still searching for the next keys to send: try again"})
 
 
 class ExportThrottle:

@@ -240,7 +240,7 @@ class Faults:
         time.sleep(rng.uniform(0.0, ALONE_S_MAX))
         self.lab.kill(node)
         self.start_without_quorum(stale)
-        self.cluster.wait_state(stale, f"no answer from {node}, which may have written alone")
+        self.cluster.wait_state(stale, f"no answer from {node}, which may have accepted writes alone")
         yield
 
     def shut_down(self, node: str, rng: random.Random) -> Fault:
@@ -256,7 +256,7 @@ class Faults:
         if back == last:
             self.cluster.wait_alone(last)
         else:
-            self.cluster.wait_state(node, f"no answer from {last}, which may have written alone")
+            self.cluster.wait_state(node, f"no answer from {last}, which may have accepted writes alone")
         yield
 
     def dies_at_return(self, node: str, rng: random.Random) -> Fault:

@@ -33,11 +33,11 @@ def test_nothing_is_bootstrapped_even_if_pacemaker_promotes(size: int, had: list
         else:
             assert (
                 why(sim, name)
-                == f"empty, and {had[0]} had a store: not bootstrapping; see its food-state in crm_mon -A1"
+                == f"empty, and {had[0]} once had data: not bootstrapping; see its food-state in crm_mon -A1"
             )
     sim.promote("n1", ms=1_000)
     sim.run(500)
-    assert str(sim.node("n1").running.failure).startswith(f"{had[0]} had a store: not bootstrapping an empty cluster")
+    assert str(sim.node("n1").running.failure).startswith(f"{had[0]} once had data: not bootstrapping an empty cluster")
     assert not any(node.running.local.log.members for node in sim.nodes)
 
 
@@ -45,7 +45,7 @@ def test_bootstrap_proceeds_once_every_emptied_node_got_the_command() -> None:
     sim = emptied(2, "n1", "n2")
     sim.set_bootstrap_nodes("n1", "n1", "n2")
     sim.run(1_000)
-    assert "n2 had a store" in why(sim, "n1")
+    assert "n2 once had data" in why(sim, "n1")
     sim.set_bootstrap_nodes("n2", "n1", "n2")
     sim.run(1_000)
     assert sim.node("n1").running.desired_score.score

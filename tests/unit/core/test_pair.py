@@ -344,7 +344,7 @@ def test_adding_a_member_during_a_partition_needs_both_former_members(reaches: l
     sim.run(1_500, "n1", "n3")
     sim.promote("n1", "n1", "n3")
     sim.run(3_000, "n1", "n3")
-    assert sim.role("n1") != "primary", "n2 may have written alone"
+    assert sim.role("n1") != "primary", "n2 may have accepted writes alone"
 
 
 def test_primary_restarts_while_removing_a_member_during_a_partition() -> None:

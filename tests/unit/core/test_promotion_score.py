@@ -249,7 +249,7 @@ def test_a_backup_that_lacks_the_newest_membership_has_no_score() -> None:
         sim.flow_only_polls()
         sim.drop()
     assert score_of(sim, "n4").score is None
-    assert "knows a newer member list" in score_of(sim, "n4").why
+    assert "has a newer member list than this node" in score_of(sim, "n4").why
 
 
 def test_a_membership_known_only_to_the_member_it_removes_blocks_nobody() -> None:
@@ -275,7 +275,7 @@ def test_a_new_disk_is_a_learner_that_waits_for_the_log() -> None:
     sim.flow_only_polls()
     sim.tick("n3")
     assert score_of(sim, "n3").score is None
-    assert "empty: waiting for the log" in score_of(sim, "n3").why
+    assert "empty: waiting to copy the data" in score_of(sim, "n3").why
     sim.run(500)
     assert "learner" in score_of(sim, "n3").why
     assert sim.node("n3").running.local.commit == 1
@@ -316,7 +316,7 @@ def test_before_bootstrap_all_need_the_same_node_list() -> None:
     sim = ScriptedSimulation(2)
     sim.node("n2").change_environment(nodes=("n1", "n2", "n9"))
     sim.run(300)
-    assert "another node list" in score_of(sim, "n1").why
+    assert "a different node list" in score_of(sim, "n1").why
 
 
 # --- Hysteresis ---

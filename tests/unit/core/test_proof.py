@@ -212,7 +212,7 @@ def test_after_a_pause_only_a_later_reply_restores_the_pairing(name, other):
     sim = paired()
     pair(sim, name).on_pause(4.0)
     sim.run(2_000, name)
-    said = f"writes wait: this node was paused for 4.0 s, and {other} may have written alone; start {other}"
+    said = f"writes wait: this node was paused for 4.0 s, and {other} may have accepted writes alone; start {other}"
     assert why(sim, name) == said
     assert (
         pair(sim, name).failover_blocker().text
@@ -256,7 +256,7 @@ def test_peer_checks_stay_frequent_for_a_while_after_a_silence():
     [
         ({}, ""),
         ({"fencing_disabled": True}, "fencing is disabled"),
-        ({"left": True}, "Pacemaker does not run on n2, so nobody would fence it"),
+        ({"left": True}, "Pacemaker does not run on n2, so that node would not be fenced if it failed"),
         ({"maintenance": True}, "the cluster is in maintenance mode"),
         (None, "n1 gets no answer from Pacemaker about n2"),
     ],

@@ -581,7 +581,7 @@ def test_a_daemon_that_was_not_adopted_is_not_running(outside: Node) -> None:
     assert outside.request("monitor")[0] == {
         "v": 1,
         "rc": 7,
-        "reason": "running, but not adopted by Pacemaker",
+        "reason": "resource not started: food runs, but is not adopted by Pacemaker",
         "role": "backup",
     }
     assert outside.request("promote")[0]["rc"] == 7

@@ -179,7 +179,7 @@ def test_the_report_says_how_much_of_a_snapshot_has_arrived(
         assert chunk
         replica.step(N2, chunk, 300)
     (own,) = (row for row in report(replica, transport, 300)["members"] if row["node"] == "n1")
-    assert own["state"].endswith(": snapshot, 3 of 8 keys (37 %)") and own["lag"] == 8
+    assert own["state"].endswith(": receiving a snapshot, 3 of 8 keys (37 %)") and own["lag"] == 8
     for now_ms, left in ((3_300, "6 s"), (300_300, "8 min")):
         (own,) = (row for row in report(replica, transport, now_ms)["members"] if row["node"] == "n1")
         assert own["state"].endswith(f"(37 %), about {left} left")
@@ -201,7 +201,7 @@ def test_a_primary_says_how_much_of_a_snapshot_it_has_sent(
     replica.step(N3, Fetch(epoch, 0), 300)
     replica.step(N3, FetchChunk(epoch, Position(epoch, 6), 1), 300)
     (row,) = (row for row in report(replica, transport, 300)["members"] if row["node"] == "n3")
-    assert row["state"] == "catching up: snapshot, 1 of 3 keys (33 %)"
+    assert row["state"] == "catching up: receiving a snapshot, 1 of 3 keys (33 %)"
 
 
 def test_a_reply_from_before_a_restart_does_not_make_a_node_that_fetches_look_in_sync(replica, transport):
@@ -287,16 +287,16 @@ def hear(replica: Replica, now_ms: int) -> None:
 
 def test_a_primary_that_continued_alone_reports_it(transport: Transport, monkeypatch: pytest.MonkeyPatch) -> None:
     replica = lead_alone(monkeypatch)
-    assert summary(replica, 2_000) == "primary, epoch 2, ALONE (n2 away): on one disk only"
+    assert summary(replica, 2_000) == "primary, epoch 2, ALONE (n2 away): new writes are on one disk only"
     row = report(replica, transport, 2_000)["members"][1]
     assert (row["away"], row["voting"], row["store"]) == (True, False, "")
     assert row["state"] == "away, has not answered since this daemon started: rejoins once it has caught up"
     hear(replica, 2_300)
-    assert summary(replica, 2_300) == "primary, epoch 2, ALONE (n2 catching up): on one disk only"
+    assert summary(replica, 2_300) == "primary, epoch 2, ALONE (n2 catching up): new writes are on one disk only"
     (_, row) = report(replica, transport, 2_300)["members"]
     assert row["state"] == "away, catching up: rejoins once it has caught up"
     monkeypatch.setattr(replica.pair, "termination_cause", lambda peer: "fenced")
-    assert summary(replica, 9_000) == "primary, epoch 2, ALONE (n2 fenced): on one disk only"
+    assert summary(replica, 9_000) == "primary, epoch 2, ALONE (n2 fenced): new writes are on one disk only"
 
 
 def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
@@ -305,12 +305,12 @@ def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
     replica = lead_alone(monkeypatch)
     replica.environment = replica.local.environment = replica.environment._replace(nodes=("n1",))
     left = "left Corosync: foodctl member remove n2"
-    assert summary(replica, 2_000) == f"primary, epoch 2, ALONE (n2 {left}): on one disk only"
+    assert summary(replica, 2_000) == f"primary, epoch 2, ALONE (n2 {left}): new writes are on one disk only"
     (_, row) = report(replica, transport, 2_000)["members"]
     assert (row["node"], row["away"], row["state"]) == (
         "n2",
         True,
-        "away, left Corosync's node list: foodctl member remove n2",
+        "away, and cannot rejoin: not in Corosync's node list: foodctl member remove n2",
     )
 
 

@@ -191,7 +191,7 @@ def test_first_auth_change_raises_log_version_only_if_all_members_support_it():
     assert local.state.log_version == 3 and local.log.entry(local.commit).data == command("put", b"k", b"")
     cluster.sim.upgrade("n3", 3)
     cluster.sim.run(1_000)
-    assert cluster.auth("add_role", "app").value["text"].endswith("on every member: update or start n3")
+    assert cluster.auth("add_role", "app").value["text"].endswith("on every member: upgrade or start food on n3")
     cluster.sim.upgrade("n3", ON_DEMAND_VERSION)
     cluster.sim.run(1_000)
     assert cluster.auth("add_role", "app").status == 0 and local.state.log_version == ON_DEMAND_VERSION
