@@ -287,7 +287,7 @@ class Code(Enum):
     PEER_AWAY = Entry(Kind.PEER, WARNING, "away, {state}: rejoins once it has caught up",
         doc="The primary continued without this node.")
     PEER_DEPARTED = Entry(Kind.PEER, WARNING,
-        "away, and cannot rejoin: not in Corosync's node list", "foodctl member remove {node}",
+        "away, cannot rejoin while not in Corosync's node list", "foodctl member remove {node}",
         doc="The node cannot rejoin, because it is not in Corosync's node list.")
     PEER_LEARNER = Entry(Kind.PEER, WARNING, "learner, {state}", "{command}",
         doc="The node receives all data but does not vote ([members](guides/members.md)).")

@@ -310,7 +310,7 @@ def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
     assert (row["node"], row["away"], row["state"]) == (
         "n2",
         True,
-        "away, and cannot rejoin: not in Corosync's node list: foodctl member remove n2",
+        "away, cannot rejoin while not in Corosync's node list: foodctl member remove n2",
     )
 
 
