@@ -32,7 +32,8 @@ def test_renamed_nodes_count_once_and_the_suggested_commands_clean_up(capsys: py
 
     def follow(former: str) -> None:
         """Run the commands that `check` suggests for this node."""
-        advice = next(part for part in foodctl("check").partition(" | ")[0].split("; ") if f"as {former}:" in part)
+        parts = foodctl("check").partition(" | ")[0].split("; ")
+        advice = next(part for part in parts if f"is listed as {former}," in part and "member remove" in part)
         for command in re.findall(r"foodctl (member \w+ [\w.]+)", advice):
             assert foodctl(*command.split()).startswith("member list ")
 
