@@ -97,6 +97,8 @@ class Status:
         """The current health warnings by node name, for the queried nodes and the peers that they hear from.
 
         A node's own report takes precedence over what other nodes relay. Nodes without conditions are omitted.
+        Each condition has a `text`, a `severity` and a `code`. `str(condition.code)` is the name under which the
+        manual lists it, such as `"alone"`.
         """
         nodes = self.nodes.values()
         found = {name: conditions for node in nodes for name, conditions in node.conditions.items()}
