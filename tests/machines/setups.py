@@ -11,7 +11,6 @@ from cluster import recipes
 from machines.scenarios import Machines
 from machines.vm_lab import VmLab
 
-RELEASE = "5bac40c"
 SHARED_DISK = "/dev/vdc"
 # Corosync's default is 3 s and sbd's 5 s. An emulator that shares its processor can stall for that long.
 TOKEN_MS, WATCHDOG_S = 5_000, 15

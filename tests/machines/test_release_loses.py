@@ -3,9 +3,9 @@
 import functools
 
 from machines import pausing
-from machines.setups import RELEASE, two_with_power_fencing
+from machines.setups import two_with_power_fencing
 
-SETUP = functools.partial(two_with_power_fencing, commit=RELEASE)
+SETUP = functools.partial(two_with_power_fencing, commit="5bac40c")
 
 
 def test_a_paused_machine_serves_without_the_others_writes(cluster):

@@ -1,13 +1,13 @@
-"""Two machines with the last release, which is upgraded by package while it runs."""
+"""Two machines with food 0.3.0, which is upgraded by package while it runs."""
 
 import functools
 import subprocess
 import time
 
 from machines import image
-from machines.setups import RELEASE, two_with_power_fencing
+from machines.setups import two_with_power_fencing
 
-SETUP = functools.partial(two_with_power_fencing, commit=RELEASE)
+SETUP = functools.partial(two_with_power_fencing, commit="adb15033")
 
 
 def test_the_package_is_upgraded_while_food_runs(cluster):
