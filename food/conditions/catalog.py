@@ -98,14 +98,15 @@ class Code(Enum):
             " [two nodes](guides/two-node-recovery.md#if-the-other-node-cannot-be-started).")
     PEER_IS_NEWER = Entry(Kind.ROLE, WARNING, "{node} has a newer member list, so this node cannot be promoted",
         doc="This node was ALONE, but the other node has continued since. It catches up once that node is promoted.")
-    REJOINING = Entry(Kind.ROLE, WARNING, "catching up: rejoins as a voter once it has all writes",
+    REJOINING = Entry(Kind.ROLE, WARNING, "catching up: this node rejoins as a voter once it has all writes",
         doc="The peer continued alone. This node rejoins by itself.")
     SURVIVING = Entry(Kind.ROLE, WARNING, "this node continues without the others, as an operator requested",
         doc="An operator ran `foodctl member survive`. Pacemaker promotes this node next.")
     SPLIT_BRAIN = Entry(Kind.ROLE, WARNING, "split brain: this node and {node} have both written alone",
         "move one data directory away, which loses the writes that only it holds",
         doc="See [after a split brain](guides/two-node-recovery.md#after-a-split-brain).")
-    FALSE_FENCING_REPORT = Entry(Kind.FENCING, WARNING, "{node} was reported as fenced while food ran there",
+    FALSE_FENCING_REPORT = Entry(Kind.FENCING, WARNING,
+        "{node} was reported as fenced while food was still running there",
         "{restart}check the fence device, and never suspend a node",
         doc="The fence device cannot be trusted. See [a false fencing"
             " report](guides/two-node-recovery.md#a-false-fencing-report).")
@@ -141,13 +142,14 @@ class Code(Enum):
     MEMBER_LIST_OUTDATED = Entry(Kind.ROLE, WARNING, "catching up: {node} has a newer member list than this node",
         doc="The node can be promoted again once it has received that list.")
     LEARNER = Entry(Kind.ROLE, WARNING,
-        "learner: this node's store is not a voting member (member list version {number})", "{command}",
+        "learner: this node receives data but is not a voting member (member list version {number})", "{command}",
         doc="The node receives all data but does not vote ([members](guides/members.md)). The command needs a"
             " primary, so it"
             " is shown only while there is one.")
     YIELDING = Entry(Kind.ROLE, WARNING, "this node gave up the primary role because it could not commit writes",
         doc="The node gave up the primary role because its commits stalled. This ends after 10 s.")
-    PROMOTION_LOST = Entry(Kind.ROLE, WARNING, "promotion failed or lost in epoch {epoch}: {cause}",
+    PROMOTION_LOST = Entry(Kind.ROLE, WARNING,
+        "this node's promotion in epoch {epoch} failed, or another node took over: {cause}",
         doc="The promotion failed, or another node has taken over. Pacemaker moves the role.")
     NOT_ADOPTED = Entry(Kind.ROLE, WARNING, "resource not started: food runs, but is not adopted by Pacemaker",
         doc="With `external=true`: let Pacemaker start the resource on this node.")
@@ -195,7 +197,8 @@ class Code(Enum):
     EMPTY_PEER_HAD_STORE = Entry(Kind.ROLE, WARNING, "empty, and {node} once had data: not bootstrapping",
         "see its food-state in crm_mon -A1", doc="This node is new, and the other node has lost its store.")
     ALL_STORES_LOST = Entry(Kind.ROLE, WARNING, "no node has data, but {node} once had data: not bootstrapping",
-        "to bring the data back from /OLD: {recovery}. Only if it is lost for good, begin empty:"
+        "to bring the data back (replace /OLD with the old data directory's path): {recovery}."
+        " Only if it is lost for good, begin empty:"
         " `foodctl member bootstrap {nodes}`. To restore a backup: begin empty, then `foodctl restore FILE`",
         doc="See [when all stores are gone](guides/recovery.md#when-all-stores-are-gone).")
 
@@ -217,7 +220,7 @@ class Code(Enum):
 
     # --- Capacity, restores and backups ---
 
-    QUOTA_REACHED = Entry(Kind.QUOTA, WARNING, "the store is at its quota",
+    QUOTA_REACHED = Entry(Kind.QUOTA, WARNING, "the store is at its quota: delete keys, or raise quota_mib",
         doc="The [store is full](guides/full-store.md#when-the-store-is-full), or was full and is still above 90 %."
             " Delete keys, or"
             " raise `quota_mib`.")
@@ -231,7 +234,8 @@ class Code(Enum):
     IMPORT_UNFINISHED = Entry(Kind.IMPORT, CRITICAL, "import unfinished",
         doc="No key is served. Wait for `foodctl restore`. If it has exited,"
             " [finish the import or give it up](guides/migrate-etcd.md#finish-or-abort-an-interrupted-import).")
-    RESTORE_UNFINISHED = Entry(Kind.RESTORE, WARNING, "restore unfinished", "wait for foodctl restore, or run it again",
+    RESTORE_UNFINISHED = Entry(Kind.RESTORE, WARNING, "restore unfinished, so keys may be missing",
+        "wait for foodctl restore, or run it again",
         doc="See [an interrupted restore](guides/restore.md#if-a-restore-is-interrupted).")
     BACKUP_FAILED = Entry(Kind.BACKUP, WARNING, _DETAIL,
         doc="A [scheduled backup](guides/backup.md#schedule-backups) failed or is overdue. The text begins"
@@ -275,16 +279,16 @@ class Code(Enum):
 
     # --- Another node, as a status shows it ---
 
-    PEER_NEVER_ANSWERED = Entry(Kind.PEER, WARNING, "has not answered since this daemon started",
+    PEER_NEVER_ANSWERED = Entry(Kind.PEER, WARNING, "this peer has not answered since the reporting daemon started",
         doc="The node has not answered since the reporting daemon started.")
-    PEER_UNREACHABLE = Entry(Kind.PEER, WARNING, "no answer for {seconds} s",
+    PEER_UNREACHABLE = Entry(Kind.PEER, WARNING, "no answer for {seconds} s from this peer",
         doc="Start food there, or check the network and the firewall.")
     PEER_RECEIVING_SNAPSHOT = Entry(Kind.PEER, WARNING, "{state}: receiving a snapshot, {progress}",
         doc="The node is too far behind for the log, and copies the whole store.")
     PEER_DIVERGED = Entry(Kind.PEER, WARNING,
-        "its data differs at log entry {entry}: its hash is {there}, the reporting node's is {here}",
+        "its data differs from the reporting node's at log entry {entry} (hash {there}, not {here})",
         doc=_DIVERGED)
-    PEER_AWAY = Entry(Kind.PEER, WARNING, "away, {state}: rejoins once it has caught up",
+    PEER_AWAY = Entry(Kind.PEER, WARNING, "away, {state}: the node rejoins as a voter once it has caught up",
         doc="The primary continued without this node.")
     PEER_DEPARTED = Entry(Kind.PEER, WARNING,
         "away, cannot rejoin while not in Corosync's node list", "foodctl member remove {node}",
@@ -296,14 +300,15 @@ class Code(Enum):
 
     BLOCKED_NO_MAJORITY = Entry(Kind.FAILOVER, WARNING, "no majority would be left without the primary: {causes}",
         doc="Too few of the other members can acknowledge a write. The rest of the text names them.")
-    BLOCKED_ALONE = Entry(Kind.FAILOVER, WARNING, "only {node} has the newest writes, until {peers} is a member again",
+    BLOCKED_ALONE = Entry(Kind.FAILOVER, WARNING,
+        "only {node} has the newest writes, so no node can take over until {peers} has rejoined",
         doc="One of two nodes is ALONE. Bring its peer back.")
     BLOCKED_SILENT = Entry(Kind.FAILOVER, WARNING, "{node} does not answer", doc="Start food there, or open its ports.")
     BLOCKED_CATCHING_UP = Entry(Kind.FAILOVER, WARNING, "{node} is still catching up", doc="Wait.")
     BLOCKED_DEPARTED = Entry(Kind.FAILOVER, WARNING, "{node} left Corosync, but is still a voter",
         "foodctl member remove {node}", doc="Run that command. It is shown only while the primary has a majority.")
     BLOCKED_NEW_STORE = Entry(Kind.FAILOVER, WARNING,
-        "{node} has a new data directory, which does not vote yet", "{command}",
+        "{node} has a new data directory, so it is not a voting member yet", "{command}",
         doc="Run that command. It is shown only while the primary has a majority.")
     BLOCKED_DIVERGED = Entry(Kind.FAILOVER, WARNING, "{node} does not vote, because its data has diverged",
         "see its food-state in crm_mon -A1", doc=_DIVERGED)
@@ -322,7 +327,8 @@ class Code(Enum):
     BLOCKED_NEVER_LEADS = Entry(Kind.FAILOVER, WARNING, "{node} is deliberately banned from promotion",
         doc="That is the [small third machine](guides/third-machine.md). The text also says what the other server"
             " lacks.")
-    BLOCKED_BANNED = Entry(Kind.FAILOVER, WARNING, "{constraint} bans {node}, see pcs constraint; to lift it",
+    BLOCKED_BANNED = Entry(Kind.FAILOVER, WARNING,
+        "{constraint} bans {node} from promotion, see pcs constraint; to lift the ban",
         "{command}", doc="A constraint, often left by a move, keeps the role from the backup node. Run the command.")
     BLOCKED_UNMANAGED = Entry(Kind.FAILOVER, WARNING, "{clone} is unmanaged or in maintenance, see pcs status",
         doc="Pacemaker would promote nobody. End the maintenance.")
@@ -331,7 +337,7 @@ class Code(Enum):
     BLOCKED_FENCING_DISABLED = Entry(Kind.FAILOVER, WARNING, "fencing is disabled",
         "pcs property set stonith-enabled=true", doc="Two nodes need fencing.")
     BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING,
-        "{node} cannot continue alone until {peer} confirms the member list{cause}",
+        "{node} could not take over alone, because {peer} has not confirmed the member list yet{cause}",
         doc="This is normal for a second after a start. If it persists, the peer runs a version without two-node mode.")
     BLOCKED_RESTART_PENDING = Entry(Kind.FAILOVER, WARNING,
         "food has failed on {node}, and Pacemaker is about to restart it",

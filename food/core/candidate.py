@@ -226,7 +226,8 @@ class Candidate:
             self._fetcher = Fetcher(self._local, self.epoch, donor, now_ms)
             self._matched = self._local.commit  # the best log has all committed entries; the rest may differ
             self._local.outbox.log(
-                "notice", f"promotion: fetching the newer log of {donor.node} after log entry {self._matched}"
+                "notice",
+                f"promotion: {donor.node} has a newer log, so this node first copies its entries after {self._matched}",
             )
         self._fetcher.request(self._matched, now_ms)
 

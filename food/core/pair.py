@@ -206,7 +206,8 @@ class Pair:
             self._false_proof = node, process, how, now_ms
             self._local.outbox.log(
                 "error",
-                f"FALSE PROOF: Pacemaker reported {node} as {how}, but food still runs there: risk of split brain",
+                f"FALSE PROOF: Pacemaker reported {node} as {how}, but food still runs there: risk of split brain;"
+                f" check fencing and the system log on {node}",
             )
 
     def on_poll(self, sender: Member, now_ms: int) -> None:
@@ -290,7 +291,8 @@ class Pair:
             self._unpair(f"{sender.node} has a report that this daemon terminated")
         if reply.verdict == Verdict.EVICTED and not self.split_brain():
             raise DeclaredDead(
-                f"{sender.node} continued alone while food ran here: check fencing; never suspend a node"
+                f"{sender.node} continued alone while food still ran here, so this daemon exits:"
+                " check fencing; never suspend a node"
             )
 
     def goodbye_recipients(self) -> list[str]:

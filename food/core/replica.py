@@ -388,7 +388,8 @@ class Replica:
             abandoned = self.pair.survive(members)
             local.outbox.log(
                 "warning",
-                f"foodctl member survive accepted: the next promotion continues without {', '.join(abandoned)}",
+                f"foodctl member survive accepted: once promoted, this node continues without {', '.join(abandoned)},"
+                " and writes that this node lacks are lost",
             )
             if self.primary:  # it leads, and waits for a member that never comes back
                 self._seal_again(self.primary, now_ms)

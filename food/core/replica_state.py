@@ -273,7 +273,11 @@ class ReplicaState:
                         f" the sender's up to {matched}",
                     )
                     return None
-                self.outbox.log("debug", f"catch-up: discarding uncommitted entries from {entry.index} on")
+                self.outbox.log(
+                    "debug",
+                    f"catch-up: replacing this node's uncommitted log entries from {entry.index} on,"
+                    " because they conflict with a newer log",
+                )
                 self.log.truncate(entry.index)
                 self._save.truncate(entry.index)
             self.append(entries[offset:])

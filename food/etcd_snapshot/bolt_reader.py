@@ -117,7 +117,7 @@ def _elements(page: bytes, count: int) -> bytes:
 def _leaf(page: bytes, position: int) -> Iterator[Element]:
     _, kind, count, _ = PAGE_HEADER.unpack_from(page) if len(page) >= PAGE_HEADER.size else (0, 0, 0, 0)
     if kind != LEAF:
-        raise CorruptFile(f"the page at byte {position:,} is not the expected bbolt leaf page")
+        raise CorruptFile(f"the etcd snapshot's page at byte {position:,} is not the expected bbolt leaf page")
     at, end = PAGE_HEADER.size, PAGE_HEADER.size + count * ELEMENT_BYTES
     for flags, distance, key_bytes, value_bytes in LEAF_ELEMENT.iter_unpack(_elements(page, count)):
         start = at + distance
@@ -132,6 +132,6 @@ def _ascending(elements: Iterator[Element]) -> Iterator[Element]:
     last = b""
     for element in elements:
         if element[1] <= last:
-            raise CorruptFile(f"the snapshot's records are out of order at byte {element[3]:,}")
+            raise CorruptFile(f"the etcd snapshot's records are out of order at byte {element[3]:,}")
         last = element[1]
         yield element

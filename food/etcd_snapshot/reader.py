@@ -181,7 +181,7 @@ def _has_hash(size: int, meta: Meta) -> bool:
     etcd's database file may be longer than its used pages, but only by whole pages.
     """
     if size < meta.pages * meta.page_bytes:
-        raise CorruptFile(f"the file ends after {size:,} of {meta.pages * meta.page_bytes:,} bytes")
+        raise CorruptFile(f"the etcd snapshot file ends after {size:,} of {meta.pages * meta.page_bytes:,} bytes")
     if size % meta.page_bytes not in (0, HASH_BYTES):
         raise CorruptFile("the snapshot's SHA-256 is cut off, or something was appended")
     return size % meta.page_bytes == HASH_BYTES

@@ -186,9 +186,11 @@ def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
         with unable_to_fence(cluster, victim):
             resume(cluster, victim)
             wait_says(
-                cluster, survivor, f"{victim} was reported as fenced while food ran there: check the fence device"
+                cluster,
+                survivor,
+                f"{victim} was reported as fenced while food was still running there: check the fence device",
             )
-            assert times_logged(cluster, victim, f"{survivor} continued alone while food ran here")
+            assert times_logged(cluster, victim, f"{survivor} continued alone while food still ran here")
             cluster.wait_restarted(victim, frozen)
         wait_ready(cluster)
 
@@ -209,7 +211,7 @@ def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
         cluster.lab.heal()
         cluster.lab.signal(victim, f"^{FOOD}", "CONT")
         sh(cluster, survivor, "rm /run/fence-hold")
-        wait_says(cluster, survivor, f"{victim} was reported as fenced while food ran there")
+        wait_says(cluster, survivor, f"{victim} was reported as fenced while food was still running there")
         with unable_to_fence(cluster, victim):
             resume(cluster, victim)
             wait_served(cluster, load)

@@ -183,10 +183,14 @@ FRAMES = (
     Frame("a command that is noise", pack([7, "w", NOISE]), "bad_request", "the command is not msgpack"),
     Frame("a command without an op", command(0, 0, 0), "bad_request", OPS),
     Frame("an unknown op", command(0, 0, 0, "drop"), "bad_request", OPS),
-    Frame("a key that is text", command(0, 0, 0, "put", "k", b"v"), "bad_request", "put takes bytes, bytes"),
-    Frame("an argument too few", command(0, 0, 0, "put", b"k"), "bad_request", "put takes bytes, bytes"),
-    Frame("an empty key", command(0, 0, 0, "put", b"", b"v"), "bad_request", "key of 0 bytes: a key has 1 to 1024"),
-    Frame("a long key", command(0, 0, 0, "put", bytes(1025), b"v"), "too_large", "key of 1025 bytes: a key has 1"),
+    Frame("a key that is text", command(0, 0, 0, "put", "k", b"v"), "bad_request", "put: expected bytes, bytes"),
+    Frame("an argument too few", command(0, 0, 0, "put", b"k"), "bad_request", "put: expected bytes, bytes"),
+    Frame(
+        "an empty key", command(0, 0, 0, "put", b"", b"v"), "bad_request", "key of 0 bytes: a key must have 1 to 1024"
+    ),
+    Frame(
+        "a long key", command(0, 0, 0, "put", bytes(1025), b"v"), "too_large", "key of 1025 bytes: a key must have 1"
+    ),
     Frame(
         "a long value",
         command(0, 0, 0, "put", b"k", bytes(3 * MIB // 2 + 1)),

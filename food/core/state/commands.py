@@ -86,7 +86,7 @@ class NeedsVersion(InvalidCommand):
     """Raised for a valid command that needs a newer log format version, which the primary enables on demand."""
 
     def __init__(self, what: str):
-        super().__init__("refused", f"{what} need food 0.2.0 or newer on every member")
+        super().__init__("refused", f"{what}: that needs food 0.2.0 or newer on every member")
 
 
 def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
@@ -115,7 +115,7 @@ def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
             if [*map(type, args)] == OPS[op]:
                 return int(session), int(seq), int(done), op, args
             expected = ", ".join(kind.__name__ for kind in OPS[op]) or "no arguments"
-            raise InvalidCommand("bad_request", f"{op} takes {expected}")
+            raise InvalidCommand("bad_request", f"invalid arguments for the command {op}: expected {expected}")
     text = f"a command is [session, seq, done, op, args…], op one of {', '.join(OPS)}"
     raise InvalidCommand("bad_request", text, Reason.UNKNOWN_OPERATION)
 
@@ -139,7 +139,7 @@ def is_valid_gets(keys: Sequence[Any]) -> bool:
 def check_key(key: bytes) -> None:
     if not 1 <= len(key) <= KEY_BYTES_MAX:
         code, reason = ("too_large", Reason.KEY_SIZE) if key else ("bad_request", None)
-        raise InvalidCommand(code, f"key of {len(key)} bytes: a key has 1 to {KEY_BYTES_MAX}", reason)
+        raise InvalidCommand(code, f"key of {len(key)} bytes: a key must have 1 to {KEY_BYTES_MAX} bytes", reason)
 
 
 def check_value(value: bytes) -> None:

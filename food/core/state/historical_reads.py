@@ -88,7 +88,10 @@ def check_revision(state: State, revision: int) -> Result | None:
         text = f"revision {revision} can no longer be read here, only those from {oldest} on"
         return Result("compacted", {"text": text, "revision": oldest})
     if jump := recent.jump_containing(revision):
-        return Result("compacted", {"text": f"this cluster never had revision {revision}", "revision": jump.end})
+        return Result(
+            "compacted",
+            {"text": f"cannot read revision {revision}: the cluster skipped it, as in a restore", "revision": jump.end},
+        )
     return None
 
 

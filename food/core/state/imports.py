@@ -149,18 +149,22 @@ def check(state: State, op: str, args: Sequence[Any]) -> None:
         if op != BEGIN:
             raise _no_import_error()
         _require_empty(state, args[0])
-        raise NeedsVersion("imports")
+        raise NeedsVersion("cannot import an etcd snapshot yet")
 
 
 def _check_announcement(name: str, keys: int, leases: int, size: int, revision: int, users: bytes) -> None:
     if not 0 < len(name) <= NAME_CHARS_MAX or not all(map(is_uint63, (keys, leases, size))):
         raise InvalidCommand(
-            "bad_request", f"an import needs a name of 1 to {NAME_CHARS_MAX} characters, and no negative totals"
+            "bad_request",
+            f"invalid import request: its name must have 1 to {NAME_CHARS_MAX} characters,"
+            " and its counts of keys, leases and bytes must not be negative",
         )
     if not 0 < revision <= RAISED_REVISION_MAX:
-        raise InvalidCommand("bad_request", f"an import can raise the revision to {RAISED_REVISION_MAX} at most")
+        raise InvalidCommand(
+            "bad_request", f"import refused: its target revision must be between 1 and {RAISED_REVISION_MAX}"
+        )
     if leases > LEASES_MAX:
-        raise InvalidCommand("too_large", f"{leases} leases: a store has at most {LEASES_MAX}")
+        raise InvalidCommand("too_large", f"import refused: it has {leases} leases, but the limit is {LEASES_MAX}")
     if users:  # check the table's size with the longest numbers that it may have at the end
         Table(revision=RAISED_REVISION_MAX).with_change(RAISED_REVISION_MAX, "load", [users])
 
@@ -192,7 +196,8 @@ def _unpack_list(packed: bytes) -> list[Any]:
         found = None
     if type(found) is not list:
         raise InvalidCommand(
-            "bad_request", f"{ROWS} takes two packed lists of at most {ITEMS_MAX} items: leases, and rows"
+            "bad_request",
+            f"invalid {ROWS} request: leases and keys must be msgpack lists of at most {ITEMS_MAX} items each",
         )
     return found
 

@@ -199,10 +199,14 @@ class State:
         elif op == "grant":
             self._check_grant(*args)
         elif op == "raise" and not 0 <= args[0] <= RAISED_REVISION_MAX:
-            raise InvalidCommand("bad_request", f"a revision can be raised to {RAISED_REVISION_MAX} at most")
+            raise InvalidCommand(
+                "bad_request", f"cannot raise the revision: the target must be between 0 and {RAISED_REVISION_MAX}"
+            )
         if session and not (0 <= done < seq):
             raise InvalidCommand(
-                "bad_request", f"invalid command: seq is {seq} and done is {done}, expected 0 <= done < seq"
+                "bad_request",
+                f"invalid command (a bug in the client): its sequence number is {seq} and its last completed one is"
+                f" {done}, expected 0 <= done < seq",
             )
         return op, args
 
@@ -211,16 +215,18 @@ class State:
             text = f"a lease needs a nonzero signed 64-bit ID, and a TTL of {TTL_MS_MIN} to {TTL_MS_MAX} ms"
             raise InvalidCommand("bad_request", text)
         if number < 0 and self.log_version < ON_DEMAND_VERSION:
-            raise NeedsVersion("leases with a number below 0")
+            raise NeedsVersion("cannot grant a lease with a negative ID yet")
 
     def _check_auth(self, change: str, args: list[Any]) -> None:
         users.check(change, args)
         if self.log_version < ON_DEMAND_VERSION:  # a no-op must not raise the log version and prevent a downgrade
             if self.access.table.with_change(0, change, args) is self.access.table:
                 raise InvalidCommand(
-                    "refused", "nothing to change: the cluster has no users or roles yet", Reason.NO_USERS
+                    "refused",
+                    "this change of users or roles has no effect: the cluster has no users or roles yet",
+                    Reason.NO_USERS,
                 )
-            raise NeedsVersion("users and roles")
+            raise NeedsVersion("cannot create users or roles yet")
 
     def apply(self, index: int, command: bytes) -> Result:
         """Apply the committed command of entry `index`. The result is the same on every node.
@@ -709,7 +715,7 @@ class State:
         if found != numbers.hash:
             raise ValueError(
                 f"state hash {found:016x} of {builder.added} keys, expected {numbers.hash:016x}: "
-                "the data fails its checksum and was not loaded"
+                "this node's database or a received snapshot is damaged, and was not loaded"
             )
         if builder.added != len(builder.rows):
             raise ValueError(

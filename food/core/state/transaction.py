@@ -166,7 +166,9 @@ def check_structure(args: Sequence[Any]) -> None:
     """Raise InvalidCommand if a transaction is malformed or has too many operations."""
     count = _check_lists(args, PARTS_MAX)
     if count > OPS_MAX:
-        raise InvalidCommand("too_large", f"{count} operations and compares: a transaction has at most {OPS_MAX}")
+        raise InvalidCommand(
+            "too_large", f"transaction too large: it has {count} operations and compares, but the limit is {OPS_MAX}"
+        )
 
 
 def is_read_only(branches: Sequence[Any]) -> bool:
@@ -198,11 +200,15 @@ def _check_lists(args: Sequence[Any], left: int) -> int:
             longest = max(map(len, args))
             if longest > left:
                 nested = "" if left == PARTS_MAX else f": nested transactions share {PARTS_MAX} with the outer ones"
-                raise InvalidCommand("too_large", f"{longest} operations in a list where {left} are possible{nested}")
+                raise InvalidCommand(
+                    "too_large",
+                    f"transaction too large: its compare, then or else list has {longest} items,"
+                    f" but the limit is {left}{nested}",
+                )
             for compare in compares:
                 _check_compare(compare)
             return sum(map(len, args)) + sum(_check_op(op, left - longest) for op in then + otherwise)
-    raise InvalidCommand("bad_request", "a transaction has three lists: compares, then, else")
+    raise InvalidCommand("bad_request", "invalid transaction: expected three lists (compares, then, else)")
 
 
 def _check_compare(compare: Any) -> None:
@@ -214,7 +220,9 @@ def _check_compare(compare: Any) -> None:
         ):
             return _check_keys(keys)
     raise InvalidCommand(
-        "bad_request", "a compare is [target, relation, operand, key], or with from and to instead of key"
+        "bad_request",
+        "invalid compare in a transaction: expected [target, relation, operand, key]"
+        " or [target, relation, operand, from, to]",
     )
 
 
@@ -224,7 +232,8 @@ def _check_op(op: Any, left: int) -> int:
             check_key(key)
             if value is not None and type(value) is not bytes:
                 raise InvalidCommand(
-                    "bad_request", "put takes bytes as the value, or nil to keep the one that is there"
+                    "bad_request",
+                    "invalid put in a transaction: the value must be bytes, or nil to keep the current value",
                 )
             check_value(value or b"")
             return 0
@@ -241,7 +250,9 @@ def _check_op(op: Any, left: int) -> int:
             return _check_lists(args, left)
         case ["refuse", str(text)] if len(text) <= TEXT_CHARS_MAX:
             return 0
-    raise InvalidCommand("bad_request", "an operation is put, del, get, txn or refuse, with its arguments")
+    raise InvalidCommand(
+        "bad_request", "invalid operation in a transaction: expected put, del, get, txn or refuse, with valid arguments"
+    )
 
 
 def _check_keys(keys: Sequence[Any]) -> None:
@@ -250,7 +261,9 @@ def _check_keys(keys: Sequence[Any]) -> None:
             return check_key(key)
         case [bytes(), end] if end is None or type(end) is bytes:
             return None
-    raise InvalidCommand("bad_request", "keys are given as key, or as from and to, all of them bytes")
+    raise InvalidCommand(
+        "bad_request", "invalid key or range in a transaction: expected one key, or a start and an end, as bytes"
+    )
 
 
 def _written(ops: Sequence[Any]) -> Written:

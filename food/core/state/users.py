@@ -262,10 +262,10 @@ def hash_of(packed: bytes | None) -> int:
 def check(change: str, args: Sequence[Any]) -> None:
     """Raise InvalidCommand if a change of users or roles is unknown or has the wrong argument types."""
     if change not in CHANGES:
-        raise InvalidCommand("bad_request", f"auth takes one of {', '.join(CHANGES)}, and a list of arguments")
+        raise InvalidCommand("bad_request", f"unknown change of users or roles: expected one of {', '.join(CHANGES)}")
     if not _has_types(args, CHANGES[change]):
         expected = ", ".join(kind.__name__ for kind in CHANGES[change]) or "no arguments"
-        raise InvalidCommand("bad_request", f"{change} takes {expected}")
+        raise InvalidCommand("bad_request", f"invalid arguments for the auth command {change}: expected {expected}")
 
 
 def _has_types(values: Any, types: list[type]) -> bool:

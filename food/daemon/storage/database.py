@@ -213,4 +213,4 @@ def checksum(key: int | str, data: bytes) -> bytes:
 def verify(key: int | str, data: bytes, stored: bytes, what: str) -> None:
     """Raise ValueError if the `stored` checksum does not match the row's key and data."""
     if stored != checksum(key, data):
-        raise ValueError(f"the checksum of {what} does not match")
+        raise ValueError(f"the checksum of {what} does not match: the stored data is damaged")

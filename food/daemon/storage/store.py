@@ -249,7 +249,7 @@ class Store:
             known, entries = _unpack_log_row(first, data)
             if entries[-1].index != last:
                 raise ValueError(
-                    f"the database row for log entries {first} to {last} instead holds entries {first} to "
+                    f"the stored log is damaged: the record for entries {first} to {last} holds entries {first} to "
                     f"{entries[-1].index}"
                 )
             yield known, entries

@@ -284,7 +284,7 @@ class Reader:
     def _as_utf8(self, file: IO[bytes]) -> Iterator[bytes]:
         chunk = file.read(READ_BYTES)
         if kind := describe_file_type(chunk, ", and pipe that to foodctl"):
-            raise InvalidBackup(f"{self._name} is {kind}")
+            raise InvalidBackup(f"{self._name} cannot be read as a food backup: it is {kind}")
         encoding = encoding_of(chunk)
         decoder = None if encoding.startswith("utf-8") else codecs.getincrementaldecoder(encoding)("replace")
         chunk = chunk.removeprefix(codecs.BOM_UTF8)

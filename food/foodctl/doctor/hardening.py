@@ -40,7 +40,12 @@ DENIAL_AGE_MAX_S = 3600  # an older denial may have been fixed
 def examine(facts: Facts, food: FoodResource, parameters: Mapping[str, str]) -> Iterator[Finding]:
     name, user = food.resource.id, parameters.get("user", "food")
     if refusal := blake2b_error():
-        yield Finding(DANGER, "fips-mode", f"food cannot start on {facts.local}", refusal)
+        yield Finding(
+            DANGER,
+            "fips-mode",
+            f"food cannot start on {facts.local}: its Python has no working BLAKE2b hash, as in FIPS mode",
+            refusal,
+        )
     if fapolicyd.is_running() and (denied := _denied_code(user)):
         if code := [path for path, kind in denied.items() if kind == "code"]:
             harm = f"{', '.join(code)}, so {name} cannot start or restart"

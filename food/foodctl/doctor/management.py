@@ -146,7 +146,8 @@ def _external(facts: Facts, resource: Resource) -> Finding:
     return Finding(
         DANGER if sbd else WARNING,
         "external",
-        f"{resource.id} has external=true and two members: {harm}",
+        f"{resource.id} is started by systemd (external=true), which is risky with two members: {harm}",
+        "Let Pacemaker start it instead. "
         f"Run `{commands.meta(resource.top, 'target-role', 'Stopped')} && crm_resource --wait`, then `systemctl "
         f"disable --now {unit}` on both nodes. Give the resource any options from /etc/default/{unit}, and then",
         join_commands(commands.parameters(resource, external=""), commands.meta(resource.top, "target-role", "")),

@@ -123,7 +123,9 @@ def test_a_proof_that_was_not_used_restarts_nobody():
         sim.run(1_000)
     assert sim.role("n1") == "primary" and pair(sim, "n1").paired_peer() and not pair(sim, "n1").unpaired_reason
     assert len([line for line in sim.log if "FALSE PROOF" in line]) == 1
-    told = "n1 was reported as fenced while food ran there: check the fence device, and never suspend a node"
+    told = (
+        "n1 was reported as fenced while food was still running there: check the fence device, and never suspend a node"
+    )
     assert pair(sim, "n2").false_proof_warning(sim.now).text == told
     assert (
         pair(sim, "n2").false_proof_warning(sim.now + WARN_MS) == pair(sim, "n1").false_proof_warning(sim.now) is None
@@ -172,7 +174,7 @@ def test_evicted_node_exits_with_the_reason():
     sim.tick("n2", ms=300)
     sim.deliver_next("n2", "n1", Poll)
     answer = sim.intercept("n1", "n2", PollReply)
-    with pytest.raises(DeclaredDead, match="n1 continued alone while food ran here"):
+    with pytest.raises(DeclaredDead, match="n1 continued alone while food still ran here"):
         sim.node("n2").running.step(answer.sender, answer.message, sim.now)
 
 
@@ -183,7 +185,9 @@ def test_goodbye_after_a_fencing_exposes_a_false_report():
     sim.node("n2").stop()
     sim.flow()
     assert (
-        pair(sim, "n1").false_proof_warning(sim.now).text.startswith("n2 was reported as fenced while food ran there")
+        pair(sim, "n1")
+        .false_proof_warning(sim.now)
+        .text.startswith("n2 was reported as fenced while food was still running there")
     )
 
 
@@ -216,7 +220,8 @@ def test_after_a_pause_only_a_later_reply_restores_the_pairing(name, other):
     assert why(sim, name) == said
     assert (
         pair(sim, name).failover_blocker().text
-        == f"{name} cannot continue alone until {other} confirms the member list: this node was paused for 4.0 s"
+        == f"{name} could not take over alone, because {other} has not confirmed the member list yet:"
+        " this node was paused for 4.0 s"
     )
     sim.run(500)
     assert pair(sim, name).paired_peer() and not pair(sim, name).unpaired_reason

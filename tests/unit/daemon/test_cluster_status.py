@@ -10,7 +10,10 @@ from food.daemon.cluster_status import IDLE_INTERVAL_MS, INTERVAL_MS, LONG_MS, C
 IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban="")
 BANNED = IDLE._replace(ban="cli-ban-food-clone-on-n2")
 NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
-BAN_TEXT = "cli-ban-food-clone-on-n2 bans n2, see pcs constraint; to lift it: pcs resource clear food-clone"
+BAN_TEXT = (
+    "cli-ban-food-clone-on-n2 bans n2 from promotion, see pcs constraint;"
+    " to lift the ban: pcs resource clear food-clone"
+)
 UNMANAGED_TEXT = "food-clone is unmanaged or in maintenance, see pcs status"
 A_WHILE_MS = 8_000
 
@@ -46,7 +49,10 @@ def without_primary() -> Watched:
     [
         (IDLE, "see pcs constraint, and the target-role of food-clone"),
         (BANNED, BAN_TEXT),
-        (IDLE._replace(ban="mine"), "mine bans n2, see pcs constraint; to lift it: pcs constraint delete mine"),
+        (
+            IDLE._replace(ban="mine"),
+            "mine bans n2 from promotion, see pcs constraint; to lift the ban: pcs constraint delete mine",
+        ),
         (IDLE._replace(quorum=False), "it has no quorum, see pcs quorum status"),
         (IDLE._replace(managed=False, promoted=True, busy=True), UNMANAGED_TEXT),
     ],

@@ -66,7 +66,7 @@ def test_a_new_disk_does_not_count_until_it_is_a_member() -> None:
     sim.node("n3").wipe()
     sim.start("n3")
     sim.run(2_000)
-    why = f"{NO_MAJORITY}: n3 has a new data directory, which does not vote yet: foodctl member replace n3"
+    why = f"{NO_MAJORITY}: n3 has a new data directory, so it is not a voting member yet: foodctl member replace n3"
     assert blocked(sim) == {"n1": why, "n2": why}
 
 
@@ -153,7 +153,7 @@ def test_full_disk_on_the_primary_is_no_failover_blocker() -> None:
 def test_a_node_that_is_alone_is_indispensable_until_the_peer_is_back() -> None:
     sim = paired()
     sim.power_off("n2", "n1")
-    assert blocked(sim) == {"n1": "only n1 has the newest writes, until n2 is a member again"}
+    assert blocked(sim) == {"n1": "only n1 has the newest writes, so no node can take over until n2 has rejoined"}
     sim.power_on("n2", "n1")
     sim.run(2_000)
     assert blocked(sim) == {}

@@ -110,7 +110,10 @@ def test_a_deposed_primary_says_by_whom(replica: Replica) -> None:
     lead(replica, 300)
     answer(replica, N3, 350)
     replica.step(N3, Seal(Epoch(7, "c")), 400)
-    assert summary(replica, 400) == "promotion failed or lost in epoch 7: superseded by n3 in epoch 7"
+    assert (
+        summary(replica, 400)
+        == "this node's promotion in epoch 7 failed, or another node took over: superseded by n3 in epoch 7"
+    )
 
 
 def test_summary_is_stable_under_steady_load(replica: Replica) -> None:
@@ -136,9 +139,12 @@ def test_the_report_names_every_member_learner_and_silent_node(replica: Replica,
     assert [row["voting"] for row in rows.values()] == [True, True, True, False, False]
     assert len({frozenset(row) for row in rows.values()}) == 1  # every row has the same fields
     assert rows["n1"]["role"] == "backup" and rows["n1"]["last"] == 2 and rows["n1"]["since_s"] == 3
-    assert rows["n2"]["last"] == 2 and rows["n2"]["state"] == "no answer for 2 s"
+    assert rows["n2"]["last"] == 2 and rows["n2"]["state"] == "no answer for 2 s from this peer"
     assert rows["n2"]["role"] is None and rows["n2"]["score"] is None, "a silent node is listed with its last words"
-    assert rows["n3"]["state"] == "has not answered since this daemon started" and rows["n3"]["last"] is None
+    assert (
+        rows["n3"]["state"] == "this peer has not answered since the reporting daemon started"
+        and rows["n3"]["last"] is None
+    )
     assert rows["n4"]["lag"] == 1 and report(replica, transport, 700)["members"][3]["since_s"] == 61
     assert found["primary"] == {"node": "n2", "endpoint": f"127.0.3.2:{PORT + 2}"}
     assert (found["commit"], found["last"], found["applied"], found["cluster"]) == (2, 2, 2, "cluster")
@@ -234,7 +240,7 @@ def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -
     assert row["differs"] == {"entry": 3, "here": "0000000000000000", "there": "0000000000000abc"}
     assert (
         row["state"]
-        == "its data differs at log entry 3: its hash is 0000000000000abc, the reporting node's is 0000000000000000"
+        == "its data differs from the reporting node's at log entry 3 (hash 0000000000000abc, not 0000000000000000)"
     )
     assert found["self"]["votes"] is True
     replica.demote(400, 0)
@@ -290,11 +296,14 @@ def test_a_primary_that_continued_alone_reports_it(transport: Transport, monkeyp
     assert summary(replica, 2_000) == "primary, epoch 2, ALONE (n2 away): new writes are on one disk only"
     row = report(replica, transport, 2_000)["members"][1]
     assert (row["away"], row["voting"], row["store"]) == (True, False, "")
-    assert row["state"] == "away, has not answered since this daemon started: rejoins once it has caught up"
+    assert row["state"] == (
+        "away, this peer has not answered since the reporting daemon started:"
+        " the node rejoins as a voter once it has caught up"
+    )
     hear(replica, 2_300)
     assert summary(replica, 2_300) == "primary, epoch 2, ALONE (n2 catching up): new writes are on one disk only"
     (_, row) = report(replica, transport, 2_300)["members"]
-    assert row["state"] == "away, catching up: rejoins once it has caught up"
+    assert row["state"] == "away, catching up: the node rejoins as a voter once it has caught up"
     monkeypatch.setattr(replica.pair, "termination_cause", lambda peer: "fenced")
     assert summary(replica, 9_000) == "primary, epoch 2, ALONE (n2 fenced): new writes are on one disk only"
 

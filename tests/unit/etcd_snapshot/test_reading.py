@@ -124,7 +124,9 @@ def test_truncation_or_bit_flip_is_refused(reading):
     for at in [*range(0, len(data), 997), len(data) - 1]:
         with pytest.raises(InvalidSnapshot):
             reading(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
-    with pytest.raises(InvalidSnapshot, match=r"damaged or incomplete: the file ends after 30,000 of 53,248 bytes"):
+    with pytest.raises(
+        InvalidSnapshot, match=r"damaged or incomplete: the etcd snapshot file ends after 30,000 of 53,248 bytes"
+    ):
         reading(data[:30_000], need_hash=False)
     with pytest.raises(InvalidSnapshot, match="something was appended"):
         reading(data + b"\n", need_hash=False)

@@ -391,7 +391,7 @@ def test_the_revision_can_be_raised_but_not_lowered() -> None:
     assert machine("put", b"a", b"2") == Result(0, 101)
     assert machine("raise", 50) == Result(0, 101)
     for wrong in (-1, 2**62 + 1):
-        with pytest.raises(InvalidCommand, match="can be raised to"):
+        with pytest.raises(InvalidCommand, match="cannot raise the revision"):
             machine("raise", wrong)
 
 

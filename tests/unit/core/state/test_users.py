@@ -63,7 +63,9 @@ def test_authentication_cannot_be_enabled_without_root():
 
 @pytest.mark.parametrize("args", [("nothing", []), ("enable", [1]), ("add_user", ["a", "b"])])
 def test_a_malformed_change_does_not_enter_the_log(machine, args):
-    with pytest.raises(InvalidCommand, match="takes"):
+    with pytest.raises(
+        InvalidCommand, match=r"unknown change of users or roles|invalid arguments for the auth command"
+    ):
         machine("auth", *args)
 
 

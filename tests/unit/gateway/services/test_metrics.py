@@ -96,7 +96,8 @@ def test_only_the_primary_says_whether_a_failover_would_work(transport: Transpor
     sim.power_off("n2", "n1")
     assert failover("n1") == {
         "food_failover_ready": 0,
-        'food_failover_blocked{lost="n1",why="only n1 has the newest writes, until n2 is a member again"}': 1,
+        'food_failover_blocked{lost="n1",why="only n1 has the newest writes,'
+        ' so no node can take over until n2 has rejoined"}': 1,
     }
 
 
