@@ -298,7 +298,7 @@ class Code(Enum):
 
     # --- Failover blockers ---
 
-    BLOCKED_NO_MAJORITY = Entry(Kind.FAILOVER, WARNING, "no majority would be left without the primary: {causes}",
+    BLOCKED_NO_MAJORITY = Entry(Kind.FAILOVER, WARNING, "no majority would be left: {causes}",
         doc="Too few of the other members can acknowledge a write. The rest of the text names them.")
     BLOCKED_ALONE = Entry(Kind.FAILOVER, WARNING,
         "only {node} has the newest writes, so no node can take over until {peers} has rejoined",

@@ -590,8 +590,8 @@ def _add_member_parsers(member: argparse.ArgumentParser) -> None:
         ("remove", "Removes a node from the voting members."),
         (
             "replace",
-            "Replaces a member that has lost its disk: removes its old store (database) from the members, and "
-            "adds the new one.",
+            "Replaces a member that has lost its disk: takes the node's lost copy of the data off the member list, and "
+            "gives its new copy a vote.",
         ),
     ):
         subparser = verb(name, commands.do_member_change, text)

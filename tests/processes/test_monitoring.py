@@ -190,7 +190,7 @@ def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Pa
 
             eventually("no alert says that a failover would fail", lambda: not no_failover())
             cluster["n3"].kill()
-            why = "would stop writes: no majority would be left without the primary: n3 does not answer."
+            why = "would stop writes: no majority would be left: n3 does not answer."
             summary = f"food is available, but the loss of one node could stop it. Losing n1 {why} Losing n2 {why}"
             eventually("the alert says why", lambda: no_failover() == [summary])
             cluster["n3"].start()

@@ -12,7 +12,7 @@ from food.core.environment import Environment
 from food.core.membership import IN_SYNC_ENTRIES
 from food.daemon.failover import failover_blockers
 
-NO_MAJORITY = "no majority would be left without the primary"
+NO_MAJORITY = "no majority would be left"
 
 
 def blocked(sim: ScriptedSimulation, name: str = "n1") -> dict[str, str]:
