@@ -55,8 +55,7 @@ def start_instance(arguments: list[str]) -> None:
         unit = systemd_unit()
         raise OcfError(
             OCF_ERR_ARGS,
-            f"cannot start: {unit} already runs food outside Pacemaker:"
-            f" set external=true, or systemctl disable --now {unit}",
+            f"{unit} already runs food outside Pacemaker: set external=true, or systemctl disable --now {unit}",
         )
     if is_manual_run() and is_daemon_running():  # the cluster would see a restart as a failure
         problem = wait_until_ready(lambda _: is_daemon_running(), confirm_ready)

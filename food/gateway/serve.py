@@ -87,7 +87,7 @@ class ParentExited(Exception):
 
 
 async def monitor_parent(parent: int, beats: bool) -> None:
-    """Watch the parent process, and raise ParentGone when it exits.
+    """Watch the parent process, and raise ParentExited when it exits.
 
     If `beats` is set, also send the parent a heartbeat every second: an empty line on standard error.
     """

@@ -73,10 +73,7 @@ class DaemonLink:
 
     def handle_packet(self, packet: bytes, now: float) -> None:
         if len(packet) > PACKET_BYTES_MAX:
-            raise ValueError(
-                f"the guardian ignored a local message from its daemon that exceeds the limit of {PACKET_BYTES_MAX}"
-                " bytes: this is a bug in food, please report it"
-            )
+            raise ValueError(f"the packet exceeds the limit of {PACKET_BYTES_MAX} bytes")
         message: ToGuardian = json.loads(packet)
         if "beat" in message:
             self._reconciler.watchdog.on_heartbeat(now)

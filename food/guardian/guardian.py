@@ -463,7 +463,7 @@ class Guardian:
         """
         locks.write_holder(self.lock, os.getpid())
         role, reason, exit_values, stop_requested = json.loads(handover)
-        self.log("error", "food's supervisor (guardian) died, which stops food: reporting the failure to Pacemaker")
+        self.log("error", "food's supervisor (guardian) died, which stops food: the crash reporter takes over")
         while locks.holder(self.files.file(locks.DAEMON_LOCK)) is not None:
             time.sleep(DAEMON_EXIT_POLL_S)
         # A tool of the killed guardian may still set what is deleted now. Then the agent's stop has to clear once more.

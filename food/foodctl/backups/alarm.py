@@ -80,10 +80,7 @@ class Alarm:
             )
             self._write(self.clone, text, time.time() + 3600 * overdue_h)
         if self._is_enabled and self._is_misaddressed():
-            warn(
-                "this scheduled backup goes ahead, but foodctl check will not report its result:"
-                f" {self._address_problem()}"
-            )
+            warn(f"the backup was made, but foodctl check will not report on this schedule: {self._address_problem()}")
 
     def fail(self, problem: str) -> None:
         """Record a failed backup, so that `foodctl check` warns from now on.

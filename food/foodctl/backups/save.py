@@ -164,7 +164,7 @@ def write(export: ChunkedExport, file: IO[bytes], warn: Warn, users: Users = NO_
             writer.add(chunk)
             progress.add(len(chunk))
     if progress.done != header.keys:
-        raise FoodError(f"backup failed: the primary sent {progress.done} keys, but had announced {header.keys}")
+        raise FoodError(f"incomplete backup: the primary sent {progress.done} keys, but had announced {header.keys}")
     writer.finish()
     return header
 

@@ -119,7 +119,7 @@ def _nodes(facts: Facts, food: FoodResource) -> Iterator[Finding]:
             )
         if is_true(attributes.get("standby")):
             text = f"{node} is in standby, so {resource.id} has one copy less and cannot fail over to it"
-            remedy = "When the maintenance is done, return control to Pacemaker"
+            remedy = "When the maintenance is done, end the standby"
             if food.members and not food.primary:
                 text = f"{node} is in standby, and no node is primary: nothing can be written"
                 remedy = "End the standby"

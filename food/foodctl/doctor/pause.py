@@ -166,7 +166,7 @@ def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> t
             break
     else:
         if not fencing.is_fenced_by_watchdog(facts, node):
-            raise NoEstimate("no fence device is configured that can fence the node")
+            raise NoEstimate("no usable fence device can fence the node")
         tried.append(Fencing(watchdog_timeout=_watchdog_timeout_s(facts.cib, sbd)))
         has_device = False
     return Fencing(*map(sum, zip(*tried, strict=True))), has_device

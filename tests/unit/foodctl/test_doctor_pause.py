@@ -210,7 +210,7 @@ def test_missing_estimate_has_reason() -> None:
         (no_failover, outage.text),
         (cluster(TWO, keys={"runtime.config.totem.token": ""}), "token"),
         (cluster("fencing off"), "fencing is off"),
-        (cluster("only kdump"), "no fence device is configured"),
+        (cluster("only kdump"), "no usable fence device"),
         (cluster("a fabric agent beside power"), "order"),
         (cluster(DISK), "msgwait"),
         (cluster(WATCHDOG, options=AUTOMATIC), "SBD_WATCHDOG_TIMEOUT"),
