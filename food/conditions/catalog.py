@@ -72,8 +72,9 @@ class Code(Enum):
     ALONE = Entry(Kind.MEMBERS, WARNING, "ALONE ({peers}): new writes are on one disk only",
         doc="The primary of [two nodes](concepts/two-nodes.md) continues without its peer. Repair the peer and start"
             " it.")
-    AWAITING_TAKEOVER = Entry(Kind.ROLE, WARNING, "in sync; the primary {node} is silent",
-        doc="The primary does not answer. This node takes over once Pacemaker has fenced it or stopped food there.")
+    AWAITING_TAKEOVER = Entry(Kind.ROLE, WARNING, "in sync; its peer {node} is silent",
+        doc="The peer, normally the primary, does not answer. This node takes over once Pacemaker has fenced it or"
+            " stopped food there.")
     PEER_SILENT = Entry(Kind.ROLE, WARNING, _SILENT, doc=f"Pacemaker must fence the peer first. {_TWO_NODES}")
     PEER_SILENT_FENCING_DISABLED = Entry(Kind.ROLE, WARNING, f"{_SILENT}; fencing is disabled", "start {node}",
         doc="Start the peer, and enable fencing.")
@@ -149,7 +150,7 @@ class Code(Enum):
     YIELDING = Entry(Kind.ROLE, WARNING, "this node gave up the primary role because it could not commit writes",
         doc="The node gave up the primary role because its commits stalled. This ends after 10 s.")
     PROMOTION_LOST = Entry(Kind.ROLE, WARNING,
-        "this node's promotion in epoch {epoch} failed, or another node took over: {cause}",
+        "this node failed to take or keep the primary role in epoch {epoch}: {cause}",
         doc="The promotion failed, or another node has taken over. Pacemaker moves the role.")
     NOT_ADOPTED = Entry(Kind.ROLE, WARNING, "resource not started: food runs, but is not adopted by Pacemaker",
         doc="With `external=true`: let Pacemaker start the resource on this node.")
@@ -184,7 +185,7 @@ class Code(Enum):
     BOOTSTRAP_NEEDS_NAMED = Entry(Kind.ROLE, WARNING, "first start needs {nodes}: waiting for {missing}",
         doc="Start food on the nodes that `foodctl member bootstrap` named.")
     BOOTSTRAP_NODES_DIFFER = Entry(Kind.ROLE, WARNING,
-        "first start blocked: {node} has a different node list in Corosync ({nodes})",
+        "first start blocked: {node} has a different node list ({nodes})",
         doc="Make corosync.conf the same on all nodes.")
     EMPTY_AWAITING_LOG = Entry(Kind.ROLE, WARNING, "empty: waiting to copy the data from {node}",
         doc="This node is empty, and the others have data. Wait until it is a learner.")
@@ -197,7 +198,7 @@ class Code(Enum):
     EMPTY_PEER_HAD_STORE = Entry(Kind.ROLE, WARNING, "empty, and {node} once had data: not bootstrapping",
         "see its food-state in crm_mon -A1", doc="This node is new, and the other node has lost its store.")
     ALL_STORES_LOST = Entry(Kind.ROLE, WARNING, "no node has data, but {node} once had data: not bootstrapping",
-        "to bring the data back (replace /OLD with the old data directory's path): {recovery}."
+        "to bring the data back from its old directory /OLD: {recovery}."
         " Only if it is lost for good, begin empty:"
         " `foodctl member bootstrap {nodes}`. To restore a backup: begin empty, then `foodctl restore FILE`",
         doc="See [when all stores are gone](guides/recovery.md#when-all-stores-are-gone).")
@@ -220,7 +221,7 @@ class Code(Enum):
 
     # --- Capacity, restores and backups ---
 
-    QUOTA_REACHED = Entry(Kind.QUOTA, WARNING, "the store is at its quota: delete keys, or raise quota_mib",
+    QUOTA_REACHED = Entry(Kind.QUOTA, WARNING, "the store is at its quota",
         doc="The [store is full](guides/full-store.md#when-the-store-is-full), or was full and is still above 90 %."
             " Delete keys, or"
             " raise `quota_mib`.")

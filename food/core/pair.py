@@ -206,7 +206,7 @@ class Pair:
             self._false_proof = node, process, how, now_ms
             self._local.outbox.log(
                 "error",
-                f"FALSE PROOF: Pacemaker reported {node} as {how}, but food still runs there: risk of split brain;"
+                f"FALSE PROOF: Pacemaker reported {node} as {how}, but food still runs there: risk of lost writes;"
                 f" check fencing and the system log on {node}",
             )
 

@@ -97,7 +97,7 @@ class Peers:
             del self.replaced[sender.store], self._replaced_round[sender.store]
             self._local.outbox.log(
                 "error",
-                f"FALSE PROOF: {sender.node} still runs on its supposedly replaced data directory: risk of split brain",
+                f"FALSE PROOF: {sender.node} still runs on its supposedly replaced data directory: risk of lost writes",
             )
         if (polled_ms := self._polled_ms.get(reply.round)) is not None:
             self._record_reply(sender, reply, polled_ms)

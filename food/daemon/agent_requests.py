@@ -390,18 +390,16 @@ def _parse_request(frame: bytes, reply: Reply) -> Request:
     found = unpack(frame, FRAME_BYTES_MAX, REQUEST_ITEMS_MAX)
     if not isinstance(found, dict) or found.get("v") != VERSION:
         raise InvalidFrame(
-            f"the agent's request is not in protocol version {VERSION}: the resource agent and the daemon are of "
+            f"it is not in protocol version {VERSION}: the resource agent and the daemon are of "
             "different versions of food"
         )
     timeout_ms = found.get("timeout_ms")
     if type(timeout_ms) is not int or not 0 < timeout_ms <= TIMEOUT_MS_MAX:
-        raise InvalidFrame(
-            f"invalid request from the agent: timeout_ms must be a whole number from 1 to {TIMEOUT_MS_MAX}"
-        )
+        raise InvalidFrame(f"timeout_ms must be a whole number from 1 to {TIMEOUT_MS_MAX}")
     if found.get("action") in ("reload", "adopt") or found.get("settings") is not None:
         settings = found.get("settings")
         if not isinstance(settings, dict) or not all(
             type(name) is str and (value is None or type(value) is str) for name, value in settings.items()
         ):
-            raise InvalidFrame("invalid request from the agent: settings must be a map of strings")
+            raise InvalidFrame("settings must be a map of strings")
     return Request(found, timeout_ms, reply)

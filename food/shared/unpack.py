@@ -40,7 +40,7 @@ def unpackb(data: bytes, options: Mapping[str, Any]) -> Any:
     probe = _probe(data)
     probe.skip()
     if probe.tell() != len(data):
-        raise ValueError("invalid message: extra data follows the msgpack value")
+        raise ValueError("received extra data")  # do not reword: Table.unpack puts it into replicated results
     if _leaked_bytes >= LEAK_BYTES_MAX:
         return fallback.unpackb(data, **options)
     try:

@@ -236,7 +236,7 @@ def test_late_poll_from_the_former_primary_does_not_let_the_backup_lead(loaded: 
     cluster.lab.run(primary, ["nft", deaf])
     try:
         cluster.operator("kill", "-KILL", str(cluster.daemon(primary)), node=primary)
-        cluster.wait_state(backup, f"in sync; the primary {primary} is silent")
+        cluster.wait_state(backup, f"in sync; its peer {primary} is silent")
         time.sleep(BLOCKED_WRITES_S)
         for action in ("stop", "start"):
             cluster.lab.run(primary, [AGENT, action], env=BY_HAND)

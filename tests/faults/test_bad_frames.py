@@ -326,7 +326,7 @@ PEERS = (
         "a field as deep as msgpack reads",
         FIELD + nested(1_015) + b"\0",
         None,
-        "invalid message of type 8 from 'n9': malformed peer message: the value [[[...]]] is not",
+        "invalid message of type 8 from 'n9': the value [[[...]]] is not",
     ),
     Frame("a number below nothing", from_peer(9, [1, "s"], -1), None, "-1 is not a valid whole number"),
     Frame(

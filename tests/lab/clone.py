@@ -136,8 +136,7 @@ class Operator:
 
     def _settled(self, tree: ElementTree.Element | None) -> bool:
         states = {
-            node: re.sub(", (the store is )?at its quota(: delete keys, or raise quota_mib)?$", "", state)
-            for node, state in self._states(tree).items()
+            node: re.sub(", (the store is )?at its quota$", "", state) for node, state in self._states(tree).items()
         }
         all_in_sync = f"{len(self.hosts)} of {len(self.hosts)} in sync"
         # Trust Pacemaker: a dead primary's attribute still says "primary" and all in sync until it restarts.

@@ -718,13 +718,9 @@ class State:
                 "this node's database or a received snapshot is damaged, and was not loaded"
             )
         if builder.added != len(builder.rows):
-            raise ValueError(
-                f"the data is damaged: it has duplicate keys ({builder.added} stored, {len(builder.rows)} distinct)"
-            )
+            raise ValueError(f"it has duplicate keys ({builder.added} stored, {len(builder.rows)} distinct)")
         if builder.leased:
-            raise ValueError(
-                f"the data is damaged: keys refer to leases that do not exist: {sorted(builder.leased)[:3]}"
-            )
+            raise ValueError(f"keys refer to leases that do not exist: {sorted(builder.leased)[:3]}")
         self.applied, self.access = applied, access_control
         self.imported, self.importing = imported, bool(imported.phase)
         self.revision, self.hash, self.log_version, self.compacted = numbers

@@ -104,13 +104,11 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
     for epoch_fields, run in runs:
         earlier, epoch = epoch, _epoch(epoch_fields)
         if epoch < earlier:
-            raise ValueError(
-                f"a peer sent log entries out of order: epoch {epoch.number} follows epoch {earlier.number}"
-            )
+            raise ValueError(f"its log entries are out of order: epoch {epoch.number} follows epoch {earlier.number}")
         for kind, data in run:
             index += 1
             if type(data) is not bytes:
-                raise ValueError("a peer sent a log entry whose data is not a byte string")
+                raise ValueError("a log entry's data is not a byte string")
             if kind == MEMBERS:
                 unpack_members(data)
             elif kind == VERSION:
@@ -121,25 +119,25 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
 
 def _int(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= NUMBER_MAX:
-        raise ValueError(f"malformed peer message: the value {short_repr(value)} is not a valid whole number")
+        raise ValueError(f"the value {short_repr(value)} is not a valid whole number")
     return value
 
 
 def _text(value: Any) -> str:
     if type(value) is not str:
-        raise ValueError(f"malformed peer message: the value {short_repr(value)} is not a string")
+        raise ValueError(f"the value {short_repr(value)} is not a string")
     return value
 
 
 def _bool(value: Any) -> bool:
     if type(value) is not bool:
-        raise ValueError(f"malformed peer message: the value {short_repr(value)} is not a boolean")
+        raise ValueError(f"the value {short_repr(value)} is not a boolean")
     return value
 
 
 def _bytes(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise ValueError(f"malformed peer message: the value {short_repr(value)} is not a byte string")
+        raise ValueError(f"the value {short_repr(value)} is not a byte string")
     return value
 
 
@@ -170,15 +168,13 @@ def _incarnation(value: Any) -> tuple[int, str] | None:
 
 def _marks(value: Any) -> tuple[tuple[int, int], ...]:
     if len(value) > MARKS_MAX:
-        raise ValueError(
-            f"invalid message from a peer: it has {len(value)} state hashes (data checksums); the limit is {MARKS_MAX}"
-        )
+        raise ValueError(f"it has {len(value)} state hashes (data checksums); the limit is {MARKS_MAX}")
     return tuple((_int(index), _hash(found)) for index, found in value)
 
 
 def _hash(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= HASH_MAX:
-        raise ValueError(f"malformed peer message: the value {short_repr(value)} is not a valid hash")
+        raise ValueError(f"the value {short_repr(value)} is not a valid hash")
     return value
 
 
@@ -191,9 +187,7 @@ def _append(fields: list[Any]) -> Append:
     epoch, position = _epoch(epoch_fields), _position(prev)
     entries = unpack_runs(position.index, runs)
     if entries and not position.epoch <= entries[0].epoch <= entries[-1].epoch <= epoch:
-        raise ValueError(
-            "a peer sent invalid log entries: their epochs must lie between the preceding entry's and the sender's"
-        )
+        raise ValueError("its log entries' epochs must lie between the preceding entry's and the sender's")
     return Append(epoch, position, entries, _int(commit))
 
 
@@ -222,7 +216,7 @@ def _decoder(
 
     def decode_fields(fields: list[Any]) -> Message:
         if len(fields) < len(parts):
-            raise ValueError(f"malformed peer message: it has only {len(fields)} fields, but {len(parts)} are needed")
+            raise ValueError(f"it has only {len(fields)} fields, but {len(parts)} are needed")
         return message(*(part(field) for part, field in zip((*parts, *later), fields, strict=False)))
 
     return decode_fields

@@ -87,8 +87,8 @@ class Database:
         level = self.execute("PRAGMA synchronous").fetchone()[0]
         if (mode, level) != ("wal", 2):
             raise StoreBroken(
-                f"{self.path}: SQLite cannot keep a crash-safe write-ahead log at this path (journal_mode={mode},"
-                f" synchronous={level}): put the data directory on a local file system"
+                f"{self.path}: SQLite cannot keep a write-ahead log here: put the data directory on a local file system"
+                f" (journal_mode={mode}, synchronous={level})"
             )
         self.execute("PRAGMA wal_autocheckpoint=0")
         self.execute(f"PRAGMA journal_size_limit={WAL_KEPT_BYTES_MAX}")
@@ -213,4 +213,4 @@ def checksum(key: int | str, data: bytes) -> bytes:
 def verify(key: int | str, data: bytes, stored: bytes, what: str) -> None:
     """Raise ValueError if the `stored` checksum does not match the row's key and data."""
     if stored != checksum(key, data):
-        raise ValueError(f"the checksum of {what} does not match: the stored data is damaged")
+        raise ValueError(f"the checksum of {what} does not match")

@@ -157,7 +157,7 @@ class Store:
         if found not in FORMATS_READ:  # written by a newer version: the store is intact, so do not quarantine it
             newest = FORMATS_READ[-1]
             raise StoreBroken(
-                f"the database file {self.path} has format {found}, but this version reads 1 to {newest}: "
+                f"{self.path} has format {found}, but this version reads 1 to {newest}: "
                 "install the version of food that wrote it"
             )
         if found < FORMAT:
@@ -249,8 +249,7 @@ class Store:
             known, entries = _unpack_log_row(first, data)
             if entries[-1].index != last:
                 raise ValueError(
-                    f"the stored log is damaged: the record for entries {first} to {last} holds entries {first} to "
-                    f"{entries[-1].index}"
+                    f"the log record for entries {first} to {last} holds entries {first} to {entries[-1].index}"
                 )
             yield known, entries
 

@@ -349,10 +349,7 @@ def test_a_bootstrap_node_that_was_not_given_the_names_prevents_bootstrap() -> N
     sim = awaiting()
     sim.set_bootstrap_nodes("n1", "n1", "n2")
     sim.run(1_000, "n1", "n2")
-    assert (
-        replica(sim, "n1").desired_score.why
-        == "first start blocked: n2 has a different node list in Corosync (n1, n2, n3)"
-    )
+    assert replica(sim, "n1").desired_score.why == "first start blocked: n2 has a different node list (n1, n2, n3)"
     sim.promote("n1", "n1", "n2", ms=1_000)
     sim.run(500, "n1", "n2")
     assert replica(sim, "n1").failure == "n2 has another node list than n1, n2: not bootstrapping"

@@ -433,7 +433,7 @@ def test_status_is_one_line_of_text(node: Node) -> None:
 NOISE = {
     "noise": (b"\xc1\xff", "is not valid in food's msgpack protocol"),
     "nothing": (b"", "is not valid in food's msgpack protocol"),
-    "a list": (pack([1, 2]), "request is not in protocol version 1"),
+    "a list": (pack([1, 2]), "it is not in protocol version 1"),
     "another version": (pack({"v": 2, "action": "monitor", "timeout_ms": 1}), "of different versions"),
     "no timeout": (pack({"v": 1, "action": "monitor"}), "timeout_ms must be"),
     "a timeout of text": (pack({"v": 1, "action": "monitor", "timeout_ms": "1"}), "timeout_ms must be"),

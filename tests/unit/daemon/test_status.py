@@ -112,7 +112,7 @@ def test_a_deposed_primary_says_by_whom(replica: Replica) -> None:
     replica.step(N3, Seal(Epoch(7, "c")), 400)
     assert (
         summary(replica, 400)
-        == "this node's promotion in epoch 7 failed, or another node took over: superseded by n3 in epoch 7"
+        == "this node failed to take or keep the primary role in epoch 7: superseded by n3 in epoch 7"
     )
 
 

@@ -42,7 +42,7 @@ def test_one_value_or_several_are_unpacked() -> None:
     assert list(unpack.unpack_all(data, 2)) == [[1, b"a"], "b"]
     assert unpack.unpack_one(msgpack.packb([1, b"a"]), 2) == [1, b"a"]
     assert list(unpack.unpack_all(b"", 2)) == []
-    with pytest.raises(ValueError, match="extra data follows the msgpack value"):
+    with pytest.raises(ValueError, match="received extra data"):
         unpack.unpack_one(data, 2)
     with pytest.raises(ValueError, match="more data"):
         list(unpack.unpack_all(data[:-1], 2))

@@ -245,7 +245,7 @@ def test_a_failed_save_leaves_nothing(tmp_path: Path) -> None:
     [
         ("UPDATE log SET data = CAST(data || x'00' AS BLOB)", "checksum of log entries 1 to 10"),
         ("UPDATE log SET first = 2", "checksum of log entries 2"),
-        ("UPDATE log SET last = 2", "the record for entries 1 to 2 holds entries 1 to 10"),
+        ("UPDATE log SET last = 2", "the log record for entries 1 to 2 holds entries 1 to 10"),
         ("DELETE FROM log", "commit 10"),
         ("UPDATE segments SET data = x'90'", "checksum of segment 1 of the state"),
         ("UPDATE segments SET number = 2", "checksum of segment 2 of the state"),
