@@ -33,7 +33,11 @@ def write_private_file(path: str | None, text: str) -> None:
     if path in (None, STANDARD_STREAM):
         print(text, end="")
         return
-    with open(os.open(str(path), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
+    try:
+        descriptor = os.open(str(path), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    except FileExistsError:
+        raise FileExistsError(f"{path} already exists: choose another name, or remove it") from None
+    with open(descriptor, "w", encoding="utf-8") as file:
         file.write(text)
 
 

@@ -30,6 +30,8 @@ from food.core.state.machine import Result
 from food.foodctl import commands, endpoints
 from food.foodctl.backups import file as backup_file
 from food.foodctl.command_line import TTL_S_MAX, main
+from food.foodctl.disk_space import explain_write_errors
+from food.foodctl.interface import write_private_file
 from food.foodctl.members import Done, MembershipView, next_step
 from food.foodctl.quoting import split_arguments
 from food.guardian.parameters import parse_arguments, resolve_parameters
@@ -467,3 +469,12 @@ def test_foodctl_says_why_it_cannot_ask_the_other_nodes(configured, parameters, 
     configured(parameters)
     with pytest.raises(Unavailable, match=f"the other nodes cannot be contacted: .*{cause}"):
         endpoints.find("food")
+
+
+def test_an_existing_output_file_is_kept_and_named_with_a_remedy(tmp_path):
+    path = tmp_path / "billing.key"
+    path.write_text("old")
+    with pytest.raises(FileExistsError) as raised, explain_write_errors(str(path)):
+        write_private_file(str(path), "new")
+    assert str(raised.value) == f"{path} already exists: choose another name, or remove it"
+    assert path.read_text() == "old"
