@@ -30,6 +30,7 @@ from food.shared.keepalive import enable_keepalive
 
 HANDSHAKE_MS, DEAD_MS = 8_000, 5_000  # the same as the servers' (food/daemon/net/transport.py)
 KEY_HINT = "create a key file with `foodctl client-key` on a node, and pass it with --key-file or FOOD_KEY_FILE"
+STALE_KEY_HINT = f"the key may be another cluster's, or the cluster's secret may have changed: {KEY_HINT}"
 PORT_HINT = "Clients connect to the resource's `port` + 2 (10001 by default)"
 
 NOBLOCK, MORE = int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE)
@@ -182,9 +183,9 @@ def describe_handshake_failure(event: int, value: int, has_key: bool) -> str:
     if event == FAILED_AUTH:
         return f"the node rejected this client's key: {KEY_HINT}. Also check the port. {PORT_HINT}"
     if event == FAILED_PROTOCOL and value == CRYPTOGRAPHIC:
-        return f"the node's public key is not the one that this client expects: {KEY_HINT}"
+        return f"the node's public key is not the one that this client expects; {STALE_KEY_HINT}"
     # A node that sees the mismatch first closes before its own greeting is out, so MISMATCH's causes belong here, too.
     closes, port = "the node closed the connection during the handshake:", f"Also check the port. {PORT_HINT}"
     if has_key:
-        return f"{closes} the key may be another cluster's: {KEY_HINT}. Check the node's plaintext parameter. {port}"
+        return f"{closes} {STALE_KEY_HINT}. Check the node's plaintext parameter. {port}"
     return f"{closes} it probably requires a key: {KEY_HINT}. {port}"

@@ -23,9 +23,19 @@ PORT = "Clients connect to the resource's `port` + 2 (10001 by default)"
     [
         (FAILED_PROTOCOL, MISMATCH, False, ["requires a key: create a key file with `foodctl client-key`"]),
         (FAILED_PROTOCOL, MISMATCH, True, ["does not use encryption"]),
-        (FAILED_PROTOCOL, CRYPTOGRAPHIC, True, ["public key is not the one that this client expects"]),
+        (
+            FAILED_PROTOCOL,
+            CRYPTOGRAPHIC,
+            True,
+            ["public key is not the one that this client expects", "secret may have"],
+        ),
         (FAILED_AUTH, 400, True, ["the node rejected this client's key", "check the port", PORT]),
-        (FAILED_OTHERWISE, 0, True, ["another cluster's", "plaintext", "check the port", PORT]),
+        (
+            FAILED_OTHERWISE,
+            0,
+            True,
+            ["another cluster's", "secret may have changed", "plaintext", "check the port", PORT],
+        ),
         (
             FAILED_OTHERWISE,
             0,
