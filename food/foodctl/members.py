@@ -325,7 +325,8 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
             "first make sure that the other nodes are off, then pcs quorum unblock with two nodes, otherwise"
             " pcs quorum expected-votes 1"
         )
-        waiting.wait(f"nobody is primary yet: see crm_mon -A1; without quorum: {remedy}", True)
+        accepted = f"the change was accepted; waiting for Pacemaker to promote {names}"
+        waiting.wait(f"{accepted}. Only if crm_mon -A1 shows no quorum: {remedy}", True)
 
 
 def _request_bootstrap(client: Client, nodes: Sequence[str], endpoints: dict[str, str], warn: Warn) -> None:
