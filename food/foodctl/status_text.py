@@ -225,7 +225,7 @@ def _warnings(nodes: Iterable[NodeStatus]) -> list[str]:
             lines.append(f"{_name(node.node)}: {printable(node.keys, NAME_CHARS_MAX)}.")
         if node.refused:
             counts = sorted((_name(kind), _name(count)) for kind, count in node.refused.items())
-            kinds = ", ".join(f"{kind} {count}" for kind, count in counts[:REFUSALS_SHOWN_MAX])
+            kinds = ", ".join(f"{count} ({kind})" for kind, count in counts[:REFUSALS_SHOWN_MAX])
             lines.append(
                 f"{_name(node.node)}: connections refused in the last ten minutes: {kinds}. Its log shows the "
                 "source addresses."

@@ -27,7 +27,7 @@ from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from food.client.status import parse
 from food.core.state.commands import TTL_MS_MAX
 from food.core.state.machine import Result
-from food.foodctl import commands, endpoints
+from food.foodctl import commands, endpoints, status_text
 from food.foodctl.backups import file as backup_file
 from food.foodctl.command_line import TTL_S_MAX, main
 from food.foodctl.disk_space import explain_write_errors
@@ -478,3 +478,9 @@ def test_an_existing_output_file_is_kept_and_named_with_a_remedy(tmp_path):
         write_private_file(str(path), "new")
     assert str(raised.value) == f"{path} already exists: choose another name, or remove it"
     assert path.read_text() == "old"
+
+
+def test_each_count_of_refused_connections_stands_with_its_reason():
+    node = parse({"node": "n1", "self": {"refused": {"no key, or hung up": 5, "made for another key": 152}}})
+    (line,) = status_text._warnings([node])
+    assert "ten minutes: 152 (made for another key), 5 (no key, or hung up). " in line
