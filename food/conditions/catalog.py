@@ -347,7 +347,7 @@ class Code(Enum):
         "Pacemaker does not show food on {peer}, so {node} could not prove that it has terminated",
         "see the system log on {peer}",
         doc="The peer lacks the attribute `food-store`. This is normal for a few seconds after a start.")
-    BLOCKED_PEER_CHECK_FAILS = Entry(Kind.FAILOVER, WARNING, "{node} gets no answer from Pacemaker about {peer}",
+    BLOCKED_PEER_CHECK_FAILS = Entry(Kind.FAILOVER, WARNING, "{node} cannot query Pacemaker for the state of {peer}",
         "see the system log on {node}", doc="Pacemaker's commands fail on the first node. Its log names the command.")
     BLOCKED_PACEMAKER_STOPPED = Entry(Kind.FAILOVER, WARNING,
         "Pacemaker does not run on {peer}, so that node would not be fenced if it failed", "pcs cluster start {peer}",

@@ -36,7 +36,7 @@ def main(argv: Sequence[str], prog: str = "food install") -> int:
     command = parser(prog)
     args = command.parse_args(argv)
     if args.root == "":  # an unset variable in a script must not mean this machine
-        command.error("--root is empty: give a directory")
+        command.error("--root is an empty string: give a directory")
     if args.site is not None and (not args.root or args.remove or not os.path.isabs(args.site)):
         command.error("--site must be an absolute path, and must be used with --root and without --remove")
     if args.as_version is not None and not args.site:

@@ -263,7 +263,7 @@ def test_peer_checks_stay_frequent_for_a_while_after_a_silence():
         ({"fencing_disabled": True}, "fencing is disabled"),
         ({"left": True}, "Pacemaker does not run on n2, so that node would not be fenced if it failed"),
         ({"maintenance": True}, "the cluster is in maintenance mode"),
-        (None, "n1 gets no answer from Pacemaker about n2"),
+        (None, "n1 cannot query Pacemaker for the state of n2"),
     ],
 )
 def test_a_member_tells_the_peer_why_it_could_not_take_over(seen, words):
