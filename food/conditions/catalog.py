@@ -144,9 +144,9 @@ class Code(Enum):
         doc="The node can be promoted again once it has received that list.")
     LEARNER = Entry(Kind.ROLE, WARNING,
         "learner: this node receives data but is not a voting member (member list version {number})", "{command}",
-        doc="The node receives all data but does not vote ([members](guides/members.md)). The command needs a"
-            " primary, so it"
-            " is shown only while there is one.")
+        doc="The node receives all data but does not vote ([members](guides/members.md)). After a disk was"
+            " replaced, follow [the recovery steps](guides/recovery.md). The command needs a primary, so it is shown"
+            " only while there is one.")
     YIELDING = Entry(Kind.ROLE, WARNING, "this node gave up the primary role because it could not commit writes",
         doc="The node gave up the primary role because its commits stalled. This ends after 10 s.")
     PROMOTION_LOST = Entry(Kind.ROLE, WARNING,
@@ -295,7 +295,8 @@ class Code(Enum):
         "away, cannot rejoin while not in Corosync's node list", "foodctl member remove {node}",
         doc="The node cannot rejoin, because it is not in Corosync's node list.")
     PEER_LEARNER = Entry(Kind.PEER, WARNING, "learner, {state}", "{command}",
-        doc="The node receives all data but does not vote ([members](guides/members.md)).")
+        doc="The node receives all data but does not vote ([members](guides/members.md)). After a disk was"
+            " replaced, follow [the recovery steps](guides/recovery.md).")
 
     # --- Failover blockers ---
 
