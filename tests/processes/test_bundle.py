@@ -33,6 +33,8 @@ works() {
 environments() { [ "$(cd /opt/food; echo *)" = "$*" ]; }
 """
 
+# The workers of the stage `processes` have no route to a package index, from which a bundle is built.
+pytestmark = pytest.mark.modules
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 
