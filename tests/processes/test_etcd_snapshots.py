@@ -23,7 +23,7 @@ from support.long import size
 from support.marks import only_long, only_release
 from support.memory import Growth, mib
 from support.paths import ROOT
-from support.waiting import HANG_TIMEOUT_S, eventually
+from support.waiting import HANG_TIMEOUT_S, POLL_S, eventually
 
 from food import Put
 from food.etcd_snapshot.reader import read
@@ -358,16 +358,34 @@ def test_a_snapshot_begins_again_after_a_failover(tmp_path):
         wait_for_same_state(cluster)
         del os.environ["FOOD_KEY_FILE"]
         with beside(cluster["n3"]) as gateway, ThreadPoolExecutor() as threads:
-            saving = threads.submit(etcdctl, "snapshot", "save", tmp_path / "food.db", at=gateway)
-            maker = int(eventually("the process", lambda: makers(gateway))[0])
-            eventually("the first keys", lambda: spooled_bytes(maker))
-            os.kill(maker, signal.SIGSTOP)
-            assert spooled_bytes(maker) < 20_000_000, "it was stopped too late"
+            saving, maker = eventually(
+                "a snapshot stopped midway", lambda: stop_snapshot_midway(threads, gateway, tmp_path / "food.db")
+            )
             cluster["n1"].kill()
             promote_best(cluster)
             os.kill(maker, signal.SIGCONT)
             saving.result()
     assert len(rows_in(tmp_path / "food.db")) == 20_000
+
+
+def stop_snapshot_midway(threads, gateway, path):
+    """Start a snapshot, and stop its process once it has read some of the 20 MB of keys, but not all.
+
+    Return the snapshot's future and the process ID. On a busy machine, the snapshot can finish between two polls. Then
+    return None, so that the caller tries again.
+    """
+    saving = threads.submit(etcdctl, "snapshot", "save", path, at=gateway)
+    while not saving.done():
+        for maker in filter(spooled_bytes, map(int, makers(gateway))):
+            with suppress(ProcessLookupError):
+                os.kill(maker, signal.SIGSTOP)
+                if 0 < spooled_bytes(maker) < 20_000_000:
+                    return saving, maker
+                os.kill(maker, signal.SIGCONT)
+        time.sleep(POLL_S)
+    saving.result()
+    path.unlink()
+    return None
 
 
 def spooled_bytes(pid):
