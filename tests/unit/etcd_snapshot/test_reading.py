@@ -165,7 +165,7 @@ HOSTILE = {
     "not the expected bbolt leaf": with_pages((16, 0, b"")),
     "more elements than fit in it": with_pages((LEAF, 65_535, b"")),
     "overlap": with_pages((LEAF, 1, LEAF_ELEMENT.pack(0, 0, 17, 0))),
-    "end beyond": with_pages((LEAF, 1, LEAF_ELEMENT.pack(0, 16, 17, 2**32 - 1))),
+    "exceed the page": with_pages((LEAF, 1, LEAF_ELEMENT.pack(0, 16, 17, 2**32 - 1))),
     "out of order": bolt(key=[put(3, b"a"), put(2, b"a")], meta=[]),
     "a malformed revision": bolt(key=[(place(2) + b"x", b"")], meta=[]),
     "malformed revision": bolt(key=[], meta=[(b"finishedCompactRev", place(-1))]),
