@@ -116,7 +116,7 @@ def test_released_version_does_not_bootstrap_with_a_node_whose_store_was_quarant
         eventually("n1 waits", lambda: WAITS in report(n1)["self"]["why"])
         eventually("n2 waits", lambda: "it had a store, see its food-state" in report(n2)["self"]["why"])
         assert (n1.score, n2.score) == (None, None)
-        assert "not bootstrapping" in n2.request("promote")["reason"]
+        assert "not founding" in n2.request("promote")["reason"]  # the released version's wording
         assert n2.request("demote")["rc"] == OK
         words = ["--endpoints", ",".join(cluster.endpoints), "--timeout", "1", "member", "found", "n1", "n2", "--yes"]
         eventually("it is ready", lambda: foodctl(words) and n2.score is not None)
