@@ -22,6 +22,7 @@ from support.paths import ROOT
 from support.waiting import HOUR_S, eventually
 
 from food import FoodError, OutcomeUnknown, Unavailable, aio
+from food.client.discovery import STATUS_FRESH_S
 from food.client.leases import RENEWALS
 from food.foodctl.command_line import EXAMPLES, main
 from food.foodctl.coordination import STOP_MARGIN_S
@@ -81,7 +82,10 @@ def test_timeout_names_the_failover_after_loss_of_the_backup(pair: Cluster) -> N
         food.put("k", "opens the session")
         pair["n2"].kill(signal.SIGSTOP)
         wait_for_error(pair, "Waiting for a failover: the primary n1 has lost contact with n2, and continues alone")
-        food.timeout_s = 1
+        # A client reads its sockets only during a call, so a status that n2 sent earlier may still count as fresh.
+        food.timeout_s = 1.5 * STATUS_FRESH_S
+        with pytest.raises(Unavailable):
+            food.get("k")
         with pytest.raises((OutcomeUnknown, Unavailable), match="raise the timeout"):
             food.put("k", "v")
 
