@@ -77,7 +77,7 @@ def test_a_refusal_names_what_food_has_instead() -> None:
         for path, instead in (
             ("maintenance/transfer-leadership", "pcs resource move"),
             ("cluster/member/add", "foodctl member"),
-            ("unknown", "README.md"),
+            ("unknown", "etcd-api.md"),
         ):
             status, answer = ask(connection, f"/v3/{path}", "{}")
             assert status == 501 and instead in answer["message"]
