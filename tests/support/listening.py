@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import socket
-import traceback
 from collections.abc import Callable
 from typing import Any
 
@@ -39,10 +38,6 @@ def visit(client: Callable[[int], Any], **options: Any) -> Any:
             renewal = tasks.create_task(servers.renew_certificates(services))
             try:
                 return await asyncio.to_thread(client, port)
-            except Exception as error:
-                # Release the failed client's sockets: uvloop would wait forever to close a loop with a connection.
-                traceback.clear_frames(error.__traceback__)
-                raise
             finally:
                 renewal.cancel()
                 servers.close()
