@@ -41,7 +41,7 @@ HELD_PACEMAKER = '#!/bin/sh\nwhile [ -e /etc/hold ]; do sleep 0.2; done\nexec /u
 # Appended to guardian/pauses.py. The lab cannot stop the kernel's clocks, as QEMU does. This hides a pause from them,
 # and lets the hardware clock show it as short as its whole seconds can.
 ONLY_THE_HARDWARE_CLOCK = """
-_lead_s, _since_last = 0.0, Pauses.since_last
+_lead_s, _since_last = 0.0, PauseDetector.since_last
 def read_lead():
     return _lead_s
 def _hidden(self, clocks):
@@ -49,7 +49,7 @@ def _hidden(self, clocks):
     if (paused_s := _since_last(self, clocks)) > 2:
         _lead_s += paused_s - 0.99
     return 0.0
-Pauses.since_last = _hidden
+PauseDetector.since_last = _hidden
 """
 
 each_role = pytest.mark.parametrize("role", ["backup", "primary"])
