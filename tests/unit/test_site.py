@@ -38,7 +38,7 @@ def test_every_page_is_in_the_navigation(site: Path) -> None:
 def test_every_page_is_in_the_search_index(site: Path) -> None:
     index = json.loads((site / "searchindex.js").read_text().removeprefix("Search.setIndex(").removesuffix(")"))
     assert set(index["docnames"]) == PAGES
-    assert index["docnames"].index("reference/parameters") in index["terms"]["quota_mib"]
+    assert index["docnames"].index("guides/full-store") in index["terms"]["quota_mib"]
 
 
 def test_the_site_loads_only_its_own_files(site: Path) -> None:
