@@ -38,20 +38,21 @@ def capped(memory_mib):
     with Cluster(3, PORT, limited(memory_mib)) as cluster, ExitStack() as stack:
         cluster.promote("n1")
         program = limited(memory_mib, "food.gateway")
-        doors = [stack.enter_context(closing(Gateway.beside(node, program=program))) for node in cluster]
-        for door in doors:
-            eventually("the gateway is healthy", door.ready)
+        gateways = [stack.enter_context(closing(Gateway.beside(node, program=program))) for node in cluster]
+        for gateway in gateways:
+            eventually("the gateway is healthy", gateway.ready)
         try:
-            yield cluster, doors
+            yield cluster, gateways
         finally:
             assert [node.exiting for node in cluster if not node.alive] == []
-            assert [door.process.poll() for door in doors] == [None] * 3
+            assert [gateway.process.poll() for gateway in gateways] == [None] * 3
         with client(cluster) as food:
             food.delete_all("")
             assert food.put("afterwards", VALUE)
-        assert all("header" in door.call("kv/put", key=b"k", value=VALUE) for door in doors)
+        responses = [gateway.call("kv/put", key=b"k", value=VALUE) for gateway in gateways]
+        assert [response for response in responses if "header" not in response] == []
         wait_for_same_state(cluster)
-        peaks = [round(mib(one.process.pid, "VmHWM")) for one in (*cluster, *doors)]
+        peaks = [round(mib(one.process.pid, "VmHWM")) for one in (*cluster, *gateways)]
         print(f"under {memory_mib} MiB, daemons and gateways took {peaks} MiB")
 
 
@@ -69,12 +70,12 @@ def at_once(count, call):
     return found[""]
 
 
-def by_json(door, path, **fields):
-    return door.call(path, **fields).get("message", "")
+def by_json(gateway, path, **fields):
+    return gateway.call(path, **fields).get("message", "")
 
 
-def by_grpc(door, path, *fields):
-    with closing(grpc.Connection(door.endpoint)) as connection:
+def by_grpc(gateway, path, *fields):
+    with closing(grpc.Connection(gateway.endpoint)) as connection:
         connection.socket.settimeout(HANG_TIMEOUT_S)
         try:
             connection.call(path, grpc.encode(*fields))
@@ -101,14 +102,14 @@ def fill(food, share):
 
 
 def test_many_write_a_megabyte_at_once_and_many_read_the_whole_store(memory_mib):
-    with capped(memory_mib) as (cluster, doors), client(cluster) as food:
+    with capped(memory_mib) as (cluster, gateways), client(cluster) as food:
         fill(food, 0.5)
         own_clients_write(cluster, WRITERS)
-        assert at_once(WRITERS, lambda n: by_json(doors[0], "kv/put", key=b"k%d" % (n % 40), value=VALUE))
-        assert at_once(WRITERS, lambda n: by_grpc(doors[1], grpc.PUT, (1, b"k%d" % (n % 40)), (2, VALUE)))
-        at_once(RANGES, lambda _: by_json(doors[0], "kv/range", key=b"\0", range_end=b"\0"))
-        at_once(RANGES, lambda _: by_grpc(doors[1], grpc.RANGE, (1, b"\0"), (2, b"\0")))
-        assert at_once(RANGES, lambda _: by_grpc(doors[2], grpc.RANGE, (1, b"k1"), (2, b"k3")))
+        assert at_once(WRITERS, lambda n: by_json(gateways[0], "kv/put", key=b"k%d" % (n % 40), value=VALUE))
+        assert at_once(WRITERS, lambda n: by_grpc(gateways[1], grpc.PUT, (1, b"k%d" % (n % 40)), (2, VALUE)))
+        at_once(RANGES, lambda _: by_json(gateways[0], "kv/range", key=b"\0", range_end=b"\0"))
+        at_once(RANGES, lambda _: by_grpc(gateways[1], grpc.RANGE, (1, b"\0"), (2, b"\0")))
+        assert at_once(RANGES, lambda _: by_grpc(gateways[2], grpc.RANGE, (1, b"k1"), (2, b"k3")))
 
 
 def add_until_full(food, prefix, value, batch):
@@ -140,14 +141,16 @@ def test_large_values_are_overwritten_where_small_ones_have_been():
 @pytest.mark.parametrize("seed", range(SEED, SEED + MIXES))
 def test_a_mix_of_sizes_overwrites_deletions_and_ranges(seed):
     r = Random(seed)
-    with capped(1024 if seed % 10 == 9 else 256) as (cluster, doors), client(cluster) as food:
+    with capped(1024 if seed % 10 == 9 else 256) as (cluster, gateways), client(cluster) as food:
         for step in range(3):
             value = VALUE[: r.choice([1_500, 5_000, 30_000, 100_000, MIB])]
             batches = add_until_full(food, step, value, min(128, MIB // len(value)))
             with ThreadPoolExecutor() as threads:
                 keys = {"key": b"%d/%d" % (step, r.randrange(8)), "range_end": r.choice([b"\0", b"%d/8" % step])}
-                door = r.choice(doors)
-                reads = threads.submit(at_once, 8, lambda _, door=door, keys=keys: by_json(door, "kv/range", **keys))
+                gateway = r.choice(gateways)
+                reads = threads.submit(
+                    at_once, 8, lambda _, gateway=gateway, keys=keys: by_json(gateway, "kv/range", **keys)
+                )
                 overwrite(food, step, batches, value, 100)
                 reads.result()
             for group in r.sample(range(8), r.randrange(4, 8)):
