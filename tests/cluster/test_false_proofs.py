@@ -343,7 +343,7 @@ def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
             )
         else:  # Pacemaker tries to promote the peer, which fails
             cluster.wait(
-                lambda: times_logged(cluster, survivor, "(pre-vote); it was reported as fenced, but may still run"),
+                lambda: times_logged(cluster, survivor, "(pre-vote); its fencing report is doubtful"),
                 "the reason",
             )
         assert_writes_wait(cluster, load)
