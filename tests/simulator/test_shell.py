@@ -41,7 +41,7 @@ def restart_check(controller, *args, original=PeerCheckController.request):
 
 
 DEFECTS = {
-    "the CLI timeout is fixed": (adaptive_timeout, "TIMES", 0),
+    "the CLI timeout is fixed": (adaptive_timeout, "TIMEOUT_FACTOR", 0),
     "a stop does not wait for slow tools": (adaptive_timeout.AdaptiveTimeout, "cleanup_timeout_s", 0.0),
     "each request restarts the peer check": (PeerCheckController, "request", restart_check),
     "a slow peer check is too old for a score": (Pair, "absent_since", lambda _, now_ms: now_ms - ABSENT_MS),
