@@ -99,7 +99,7 @@ def cib_xml(settings: Settings) -> str:
         )
     return (
         '<cib validate-with="pacemaker-3.7" admin_epoch="1" epoch="1" num_updates="0"><configuration>'
-        f'<crm_config><cluster_property_set id="cluster">{pairs}</cluster_property_set></crm_config>'
+        f'<crm_config><cluster_property_set id="cib-bootstrap-options">{pairs}</cluster_property_set></crm_config>'
         f"<nodes>{nodes}</nodes><resources>{device}</resources><constraints/>"
         "</configuration><status/></cib>\n"
     )
