@@ -6,7 +6,7 @@ from support.marks import only_long
 
 from food.core.commit_stall import CommitStall
 from food.core.pair import ABSENT_MS, Pair
-from food.daemon import guardian_client
+from food.daemon import food_state
 from food.guardian import adaptive_timeout
 from food.guardian.controllers.peer_check import PeerCheckController
 from food.guardian.reconciler import Reconciler
@@ -49,7 +49,7 @@ DEFECTS = {
     "commits are not watched": (CommitStall, "_diagnose", lambda *_: None),
     "the role is not offered": (CommitStall, "_is_replaceable", lambda *_: False),
     "a tool delays the deletion of a dead daemon's score": (Reconciler, "may_outlive_daemon", lambda *_: True),
-    "a text bypasses the check": (guardian_client, "troubles", lambda parts: ()),
+    "a text bypasses the check": (food_state, "conditions_for_peers", lambda conditions: ()),
 }
 
 
