@@ -103,7 +103,11 @@ class Connectivity:
                     yield
                 finally:
                     self._leader_calls.pop(timeout, None)
-        except TimeoutError:
+        except TimeoutError as error:
+            if timeout.expired() and error.__context__:
+                # From Python 3.12 on, the cancellation's traceback leads to contextlib's frame, which holds the
+                # cancellation. That cycle would keep the call's data until the collector runs.
+                error.__context__.__traceback__ = None
             refuse_if(timeout.expired(), NO_LEADER)
             raise
 
