@@ -693,7 +693,7 @@ def test_stale_range_reads_are_refused_once_the_iteration_budget_is_spent(monkey
     sim.run_iteration("n3")
     replica(sim, "n3").read_stale("next turn", "rows", [b"", None, 10, False, 0])
     sim.run_iteration("n3")
-    statuses = [sim.result(name).status for name in ("first", "second", "next turn")]  # type: ignore[union-attr]  # answered
+    statuses = [sim.result(name).status for name in ("first", "second", "next turn")]
     assert statuses == [0, "busy", 0]
 
 
@@ -709,7 +709,7 @@ def test_primary_renews_a_lease_on_request_and_then_expires_it() -> None:
         malformed = sim.read("n1", "renew", [7])
         sim.flow()
         assert sim.result(renewed) == (0, 1_000) and sim.result(described) == (0, (1_000, 1_000, []))
-        assert sim.result(malformed).status == "bad_request"  # type: ignore[union-attr]
+        assert sim.result(malformed).status == "bad_request"
     sim.run(1_700)
     assert not any(node.running.local.state.leases for node in sim.nodes)
 
@@ -721,7 +721,7 @@ def test_any_node_answers_a_watch_unless_its_state_diverged() -> None:
     backup.divergence.reason = Code.UNSPECIFIED(detail="it diverged")
     backup.watch("refused", [b"", None], sim.now)
     sim.run_iteration("n3")
-    statuses = [sim.result(name).status for name in ("w", "refused")]  # type: ignore[union-attr]
+    statuses = [sim.result(name).status for name in ("w", "refused")]
     assert statuses == [0, "no_quorum"]
 
 
@@ -733,7 +733,7 @@ def test_a_node_that_follows_no_primary_does_not_say_where_a_watch_begins() -> N
     sim.run(200)
     replica(sim, "n3").watch("w", [b"", None], sim.now)
     sim.run_iteration("n3")
-    statuses = [sim.result(name).status for name in ("too early", "w")]  # type: ignore[union-attr]  # answered
+    statuses = [sim.result(name).status for name in ("too early", "w")]
     assert statuses == ["no_quorum", 0]
 
 
