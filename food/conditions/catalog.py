@@ -138,12 +138,13 @@ class Code(Enum):
         " run foodctl member survive on {here}, which loses any writes that {here} lacks",
         doc="The silent nodes are not in this node's member list, but they may have joined while this node was off.")
     REMOVAL_PENDING = Entry(Kind.ROLE, WARNING,
-        "isolated: a member's removal (member list version {number}) cannot finish while that node is down; start it",
+        "isolated: a member's removal (member list version {number}) waits for that member;"
+        " start food there with its data, or check the network",
         doc="A `foodctl member remove` was interrupted. Start the node that was being removed.")
     MEMBER_LIST_OUTDATED = Entry(Kind.ROLE, WARNING, "catching up: {node} has a newer member list than this node",
         doc="The node can be promoted again once it has received that list.")
     LEARNER = Entry(Kind.ROLE, WARNING,
-        "learner: this node receives data but is not a voting member (member list version {number})", "{command}",
+        "learner: this node is not a voting member (member list version {number})", "{command}",
         doc="The node receives all data but does not vote ([members](guides/members.md)). After a disk was"
             " replaced, follow [the recovery steps](guides/recovery.md). The command needs a primary, so it is shown"
             " only while there is one.")
@@ -231,7 +232,7 @@ class Code(Enum):
     FEW_INODES = Entry(Kind.INODES, WARNING, "hardly any inodes are left for {directory}",
         "delete files there, or food may not start again", doc="`df -i` counts the inodes.")
     LOW_MEMORY = Entry(Kind.MEMORY, WARNING, "short of memory, so food keeps less watch history and replication log",
-        "delete keys, or give the node more memory", doc="See [sizing](concepts/memory.md).")
+        "delete keys, or give food more memory", doc="See [sizing](concepts/memory.md).")
     IMPORT_UNFINISHED = Entry(Kind.IMPORT, CRITICAL, "import unfinished",
         doc="No key is served. Wait for `foodctl restore`. If it has exited,"
             " [finish the import or give it up](guides/migrate-etcd.md#finish-or-abort-an-interrupted-import).")
@@ -367,7 +368,7 @@ class Code(Enum):
         "start the cluster there, or repair Corosync's network",
         doc="Pacemaker stops food without quorum. If the nodes are lost for good, see"
             " [recovery](guides/recovery.md#a-majority-of-the-disks-is-lost-for-good).")
-    QUORUM_CAN_BE_FORCED = Entry(Kind.CLUSTER, CRITICAL, "Only if the missing nodes cannot be started",
+    QUORUM_CAN_BE_FORCED = Entry(Kind.CLUSTER, CRITICAL, "Only if neither is possible",
         "first make sure that {nodes} are off and stay off, or they are fenced and writes can be lost, then {command}",
         doc="This follows `no_quorum`. It only lets Pacemaker start food, which still needs a majority of its members.")
     NO_QUORUM_OF_TWO = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has no quorum until it has seen {node}",

@@ -206,8 +206,8 @@ class Pair:
             self._false_proof = node, process, how, now_ms
             self._local.outbox.log(
                 "error",
-                f"FALSE PROOF: Pacemaker reported {node} as {how}, but food still runs there: risk of lost writes;"
-                f" check fencing and the system log on {node}",
+                f"FALSE PROOF: Pacemaker reported {node} as {how}, but food was still running there:"
+                f" risk of lost writes; check fencing and the system log on {node}",
             )
 
     def on_poll(self, sender: Member, now_ms: int) -> None:

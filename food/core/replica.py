@@ -388,8 +388,8 @@ class Replica:
             abandoned = self.pair.survive(members)
             local.outbox.log(
                 "warning",
-                f"foodctl member survive accepted: once promoted, this node continues without {', '.join(abandoned)},"
-                " and writes that this node lacks are lost",
+                "foodctl member survive accepted: once promoted, this node continues without"
+                f" {', '.join(abandoned) or 'the other nodes'}, and writes that this node lacks are lost",
             )
             if self.primary:  # it leads, and waits for a member that never comes back
                 self._seal_again(self.primary, now_ms)

@@ -300,8 +300,8 @@ class ReplicaState:
         while views and sum(view.kept_bytes for view in views) > self.budget.views:
             view = max((view for view in views if view.kept_bytes), key=lambda view: (view.is_export, view.kept_bytes))
             what = "an export" if view.is_export else "a snapshot for another node"
-            why = f"retaining {view.kept_bytes >> 20} MiB of overwritten values for it exceeds the memory limit"
-            self.outbox.log("warning", f"aborted {what}: {why}")
+            why = "exports and snapshots together retain too many overwritten values"
+            self.outbox.log("warning", f"aborted {what}: {why} ({view.kept_bytes >> 20} MiB for this one)")
             view.abort()
 
     def tick(self, now_ms: int) -> None:

@@ -168,7 +168,7 @@ class Daemon:
         location = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
         self._logger.error(
             f"{why}; the store was moved to {location}; this node restarts as an empty learner,"
-            " and must copy the data from a primary"
+            " and can copy the data only if another node is primary: see handbook/guides/recovery.md"
         )
 
     def _feed_watchdog(self) -> None:

@@ -56,6 +56,6 @@ def recovery_commands(settings: Mapping[str, Any], quarantined: Path | None) -> 
         steps = f"on all nodes `systemctl stop food@{name}`, `{move}`, then `systemctl start food@{name}`"
     else:
         # crm_resource also returns if a stop has failed, and the files of a running daemon must not be moved.
-        stop = f"`pcs resource disable {name} && crm_resource --wait`, check crm_mon -1 for Stopped"
+        stop = f"`pcs resource disable {name} && crm_resource --wait`, check crm_mon -r1 for Stopped"
         steps = f"{stop}, on each node `{move}`, `pcs resource enable {name}`"
     return steps + (f" (read {quarantined}/why first)" if quarantined else "")

@@ -314,10 +314,8 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
             " add --yes if the other members' disks are gone for good"
         )
     endpoint = with_data[0]
-    warn(
-        f"{names} is now the only member (removed: {', '.join(map(printable, client.survive(endpoint)))}), and"
-        " waits to be promoted"
-    )
+    abandoned = ", ".join(map(printable, client.survive(endpoint))) or "none"
+    warn(f"{names} will become the only member once it is promoted (to be removed: {abandoned})")
     while True:
         if primary := client.status().primary:
             return MembershipView.of(primary)

@@ -450,7 +450,7 @@ class Guardian:
         if self.external:
             locks.write_holder(self.lock, os.getpid(), "external clearing")
             if self.files.has("adopted"):
-                self.log("error", "the guardian was killed: deleting this node's promotion score and attributes")
+                self.log("error", "the guardian died: deleting this node's promotion score and attributes")
                 clear_pacemaker_state(self.files, self.identity)  # if that fails, the next guardian tries again
             return EXIT_OK
         return self.work(lambda: self.inherit(handover))

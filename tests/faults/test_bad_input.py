@@ -796,7 +796,7 @@ def test_only_one_of_two_copies_of_a_store_keeps_running(tmp_path: Path) -> None
         assert winner.alive and len(list(loser.data_dir.glob("set-aside-*/food.db"))) == 1
         loser.kill()  # it has already exited; this closes its pipe
         loser.start()
-        words = "learner: this node receives data but is not a voting member (member list version 1)"
+        words = "learner: this node is not a voting member (member list version 1)"
         eventually("it is a learner", lambda: words in loser.request("status")["status"])
         assert loser.score is None
         with Client(cluster.endpoints, HANG_TIMEOUT_S) as client:

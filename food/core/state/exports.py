@@ -170,10 +170,8 @@ class Exports:
         if len(self._exports) >= exports_max:
             finished_name = next((name for name, export in self._exports.items() if export.finished), None)
             if finished_name is None:
-                return Result(
-                    "busy",
-                    {"text": f"{exports_max} exports (backups) are being read already, which is the limit: try again"},
-                )
+                text = f"{exports_max} exports (backups or snapshots) are being read, which is the limit: try again"
+                return Result("busy", {"text": text})
             del self._exports[finished_name]
         self._begun += 1
         name = f"{self._incarnation} {self._begun}"

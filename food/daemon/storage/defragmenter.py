@@ -50,7 +50,9 @@ def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
 
 
 def _rewrite(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
-    remedy = "rebuild this node's data with `foodctl member replace`"
+    remedy = (
+        "if the other members are in sync, replace this node's data as for a lost disk (handbook/guides/recovery.md)"
+    )
     if used_bytes > REWRITE_BYTES_MAX:
         raise CannotDefragment(
             f"cannot defragment a database that food 0.2.0 or older created and that holds more than"

@@ -237,7 +237,7 @@ class Reader:
         except (ValueError, RecursionError):
             pass
         if line.startswith(tuple(b'{"kind": "%b"' % kind.encode() for kind in KINDS)):
-            raise self._damaged("the backup's first line was changed after it was saved, and is not a valid header")
+            raise self._damaged("the backup's first line was changed or cut off, and is not a valid header")
         raise self._no_backup()
 
     def _next(self) -> bytes:

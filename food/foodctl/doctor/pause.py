@@ -107,7 +107,7 @@ def estimate_pause(facts: Facts, findings: Sequence[Finding], sbd: SbdTimeouts) 
 def _check_failover(facts: Facts, findings: Sequence[Finding], food: FoodResource, node: str) -> None:
     """Raise NoEstimate unless food serves with all its members, and would recover from the loss of the node."""
     if not food.primary or food.outage_reason:
-        raise NoEstimate("no primary is accepting client requests now")
+        raise NoEstimate("no primary is acknowledging writes now")
     if food.silent:
         raise NoEstimate(f"the member {food.silent[0]} does not answer")
     if list(food.members) == [node]:
@@ -205,7 +205,8 @@ def _watchdog_timeout_s(cib: Cib, sbd: SbdTimeouts) -> float:
     if timeout_s < 0 and not sbd.watchdog_s:
         name = cib.option_name("stonith-watchdog-timeout")
         raise NoEstimate(
-            f"{name} is negative, so the fencing time depends on SBD_WATCHDOG_TIMEOUT, which is not set on this node"
+            f"{name} is negative, so the fencing time depends on SBD_WATCHDOG_TIMEOUT,"
+            " which was not found in this node's sbd configuration"
         )
     return timeout_s if timeout_s > 0 else 2 * sbd.watchdog_s
 

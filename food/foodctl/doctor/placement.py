@@ -93,7 +93,7 @@ def _bans(facts: Facts, resource: Resource, nodes: list[str], found: list[Locati
         if one.promoted:
             text = f"the constraint {one.id} can keep Pacemaker from promoting {resource.top} on {names}"
         else:
-            text = f"the constraint {one.id} keeps {resource.top} off {names}, where food has a voting member"
+            text = f"the constraint {one.id} keeps {resource.top} off {names}, where food has a member"
         remove = facts.commands.delete("rsc_location", one.id)
         yield Finding(
             failover.level(facts, resource), "ban", text, "Unless the ban is intended, remove the constraint", remove

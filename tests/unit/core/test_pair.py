@@ -394,9 +394,9 @@ def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
     sim.restart("n1")
     sim.show_terminated("n1", "n2")
     sim.run(1_000, "n1")
-    assert (
-        replica(sim, "n1").desired_score.why
-        == "isolated: a member's removal (member list version 2) cannot finish while that node is down; start it"
+    assert replica(sim, "n1").desired_score.why == (
+        "isolated: a member's removal (member list version 2) waits for that member;"
+        " start food there with its data, or check the network"
     )
 
 

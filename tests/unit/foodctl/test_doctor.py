@@ -372,7 +372,7 @@ def test_only_danger_exits_with_1(node: Node) -> None:
     assert node.doctor() == (0, "")
     code, said = node.doctor("--output", "json")
     assert code == 0 and said.startswith('{"safe": true, "findings": [], "pause": {"estimates": [{')
-    no_estimate = "no estimate, because no primary is accepting client requests now."
+    no_estimate = "no estimate, because no primary is acknowledging writes now."
     assert node.doctor("--pause") == (0, f"food: losing n1: {no_estimate}\nfood: losing n2: {no_estimate}\n")
     assert command.report() == "no findings"
     node.has("external")

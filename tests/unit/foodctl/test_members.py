@@ -356,7 +356,7 @@ def test_survive_removes_other_members(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "survive", lambda endpoint: ["n1"] if endpoint == A else None)
     monkeypatch.setattr(members, "POLL_S", 0)
     assert survive(client, True, 5, told.append).number == 9
-    assert told[0] == "n2 is now the only member (removed: n1), and waits to be promoted"
+    assert told[0] == "n2 will become the only member once it is promoted (to be removed: n1)"
     assert told[1].startswith("the change was accepted; waiting for Pacemaker to promote n2. Only if")
     assert "first make sure that the other nodes are off, then pcs quorum unblock" in told[1]
 
