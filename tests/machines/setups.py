@@ -15,7 +15,8 @@ SHARED_DISK = "/dev/vdc"
 # Corosync's default is 3 s and sbd's 5 s. An emulator that shares its processor can stall for that long.
 TOKEN_MS, WATCHDOG_S = 5_000, 15
 # Three emulators share two processors, so a daemon may wait for the CPU longer than the default of 1.5 s.
-RELAXED_TIMEOUTS = "isolation_ms=10000 watchdog_ms=30000"
+# While two of them boot, a start can exceed its default of 60 s, and Pacemaker does not retry a failed start.
+RELAXED_TIMEOUTS = "isolation_ms=10000 watchdog_ms=30000 op start timeout=180s"
 
 
 def start_cluster(lab: VmLab, *services: str) -> None:
