@@ -137,7 +137,12 @@ def test_recorded_seeds_pass_without_their_defects() -> None:
 
 
 @pytest.mark.parametrize(
-    "name", ["duplicates_applied_again", "served_before_the_barrier", "each_operation_has_a_revision"]
+    "name",
+    [
+        "duplicates_applied_again",
+        pytest.param("served_before_the_barrier", marks=only_long),
+        pytest.param("each_operation_has_a_revision", marks=only_long),
+    ],
 )
 def test_linearizability_check_alone_detects_defect(name: str) -> None:
     """With the invariants disabled, the clients' history still fails the linearizability check."""

@@ -14,6 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support import linearizability as linear
 from support.linearizability import check
+from support.long import size
 from support.marks import only_long
 
 Row = tuple[Any, ...]
@@ -187,9 +188,8 @@ def busy(rounds: int, clients: int = 1, keys: int = 1, lost_every: int = 0) -> l
     return rows
 
 
-@pytest.mark.parametrize(
-    ("clients", "keys"), [(300, 1), pytest.param(1, 1, marks=only_long), pytest.param(300, 50, marks=only_long)]
-)
+@only_long
+@pytest.mark.parametrize(("clients", "keys"), [(300, 1), (1, 1), (300, 50)])
 @pytest.mark.processor_time(60)
 def test_long_histories_take_seconds(clients: int, keys: int) -> None:
     """Only CPU time is limited. To see the real duration, run linearizability.py on a load's file."""
@@ -314,13 +314,13 @@ def executed(draw: st.DrawFn, keys: tuple[str, ...]) -> list[Row]:
     return rows
 
 
-@settings(max_examples=1000)
+@settings(max_examples=size(300, 1000, 1000))
 @given(executed(("k",)))
 def test_one_key_against_all_orders(rows: list[Row]) -> None:
     assert (check(rows) is None) == allowed(rows)
 
 
-@settings(max_examples=300)
+@settings(max_examples=size(100, 300, 300))
 @given(executed(("k", "l")))
 def test_two_keys_never_refused_when_an_order_exists(rows: list[Row]) -> None:
     if check(rows) is not None:
