@@ -4,7 +4,7 @@ They read the fencing history, the node's state in the CIB, and Corosync's membe
 """
 
 from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, xpath_literal
-from food.shared.pause_threshold import TOTEM_PREFIX, pause_threshold_ms
+from food.shared.pause_threshold import CMAP_PREFIXES, pause_threshold_ms
 
 FENCING_ENABLED = "fencing-enabled", "stonith-enabled"  # a cluster option's names; the newer one counts if both are set
 MAINTENANCE = "maintenance-mode"
@@ -231,7 +231,7 @@ class Membership:
 
 
 def get_membership(instance: Instance, node: str) -> Argv:
-    return ["corosync-cmapctl", "runtime.members.", TOTEM_PREFIX]
+    return ["corosync-cmapctl", "runtime.members.", *CMAP_PREFIXES]
 
 
 def parse_membership(status: int, output: str) -> tuple[bool, Membership]:

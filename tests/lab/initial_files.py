@@ -17,6 +17,7 @@ from lab.layout import Settings
 
 AUTHKEY_BYTES = 256
 FENCE_DEVICE = "fencing"
+DEFAULT_TOKEN_MS = 3_000  # Corosync's
 # Programs that run inside the nodes. Pacemaker's controller asks the fence agent for its metadata as user hacluster, so
 # its interpreter must be one that everybody may run: the system's.
 GUESTS = {"fence_lab": "usr/sbin/fence_lab", "Stateful": "usr/lib/ocf/resource.d/lab/Stateful"}
@@ -27,7 +28,8 @@ def corosync_conf(settings: Settings, nodes: Sequence[str], names: Mapping[str, 
 
     token_coefficient is 0, because Corosync would otherwise add 650 ms to the token for each node above two. sched_rr
     is off, because the nodes share the CPUs, and Corosync processes spinning at real-time priority can take all of
-    them.
+    them. With a short token timeout, knet must bring a link up quickly, or a stall of a busy machine would get a node
+    fenced.
     """
     lines = [
         "totem {",
@@ -38,9 +40,17 @@ def corosync_conf(settings: Settings, nodes: Sequence[str], names: Mapping[str, 
         "  crypto_hash: sha256",
         f"  token: {settings.token_ms}",
         "  token_coefficient: 0",
-        "}",
-        "nodelist {",
     ]
+    for link in range(settings.links if settings.token_ms < DEFAULT_TOKEN_MS else 0):
+        lines += [
+            "  interface {",
+            f"    linknumber: {link}",
+            "    knet_ping_interval: 200",
+            f"    knet_ping_timeout: {settings.token_ms // 2}",
+            "    knet_pong_count: 1",
+            "  }",
+        ]
+    lines += ["}", "nodelist {"]
     for node in nodes:
         lines += [
             "  node {",

@@ -160,10 +160,10 @@ def test_a_peer_check_says_whether_corosync_has_lost_the_node() -> None:
 
 def test_each_peer_check_reads_the_pause_threshold_again() -> None:
     reconciler, thresholds_s = new(), []
-    for corosync in (COROSYNC, COROSYNC.replace("= 4380", "= 600"), "", COROSYNC):
+    for corosync in (COROSYNC, "", COROSYNC.replace("= 4380", "= 600"), "", COROSYNC):
         look(reconciler, printed("running"), corosync=corosync)
         thresholds_s.append(reconciler.peer_checks.pause_threshold_s)
-    assert thresholds_s == [3.65, 2.565, 1.0, 3.65]
+    assert thresholds_s == [3.294, 1.0, 0.514, 0.514, 3.294]
 
 
 def test_a_peer_check_names_the_last_operation() -> None:
