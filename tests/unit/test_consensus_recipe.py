@@ -1,4 +1,4 @@
-"""Tests for deploy/recipes/two-nodes-consensus.sh, with a fake corosync-cmapctl."""
+"""Tests for how deploy/recipes/two-nodes-consensus.sh edits the file. tests/cluster runs it with the real Corosync."""
 
 import os
 import subprocess
@@ -7,61 +7,94 @@ import pytest
 from support.paths import ROOT
 
 SCRIPT = ROOT / "deploy/recipes/two-nodes-consensus.sh"
-CONF = "# consensus: 1\ntotem {\n\tversion: 2\n\tinterface {\n\t\tlinknumber: 0\n\t}\n}\nquorum {\n}\n"
-SHORT = CONF.replace("totem {\n", "totem {\n    consensus: 600\n")
-CMAPCTL = """#!/bin/sh
-[ -n "$token" ] || exit 1
-case $* in
-*.token) echo "$2 (u32) = $token" ;;
-*.consensus) echo "$2 (u32) = $consensus" ;;
-*) for n in $(seq "$nodes"); do echo "nodelist.node.$n.name (str) = n$n"; echo "nodelist.node.$n.nodeid = $n"; done
-esac
-"""
+TEMPLATE = "# consensus: 1 {{\ntotem {{\n\tversion: 2\n{}}}\nquorum {{\n}}\n"
+CONSENSUS = "    consensus: 600\n"
+KNET = "        knet_ping_interval: 200\n        knet_ping_timeout: 1500\n        knet_pong_count: 1\n"
+ADDED_LINK = "    interface {{\n        linknumber: {}\n" + KNET + "    }}\n"
+OWN_LINK = "\tinterface {{\n\t\tlinknumber: 0\n\t\tknet_link_priority: 5\n{}\t}}\n"
+CONF = TEMPLATE.format("")
+SHORT = TEMPLATE.format(CONSENSUS + ADDED_LINK.format(0))
+WITHOUT_KNET = TEMPLATE.format(CONSENSUS)
+OWN_TIMER = TEMPLATE.format(OWN_LINK.format("\t\tknet_pong_count: 5\n"))
+RUNS_SHORT = {"consensus": "600", "knet_ping_interval": "200", "knet_pong_count": "1"}
+TOOLS = {
+    "corosync-cmapctl": """[ -n "$token" ] || exit 1
+[ "$1" != -g ] || { value=$(printenv "${2##*.}") && echo "$2 (u32) = $value"; exit; }
+for node in $(seq "$nodes"); do for link in $links; do echo "nodelist.node.$node.ring${link}_addr (str) = a"; done; done
+""",
+    "corosync": '[ "$1 $2" = "-t -c" ] && [ -s "$3" ] && [ -z "$rejected" ]',
+}
 
 
 @pytest.fixture
 def run(tmp_path):
-    """Return a function that runs the script, and returns its exit code, its error output and the resulting file."""
-    (tmp_path / "corosync-cmapctl").write_text(CMAPCTL)
-    (tmp_path / "corosync-cmapctl").chmod(0o755)
-    conf = tmp_path / "corosync.conf"
+    """Return a function that runs the script on a linked file, and returns its exit code and the resulting file."""
+    for name, script in TOOLS.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    (tmp_path / "etc").mkdir()
+    conf, link = tmp_path / "etc/corosync.conf", tmp_path / "link"
+    link.symlink_to(conf)
 
     def run(verb, text, **runtime):
         conf.write_text(text)
-        env = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "COROSYNC_CONF": str(conf)}
-        env |= {"token": "3000", "consensus": "3600", "nodes": "2"} | runtime
-        done = subprocess.run(["sh", SCRIPT, verb], env=env, capture_output=True, text=True, check=False)
-        return done.returncode, done.stderr, conf.read_text()
+        conf.chmod(0o640)
+        env = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "COROSYNC_CONF": str(link), "nodes": "2", "links": "0"}
+        env |= {"token": "3000", "consensus": "3600", "knet_ping_interval": "750", "knet_ping_timeout": "1500"}
+        done = subprocess.run(["sh", SCRIPT, verb], env=env | runtime, capture_output=True, text=True, check=False)
+        assert bool(done.returncode) == bool(done.stderr), done.stderr
+        assert (os.listdir(conf.parent), conf.stat().st_mode & 0o777, link.is_symlink()) == ([conf.name], 0o640, True)
+        return done.returncode, conf.read_text()
 
     return run
 
 
 @pytest.mark.parametrize(
-    "text", [CONF, SHORT, CONF.replace("\tversion", "\tconsensus : 4000\n\tversion"), CONF + "totem.consensus: 4000\n"]
+    ("before", "after_set", "after_unset", "runtime"),
+    [
+        (CONF, SHORT, CONF, {}),
+        (WITHOUT_KNET, SHORT, CONF, {}),
+        (TEMPLATE.format("\tconsensus : 4000\n"), SHORT, CONF, {}),
+        (CONF + "totem.consensus: 4000\n", SHORT, CONF, {}),
+        (CONF, WITHOUT_KNET, CONF, {"transport": "udpu"}),
+        (
+            TEMPLATE.format(OWN_LINK.format("")),
+            TEMPLATE.format(OWN_LINK.format(KNET) + CONSENSUS + ADDED_LINK.format(2)),
+            TEMPLATE.format(OWN_LINK.format("")),
+            {"links": "0 2"},
+        ),
+    ],
 )
-def test_only_the_consensus_is_changed(run, text):
-    assert run("set", text) == (0, "", SHORT)
-    assert run("unset", text) == (0, "", CONF)
+def test_only_the_recipes_settings_are_changed(run, before, after_set, after_unset, runtime):
+    for text in (before, after_set):
+        assert run("set", text, **runtime) == (0, after_set)
+        assert run("unset", text, **runtime) == (0, after_unset)
 
 
 @pytest.mark.parametrize(
-    ("verb", "text", "runtime", "error"),
+    ("verb", "text", "runtime", "code"),
     [
-        ("set", CONF, {"nodes": "3"}, "lists 3 nodes"),
-        ("set", CONF, {"token": "2999"}, "is 2999 ms, below 3000 ms"),
-        ("set", CONF, {"token": ""}, "start Corosync"),
-        ("set", "totem.version: 2\ntotem.consensus: 4000\n", {}, "has no line 'totem {'"),
-        ("verify", CONF, {}, "it is 3600 ms"),
-        ("verify", SHORT, {}, "it is 3600 ms"),
-        ("verify", CONF, {"consensus": "600"}, "run 'set'"),
-        ("verify", SHORT, {"consensus": "600"}, ""),
-        ("verify-unset", CONF, {"consensus": "600"}, "it is 600 ms"),
-        ("verify-unset", SHORT, {}, "run 'unset'"),
-        ("verify-unset", CONF, {}, ""),
-        ("apply", CONF, {}, "usage"),
+        ("set", CONF, {"nodes": "3"}, 1),
+        ("set", CONF, {"token": "2999"}, 1),
+        ("set", CONF, {"token": ""}, 1),
+        ("set", CONF, {"rejected": "yes"}, 1),
+        ("set", OWN_TIMER, {}, 1),
+        ("set", "totem.version: 2\ntotem.consensus: 4000\n", {}, 1),
+        ("unset", SHORT, {"rejected": "yes"}, 1),
+        ("unset", OWN_TIMER, {"token": ""}, 0),
+        ("verify", SHORT, {}, 1),
+        ("verify", SHORT, {"consensus": "600"}, 1),
+        ("verify", CONF, RUNS_SHORT, 1),
+        ("verify", WITHOUT_KNET, RUNS_SHORT, 1),
+        ("verify", SHORT, RUNS_SHORT | {"links": "0 1"}, 1),
+        ("verify", SHORT, RUNS_SHORT, 0),
+        ("verify-unset", CONF, {"consensus": "600"}, 1),
+        ("verify-unset", CONF, RUNS_SHORT | {"consensus": "3600"}, 1),
+        ("verify-unset", TEMPLATE.format(ADDED_LINK.format(0)), {}, 1),
+        ("verify-unset", WITHOUT_KNET, {}, 1),
+        ("verify-unset", CONF, {}, 0),
+        ("apply", CONF, {}, 2),
     ],
 )
-def test_refusals_and_checks_change_nothing(run, verb, text, runtime, error):
-    code, said, after = run(verb, text, **runtime)
-    assert (bool(code), bool(said), after) == (bool(error), bool(error), text)
-    assert error in said
+def test_refusals_and_checks_change_nothing(run, verb, text, runtime, code):
+    assert run(verb, text, **runtime) == (code, text)
