@@ -8,7 +8,7 @@
 # that delay does not apply. So the last line lets this node win a tie: its fencing always waits for one second more. It
 # replaces the devices' own delays, which Pacemaker adds to the five seconds. Keep device delays below half of that.
 #
-# Afterwards, shorten the failover with two-nodes-consensus.sh and transition-delay.sh.
+# Afterwards, shorten the failover with transition-delay.sh.
 #
 # Unless you have a quorum device, corosync.conf needs `two_node: 1`, which `pcs cluster setup` writes for two nodes, and no
 # `wait_for_all: 0`: with that, a node that boots alone has quorum and fences the other.

@@ -1,4 +1,4 @@
-"""Measures failovers with Corosync's default token and the recommended recipes. Parts of tests/bench/figures."""
+"""Measures failovers with Corosync's default timeouts and the recommended recipes. Parts of tests/bench/figures."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Plan:
 def measure(plan: Plan, directory: Path) -> dict[str, Any]:
     """Return the samples of one setup.
 
-    `food_ms` are write gaps with the recipes, `untuned_ms` those without the transition delay and the short consensus.
+    `food_ms` are write gaps with the recipes, `untuned_ms` those without the transition delay.
     `pacemaker_ms` are the times of the agent that does nothing. `doctor_s` has the estimate before each power loss.
     """
     with Lab(f"recommended{os.getpid()}", plan.nodes, token_ms=plan.token_ms) as lab, contextlib.ExitStack() as stack:
@@ -139,8 +139,6 @@ class Run(Cluster):
         run = recipes.shell_runner(self.lab)
         undo = "crm_attribute --name transition-delay --delete"
         run("n1", "\n".join(recipes.shell("transition-delay.sh")) if tuned else undo)
-        if self.plan.setup == "two-nodes":
-            recipes.change_consensus(run, self.hosts, "set" if tuned else "unset")
 
     def _move(self, samples: Samples, load: Load) -> None:
         """Create the ban that `pcs resource move` creates, without the seconds that pcs needs around it."""

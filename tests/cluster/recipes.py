@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from cluster.operations import WAIT_S, Cluster
-from lab import Lab, LabError, baselines, layout
+from lab import Lab, LabError, baselines, initial_files, layout
 
 RECIPES = layout.REPOSITORY / "deploy" / "recipes"
 DOCUMENTED_VIP = "192.0.2.100"  # the example in the recipes
 VIP = f"{layout.SUBNETS[0]}.100"
-DEFAULT_TOKEN_MS = 3_000  # Corosync's; the recipe for a short consensus refuses less
+DEFAULT_TOKEN_MS = initial_files.DEFAULT_TOKEN_MS  # the recipe for a short consensus refuses less
 SETUPS = ("two-nodes", "quorum-device", "three-nodes")
 
 
@@ -57,14 +57,12 @@ def shell_runner(lab: Lab) -> Callable[[str, str], object]:
 def apply_recommended(lab: Lab, setup: str = "two-nodes", *, tuned: bool = True) -> None:
     """Apply all recipes that the handbook recommends for one of SETUPS, once the resource `food` exists.
 
-    Without `tuned`, leave out the transition delay and the short consensus.
+    Without `tuned`, leave out the transition delay.
     """
     assert setup in SETUPS, setup
     run = shell_runner(lab)
     for name in ["two-nodes.pcs.sh"] * (setup == "two-nodes") + ["transition-delay.sh"] * tuned:
         run(lab.nodes[0], "\n".join(shell(name)))
-    if tuned and setup == "two-nodes":
-        change_consensus(run, lab.nodes)
 
 
 def assert_sane(cluster: Cluster) -> None:

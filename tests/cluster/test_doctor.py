@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shlex
 import subprocess
@@ -111,25 +112,43 @@ def test_the_fencer_is_asked_about_a_device_without_a_host_list(by_recipes: Clus
 
 
 @only_long
-def test_the_advice_for_a_shorter_pause_leads_to_the_recipe(by_recipes: Cluster) -> None:
+def test_the_advice_for_a_shorter_pause_leaves_corosync_alone(by_recipes: Cluster) -> None:
+    cluster = by_recipes
+    (advice,) = json.loads(cluster.operator("foodctl", "doctor", "--output", "json"))["pause"]["advice"]
+    try:
+        cluster.operator("sh", "-ec", advice["command"])
+        assert_mended(cluster)
+        terms = doctor.pause_terms(cluster)["primary"]
+        assert (terms["consensus"], terms["transition_delay"], terms["priority_fencing_delay"]) == (3.6, 0.03, 5)
+    finally:
+        cluster.operator("crm_attribute", "--name=transition-delay", "--delete")
+
+
+@only_long
+@pytest.mark.parametrize("remedy", ["set", "unset"])
+def test_a_short_consensus_without_knet_settings(by_recipes: Cluster, remedy: str) -> None:
+    """Release 0.4.0 recommended this setting. The doctor offers two remedies."""
     cluster, run = by_recipes, recipes.shell_runner(by_recipes.lab)
-    *_, consensus, delay = cluster.operator("foodctl", "doctor", "--pause").splitlines()
-    assert consensus.startswith("consensus would save about 3 s.")
     try:
         for node in cluster.hosts:
-            run(node, shlex.join(on_the_file(consensus.rpartition(": ")[2])))
-        reload = the_finding(cluster, "warning consensus-differs").command
-        run("n1", f"{reload} && {delay.rpartition(': ')[2]}")
-        for node in cluster.hosts:
-            run(node, recipes.consensus_command("verify"))
+            run(node, rf"sed -i 's/^totem {{/&\n    consensus: 600/' {layout.COROSYNC_CONF}")
+        run("n1", the_finding(cluster, "warning consensus-differs").command)
+        assert {one.name for one in doctor.findings(cluster)} == {"short-consensus", "pause-unnoticed"}
+        recipes.change_consensus(run, cluster.hosts, remedy)
         assert_mended(cluster)
-        assert "would save" not in cluster.operator("foodctl", "doctor", "--pause")
-        terms = doctor.pause_terms(cluster)["primary"]
-        assert (terms["consensus"], terms["transition_delay"], terms["priority_fencing_delay"]) == (0.6, 0.03, 5)
     finally:
         recipes.change_consensus(run, cluster.hosts, "unset")
-        cluster.operator("crm_attribute", "--name=transition-delay", "--delete")
-    assert_mended(cluster)
+
+
+@only_long
+def test_the_consensus_recipe_keeps_a_file_that_corosync_accepts(by_recipes: Cluster) -> None:
+    """Corosync does not start if `consensus` is below `join`."""
+    lab, copy = by_recipes.lab, "/run/corosync.conf"
+    text = lab.run("n1", ["cat", layout.COROSYNC_CONF]).stdout.replace("totem {", "totem {\n  join: 1000")
+    lab.run("n1", ["tee", copy], input=text)
+    done = lab.run("n1", ["sh", "-c", recipes.consensus_command("set")], env={"COROSYNC_CONF": copy}, check=False)
+    assert (done.returncode, lab.run("n1", ["cat", copy]).stdout) == (1, text)
+    assert "join" in done.stderr
 
 
 # --- Outages ---

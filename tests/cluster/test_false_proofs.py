@@ -1,7 +1,7 @@
 """Tests two nodes with false or late fencing reports, suspended machines, and outdated CIBs that are pushed.
 
 No false report may cost an acknowledged write, and no true one may be missed. Each test has a cluster of its own,
-because most leave Pacemaker with wrong beliefs. With FOOD_RECOMMENDED=yes, all have the recommended settings.
+because most leave Pacemaker with wrong beliefs. With FOOD_SHORT_CONSENSUS=yes, all have that recipe's timers.
 """
 
 import contextlib
@@ -18,8 +18,8 @@ from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
 
-RECOMMENDED = os.environ.get("FOOD_RECOMMENDED") == "yes"
-TOKEN_MS = recipes.DEFAULT_TOKEN_MS if RECOMMENDED else 1_500
+SHORT_CONSENSUS = os.environ.get("FOOD_SHORT_CONSENSUS") == "yes"
+TOKEN_MS = recipes.DEFAULT_TOKEN_MS if SHORT_CONSENSUS else 1_500
 ALONE = "continuing ALONE"  # in food's log
 ONLY_A_FALSE_REPORT = re.compile(
     r"FOOD WARNING - n\d is primary, 2 of 2 in sync(; n\d: n\d was reported as [^;|]*)+\| .*failover_ready=1"
@@ -87,6 +87,7 @@ def create(cluster, *parameters):
     cluster.create(*parameters)
     if cluster.lab.settings.token_ms == recipes.DEFAULT_TOKEN_MS:
         recipes.apply_recommended(cluster.lab)
+        recipes.change_consensus(recipes.shell_runner(cluster.lab), cluster.hosts)
     wait_ready(cluster)
 
 

@@ -1,4 +1,4 @@
-"""Two nodes with the recommended settings lose each other, and each tries to fence the other with a slow device.
+"""Two nodes with the short consensus timeout lose each other, and each tries to fence the other with a slow device.
 
 FOOD_RACES=N sets the number of races.
 """
@@ -63,6 +63,7 @@ def test_only_the_primary_survives_each_race(tmp_path):
             lab.run(node, ["sh", "-ec", INSTALL_DEVICE], input=SLOW_DEVICE)
         cluster.create()
         recipes.apply_recommended(lab)
+        recipes.change_consensus(recipes.shell_runner(lab), lab.nodes)
         with cluster.load() as load:
             for number in range(RACES):
                 race(cluster, load, PRIMARIES[number % len(PRIMARIES)])

@@ -1,4 +1,4 @@
-"""Findings about Corosync's consensus timeout, which the recommended two-node setup may shorten."""
+"""Findings about Corosync's timeouts, above all a consensus timeout that was shortened for a faster failover."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from food.foodctl.doctor import fence_agents, fencing, locations
-from food.foodctl.doctor.commands import pcs
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import WARNING, Finding
-from food.shared.pause_threshold import TOTEM_PREFIX, earliest_fencing_ms, hardware_clock_suffices, pause_threshold_ms
+from food.shared.pause_threshold import TOTEM_PREFIX, earliest_fencing_ms, hardware_clock_suffices
 
 SHORTEST_MS = 600  # the recipe's value, and the shortest that was tested
 DEFAULT_TOKEN_MS = 3_000  # the shortest token for which the recipe is meant
+RECIPE = "two-nodes-consensus.sh"
 
 
 class Totem(NamedTuple):
@@ -43,48 +43,45 @@ def examine(facts: Facts) -> Iterator[Finding]:
     yield from _not_loaded(facts, totem)
     if finding := too_short(facts):
         yield finding
-    else:
-        yield from _pause_unnoticed(facts, totem)
+    yield from _pause_unnoticed(facts, totem)
 
 
 def too_short(facts: Facts) -> Finding | None:
     """Return a warning if Corosync's `consensus` timeout is dangerously short, and otherwise None.
 
-    That means below the `token` timeout with more than two nodes, or below both that and 600 ms with two.
+    That means below the `token` timeout with more than two nodes. With two, it must also be below 600 ms, or leave knet
+    too little time to bring a link back up.
     """
     totem = Totem.of(facts.corosync)
     if totem is None or not totem.is_shortened:
         return None
-    text = f"Corosync's consensus of {totem.consensus_ms} ms is below"
+    text = f"Corosync's consensus of {totem.consensus_ms} ms"
     if len(facts.nodes) > 2:
-        text += f" its token of {totem.token_ms} ms, which with {len(facts.nodes)} nodes can evict a healthy one"
+        text += (
+            f" is below its token of {totem.token_ms} ms, which with {len(facts.nodes)} nodes can evict a healthy one"
+        )
     elif totem.consensus_ms < SHORTEST_MS:
-        text += f" {SHORTEST_MS} ms, the shortest that food was tested with, so a brief delay can get a node fenced"
+        text += f" is below {SHORTEST_MS} ms, the shortest that was tested, so a brief delay can get a node fenced"
+    elif not hardware_clock_suffices(facts.corosync):
+        text += f" can get a node fenced after a network outage of only {earliest_fencing_ms(facts.corosync)} ms"
     else:
         return None
-    return Finding(WARNING, "short-consensus", text, *change(facts, ""))
+    return Finding(WARNING, "short-consensus", text, _restore_default(facts, totem))
 
 
-def may_shorten(facts: Facts) -> bool:
-    """Return whether this is a two-node cluster that can safely lower Corosync's `consensus` timeout to 600 ms."""
-    totem = Totem.of(facts.corosync)
-    shortened = {**facts.corosync, f"{TOTEM_PREFIX}consensus": str(SHORTEST_MS)}
-    return (
-        len(facts.nodes) == 2
-        and not facts.has_quorum_device
-        and totem is not None
-        and totem.token_ms >= DEFAULT_TOKEN_MS
-        and hardware_clock_suffices(shortened)
-        and all(food.versions.keys() >= {*food.members} and not food.outdated for food in facts.foods)
+def _restore_default(facts: Facts, totem: Totem) -> str:
+    """Return the advice to restore Corosync's default `consensus`, or to use the recipe where it applies."""
+    remedy = (
+        "Remove `consensus` from the totem section of corosync.conf on every node, and then reload once with "
+        "`corosync-cfgtool -R`"
     )
-
-
-def change(facts: Facts, value: str) -> tuple[str, str]:
-    """Return the advice and the shell command that set Corosync's `consensus` timeout. "" restores the default."""
-    edit = f"Put `consensus: {value}` into" if value else "Remove `consensus` from"
-    remedy = f"{edit} the totem section of corosync.conf on every node, then reload once with `corosync-cfgtool -R`"
-    command = facts.commands.only_pcs(pcs("cluster", "config", "update", "totem", f"consensus={value}"))
-    return (f"{remedy}. With pcsd, this does both" if command else remedy), command
+    is_current = not any(food.outdated for food in facts.foods)
+    if len(facts.nodes) == 2 and totem.token_ms >= DEFAULT_TOKEN_MS and is_current:
+        remedy += (
+            f". To keep a short timeout, run `sh {RECIPE} set` on both nodes instead, and then reload: "
+            "it makes knet bring a link back up sooner (see the handbook's guides/faster-failover.md)"
+        )
+    return remedy
 
 
 def _not_loaded(facts: Facts, totem: Totem) -> Iterator[Finding]:
@@ -124,22 +121,17 @@ def _pause_unnoticed(facts: Facts, totem: Totem) -> Iterator[Finding]:
     outdated = sorted({node for food in pairs for node in food.outdated})
     # Only a virtual machine's kernel clocks can stop, so other clusters may keep a short token of their own choice.
     is_virtual = any(device.agent in fence_agents.VIRTUAL for device in fencing.devices(facts.cib))
-    if not hardware_clock_suffices(facts.corosync) and (totem.is_shortened or is_virtual):
-        longer = f"Raise `token` to {DEFAULT_TOKEN_MS} in corosync.conf on every node, and then reload"
-        remedy = change(facts, "") if totem.is_shortened else (longer, "corosync-cfgtool -R")
-        yield Finding(
-            WARNING,
-            "pause-unnoticed",
-            f"{text}; food cannot detect so short a pause with the hardware clock. {harm}",
-            *remedy,
+    if outdated and totem.is_shortened:
+        text += f", which the older food on {', '.join(outdated)} may not notice"
+    elif not hardware_clock_suffices(facts.corosync) and (totem.is_shortened or is_virtual):
+        text += "; food cannot detect so short a pause with the hardware clock"
+    else:
+        return
+    remedy = _restore_default(facts, totem)
+    if not totem.is_shortened:
+        remedy = (
+            f"In corosync.conf on every node, raise `token` to at least {DEFAULT_TOKEN_MS}, and remove any "
+            "`knet_ping_interval` and `knet_pong_count` that exceed their defaults. Then reload once with "
+            "`corosync-cfgtool -R`"
         )
-    elif outdated and (pause_threshold_ms(facts.corosync) or 0) < totem.token_ms and totem.is_shortened:
-        text += f", which the older food on {', '.join(outdated)} may not notice. {harm}"
-        undo, command = change(facts, "")
-        yield Finding(
-            WARNING,
-            "pause-unnoticed",
-            text,
-            f"Upgrade the older food, or restore Corosync's default consensus timeout. {undo}",
-            command,
-        )
+    yield Finding(WARNING, "pause-unnoticed", f"{text}. {harm}", remedy)

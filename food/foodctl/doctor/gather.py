@@ -25,7 +25,7 @@ from food.foodctl.health import probe
 from food.foodctl.members import nodes_with_data
 from food.foodctl.parameters import in_effect, on_command_line
 from food.shared import x509
-from food.shared.pause_threshold import TOTEM_PREFIX
+from food.shared.pause_threshold import CMAP_PREFIXES
 from food.shared.pem import CERTIFICATE, read_pem
 from food.shared.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
 
@@ -108,7 +108,7 @@ def read_cluster(timeout_s: float | None = None) -> Facts:
     food's daemons are not queried, so the result lists no food resources yet.
     """
     cib = read_cib(timeout_s)
-    corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist.", TOTEM_PREFIX, timeout_s=timeout_s))
+    corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist.", *CMAP_PREFIXES, timeout_s=timeout_s))
     return Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
 
 

@@ -17,11 +17,6 @@ from food.foodctl.doctor.sbd_timeouts import SbdTimeouts
 
 QUORUM_DEVICE_TIMEOUT_MS = 10_000  # the default of quorum.device.timeout
 KDUMP_TIMEOUT_S = FENCING_TIMEOUT_S = 60.0  # the defaults of fence_kdump's `timeout` and of stonith-timeout
-SAVING_MIN_S = 0.5  # a smaller saving is within the estimate's error, and not worth a change
-CONSENSUS_CAVEATS = (
-    "A node that stalls is then fenced that much sooner, and you must undo it before you add a third node. Afterwards, "
-    "run the doctor on both nodes."
-)
 # With one of these findings, the remaining node of two may have no quorum.
 NO_QUORUM_AFTER_LOSS = ("no-two-node", "quorum-device-silent", "watchdog-only")
 
@@ -215,23 +210,15 @@ def _watchdog_timeout_s(cib: Cib, sbd: SbdTimeouts) -> float:
 
 
 def _advice(facts: Facts) -> Iterator[Advice]:
-    """Yield the recommended changes to Corosync's `consensus` and Pacemaker's `transition-delay`.
+    """Yield the recommended change to Pacemaker's `transition-delay`, with the seconds that it would save.
 
-    Each comes with the seconds that it would save in a failover. A shorter `consensus` is suggested only if it is
-    allowed and saves enough. A `transition-delay` below the recommended value is always reported, whatever raising it
-    saves. A shorter fencing delay is never suggested: its margin keeps two nodes from turning each other off.
+    Shorter Corosync timeouts are never suggested, because a brief network outage would then get a node fenced. Nor is a
+    shorter fencing delay: its margin keeps two nodes from turning each other off.
     """
     now = _settings(facts)
-
-    def saving_s(changed: Settings) -> float:
-        before_s, after_s = (sum(pause_terms(one, Fencing()).values()) for one in (now, changed))
-        return round(before_s - after_s, 1)
-
-    saved_s = saving_s(now._replace(consensus_s=consensus.SHORTEST_MS / 1000))
-    if saved_s >= SAVING_MIN_S and consensus.may_shorten(facts):
-        remedy, command = consensus.change(facts, str(consensus.SHORTEST_MS))
-        yield Advice("consensus", saved_s, f"{CONSENSUS_CAVEATS} {remedy}", command)
-    saved_s = saving_s(now._replace(transition_delay_s=UPDATES_PENDING_S))
+    changed = now._replace(transition_delay_s=UPDATES_PENDING_S)
+    before_s, after_s = (sum(pause_terms(settings, Fencing()).values()) for settings in (now, changed))
+    saved_s = round(before_s - after_s, 1)
     if now.transition_delay_s < UPDATES_PENDING_S:  # a longer one was set for the sake of other resources
         value = f"{UPDATES_PENDING_S * 1000:.0f}ms"
         text = f"It also delays every other recovery in the cluster by {value}"

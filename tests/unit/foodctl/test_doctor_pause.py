@@ -34,6 +34,11 @@ TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
 DISK, WATCHDOG, KDUMP = "sbd with a disk", "sbd without a disk, three nodes", "kdump, then power"
 QUORUM_DEVICE = {"quorum.device.model": "net", "quorum.two_node": "0"}
 AUTOMATIC = {"stonith-watchdog-timeout": "-1"}
+RECIPE_KNET = {
+    "runtime.config.totem.interface.0.knet_ping_interval": "200",
+    "runtime.config.totem.interface.0.knet_ping_timeout": "1500",
+    "totem.interface.0.knet_pong_count": "1",
+}
 NO_SBD = SbdTimeouts({})
 
 
@@ -227,52 +232,42 @@ def test_missing_estimate_has_reason() -> None:
 def test_advice_matches_recipe_and_stops_once_applied() -> None:
     before = pause(cluster(TWO))
     assert [(one.setting, one.saves_seconds, one.command) for one in before.advice] == [
-        ("consensus", 3.0, "pcs cluster config update totem consensus=600"),
         ("transition-delay", 1.0, recipes.shell("transition-delay.sh")[0]),
     ]
-    tuned = cluster(TWO, 3000, 600, options={"transition-delay": "30ms"})
+    tuned = cluster(TWO, options={"transition-delay": "30ms"})
     assert (pause(tuned).advice, found(tuned)) == ([], [])
-    assert loss(tuned).seconds == pytest.approx(before.estimates[0].seconds - 4, abs=0.11)
+    assert loss(tuned).seconds == pytest.approx(before.estimates[0].seconds - 1, abs=0.11)
     assert waits(loss(tuned)) == waits(before.estimates[0])
-    assert not pause(cluster(TWO, 3000, 600, options={"transition-delay": "2s"})).advice
-    assert "pcs" not in "".join(pause(dataclasses.replace(cluster(TWO), has_pcs=False)).lines())
-
-
-def test_a_short_consensus_is_advised_only_where_the_recipe_has_it() -> None:
-    for facts in (
-        cluster(THREE),
-        cluster(THREE, members=["n1", "n2"]),
-        cluster(TWO, 3000, 12_000, keys=QUORUM_DEVICE),
-        cluster(TWO, 2900, 3480),
-        cluster(TWO, outdated=["n2"]),
-        cluster(TWO, versions={"n1": "1"}),
-    ):
-        assert [one.setting for one in pause(facts).advice] == ["transition-delay"]
+    assert not pause(cluster(TWO, options={"transition-delay": "2s"})).advice
 
 
 # --- Findings ---
 
+SHORT, UNNOTICED = "short-consensus", "pause-unnoticed"
+
 
 @pytest.mark.parametrize(
-    ("name", "token_ms", "consensus_ms", "outdated", "expected"),
+    ("name", "token_ms", "consensus_ms", "keys", "outdated", "expected", "offers_recipe"),
     [
-        (TWO, 3000, 3600, ["n2"], []),
-        (TWO, 3000, 600, [], []),
-        (TWO, 3000, 599, [], ["short-consensus"]),
-        (TWO, 400, 480, [], []),
-        (TWO, 1000, 1200, ["n2"], []),
-        (TWO, 2000, 600, [], ["pause-unnoticed"]),
-        (TWO, 3000, 600, ["n2"], ["pause-unnoticed"]),
-        (TWO, 3000, 2000, ["n2"], []),  # the older threshold still has its margin
-        (THREE, 3650, 3650, ["n2"], []),
-        (THREE, 3650, 3600, [], ["short-consensus"]),
-        (THREE, 3650, 600, ["n2"], ["short-consensus"]),
+        (TWO, 3000, 3600, {}, ["n2"], [], False),
+        (TWO, 3000, 600, RECIPE_KNET, [], [], False),
+        (TWO, 3000, 600, {"totem.transport": "udpu"}, [], [], False),
+        (TWO, 3000, 600, {}, [], [SHORT, UNNOTICED], True),
+        (TWO, 3000, 2000, {}, [], [SHORT, UNNOTICED], True),
+        (TWO, 3000, 599, RECIPE_KNET, [], [SHORT], True),
+        (TWO, 400, 480, {}, [], [], False),
+        (TWO, 1000, 1200, {}, ["n2"], [], False),
+        (TWO, 2000, 600, RECIPE_KNET, [], [SHORT, UNNOTICED], False),
+        (TWO, 3000, 600, RECIPE_KNET, ["n2"], [UNNOTICED], False),
+        (THREE, 3650, 3650, {}, ["n2"], [], False),
+        (THREE, 3650, 3600, {}, [], [SHORT], False),
+        (THREE, 3650, 600, RECIPE_KNET, ["n2"], [SHORT], False),
     ],
 )
-def test_findings(name: str, token_ms: int, consensus_ms: int, outdated: list[str], expected: list[str]) -> None:
-    findings = run_checks(cluster(name, token_ms, consensus_ms, outdated=outdated))
-    assert [(one.level, one.name, one.command) for one in findings] == [
-        ("warning", one, "pcs cluster config update totem consensus=") for one in expected
+def test_findings(name, token_ms, consensus_ms, keys, outdated, expected, offers_recipe) -> None:
+    findings = run_checks(cluster(name, token_ms, consensus_ms, keys=keys, outdated=outdated))
+    assert [(one.level, one.name, consensus.RECIPE in one.remedy) for one in findings] == [
+        ("warning", one, offers_recipe) for one in expected
     ]
 
 
@@ -292,7 +287,9 @@ def test_virtual_machines_need_a_pause_that_the_hardware_clock_shows() -> None:
     ],
 )
 def test_the_file_must_match_the_runtime(line: str, runtime_ms: int, differs: bool) -> None:
-    facts = dataclasses.replace(cluster(TWO, 3000, runtime_ms), corosync_conf=f"totem {{\n\t{line}\n}}\n")
+    facts = dataclasses.replace(
+        cluster(TWO, 3000, runtime_ms, keys=RECIPE_KNET), corosync_conf=f"totem {{\n\t{line}\n}}\n"
+    )
     assert found(facts) == ["consensus-differs"] * differs
 
 
@@ -314,7 +311,7 @@ def test_member_add_warns_of_the_consensus_for_two_nodes(
     for read_cluster, warns in (
         (lambda _: cluster(THREE, 3650, 600), True),
         (lambda _: cluster(THREE, 3650, 4380), False),
-        (lambda _: cluster(TWO, 3000, 600), False),
+        (lambda _: cluster(TWO, 3000, 600, keys=RECIPE_KNET), False),
         (not_root, False),
     ):
         monkeypatch.setattr(gather, "read_cluster", read_cluster)
