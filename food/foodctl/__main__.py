@@ -2,8 +2,10 @@
 
 import gc
 import sys
+from contextlib import suppress
 
 EXIT_UNAVAILABLE = 3  # "nothing was changed", as for a cluster that does not answer
+EXIT_OUTCOME_UNKNOWN = 4
 GC_THRESHOLD = 20_000  # a backup chunk has up to 10,000 rows, which need not be scanned for cycles
 PACKAGES = {"zmq": ("python3-zmq", "pyzmq"), "msgpack": ("python3-msgpack", "msgpack")}
 
@@ -33,7 +35,23 @@ def main() -> int:
         )
         return EXIT_UNAVAILABLE
     gc.freeze()  # otherwise garbage collection at exit takes as long as a short command
-    return run()
+    try:
+        return run()
+    except Exception as error:  # Python would exit with 1, which means "no such key" or "someone else holds the lock"
+        sys.excepthook(type(error), error, error.__traceback__)
+        return EXIT_OUTCOME_UNKNOWN
+    finally:
+        _discard_unwritable_output()
+
+
+def _discard_unwritable_output() -> None:
+    """Close stdout and stderr if they cannot be flushed. Python would otherwise replace the exit code with 120."""
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        try:
+            stream.flush()
+        except OSError:
+            with suppress(OSError):
+                stream.close()
 
 
 if __name__ == "__main__":

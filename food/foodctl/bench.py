@@ -12,17 +12,19 @@ import signal
 import time
 from array import array
 from collections.abc import Callable, Sequence
+from contextlib import closing, nullcontext
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from food.client.errors import FoodError
 from food.client.retry import Outcome, Request
 from food.foodctl.client_pool import ClientPool, PooledClient
-from food.foodctl.interface import defer_signals
+from food.foodctl.interface import after_change, defer_signals
 
 CLIENTS_MAX = 4000
 CLEAN_WAIT_S = 5.0
 ERRORS_SHOWN_MAX = 3
+KEYS_MAY_REMAIN = "keys of the benchmark may remain under bench/"
 
 
 @dataclass
@@ -103,7 +105,9 @@ class Stage:
             with defer_signals(signal.SIGINT) as interrupts:
                 self._submit_all(self.first, self.timeout_s, interrupts)
             if self.first_error:
-                raise self.first_error
+                has_written = self.has_unknown_outcome or self.errors < len(self.clients)
+                with after_change(KEYS_MAY_REMAIN) if has_written else nullcontext():
+                    raise self.first_error
             return self._measure(seconds)
         finally:
             if self._may_have_written():  # otherwise an unreachable cluster would cost a second timeout
@@ -181,13 +185,13 @@ def bench(
     node_id: str | None = None,
 ) -> list[BenchResult]:
     """Run one benchmark per client count, and pass each result to `show` as soon as it is available."""
-    results = []
+    results: list[BenchResult] = []
     for count in clients:
-        pool = ClientPool(endpoints, count, key_file=key_file, node_id=node_id)
-        try:
+        with (
+            after_change(KEYS_MAY_REMAIN) if results else nullcontext(),
+            closing(ClientPool(endpoints, count, key_file=key_file, node_id=node_id)) as pool,
+        ):
             result = Stage(pool, count, value_bytes, reads, timeout_s).run(seconds)
-        finally:
-            pool.close()
         show(result)
         results.append(result)
     return results

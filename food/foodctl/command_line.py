@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
 from food import __version__
-from food.client.errors import CompareFailed, FoodError, OutcomeUnknown, Taken, Unavailable
+from food.client.errors import CompareFailed, FoodError, ProtocolError, Taken, Unavailable
 from food.client.keys import TIMEOUT_S
 from food.client.retry import VALUE_BYTES_MAX
 from food.client.text import escape_line
@@ -120,11 +120,13 @@ exit codes:
       doctor: there is an outage, or a finding endangers data or failover
   2   wrong usage
   3   no primary answered in time; nothing was changed. doctor: the configuration cannot be read
-  4   outcome unknown: the write took effect once, still may, or never will
+  4   outcome unknown: the write took effect once, still may, or never will;
+      also a command that is only partly done, or whose result cannot be printed
   5   put --if-revision: the key is at another revision; txn: a condition does not hold
-  6   refused (too large, no space, malformed, permission denied), or an invalid response
+  6   refused (too large, no space, malformed, permission denied), or an invalid response;
+      lock: the lock was lost, and the command was stopped
   130 interrupted; a write in progress has an unknown outcome
-lock and elect exit with the code of the command that they run
+lock and elect exit with the code of the command that they run, even if the release fails
 check uses the codes of Nagios: 0 ok, 1 warning, 2 critical (or wrong usage), 3 unknown
 """
 
@@ -146,22 +148,23 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         warn_about_wildcards(options)
         code: int = options.run(options)
-        sys.stdout.flush()
+        if sys.stdout:
+            sys.stdout.flush()
         return code
     except KeyboardInterrupt:
         return report_error(options, "interrupted", INTERRUPTED)
-    except BrokenPipeError:  # stdout was closed; `warn` suppresses this error for stderr
-        sys.stderr.close()  # otherwise Python complains when it exits
+    except BrokenPipeError:  # the reader of a listing has seen enough; `print_text` and `warn` do not raise this
         return 0
     except CompareFailed as error:
         return report_error(options, str(error), COMPARE, revision=error.revision)
-    except OutcomeUnknown as error:
-        return report_error(options, str(error), OUTCOME_UNKNOWN)
     except Taken as error:
         return report_error(options, str(error), NOT_FOUND)
     except Unavailable as error:
         return report_error(options, str(error), UNAVAILABLE)
-    except (FoodError, OSError) as error:
+    except FoodError as error:
+        is_partly_done = error.maybe_executed and not isinstance(error, ProtocolError)
+        return report_error(options, str(error), OUTCOME_UNKNOWN if is_partly_done else REFUSED)
+    except OSError as error:
         return report_error(options, str(error), REFUSED)
     except ValueError as error:  # for example a malformed endpoint
         return report_error(options, str(error), USAGE)

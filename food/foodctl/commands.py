@@ -18,7 +18,7 @@ import zmq
 from food.client.channels import STATUS_WAIT_S
 from food.client.client import Client
 from food.client.endpoints import local_socket
-from food.client.errors import FoodError, OlderNode, TooLarge
+from food.client.errors import FoodError, OlderNode, Refused, TooLarge
 from food.client.key_file import format_key_file
 from food.client.keyring import LOCAL_WAIT_MS_MAX, request_keys
 from food.client.keys import TIMEOUT_S
@@ -37,10 +37,12 @@ from food.foodctl.interface import (
     REFUSED,
     STANDARD_STREAM,
     UNAVAILABLE,
+    after_change,
     argument_bytes,
     as_json,
     make_client,
     print_result,
+    print_text,
     report_error,
     standard_input,
     write_private_file,
@@ -225,7 +227,8 @@ def do_status(options: argparse.Namespace) -> int:
         while options.watch:  # until Ctrl-C, which is not an error here
             try:
                 status = client.status(everybody=True)
-                _show_status(options, status, clear=sys.stdout.isatty() and options.output == "text")
+                if not _show_status(options, status, clear=sys.stdout.isatty() and options.output == "text"):
+                    return 0
                 time.sleep(WATCH_S)
             except KeyboardInterrupt:
                 return 0
@@ -233,7 +236,7 @@ def do_status(options: argparse.Namespace) -> int:
     _show_status(options, status)
     diagnosis = _diagnosis(options) if options.output == "text" else None
     if diagnosis and (causes := diagnosis.causes(status, serves=bool(status.leader))):
-        print("", *(escape_line(f"Cause: {cause}") for cause in causes), sep="\n")
+        print_result(options, ["", *(f"Cause: {cause}" for cause in causes)], {})
     if status.nodes:
         return 0 if status.leader else NOT_FOUND
     if options.output == "text":
@@ -247,21 +250,21 @@ def _no_answer_message(status: Status) -> str:
     return "no node answered: " + "; ".join(reasons)
 
 
-def _show_status(options: argparse.Namespace, status: Status, *, clear: bool = False) -> None:
+def _show_status(options: argparse.Namespace, status: Status, *, clear: bool = False) -> bool:
+    """Print the status, and return False if the reader has closed the pipe."""
     if options.output == "json":
         whole = {**summary(status), "leader": status.leader, "answers": status.answers}
         if not status.nodes:
             whole |= {"error": _no_answer_message(status), "code": UNAVAILABLE}
-        print(json.dumps(as_json(whole)), flush=True)
-        return
+        return print_text(json.dumps(as_json(whole)))
     first, *rest = describe(status).split("\n")
     text = "\n".join([_colorize(first, evaluate_status(status).level), *rest])
-    print(f"{CLEAR}{time.strftime('%H:%M:%S')}  {text}" if clear else text, flush=True)
+    return print_text(f"{CLEAR}{time.strftime('%H:%M:%S')}  {text}" if clear else text)
 
 
 def _colorize(text: str, level: int) -> str:
     """Color text green, yellow or red by health level, if stdout is a terminal and NO_COLOR is not set."""
-    if not sys.stdout.isatty() or os.environ.get("NO_COLOR"):
+    if not (sys.stdout and sys.stdout.isatty()) or os.environ.get("NO_COLOR"):
         return text
     return f"\x1b[{(32, 33, 31, 31)[level]}m{text}\x1b[0m"
 
@@ -340,11 +343,14 @@ def _add_key(options: argparse.Namespace, keys: ClientKeys, text: str) -> None:
         client.change_users("add_key", options.user, public)
         try:
             write_private_file(options.file, text)
-        except OSError:
-            client.change_users("remove_key", options.user, public)
-            raise
-        if not client.users_on():
-            warn("authentication is disabled, so this key can do everything until you run foodctl auth enable")
+        except OSError as error:
+            revoke = f"foodctl user revoke-key {quote(options.user)} {key_id(public)}"
+            with after_change(f"the key file was not written ({error}), but its key is registered: run {revoke}"):
+                client.change_users("remove_key", options.user, public)
+            raise Refused(str(error)) from None  # also for a closed pipe, which is no success here
+        with suppress(FoodError):  # the key works, whatever happens to this hint
+            if not client.users_on():
+                warn("authentication is disabled, so this key can do everything until you run foodctl auth enable")
 
 
 def do_collect(options: argparse.Namespace) -> int:

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import argparse
-import glob
 import json
+import math
 import os
 import signal
-import subprocess
-import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import islice
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
+from food.client.client import Client
 from food.client.conditions import Condition, absent
-from food.client.errors import LeaseLost, OutcomeUnknown, Unavailable
-from food.client.leases import Lease, Term
+from food.client.errors import FoodError, LeaseLost, OutcomeUnknown, Taken, Unavailable
+from food.client.leases import Lease, Term, acquire, now_s
 from food.client.listing import Event, Item
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put
@@ -27,12 +26,15 @@ from food.foodctl.messages import warn
 from food.foodctl.quoting import split_arguments
 from food.shared.plurals import pluralize
 
-LOCK_POLL_S = 0.2  # how often the lock is checked while the command runs
-GRACE_S = 5.0  # time for the command to exit after SIGTERM
+if TYPE_CHECKING:
+    from food.foodctl.supervisor import SupervisedCommand
+
+LOCK_POLL_S, LOCK_POLL_S_MIN = 0.2, 0.02  # how often the lock is checked while the command runs
+RETRY_S = 0.5  # delay before a waiter tries again after an error
+LEASE_CHECK_EVERY_S = 60.0  # how often a waiter checks that the key it waits for has a lease
 # If the lease cannot be renewed, stop the command this long before expiry (at most a fifth of the TTL). The command
 # gets two thirds of that time to exit, so it has exited before another machine acquires the lock.
 STOP_MARGIN_S = 1.5
-EXIT_POLL_S = 0.02  # how often to check whether the command has exited
 TARGETS = ("value", "revision", "created", "version", "lease")
 CONDITION = f"a condition must be 'KEY absent', 'KEY exists' or 'KEY {'|'.join(TARGETS)} =|!=|<|> OPERAND'"
 OPERATION = "an operation must be 'put KEY VALUE [LEASE]', 'del KEY' or 'get KEY'"
@@ -49,8 +51,8 @@ def do_watch(options: argparse.Namespace) -> int:
             exact=options.exact,
         )
         for event in islice(events, options.count):
-            print_result(options, _format_event(event), _as_fields(event))
-            sys.stdout.flush()
+            if not print_result(options, _format_event(event), _as_fields(event)):
+                break
     return 0
 
 
@@ -173,36 +175,104 @@ def do_lease_list(options: argparse.Namespace) -> int:
 
 
 def do_lock(options: argparse.Namespace) -> int:
-    _refuse_late_options(options)
-    with make_client(options) as client, client.lease(options.ttl) as lease:
-        with (
-            _interrupt_on_sigterm(),
-            client.lock(argument_bytes(options.key), lease, _holder_name(options), options.wait) as term,
-        ):
-            code = _run(options, term, lease)
-        if code is None:
-            raise LeaseLost(
-                f"the lock {options.key} was lost, so the command was stopped. "
-                f"If a failover caused this, raise --ttl, which is {options.ttl:g} s"
-            )
-        return code
+    return _run_under_lock(options, options.wait, is_election=False)
 
 
 def do_elect(options: argparse.Namespace) -> int:
+    return _run_under_lock(options, None, is_election=True)
+
+
+def _run_under_lock(options: argparse.Namespace, wait_s: float | None, is_election: bool) -> int:
+    """Acquire the lock, run the command, release the lock, and return the command's exit code.
+
+    If the lock is lost meanwhile, an election starts over. Nothing that happens after the command has exited changes
+    the result, because a script would take any other code as a reason to run the command again.
+    """
     _refuse_late_options(options)
-    with make_client(options) as client, client.lease(options.ttl) as lease, _interrupt_on_sigterm():
-        while True:
-            try:
-                for term in client.elect(argument_bytes(options.key), _holder_name(options), lease):
-                    code = _run(options, term, lease)
-                    if code is not None:
-                        return code
+    # Only these commands need ctypes. Import it before the wait, during which an upgrade may replace the files.
+    from food.foodctl.supervisor import SupervisedCommand
+
+    argv = options.command[1:] if options.command[:1] == ["--"] else options.command
+    code: int | None = None
+    try:
+        with _interrupt_on_sigterm(), make_client(options) as client, client.lease(options.ttl) as lease:
+            while code is None:
+                term = _acquire(options, client, lease, wait_s)
+                try:
+                    if argv:
+                        with (
+                            defer_signals(signal.SIGINT, signal.SIGTERM) as interrupts,
+                            SupervisedCommand(argv, {"FOOD_TOKEN": str(term.token)}, *_deadlines(lease)) as command,
+                        ):
+                            code = _follow(command, term, lease, interrupts)
+                    else:
+                        code = _hold_until_interrupted(options, term)
+                finally:
+                    _release(options, term)
+                if code is None and not is_election:
+                    raise LeaseLost(
+                        f"the lock {options.key} was lost{', so the command was stopped' if argv else ''}. "
+                        f"If a failover caused this, raise --ttl, which is {options.ttl:g} s"
+                    )
+                if code is None:
                     warn(f"{options.key}: this process is no longer elected leader; campaigning again")
-                    with suppress(LeaseLost):
-                        term.end()  # the lease may be renewed at the last moment
-            # No primary is serving, so no other candidate can take over either.
-            except (OutcomeUnknown, Unavailable) as error:
-                warn(f"{error}; campaigning again to be elected leader")
+                    with suppress(FoodError):
+                        term.end()  # a new primary keeps the key of a lost lease for another TTL
+    except KeyboardInterrupt:
+        if code is None:
+            raise
+    return code
+
+
+def _acquire(options: argparse.Namespace, client: Client, lease: Lease, wait_s: float | None) -> Term:
+    """Wait for the lock, also through outages and the loss of the lease. Raise a FoodError only after `wait_s`."""
+    key, name = argument_bytes(options.key), _holder_name(options)
+    until_s = time.monotonic() + (math.inf if wait_s is None else wait_s)
+    attempt_s, is_explained = 0.0, False
+    while True:
+        try:
+            lease.renew_lost()
+            term = acquire(key, name, lease, max(0.0, min(attempt_s, until_s - time.monotonic())))
+            # After an outage, the lease may be about to expire. Do not start a command that would be stopped at once.
+            while term.held and lease.remaining_s < lease.ttl_s / 3:
+                term.wait(LOCK_POLL_S_MIN)
+            if term.held:
+                return term
+            raise LeaseLost("the lock was lost before the command could start")
+        except Taken:
+            if time.monotonic() >= until_s:
+                raise
+            attempt_s = LEASE_CHECK_EVERY_S
+            is_explained = is_explained or _warn_if_permanent(client, key)
+        except (LeaseLost, OutcomeUnknown, Unavailable) as error:
+            if time.monotonic() >= until_s:
+                raise Unavailable(f"{options.key} was not acquired: {error}") from None
+            warn(f"{error}; still waiting for {options.key}")
+            time.sleep(RETRY_S)
+
+
+def _warn_if_permanent(client: Client, key: bytes) -> bool:
+    """Warn if the lock's key exists without a lease, so that it never expires. Return whether it does."""
+    with suppress(FoodError):  # this is only a hint
+        if client.txn([Condition(key, "revision", ">", 0), Condition(key, "lease", "=", 0)], [Get(key)]):
+            warn(
+                f"waiting for the key {display_text(key)} to be deleted. It has no lease, so it is not a lock and never"
+                " expires: choose another key, or delete this one with foodctl del"
+            )
+            return True
+    return False
+
+
+def _release(options: argparse.Namespace, term: Term) -> None:
+    """Release the lock if it is still held. A failure is only a warning, because the lock expires with its lease."""
+    try:
+        if term.held:
+            term.end()
+    except FoodError as error:
+        warn(
+            f"the lock {options.key} may stay taken for {options.ttl:g} s after a primary serves again, because its"
+            f" release failed: {error}"
+        )
 
 
 def _holder_name(options: argparse.Namespace) -> bytes:
@@ -222,84 +292,45 @@ def _refuse_late_options(options: argparse.Namespace) -> None:
         )
 
 
-def _run(options: argparse.Namespace, term: Term, lease: Lease) -> int | None:
-    """Run the user's command during `term` (one holding of the lock), and return its exit code.
-
-    If the lock is lost or its lease is about to expire, stop the command and return None. Without a command, hold the
-    lock until Ctrl-C, and then return 0.
-    """
-    command = options.command[1:] if options.command[:1] == ["--"] else options.command
-    if not command:
-        try:  # whoever reads this line may interrupt at once
-            print_result(
-                options,
-                f"{options.key}: held, token {term.token}",
-                {**json_field("key", term.key), "token": term.token},
-            )
-            sys.stdout.flush()
-            term.wait()
-        except KeyboardInterrupt:
+def _hold_until_interrupted(options: argparse.Namespace, term: Term) -> int | None:
+    """Print the fencing token, and wait. Return 0 after Ctrl-C, or None if the lock is lost."""
+    try:  # whoever reads this line may interrupt at once
+        fields = {**json_field("key", term.key), "token": term.token}
+        if not print_result(options, f"{options.key}: held, token {term.token}", fields):
             return 0
-        return None
-    # If foodctl is killed, the lease is no longer renewed, so have the kernel terminate the command.
-    argv = ["setpriv", "--pdeathsig", "TERM", "--", *command]
-    process = subprocess.Popen(argv, env={**os.environ, "FOOD_TOKEN": str(term.token)})
-    grace_s, margin_s = GRACE_S, min(STOP_MARGIN_S, lease.ttl_s / 5)
-    try:
-        while term.held and lease.remaining_s > margin_s:
-            with suppress(subprocess.TimeoutExpired):
-                code = process.wait(min(LOCK_POLL_S, max(0.0, lease.remaining_s - margin_s)))
-                return code if code >= 0 else 128 - code  # shell convention for death by a signal
-        grace_s = margin_s * 2 / 3
-        return None
-    finally:
-        _terminate(process, grace_s)
+        term.wait()
+    except KeyboardInterrupt:
+        return 0
+    return None
 
 
-def _terminate(process: subprocess.Popen[bytes], grace_s: float) -> None:
-    """Terminate the command and its descendants with SIGTERM, and with SIGKILL after `grace_s`.
+def _follow(command: SupervisedCommand, term: Term, lease: Lease, interrupts: Sequence[int]) -> int | None:
+    """Keep the supervisor's deadlines up to date until it exits. `interrupts` lists the signals received so far.
 
-    Signals are deferred meanwhile, so that a second Ctrl-C cannot release the lock while the command runs.
+    Return the command's exit code, or None if it was stopped.
     """
-    with defer_signals(signal.SIGINT, signal.SIGTERM):
-        family = _family([process.pid]) if process.poll() is None else []
-        _send(signal.SIGTERM, family[:1])  # the command first: it may need its children to shut down cleanly
-        others, deadline = family[1:], time.monotonic() + grace_s
-        while (process.poll() is None or any(map(_is_running, family))) and time.monotonic() < deadline:
-            if process.poll() is not None or time.monotonic() > deadline - grace_s / 2:
-                _send(signal.SIGTERM, others)
-                others = []
-            time.sleep(EXIT_POLL_S)
-        if late := [*filter(_is_running, family)]:
-            _send(signal.SIGKILL, _family(late))  # includes processes started during shutdown
-        process.wait()
+    has_exited = False
+    while command.is_supervised:
+        terminate_at_s, kill_at_s = _deadlines(lease)
+        has_exited = has_exited or (command.code is not None and not interrupts)
+        if has_exited:
+            command.detach()
+        elif term.held:
+            command.set_deadlines(0.0 if interrupts else terminate_at_s, kill_at_s)
+        else:  # somebody else may have the lock already
+            command.set_deadlines(0.0, min(command.kill_at_s, now_s() + kill_at_s - terminate_at_s))
+        # Poll faster near the deadline, so that the supervisor learns of a renewal at the last moment.
+        command.wait(min(LOCK_POLL_S, max(LOCK_POLL_S_MIN, (terminate_at_s - now_s()) / 4)))
+    if command.failure:
+        raise OutcomeUnknown(f"the command was stopped, because the process that supervises it {command.failure}")
+    return command.code if has_exited else None
 
 
-def _family(pids: list[int]) -> list[int]:
-    """Return the given PIDs followed by all their descendants, which must not outlive the lock either."""
-    parents: dict[int, int] = {}
-    for path in glob.glob("/proc/[0-9]*/stat"):
-        with suppress(OSError), open(path, "rb") as file:
-            parents[int(path.split("/")[2])] = int(file.read().rpartition(b")")[2].split()[1])
-    family = [*pids]
-    for member in family:  # the list grows during iteration
-        family += [child for child, parent in parents.items() if parent == member]
-    return family
-
-
-def _send(number: signal.Signals, pids: Iterable[int]) -> None:
-    for pid in pids:
-        with suppress(OSError):  # the process has exited
-            os.kill(pid, number)
-
-
-def _is_running(pid: int) -> bool:
-    """Return whether the process exists and is not a zombie."""
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            return file.read().rpartition(b")")[2].split()[0] != b"Z"
-    except OSError:
-        return False
+def _deadlines(lease: Lease) -> tuple[float, float]:
+    """Return the times at which the command must get SIGTERM and SIGKILL if the lease is not renewed again."""
+    expires_at_s = now_s() + lease.remaining_s  # in this order, a pause between the two only makes it earlier
+    margin_s = min(STOP_MARGIN_S, lease.ttl_s / 5)
+    return expires_at_s - margin_s, expires_at_s - margin_s / 3
 
 
 @contextmanager

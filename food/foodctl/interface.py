@@ -8,10 +8,11 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import IO, Any
 
 from food.client.client import Client
+from food.client.errors import OutcomeUnknown, Unavailable
 from food.client.keys import TIMEOUT_S
 from food.client.text import display_text, escape_line, printable
 from food.foodctl.endpoints import resolve_endpoints
@@ -31,7 +32,7 @@ def make_client(options: argparse.Namespace) -> Client:
 def write_private_file(path: str | None, text: str) -> None:
     """Write text to a new file with mode 0600, or to standard output if `path` is None or "-"."""
     if path in (None, STANDARD_STREAM):
-        print(text, end="")
+        print(text, end="", flush=True)
         return
     try:
         descriptor = os.open(str(path), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -47,32 +48,62 @@ def standard_input() -> IO[bytes]:
     return sys.stdin.buffer
 
 
-def print_result(options: argparse.Namespace, text: str | list[str], fields: dict[str, Any]) -> None:
-    """Print `fields` as JSON or `text` as lines, depending on --output.
+def print_text(text: str) -> bool:
+    """Print and flush a line. Return False if the reader has closed the pipe, which must not change the exit code.
+
+    Raise OutcomeUnknown for other errors: the command has done its work, but its caller does not get the result.
+    """
+    try:
+        print(text, flush=True)
+    except BrokenPipeError:
+        return False
+    except OSError as error:
+        raise OutcomeUnknown(f"the command was executed, but its result cannot be printed: {error}") from None
+    return True
+
+
+def print_result(options: argparse.Namespace, text: str | list[str], fields: dict[str, Any]) -> bool:
+    """Print `fields` as JSON or `text` as lines, depending on --output. Return False if the pipe is closed.
 
     Control characters are escaped, so quoted data cannot add lines or control the terminal.
     """
     lines = [text] if isinstance(text, str) else text
-    print(json.dumps(fields) if options.output == "json" else "\n".join(map(escape_line, lines)))
+    return print_text(json.dumps(fields) if options.output == "json" else "\n".join(map(escape_line, lines)))
 
 
 def report_error(options: argparse.Namespace, text: str, code: int, **fields: Any) -> int:
     """Print an error, as JSON to stdout or as text to stderr, and return the exit code."""
-    if options.output == "json":
-        print(json.dumps({"error": text, "code": code, **fields}))
-    else:
-        warn(text)
+    with suppress(OutcomeUnknown):
+        if options.output == "json" and print_text(json.dumps({"error": text, "code": code, **fields})):
+            return code
+    warn(text)
     return code
+
+
+@contextmanager
+def after_change(so_far: str) -> Iterator[None]:
+    """Turn Unavailable into OutcomeUnknown in a block that follows a change, and add the text `so_far`.
+
+    The exit code of Unavailable promises that nothing was changed.
+    """
+    try:
+        yield
+    except Unavailable as error:
+        raise OutcomeUnknown(f"{error}; {so_far}") from None
 
 
 @contextmanager
 def defer_signals(*numbers: signal.Signals) -> Iterator[list[int]]:
     """Defer the given signals, and raise KeyboardInterrupt after the block if any arrived.
 
-    Yields the list of the signals received so far.
+    Yields the list of the signals received so far. An ignored signal stays ignored, as SIGINT is in a background job.
     """
     received: list[int] = []
-    previous_handlers = {number: signal.signal(number, lambda caught, _: received.append(caught)) for number in numbers}
+    previous_handlers = {
+        number: signal.signal(number, lambda caught, _: received.append(caught))
+        for number in numbers
+        if signal.getsignal(number) != signal.SIG_IGN
+    }
     try:
         yield received
     finally:

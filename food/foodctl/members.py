@@ -16,6 +16,7 @@ from food.client.errors import Behind, ListChanged, OutcomeUnknown, Refused, Sil
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
 from food.conditions.catalog import Code
+from food.foodctl.interface import after_change
 from food.shared.addresses import is_numeric_address
 
 WAIT_S = 300.0  # default time for a new store to catch up
@@ -206,7 +207,7 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn:
     waiting, settled_at = Waiting(wait_s, warn), time.monotonic() + STATUS_SETTLE_S
     may_have_changed = False  # whether the membership may already have changed
     while True:
-        status = client.status()
+        status = _status_after_change(client) if may_have_changed else client.status()
         primary = status.primary
         view = MembershipView.of(primary) if primary else MembershipView(0, {}, {}, {})
         step = next_step(op, node, view) if primary else WaitStep(_no_primary(status))
@@ -233,6 +234,11 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn:
                 may_have_changed = True
                 continue
         waiting.wait(step.why, may_have_changed)
+
+
+def _status_after_change(client: Client) -> Status:
+    with after_change("the membership may have changed: see foodctl member list"):
+        return client.status()
 
 
 # --- Bootstrap ---
@@ -280,7 +286,7 @@ def bootstrap_cluster(
         )
     _request_bootstrap(client, nodes, endpoints, warn)
     while True:
-        status = client.status()
+        status = _status_after_change(client)
         if view := _existing_membership(status):
             return view
         reasons = [f"{printable(node.node or '?')}: {printable(node.why or '?')}" for node in status.nodes.values()]
@@ -317,7 +323,7 @@ def survive(client: Client, confirmed: bool, wait_s: float, warn: Warn) -> Membe
     abandoned = ", ".join(map(printable, client.survive(endpoint))) or "none"
     warn(f"{names} will become the only member once it is promoted (to be removed: {abandoned})")
     while True:
-        if primary := client.status().primary:
+        if primary := _status_after_change(client).primary:
             return MembershipView.of(primary)
         remedy = (
             "first make sure that the other nodes are off, then pcs quorum unblock with two nodes, otherwise"

@@ -7,13 +7,21 @@ import errno
 import os
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 from food.client.errors import Refused
 from food.client.text import display_text
 from food.client.users import KINDS, ROOT, SHARED, TO_END, Permission, User, Users, prefix_range_end
 from food.foodctl.backups.file import json_field
-from food.foodctl.interface import STANDARD_STREAM, argument_bytes, make_client, print_result, standard_input
+from food.foodctl.interface import (
+    STANDARD_STREAM,
+    after_change,
+    argument_bytes,
+    make_client,
+    print_result,
+    standard_input,
+)
 from food.foodctl.messages import warn
 from food.shared import passwords
 from food.shared.text_file import UnreadableFile, decode_text, read_bytes
@@ -362,15 +370,17 @@ def do_auth_status(options: argparse.Namespace) -> int:
 
 def do_auth_enable(options: argparse.Namespace) -> int:
     with make_client(options) as client:
-        table = client.users()
+        table, added = client.users(), f"the user {ROOT} was added"
         if ROOT not in table.users:
             client.change_users("add_user", ROOT, b"")
-            client.change_users("grant_role", ROOT, ROOT)
+            with after_change(f"{added}: run foodctl user grant-role {ROOT} {ROOT}, and then this command again"):
+                client.change_users("grant_role", ROOT, ROOT)
             warn(
                 f"added the user {ROOT} without a password: foodctl user passwd {ROOT} lets it log in "
                 "through etcd's API"
             )
-        client.change_users("enable")
+        with nullcontext() if ROOT in table.users else after_change(f"{added}: run the same command again"):
+            client.change_users("enable")
     if ROOT in table.users[SHARED].roles:
         warn(SHARED_IS_ROOT)
     print_result(options, "authentication is enabled", {"enabled": True})

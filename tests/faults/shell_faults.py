@@ -82,8 +82,8 @@ FAULTS = (
     Fault(
         name="command_outlives_its_lock",
         promise="`foodctl lock` and `elect` run their command only while they hold the lock (locks.md).",
-        path="food/foodctl/coordination.py",
-        right="_send(signal.SIGKILL, _family(late))",
-        wrong="_send(signal.SIGTERM, _family(late))",
+        path="food/foodctl/supervisor.py",
+        right="_send(signal.SIGKILL, family)",
+        wrong="_send(signal.SIGTERM, family)",
     ),
 )

@@ -11,7 +11,7 @@ import shutil
 import stat
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from typing import IO, Any
 
 from food.client.client import Client
@@ -25,7 +25,7 @@ from food.foodctl.backups import restore_steps
 from food.foodctl.backups.etcd_contents import Contents
 from food.foodctl.backups.file import json_field
 from food.foodctl.disk_space import guarded_temporary_file
-from food.foodctl.interface import REFUSED, argument_bytes, make_client, print_result
+from food.foodctl.interface import REFUSED, after_change, argument_bytes, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.progress import MIB, Progress
 from food.shared.blake2b_check import blake2b_error
@@ -38,6 +38,7 @@ ROW_BYTES = 40  # of a packed row, besides its key and value
 BLOCKERS_SHOWN = 20  # blockers that `restore` lists in its error
 
 UNFINISHED = "the import is unfinished: run the same command again, or foodctl restore --give-up"
+ABORTED_OTHER = "an earlier, unfinished restore was aborted, but the import has not begun: run the same command again"
 OPEN = (
     "authentication is disabled, so the cluster is open: every client that connects can read and write every key."
     " foodctl auth enable restricts access"
@@ -137,9 +138,11 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         with make_client(options) as client:
             present = client.users()
             loads = plan.loads_users(contents.users, present, in_use=False)
-            _remove_stale_marker(client, contents)
+            has_aborted = _remove_stale_marker(client, contents)
             saved = plan.BackupOrigin(contents.snapshot.revision, created_at_s)
-            already_imported = _import(client, contents, plan.first_revision(saved, time.time(), options.above), loads)
+            revision = plan.first_revision(saved, time.time(), options.above)
+            with after_change(ABORTED_OTHER) if has_aborted else nullcontext():
+                already_imported = _import(client, contents, revision, loads)
     users = contents.users if loads else present
     has_users = not contents.users.empty and users == contents.users
     text = f"{pluralize(contents.keys, 'key')} and {pluralize(len(contents.leases), 'lease')} imported"
@@ -172,8 +175,8 @@ def _require_importable(contents: Contents, name: str) -> None:
         raise Refused(f"{name} cannot be restored, and nothing was changed: {'; '.join(texts)}")
 
 
-def _remove_stale_marker(client: Client, contents: Contents) -> None:
-    """Abort an unfinished restore of a food backup if it has left nothing but its marker leases.
+def _remove_stale_marker(client: Client, contents: Contents) -> bool:
+    """Abort an unfinished restore of a food backup that has left only its marker leases. Return whether it did.
 
     These leases record that a restore is in progress, and would block the import, which needs an empty cluster. They
     remain if that restore stopped before its first key, or if its keys were deleted.
@@ -181,7 +184,8 @@ def _remove_stale_marker(client: Client, contents: Contents) -> None:
     with suppress(Refused):  # an import is in progress
         leases = {*client.leases()}
         if leases and leases <= {*RESTORE_LEASES} - dict(contents.leases).keys() and not client.count():
-            restore_steps.abort_restore(client)
+            return restore_steps.abort_restore(client)
+    return False
 
 
 def _import(client: Client, contents: Contents, revision: int, with_users: bool) -> int:

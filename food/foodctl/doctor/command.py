@@ -12,6 +12,7 @@ from food.foodctl.doctor.finding import DANGER, Finding
 from food.foodctl.doctor.gather import gather_facts
 from food.foodctl.doctor.pause import estimate_pause
 from food.foodctl.doctor.sbd_timeouts import read_sbd_timeouts
+from food.foodctl.interface import print_text
 
 ENDANGERED = 1
 LINE_CHARS_MAX = 4_000
@@ -27,12 +28,13 @@ def do_doctor(options: argparse.Namespace) -> int:
     safe = all(finding.level != DANGER for finding in findings)
     if options.output == "json":
         pause = estimate_pause(facts, findings, read_sbd_timeouts(facts.cib)).as_json()
-        print(json.dumps({"safe": safe, "findings": [finding._asdict() for finding in findings], "pause": pause}))
+        print_text(json.dumps({"safe": safe, "findings": [finding._asdict() for finding in findings], "pause": pause}))
     else:
-        print(as_text(findings), end="")
+        if findings:
+            print_text(as_text(findings).removesuffix("\n"))
         if options.pause:
             for line in estimate_pause(facts, findings, read_sbd_timeouts(facts.cib)).lines():
-                print(printable(line, LINE_CHARS_MAX))
+                print_text(printable(line, LINE_CHARS_MAX))
     return 0 if safe else ENDANGERED
 
 

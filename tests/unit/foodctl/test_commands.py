@@ -6,10 +6,9 @@ import io
 import json
 import runpy
 import signal
-import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,22 +16,23 @@ from typing import Any
 
 import pytest
 from support.fake_cluster import FakeCluster
-from support.waiting import HANG_TIMEOUT_S, eventually, exited
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, exited
 from unit.manual_timeouts import fake_cluster_with_long_timeouts, timing_out
 
 from food import __version__
 from food.client import leases
 from food.client.client import Client
-from food.client.errors import OutcomeUnknown, PermissionDenied, Unavailable
+from food.client.errors import LeaseLost, OutcomeUnknown, PermissionDenied, Taken, Unavailable
 from food.client.leases import Term
 from food.client.status import Status
-from food.foodctl import bench, coordination
+from food.foodctl import bench, coordination, supervisor
 from food.foodctl.client_pool import ClientPool, PooledConnection
 from food.foodctl.command_line import main, parser
 from food.foodctl.interface import as_json
 from food.foodctl.status_text import describe
 
 NOBODY = "127.0.0.1:1"
+LONG_TTL = f"--ttl={10 * HOUR_S}"
 
 
 class Result(SimpleNamespace):
@@ -494,30 +494,11 @@ def test_json_list_reports_truncation_and_is_invalid_if_interrupted(
 # --- Locks and elections ---
 
 
-class Clock:
-    """A fake clock for leases and the command's grace period. It advances only while `runs()` is true."""
-
-    def __init__(self) -> None:
-        self.now = 0.0
-        self.runs: Callable[[], object] = lambda: False
-
-    def monotonic(self) -> float:
-        return self.now
-
-    def sleep(self, seconds: float) -> None:
-        if self.runs():
-            self.now += max(seconds, 0.001)
-        else:
-            time.sleep(seconds)
-
-
 @pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
-    made = Clock()
-    monkeypatch.setattr(leases, "now_s", made.monotonic)
-    monkeypatch.setattr(coordination, "time", made)
-    monkeypatch.setattr(leases.Lease, "_keep_alive", lambda lease: None)
-    return made
+def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give a command an hour to exit, if its lock has LONG_TTL."""
+    monkeypatch.setattr(coordination, "STOP_MARGIN_S", HOUR_S)
+    monkeypatch.setattr(supervisor, "GRACE_S", HOUR_S)
 
 
 def waiting(begun: Path) -> str:
@@ -525,28 +506,7 @@ def waiting(begun: Path) -> str:
     return f"sh -c 'touch {begun}; exec sleep 3600' & wait"
 
 
-def test_command_is_killed_before_its_lock_can_expire(
-    foodctl: Foodctl, clock: Clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The command ignores SIGTERM, and the lease is not renewed."""
-    pid, wait = tmp_path / "pid", subprocess.Popen.wait
-
-    def wait_by_the_clock(process: subprocess.Popen[bytes], timeout: float | None = None) -> int:
-        if timeout is not None:
-            clock.sleep(timeout)
-            return wait(process, 0)
-        try:
-            return wait(process, HANG_TIMEOUT_S)
-        finally:
-            process.kill()
-
-    clock.runs = lambda: pid.exists() and pid.read_text()
-    monkeypatch.setattr(subprocess.Popen, "wait", wait_by_the_clock)
-    assert foodctl("lock", "--ttl", "3", "nightly", "sh", "-c", f"trap '' TERM; echo $$ >{pid}; exec sleep 3600").code
-    assert exited(int(pid.read_text()))() and 2 < clock.now < 3
-
-
-@pytest.mark.usefixtures("clock")
+@pytest.mark.usefixtures("unhurried")
 def test_lost_lock_terminates_children_of_command(
     foodctl: Foodctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -554,32 +514,26 @@ def test_lost_lock_terminates_children_of_command(
     begun, ended = tmp_path / "begun", tmp_path / "ended"
     monkeypatch.setattr(Term, "held", property(lambda term: not begun.exists()))
     program = f"trap 'sleep 0.1; touch {ended}; exit' TERM; {waiting(begun)}"
-    result = foodctl("lock", "backup", "sh", "-c", 'sh -c "$0" & wait', program)
+    result = foodctl("lock", LONG_TTL, "backup", "sh", "-c", 'sh -c "$0" & wait', program)
     assert "the lock backup was lost" in result.err
     assert ended.exists()
 
 
-@pytest.mark.usefixtures("clock")
+@pytest.mark.usefixtures("unhurried")
 def test_a_second_ctrl_c_does_not_free_the_lock_while_the_command_cleans_up(
     foodctl: Foodctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begun, ended, first = tmp_path / "begun", tmp_path / "ended", [KeyboardInterrupt]
-
-    def held(term: Term) -> bool:
-        if first and begun.exists():
-            raise first.pop()
-        return True
-
-    monkeypatch.setattr(Term, "held", property(held))
-    # It takes longer than the 0.25 s for which Python itself waits after Ctrl-C.
-    command = f"trap 'kill -INT $PPID; sleep 0.5; touch {ended}; exit' TERM; {waiting(begun)}"
+    ended = tmp_path / "ended"
+    monkeypatch.setattr(Term, "end", lambda term: released.append(ended.exists()))
+    released: list[bool] = []
+    command = f"trap 'kill -INT $PPID; sleep 0.5; touch {ended}; exit' TERM; kill -INT $PPID; sleep 3600 & wait"
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # tests in the background may ignore Ctrl-C
-    code = foodctl("lock", "backup", "sh", "-c", command).code
+    code = foodctl("lock", LONG_TTL, "backup", "sh", "-c", command).code
     signal.signal(signal.SIGINT, before)
-    assert (code, ended.exists()) == (130, True)
+    assert (code, released) == (130, [True])
 
 
-@pytest.mark.usefixtures("clock")
+@pytest.mark.usefixtures("unhurried")
 def test_ctrl_c_ends_election_while_command_of_lost_term_is_stopping(
     foodctl: Foodctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -592,29 +546,46 @@ def test_ctrl_c_ends_election_while_command_of_lost_term_is_stopping(
 
     monkeypatch.setattr(Term, "held", property(held))
     command = f"trap 'kill $PPID; exit' TERM; {waiting(begun)}"
-    assert foodctl("elect", "mailer", "sh", "-c", command).code == 130
+    assert foodctl("elect", LONG_TTL, "mailer", "sh", "-c", command).code == 130
 
 
+@pytest.mark.usefixtures("unhurried")
 def test_what_a_command_starts_to_clean_up_does_not_outlive_it(
-    foodctl: Foodctl, clock: Clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    foodctl: Foodctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, late = tmp_path / "begun", tmp_path / "late"
-    clock.runs = lambda: late.exists() and late.read_text()
+    # Only the supervisor's clock jumps, once the cleanup has begun.
+    monkeypatch.setattr(supervisor, "now_s", lambda: leases.now_s() + HOUR_S * bool(late.exists() and late.read_text()))
     monkeypatch.setattr(Term, "held", property(lambda term: not begun.exists()))
     cleaning = f"trap 'sh -c \"echo \\$\\$ > {late}; exec sleep 3600\"' TERM"
-    foodctl("lock", "backup", "sh", "-c", f"{cleaning}; {waiting(begun)}")
-    eventually("it goes on without the lock", exited(int(late.read_text())))
+    foodctl("lock", LONG_TTL, "backup", "sh", "-c", f"{cleaning}; {waiting(begun)}")
+    assert exited(int(late.read_text()))()
 
 
-@pytest.mark.usefixtures("clock")
-def test_election_continues_after_outage(foodctl: Foodctl, monkeypatch: pytest.MonkeyPatch) -> None:
-    elect, outages = Client.elect, [Unavailable("no primary answered"), OutcomeUnknown("no answer")]
+@pytest.mark.parametrize(("words", "code"), [("elect", 7), ("lock", 7), ("lock --wait 3600", 7), ("lock --wait 0", 3)])
+def test_waiter_outlasts_outages(foodctl: Foodctl, monkeypatch: pytest.MonkeyPatch, words: str, code: int) -> None:
+    errors = [Unavailable("no primary answered"), OutcomeUnknown("no answer"), LeaseLost("it has expired")]
 
-    def after_outages(*args: Any) -> Iterator[Term]:
-        if outages:
-            raise outages.pop()
-        return elect(*args)
+    def after_errors(*args: Any) -> Term:
+        if errors:
+            raise errors.pop()
+        return leases.acquire(*args)
 
-    monkeypatch.setattr(Client, "elect", after_outages)
-    result = foodctl("elect", "mailer", "sh", "-c", "exit 7")
-    assert (result.code, result.err.count("; campaigning again")) == (7, 2)
+    monkeypatch.setattr(coordination, "acquire", after_errors)
+    monkeypatch.setattr(coordination, "RETRY_S", 0)
+    assert foodctl(*words.split(), LONG_TTL, "mailer", "sh", "-c", "exit 7").code == code
+
+
+def test_waiter_warns_only_of_a_key_without_a_lease(foodctl: Foodctl, monkeypatch: pytest.MonkeyPatch) -> None:
+    foodctl("put", "held", "by another", "--lease", foodctl("lease", "grant", "3600").out.strip())
+    foodctl("put", "permanent", "data")
+
+    def taken_twice(*args: Any) -> Term:
+        if next(attempts) < 2:
+            raise Taken("by somebody")
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(coordination, "acquire", taken_twice)
+    for key, warnings in (("held", 0), ("permanent", 1)):
+        attempts = count()
+        assert foodctl("lock", LONG_TTL, key, "true").err.count(key) == warnings

@@ -1,0 +1,183 @@
+"""foodctl's exit code says what has happened, wherever an outage begins and whatever becomes of the output."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from itertools import count
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+from support.fake_cluster import FakeCluster
+from support.marks import only_long
+from support.paths import ROOT
+from support.waiting import HANG_TIMEOUT_S
+from unit.manual_timeouts import fake_cluster_with_long_timeouts
+
+from food.client.client import Client
+from food.client.errors import PermissionDenied, Unavailable
+from food.client.leases import Lease, Term
+from food.core.state.commands import LOG_VERSION
+from food.core.state.machine import State
+from food.foodctl import __main__, commands
+from food.foodctl.backups import commands as backup_commands
+from food.foodctl.command_line import main
+from food.shared.encryption_keys import KEY_BYTES, ClientKeys
+from food.shared.restore_leases import RESTORE_LEASES
+
+UNCHANGED, UNKNOWN = 3, 4
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
+    with fake_cluster_with_long_timeouts(1) as cluster:
+        monkeypatch.setenv("FOOD_ENDPOINTS", cluster.endpoints[0])
+        monkeypatch.setattr(commands, "local_socket", str)
+        monkeypatch.setattr(commands, "request_keys", lambda *_: ClientKeys(bytes(KEY_BYTES), bytes(KEY_BYTES)))
+        monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)
+        reset(cluster, "")
+        yield cluster
+
+
+def reset(cluster: FakeCluster, contents: str) -> None:
+    cluster.state = State()
+    cluster.state.log_version, cluster.state.revision = LOG_VERSION, 1
+    with Client(cluster.endpoints) as food:
+        if contents == "keys":
+            food.put("a", "1")
+            food.put("b", "2")
+            food.change_users("add_user", "app", b"")
+        for lease in RESTORE_LEASES if contents == "marks" else ():
+            food.grant(10**9, number=lease)
+
+
+def contents_of(cluster: FakeCluster) -> object:
+    return {*cluster.state.rows}, {*cluster.state.leases}, cluster.state.access.table.to_wire()
+
+
+def outages(cluster: FakeCluster, contents: str, words: list[str], error: type = Unavailable) -> Iterator[int]:
+    """Run a command with all requests failing from the first on, then from the second on, and so on.
+
+    Yield each exit code. While the caller handles it, `cluster.before` holds the store's contents before the run.
+    """
+    for served in count():
+        reset(cluster, contents)
+        cluster.before, requests = contents_of(cluster), count()
+
+        def failing(function, served=served, requests=requests):
+            def call(*args, **keywords):
+                if next(requests) >= served:
+                    raise error("the test refuses")
+                return function(*args, **keywords)
+
+            return call
+
+        with (
+            patch.object(Client, "_run", failing(Client._run)),
+            patch.object(backup_commands, "ClientPool", failing(backup_commands.ClientPool)),
+        ):
+            code = main(words)
+        yield code
+        if next(requests) <= served:
+            return
+
+
+@pytest.mark.parametrize(
+    ("contents", "command"),
+    [
+        ("keys", "auth enable"),
+        ("keys", "del --prefix ''"),
+        ("keys", "client-key --user app"),
+        ("keys", "client-key --user app {directory}/food"),  # the file exists
+        ("marks", "restore --give-up"),
+        pytest.param("", "restore {directory}/food", marks=only_long),
+        pytest.param("", "restore {directory}/etcd", marks=only_long),
+        pytest.param("marks", "restore {directory}/etcd", marks=only_long),
+    ],
+)
+def test_exit_code_3_means_that_nothing_was_changed(
+    cluster: FakeCluster, tmp_path: Path, contents: str, command: str
+) -> None:
+    reset(cluster, "keys")
+    for kind in ("food", "etcd"):
+        assert main(["backup", "--format", kind, str(tmp_path / kind)]) == 0
+    codes = []
+    for code in outages(cluster, contents, shlex.split(command.format(directory=tmp_path))):
+        assert code != UNCHANGED or contents_of(cluster) == cluster.before, f"after {len(codes)} requests"
+        codes.append(code)
+    assert codes[0] == UNCHANGED and codes[-1] not in (UNCHANGED, UNKNOWN)
+
+
+def test_a_deletion_that_is_refused_halfway_is_not_reported_as_refused(cluster: FakeCluster) -> None:
+    for code in outages(cluster, "keys", ["del", "--prefix", ""], PermissionDenied):
+        assert (code == 6) == (contents_of(cluster) == cluster.before)
+
+
+@pytest.mark.parametrize(
+    ("ending", "code"), [("exit 7", 7), ("kill $PPID; exec sleep 3600", 130), ("touch lost; exec sleep 3600", 6)]
+)
+@pytest.mark.parametrize("error", [Unavailable, PermissionDenied])
+def test_a_failed_release_does_not_change_the_exit_code(
+    cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ending: str, code: int, error: type
+) -> None:
+    run, remaining_s = Client._run, Lease.remaining_s.fget
+
+    def until_the_command_runs(*args):
+        if (tmp_path / "begun").exists():
+            raise error("the test refuses")
+        return run(*args)
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(Client, "_run", until_the_command_runs)
+    monkeypatch.setattr(Lease, "remaining_s", property(lambda one: 1 if os.path.exists("lost") else remaining_s(one)))
+    assert main(["lock", "--ttl", "3600", "name", "sh", "-c", f"touch begun; {ending}"]) == code
+
+
+def test_ctrl_c_during_the_release_does_not_change_the_exit_code(cluster: FakeCluster) -> None:
+    with patch.object(Term, "end", side_effect=KeyboardInterrupt):
+        assert main(["lock", "--ttl", "3600", "name", "sh", "-c", "exit 7"]) == 7
+
+
+def test_a_crash_is_not_reported_as_a_missing_key(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "argv", ["foodctl", "get", "a"])
+    with patch.object(__main__, "gc"), patch.object(Client, "get", side_effect=MemoryError):
+        assert __main__.main() == UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        ("txn --if 'a absent' >&$closed", 5),
+        *(
+            pytest.param(*case, marks=only_long)
+            for case in (
+                ("put a 1 >&$closed", 0),
+                ("put a 1 >&-", 0),
+                ("put a 1 >/dev/full", UNKNOWN),
+                ("get a >&$closed", 0),
+                ("get a >/dev/full", 6),
+                ("get c 2>&$closed", 1),
+                ("get c --output json >&$closed", 1),
+                ("get c --output json >/dev/full", 1),
+                ("check --timeout 0.1 >&$closed", 2),
+                ("status --timeout 0.1 >&$closed", UNCHANGED),
+                ("status --watch >&$closed", 0),
+                ("lock name >&$closed", 0),
+            )
+        ),
+    ],
+)
+def test_unwritable_output(cluster: FakeCluster, command: str, code: int) -> None:
+    reset(cluster, "keys")
+    if "--timeout" in command:
+        cluster.stopped.add(0)
+    reader, closed = os.pipe()
+    os.close(reader)
+    argv = ["bash", "-c", f'closed={closed}; "$0" -m food.foodctl --timeout {HANG_TIMEOUT_S} {command}', sys.executable]
+    done = subprocess.run(argv, cwd=ROOT, pass_fds=[closed], capture_output=True, timeout=HANG_TIMEOUT_S)
+    os.close(closed)
+    assert done.returncode == code and b"Traceback" not in done.stderr, done
