@@ -23,6 +23,7 @@ from food.conditions.refusals import Reason
 from food.foodctl.backups import restore_grant as grant
 from food.foodctl.backups import restore_plan as plan
 from food.foodctl.backups.file import BackupHeader, Pair
+from food.foodctl.interface import after_change
 from food.foodctl.messages import warn
 from food.shared.codec import pack
 from food.shared.plurals import pluralize
@@ -51,7 +52,7 @@ class _Steps(NamedTuple):
     """The plan for a restore apart from its keys: the users to load, the marker leases, and a temporary root role."""
 
     load: Users | None  # the table to load
-    with_users: bool  # the cluster ends up with the file's users
+    restores_users: bool  # this run loads the file's users, or resumes a restore that did
     owns_marks: bool  # False: they belong to the restore of another file, which stays unfinished
     inherits_grant: bool  # from an earlier run
     has_grant: bool  # inherited or new
@@ -92,7 +93,7 @@ def restoring(
     """Begin or resume a restore, let the block write the keys, and then mark the restore as finished.
 
     Before the block, this loads the backup's users (`saved`) where appropriate, and raises the cluster's revision.
-    Yields whether the cluster ends up with those users. `chunks` returns the keys to restore, and `size` is the quota
+    Yields whether this restore has loaded those users. `chunks` returns the keys to restore, and `size` is the quota
     that they need.
 
     Raises Refused before any change if the cluster is unexpectedly not empty, if the keys do not fit, or if the restore
@@ -118,7 +119,8 @@ def restoring(
                 plan.BackupOrigin(header.revision, header.created_s), time.time(), options.above
             )
             client.raise_revision(revision)
-        yield steps.with_users
+        with after_change("the restore is unfinished: run the same command again"):
+            yield steps.restores_users
         with _resumable("all keys were written"):
             was_revoked = steps.has_grant and grant.revoke(client)
     except BaseException as error:
@@ -178,7 +180,9 @@ def _plan_steps(client: Client, saved: Users, has_keys: bool, marks: _Marks, opt
     if present.enabled and is_unexplained and not inherits_grant:
         warnings.append(grant.OUTSTANDING if RESTORE_GRANT_LEASE in marks.leases else grant.UNRECORDED)
     load = users.with_shared_as_root(True) if grants else users if loads else None
-    return _Steps(load, with_users, owns_marks, inherits_grant, inherits_grant or grants, warnings)
+    resumes = inherits_grant or (marks.is_same_file and not options.missing)
+    restores_users = loads or (with_users and resumes)
+    return _Steps(load, restores_users, owns_marks, inherits_grant, inherits_grant or grants, warnings)
 
 
 def _load_users_and_mark(client: Client, header: BackupHeader, has_keys: bool, marks: _Marks, steps: _Steps) -> None:
@@ -264,5 +268,6 @@ def abort_restore(client: Client) -> bool:
             warn(grant.REVOKED)
     elif leases and (present := client.users()).enabled and grant.shared_is_root(present):
         warn(grant.UNRECORDED)  # without the file, nobody can tell whether the operator meant that
-    _revoke_marks(client, leases)
+    with after_change("the unfinished restore may be partly aborted: run the same command again"):
+        _revoke_marks(client, leases)
     return bool(leases)

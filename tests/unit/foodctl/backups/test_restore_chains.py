@@ -390,6 +390,16 @@ def test_missing_keys_bring_no_deleted_user_back(access_chain, capsys):
         assert "users and roles were not restored" in capsys.readouterr().err
 
 
+def test_users_are_reported_only_if_the_restore_has_loaded_them(access_chain, capsys):
+    chain, file = access_chain, access_chain.files["off", "food"]
+    chain.bootstrap()
+    for is_loaded in (True, False):
+        capsys.readouterr()
+        assert chain.restore(ROOT, file, "--missing", "--output=json") == 0 and chain.users == file.users
+        assert ('"users": true' in capsys.readouterr().out) == is_loaded
+        chain.cluster.write(ROOT, "del", b"off/0")
+
+
 def test_the_operator_is_told_of_the_grant_and_a_backup_leaves_it_out(access_chain, tmp_path, capsys):
     chain, file = access_chain, access_chain.files["closed", "food"]
     chain.bootstrap()
