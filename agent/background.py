@@ -15,8 +15,11 @@ CLI_TIMEOUT_S = 300.0  # for background jobs, where a slow tool delays nothing
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
-def run_detached(job: "Callable[[], None]") -> bool:
-    """Run a function in a child that outlives this action, and discard its errors. Return False if the fork fails."""
+def run_detached(job: "Callable[[], None]", *, keep: int = -1) -> bool:
+    """Run a function in a child that outlives this action, and discard its errors. Return False if the fork fails.
+
+    The child closes every inherited descriptor except `keep`. Otherwise it would hold its parent's locks.
+    """
     try:
         if os.fork():
             return True
@@ -27,6 +30,8 @@ def run_detached(job: "Callable[[], None]") -> bool:
         null = os.open(os.devnull, os.O_RDWR)
         for descriptor in (0, 1, 2):
             os.dup2(null, descriptor)  # Pacemaker reads our output until every process has closed it
+        for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - {0, 1, 2, keep}:
+            os.closerange(descriptor, descriptor + 1)  # unlike close, this accepts the listing's own descriptor
         job()
     finally:
         os._exit(OCF_SUCCESS)

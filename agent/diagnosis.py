@@ -5,7 +5,15 @@ import time
 
 from agent.command_line import is_external_configured, systemd_unit
 from agent.ocf import POLL_INTERVAL_S
-from agent.run_directory import RUN_DIRECTORY, has_run_file, is_guardian_running, read_run_file, run_path
+from agent.run_directory import (
+    RESTART_LOCK,
+    RUN_DIRECTORY,
+    has_run_file,
+    is_guardian_running,
+    lock_holder,
+    read_run_file,
+    run_path,
+)
 
 REASON_TIMEOUT_S = 0.2  # the guardian needs a moment to notice the daemon's death and record the reason
 
@@ -41,6 +49,8 @@ def inferred_reason() -> str:
         return f"somebody removed {run_path('').rstrip('/')}"
     if is_full:
         return f"{RUN_DIRECTORY} is full, so the reason is only in food's log"
+    if lock_holder(RESTART_LOCK) is not None:
+        return "its restart for new parameters did not finish in time: see food's log"
     if is_guardian_running():
         return "its guardian (supervisor) has recorded no reason yet: see food's log"
     if has_run_file("attributes"):  # a clean stop removes it

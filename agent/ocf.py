@@ -115,6 +115,7 @@ def ocf_log(level: str, text: str) -> None:
         if os.path.exists("/dev/log") and "FOOD_LOG_DIRECTORY" not in os.environ:
             syslog.openlog("food", syslog.LOG_PID, syslog.LOG_DAEMON)
             syslog.syslog(syslog.LOG_ERR if level == "error" else syslog.LOG_NOTICE, line)
+            syslog.closelog()  # a background job closes the descriptor, and the C library would go on using its number
             return
         os.makedirs(LOG_DIRECTORY, exist_ok=True)
         with open(f"{LOG_DIRECTORY}/{resource_name()}.log", "a", encoding="utf-8") as file:

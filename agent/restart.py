@@ -36,6 +36,7 @@ from agent.run_directory import (
     GUARDIAN_LOCK,
     RESTART_LOCK,
     is_guardian_external,
+    lock_fields,
     lock_holder,
     remove_run_file,
     run_path,
@@ -45,7 +46,8 @@ from agent.shutdown import stop_instance
 from agent.startup import start_instance
 
 TIMEOUT_VARIABLE = "OCF_RESKEY_CRM_meta_timeout"
-DEFAULT_START_TIMEOUT_MS = "60000"
+DEFAULT_START_TIMEOUT_MS = 60_000
+RESTART_STEPS = 3  # stop, start, and another stop if the start fails
 CANCEL_TIMEOUT_S = 2.0  # for a killed process to release its lock
 
 
@@ -112,32 +114,40 @@ def begin_restart() -> bool:
 def fork_restart() -> bool:
     """Fork a process that restarts the instance with new parameters, and return whether that worked.
 
-    The restart may take longer than this action's timeout.
+    The restart may take longer than this action's timeout. Its lock file holds its PID and its monotonic deadline.
     """
+    cancel_restart()  # an overdue one
     remove_run_file(RESTART_LOCK)
+    timeout_ms = start_timeout_ms()
+    deadline = time.monotonic() + RESTART_STEPS * timeout_ms / 1000
     try:
         lock = os.open(run_path(RESTART_LOCK), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
     except OSError:
         return False
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)  # before the fork, so that the next action cannot miss it
-        os.write(lock, b"0")  # fail now if /run has no space for the PID
-        return run_detached(lambda: restart_instance(lock))
+        os.write(lock, b"%-10d %.1f" % (0, deadline))  # leave room for the PID, and fail now if /run is full
+        return run_detached(lambda: restart_instance(lock, timeout_ms), keep=lock)
     except OSError:
         return False
     finally:
         os.close(lock)
 
 
-def restart_instance(lock: int) -> None:
+def start_timeout_ms() -> int:
+    """Return the timeout of the last start action, whose environment the running guardian has inherited."""
+    environment = "\0" + read_proc(lock_holder(GUARDIAN_LOCK), "environ")
+    text = environment.partition(f"\0{TIMEOUT_VARIABLE}=")[2].partition("\0")[0]
+    return int(text) if text.isdecimal() and int(text) else DEFAULT_START_TIMEOUT_MS
+
+
+def restart_instance(lock: int, timeout_ms: int) -> None:
     """Stop the instance and start it with the current parameters. If that fails, record why and stop it.
 
-    Each step gets the last start action's timeout. `lock`, the restart lock's descriptor, is held throughout.
+    Each step may take `timeout_ms`. `lock`, the restart lock's descriptor, is held throughout.
     """
     os.pwrite(lock, b"%d" % os.getpid(), 0)
-    environment = "\0" + read_proc(lock_holder(GUARDIAN_LOCK), "environ")  # inherited from the start action
-    start_timeout_ms = environment.partition(f"\0{TIMEOUT_VARIABLE}=")[2].partition("\0")[0]
-    os.environ[TIMEOUT_VARIABLE] = start_timeout_ms or DEFAULT_START_TIMEOUT_MS
+    os.environ[TIMEOUT_VARIABLE] = str(timeout_ms)
     ocf_log("notice", "restarting for new parameters")
     try:
         timer.reset()
@@ -148,12 +158,21 @@ def restart_instance(lock: int) -> None:
         ocf_log("error", f"restart failed: {error}")
         remove_run_file("reason")
         write_run_file("reason", f"it did not start with the new parameters: {error}")  # for the next monitor
+        timer.reset()
         stop_instance()  # the daemon may merely have been too slow
 
 
 def is_restarting() -> bool:
-    """Return whether a restart is in progress. Meanwhile, Pacemaker is told that the instance runs unpromoted."""
-    return lock_holder(RESTART_LOCK) is not None
+    """Return whether a restart is in progress and within its deadline.
+
+    Meanwhile, Pacemaker is told that the instance runs unpromoted.
+    """
+    fields = lock_fields(RESTART_LOCK) or []
+    try:
+        return time.monotonic() < float(fields[1])
+    except (IndexError, ValueError):
+        # Up to 0.4.0, the file has only the PID, and a background job may hold the lock after that process has exited.
+        return bool(fields) and bool(read_proc(lock_holder(RESTART_LOCK), "cmdline"))
 
 
 def wait_for_restart() -> None:
@@ -161,6 +180,7 @@ def wait_for_restart() -> None:
         if timer.remaining_s() <= 0:
             raise OcfError(OCF_ERR_GENERIC, "timed out waiting for food to restart with its new parameters")
         time.sleep(POLL_INTERVAL_S)
+    cancel_restart()  # an overdue one might resume, and stop the instance later
 
 
 def cancel_restart() -> None:
@@ -169,6 +189,11 @@ def cancel_restart() -> None:
     Like any killed start, it leaves no process that a stop would miss.
     """
     deadline = time.monotonic() + min(CANCEL_TIMEOUT_S, timer.remaining_s() * MARGIN_FRACTION)
-    while is_restarting() and time.monotonic() < deadline:
-        signal_holder(RESTART_LOCK, lock_holder(RESTART_LOCK), SIGKILL)
+    while lock_holder(RESTART_LOCK) is not None:
+        pid = lock_holder(RESTART_LOCK)
+        signal_holder(RESTART_LOCK, pid, SIGKILL)
+        if time.monotonic() >= deadline:
+            if pid:  # a hung disk keeps it from exiting, but it never runs again
+                remove_run_file(RESTART_LOCK)
+            return
         time.sleep(POLL_INTERVAL_S)

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from support.agent_node import AgentNode
 from support.marks import only_long
-from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually, exited
 
 from food.guardian import locks
 
@@ -111,3 +113,52 @@ def test_a_wrong_parameter_fails_no_demote_and_the_next_monitor_names_it(node: A
 def test_a_demote_by_hand_restarts_nothing(node: AgentNode) -> None:
     assert node("demote", **NEW, OCF_RESKEY_CRM_meta_on_node="") == 0
     assert "9300" in of_guardian(node, "cmdline") and not node.pid("restart.lock")
+
+
+def test_a_background_job_of_a_failed_restart_does_not_hold_its_lock(node: AgentNode) -> None:
+    """The new guardian finds the store's disk unmounted, so the restart leaves a job that waits for the mount."""
+    disk, command = node.directory / "disk", Path(node.environment["FOOD_COMMAND"])
+    command.write_text(f"#!/bin/sh\necho food-missing-mount:{bytes(disk).hex()} >&2\necho unmounted >&2\nexit 2\n")
+    assert node("demote", **NEW) == 0
+    job = node.run_dir.parent / ".food.mount.lock"
+    eventually("the job", lambda: locks.holder(str(job)) is not None)
+    eventually("the restart's end", lambda: node.pid("restart.lock") is None)
+    assert node("monitor", **MONITOR) == 7 and "unmounted" in node.reason
+    node.set_constants({})
+    assert node("start", **NEW) == 0
+    eventually("the job's end", lambda: locks.holder(str(job)) is None)
+
+
+@only_long
+@pytest.mark.parametrize("action", ["stop", "start"])
+def test_a_restart_that_hangs_is_reported_after_its_deadline_and_killed(node: AgentNode, action: str) -> None:
+    (node.run_dir / "loading").touch()
+    assert node("demote", **NEW) == 0
+    eventually("the new daemon", lambda: "9400" in of_guardian(node, "cmdline") and node.pid(locks.DAEMON_LOCK))
+    node.kill("restart.lock", signal.SIGSTOP)
+    node.kill(locks.GUARDIAN_LOCK)
+    eventually("no daemon", lambda: node.pid(locks.DAEMON_LOCK) is None)
+    assert node("monitor", **MONITOR) == 0
+    lock = node.run_dir / "restart.lock"
+    pid, deadline = lock.read_text().split()
+    assert float(deadline) - time.monotonic() == pytest.approx(3 * HOUR_S, abs=HOUR_S / 2)
+    lock.write_text(f"{pid} {time.monotonic() - 1:.1f}")
+    assert node("monitor", **MONITOR) == 7
+    (node.run_dir / "loading").unlink()
+    assert node(action, **NEW) == 0
+    eventually("its end", exited(int(pid)))
+
+
+@only_long
+def test_a_restart_lock_that_an_older_agent_leaked_hides_no_failure(node: AgentNode) -> None:
+    with subprocess.Popen(["true"]) as ended:
+        pass
+    node.kill(locks.GUARDIAN_LOCK)
+    eventually("no daemon", lambda: node.pid(locks.DAEMON_LOCK) is None)
+    lock = locks.acquire(str(node.run_dir / "restart.lock"))
+    try:
+        locks.write_holder(lock, ended.pid)
+        assert node("monitor", **MONITOR) == 7
+        assert node("stop") == 0 and node("start") == 0
+    finally:
+        os.close(lock)
