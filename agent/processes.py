@@ -64,11 +64,13 @@ def read_until_eof(descriptor: int, timeout_s: float) -> str:
         if not chunk:
             break
         data = (data + chunk)[-TEXT_BYTES_MAX:]
+        if time.monotonic() > deadline:  # a program that prints without end keeps the pipe readable
+            break
     return data.decode(errors="replace").strip()
 
 
-def wait_for_exit(pid: int, pipe: int, timeout_s: float) -> tuple[int | None, str]:
-    """Return a child's exit status and its output in the pipe. At the timeout, kill it and return None as status."""
+def wait_for_exit(pid: int, pipe: int, timeout_s: float, signal: int = SIGKILL) -> tuple[int | None, str]:
+    """Return a child's exit status and its output in the pipe. At the timeout, send `signal`; the status is None."""
     deadline = time.monotonic() + timeout_s
     output = read_until_eof(pipe, timeout_s)
     os.close(pipe)
@@ -77,13 +79,13 @@ def wait_for_exit(pid: int, pipe: int, timeout_s: float) -> tuple[int | None, st
         if exited:
             return os.waitstatus_to_exitcode(status), output
         time.sleep(POLL_INTERVAL_S)
-    os.kill(pid, SIGKILL)
+    os.kill(pid, signal)
     return None, output
 
 
-def run_food(*arguments: str, timeout_s: float) -> tuple[int, str]:
-    """Run `food` until it exits, or kill it at the timeout. Return its exit status and standard error."""
-    status, stderr = wait_for_exit(*spawn_food(*arguments), timeout_s)
+def run_food(*arguments: str, timeout_s: float, signal: int = SIGKILL) -> tuple[int, str]:
+    """Run `food` until it exits, or send it `signal` at the timeout. Return its exit status and standard error."""
+    status, stderr = wait_for_exit(*spawn_food(*arguments), timeout_s, signal)
     if status is None:
         return OCF_ERR_GENERIC, stderr or f"{FOOD_COMMAND} did not exit within {timeout_s:.1f} s"
     return status, stderr

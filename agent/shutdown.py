@@ -16,7 +16,10 @@ from agent.run_directory import (
 )
 
 GRACE_FRACTION = 0.6  # of the action's time; whatever still runs after that is killed
-CLEAR_TIMEOUT_S = 10.0  # Pacemaker's tools may fail for a while, and a stop that gives up leaves a score behind
+# Pacemaker's tools may fail for a while or hang, and a stop that gives up leaves a score behind. So if its time
+# allows, it makes this many attempts, and keeps trying for this long.
+CLEAR_ATTEMPTS, CLEAR_TIMEOUT_S = 3, 10.0
+CLEAR_FRACTION = 0.95  # of the action's time; a stop that times out gets the node fenced
 CLEAR_RETRY_S = 0.2
 
 
@@ -74,17 +77,21 @@ def release_external(deadline: float) -> bool:
 def clear_attributes() -> None:
     """Delete the promotion score and node attributes that a killed guardian (the daemon's supervisor) left.
 
-    Retries for a while, and then only prints a warning.
+    Retries within the action's time, and then only prints a warning.
     """
-    deadline = time.monotonic() + min(CLEAR_TIMEOUT_S, timer.remaining_s())
+    deadline, retry_until = timer.deadline(CLEAR_FRACTION), time.monotonic() + CLEAR_TIMEOUT_S
+    attempts = 0
     while has_run_file("attributes"):
+        attempts += 1
         try:
-            status, stderr = run_food("--clear", timeout_s=max(0.1, timer.remaining_s()))
+            # After SIGTERM, food kills its tools. A tool that was left could delete the next daemon's score.
+            status, stderr = run_food("--clear", timeout_s=max(0.1, deadline - time.monotonic()), signal=SIGTERM)
         except OcfError as error:
             status, stderr = error.code, str(error)
         if status == OCF_SUCCESS:
             return
-        if time.monotonic() > deadline:
+        next_at = time.monotonic() + CLEAR_RETRY_S
+        if next_at > deadline or (attempts >= CLEAR_ATTEMPTS and next_at > retry_until):
             print(f"food: cannot delete this node's promotion score and attributes: {stderr}", file=sys.stderr)
             return
         time.sleep(CLEAR_RETRY_S)

@@ -60,7 +60,8 @@ def run(given: dict[str, str], switches: set[str]) -> int:
     if "clear" in switches:
         # A stop must work with any parameters, so resolve only the ones that the cleanup needs.
         found = resolve_parameters({name: given[name] for name in ("id", "node", "run_dir") if name in given}, {})
-        if not clear_pacemaker_state(RunDirectory(str(found["run_dir"])), str(found["id"]), str(found["node"] or "")):
+        files = RunDirectory(str(found["run_dir"]))
+        if not clear_pacemaker_state(files, str(found["id"]), str(found["node"] or ""), interruptible=True):
             raise StartRefused(EXIT_GENERIC, NOT_CLEARED)
         return EXIT_OK
     check_installed()

@@ -16,13 +16,15 @@ from food.guardian.run_directory import RunDirectory
 NOT_CLEARED = "Pacemaker's tools did not delete this node's promotion score and attributes in time"
 ORPHANS_LIMIT_S = 2.0  # how long to wait for tools that the killed guardian had started
 # No tool durations are known here, so the tools get this fraction of the action's timeout, which operators can raise.
+# The agent's stop uses the rest for further attempts.
 TIMEOUT_FRACTION = 1 / 3
 
 
-def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "") -> bool:
+def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *, interruptible: bool = False) -> bool:
     """Delete this node's promotion score and attributes from Pacemaker, and return whether that succeeded.
 
-    On failure the files in the run directory are kept, so that the next start or stop retries.
+    On failure the files in the run directory are kept, so that the next start or stop retries. If `interruptible`,
+    SIGTERM and SIGINT end the attempt.
     """
     poller = select.poll()
     signals = SignalPipe(poller)
@@ -41,11 +43,12 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "") ->
     tools = CliRunner(reconciler, poller)
     try:
         while not reconciler.stopped(now):
+            if signals.termination_requested() and interruptible:  # the call also drains the signal pipe
+                return False
             while not tools.is_full() and (job := reconciler.next_job(now)):
                 tools.start(job, now)
             poller.poll(max(0, reconciler.wake_at(now) - now) * 1000 + 1)
             now = time.monotonic()
-            signals.termination_requested()  # drain the signal pipe; the cleanup is not interruptible
             tools.read()
             for pid, status in reap_children():
                 tools.on_child_exit(pid, status, now)

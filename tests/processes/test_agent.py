@@ -23,8 +23,8 @@ import msgpack
 import pytest
 from support.agent_node import HOUR, PYTHON, AgentNode
 from support.marks import only_long
-from support.paths import AGENT, SUPPORT
-from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, HOUR_S, eventually
+from support.paths import AGENT, ROOT, SUPPORT
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, HOUR_S, eventually, exited
 
 from agent import command_line, ocf, parameters, processes, workarounds
 from food.guardian import locks
@@ -320,6 +320,45 @@ def test_stop_retries_a_failed_cleanup_and_reports_what_may_be_left(node: AgentN
     assert node.waited_s < timeout_s
     assert (node.cli.score is None) == healed
     assert ("cannot delete this node's promotion score" in node.errors) != healed
+
+
+def kill_all_and_make_the_deletion_hang(node: AgentNode, times: int) -> Path:
+    """Leave a score without a guardian. Return the file in which the calls that hang list their PIDs."""
+    assert node("start") == 0
+    node.send_from_daemon({"order": 1, "score": 100, "why": "test"})
+    eventually("score", lambda: node.cli.score == "100")
+    node.kill(locks.GUARDIAN_LOCK)
+    hung, tool = node.directory / "hung", node.cli.bin / "crm_master"
+    hung.touch()
+    hang = f"[ $(wc -l <{hung}) -ge {times} ] || {{ echo $$ >>{hung}; exec sleep {HOUR_S}; }}"
+    tool.write_text(tool.read_text().replace("\n", f"\n{hang}\n", 1))
+    return hung
+
+
+def test_stop_tries_again_after_a_tool_has_hung_for_long(node: AgentNode) -> None:
+    hung = kill_all_and_make_the_deletion_hang(node, times=1)
+    node.set_constants({"cleanup.TIMEOUT_FRACTION": 0})
+    # As if the first attempt had taken longer than the time for retries.
+    program = f"import sys, runpy; sys.path.insert(0, {str(ROOT)!r}); import agent.shutdown as module; "
+    program += f"module.CLEAR_TIMEOUT_S = 0; runpy.run_path({str(AGENT)!r}, run_name='__main__')"
+    node.program = [*PYTHON, "-c", program]
+    assert node("stop") == 0 and node.cli.score is None
+    eventually("the end of the hung tool", exited(int(hung.read_text())))
+
+
+@only_long
+def test_a_stop_that_runs_out_of_time_leaves_no_tool_behind(node: AgentNode) -> None:
+    """It would delete the next daemon's score."""
+    hung = kill_all_and_make_the_deletion_hang(node, times=100)
+    node.set_constants({"cleanup.TIMEOUT_FRACTION": HOUR_S})
+    node.count_waits()
+    assert node("stop", OCF_RESKEY_CRM_meta_timeout="6000") == 0 and node.waited_s < 5
+    eventually("the end of the hung tool", exited(int(hung.read_text())))
+
+
+def test_reading_a_tool_that_prints_without_end_times_out() -> None:
+    with open("/dev/zero", "rb") as endless:
+        assert processes.read_until_eof(endless.fileno(), 0.01)
 
 
 def test_validate_all_starts_nothing(node: AgentNode) -> None:
