@@ -103,6 +103,7 @@ class Guardian:
             str(self.parameters["address"] or ""),
             external=self.external,
         )
+        self.reconciler.watchdog.isolation_ms = int(self.parameters["isolation_ms"] or 0)
         self.reconciler.watchdog.set_start_timeout(action_timeout_s())
         self.pauses = PauseDetector(read_clocks())
         self.cli_runner = CliRunner(self.reconciler, self.poller)
@@ -527,6 +528,7 @@ class Guardian:
         parameters, keys = choice.parameters, keys_packet(choice.secret, self.identity)
         before, self.parameters = self.parameters, parameters
         self.reconciler.watchdog.limit_ms = int(parameters["watchdog_ms"] or 0)
+        self.reconciler.watchdog.isolation_ms = int(parameters["isolation_ms"] or 0)
         if self.journal:
             self.journal.set_level(str(parameters["log_level"]))
         changes = [f"{name}={parameters[name]}" for name in RELOADABLE if before[name] != parameters[name]]

@@ -12,7 +12,7 @@ STEP_S = 0.01
 class Guardians:
     """The simulated guardians. n1 is the primary; nodes beyond the first `voters` run food but have no score."""
 
-    def __init__(self, nodes: int, voters: int = 0, watchdog_ms: int = 1500) -> None:
+    def __init__(self, nodes: int, voters: int = 0, watchdog_ms: int = 1500, isolation_ms: int = 1500) -> None:
         self.now = 0.0
         self.names = [f"n{number}" for number in range(1, nodes + 1)]
         self.cli_s = 0.03  # duration of a CLI call
@@ -33,6 +33,7 @@ class Guardians:
         for name, reconciler in self.of.items():
             others = [member for member in members if member != name]
             needed = 1 if len(members) == 2 and name in members else len(members) // 2 + 1
+            reconciler.watchdog.isolation_ms = isolation_ms
             reconciler.members_changed(others, needed, [])
             reconciler.role_changed("primary" if name == "n1" else "backup", 0.0)
             reconciler.request_score(1, 1000 if name == "n1" else 100 if name in members else None, "", False, 0.0)

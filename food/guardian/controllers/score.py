@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from food.guardian.controllers.attributes import AttributeController
 from food.guardian.controllers.base import LOST, UNKNOWN, Backoff, Controller, Job, JobResult, Outbox
-from food.guardian.controllers.cluster_status import summarize_status
+from food.guardian.controllers.cluster_status import Element, summarize_status
 from food.guardian.controllers.corosync import NodeListController
 from food.guardian.pacemaker import EXIT_NOT_FOUND, Instance
 
@@ -25,6 +25,17 @@ def has_stall_mark(score: object) -> bool:
     Normal scores are multiples of ten. The guardian subtracts one while the daemon is stalled (see stall.py).
     """
     return isinstance(score, int) and score > 0 and score % 10 == 9
+
+
+def can_take_over(score: object) -> bool:
+    """Return whether a peer with this promotion score could take over: it has one, and its daemon is not stalled."""
+    return isinstance(score, int) and score >= 0 and not has_stall_mark(score)
+
+
+def is_promotion_blocked(overview: list[Element], resource: str, node: str) -> bool:
+    """Return whether crm_mon's output shows that a ban or an unmanaged resource prevents the promotion of `node`."""
+    status = summarize_status(overview, Instance(resource, node))
+    return bool(status["ban"]) or not status["managed"]
 
 
 class ScoreController(Controller):
@@ -50,7 +61,7 @@ class ScoreController(Controller):
         self._check_started_at = 0.0
         self._check_at = 0.0
         self._mismatches = 0  # consecutive checks that found a score other than the one written
-        # An isolated primary clears its score only if another node can take over: one with a score and no ban.
+        # An isolated primary clears its score only if another node can take over, and Pacemaker would promote it.
         self._clear_if_replaceable = False
         self._query_at = 0.0
         self._to_query: list[str] = []
@@ -78,7 +89,7 @@ class ScoreController(Controller):
             self._check_at = min(self._check_at, max(now, self._written_at + CHECK_FIRST_S))
 
     def request_clear_if_replaceable(self, number: int, why: str, now: float) -> None:
-        """Start polling the peers, and delete this node's promotion score once a peer has a score and no ban.
+        """Start polling the peers, and delete this node's promotion score once a peer could take over.
 
         The daemon's request `number` is acknowledged at once.
         """
@@ -222,23 +233,20 @@ class ScoreController(Controller):
     def on_peer_score(self, job: Job, result: JobResult, now: float) -> None:
         if self._to_query[:1] != [job.name]:
             return  # the query belongs to an earlier request
-        if result.succeeded and isinstance(result.value, int) and result.value >= 0:
+        if result.succeeded and isinstance(result.value, int) and can_take_over(result.value):
             self._peer_score = result.value
         else:
             self._to_query.pop(0)
 
     def on_peer_ban(self, job: Job, result: JobResult, now: float) -> None:
-        """Handle crm_mon's output: delete this node's promotion score unless the peer that could take over is banned.
+        """Handle crm_mon's output: delete this node's promotion score unless Pacemaker would not promote the peer.
 
-        A failed query counts as no ban.
+        A failed query counts as no obstacle.
         """
         if not self._clear_if_replaceable or self._peer_score is None:
             return
         node, peer_score, self._peer_score = self._to_query.pop(0), self._peer_score, None
-        if (
-            not isinstance(result.value, list)
-            or not summarize_status(result.value, Instance(self._instance.resource, node))["ban"]
-        ):
+        if not (isinstance(result.value, list) and is_promotion_blocked(result.value, self._instance.resource, node)):
             self._outbox.log(
                 "warning", f"promotion score deleted, {node} can take over (score {peer_score}); reason: {self._why}"
             )

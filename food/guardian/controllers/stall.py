@@ -1,10 +1,11 @@
 """Decide whether killing a stalled daemon would let the other nodes continue.
 
 If not, the kill would turn a stall into an outage, for example when all nodes wait for the same storage. A peer's
-promotion score alone does not show that it could continue, because a stalled daemon keeps its score. So after half of
-`watchdog_ms` without a heartbeat, each guardian marks its score and reads the scores of the other members. The watchdog
-kills at `watchdog_ms` only if enough of them have an unmarked score. A primary is also spared if Pacemaker would
-promote none of them, because of maintenance mode or a ban.
+promotion score alone does not show that it could continue, because a stalled daemon keeps its score. So each guardian
+marks its score when the heartbeats stop (`Watchdog.stalls_at`), and after half of `watchdog_ms` it reads the scores of
+the other members. The watchdog kills at `watchdog_ms` only if enough of them have an unmarked score. A primary is also
+spared if Pacemaker would promote none of them, because of maintenance mode or a ban. An isolated primary judges its
+peers by the same rules (score.py).
 
 Legacy versions never mark their score, and so count as running. All this decides only when a daemon is killed: no
 acknowledged write depends on it.
@@ -15,9 +16,8 @@ This module does no I/O; base.py explains how controllers are driven.
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Controller, Job, JobResult, Outbox
-from food.guardian.controllers.cluster_status import summarize_status
 from food.guardian.controllers.corosync import NodeListController
-from food.guardian.controllers.score import ScoreController, has_stall_mark
+from food.guardian.controllers.score import ScoreController, can_take_over, has_stall_mark, is_promotion_blocked
 from food.guardian.controllers.watchdog import EXTENDED_TIMEOUT_S, Watchdog
 from food.guardian.pacemaker import Instance
 
@@ -67,7 +67,7 @@ class StallController(Controller):
             if self._kill_deferred and not self._watchdog.stalled(now):
                 self._outbox.log("notice", "the daemon has recovered from its stall")
             self.stalled = stalled
-            self._reset_queries(now)
+            self._reset_queries(max(now, self._watchdog.half_limit_at()))
         self._score.set_stall_mark(stalled)
 
     def replaceable(self, now: float) -> bool:
@@ -129,18 +129,15 @@ class StallController(Controller):
             return
         self._query, self._promotion_blocked = None, False
         if isinstance(result.value, list):
-            found = [
-                summarize_status(result.value, Instance(self._instance.resource, node))
-                for node in self._listed_voters()
-            ]
-            self._promotion_blocked = all(node["ban"] or not node["managed"] for node in found)
+            self._promotion_blocked = all(
+                is_promotion_blocked(result.value, self._instance.resource, node) for node in self._listed_voters()
+            )
 
     def on_checked(self, job: Job, result: JobResult, now: float) -> None:
         """Handle a node's promotion score, read to decide whether other nodes could replace the stalled daemon.
 
-        A peer counts as able to continue if it has a non-negative score that is not marked as stalled. After a failed
-        query it does not. This node's own score is not counted: it only shows whether its stall mark has reached the
-        CIB.
+        After a failed query, a peer does not count. This node's own score only shows whether its stall mark has reached
+        the CIB.
         """
         if job is not self._query:
             return  # the query belongs to an earlier stall
@@ -151,7 +148,7 @@ class StallController(Controller):
             self._query_at = now if self._mark_in_cib else now + QUERY_INTERVAL_S
             return
         self._to_query.pop(0)
-        self._running += isinstance(score, int) and score >= 0 and not has_stall_mark(score)
+        self._running += can_take_over(score)
         if self._running >= self._needed:
             self._enough_at = self._round_at
             self._to_query, self._query_at = [], self._round_at + QUERY_INTERVAL_S

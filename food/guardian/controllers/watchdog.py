@@ -17,6 +17,7 @@ EXTENDED_TIMEOUT_S = 10.0
 class Watchdog:
     def __init__(self, now: float, limit_ms: int) -> None:
         self.limit_ms = limit_ms
+        self.isolation_ms = limit_ms
         self.start_limit_s = START_LIMIT_S
         self._started_at = now
         self._last_beat: float | None = None  # the daemon sends a heartbeat every 50 ms, or 100 ms when idle
@@ -46,11 +47,18 @@ class Watchdog:
         self._stopped_at = now
 
     def stalled(self, now: float) -> bool:
-        """Return whether the daemon has sent no heartbeat for half of `watchdog_ms`, the timeout for killing it."""
+        """Return whether the daemon has sent no heartbeat for so long that the other nodes must be told."""
         self._stalled = self._stalled or now >= self.stalls_at()
         return self._stalled
 
     def stalls_at(self) -> float:
+        """Return the time at which the daemon counts as stalled: after half of `watchdog_ms` or of `isolation_ms`.
+
+        The stall must show before either timeout, because a peer then decides whether this node could take over.
+        """
+        return self.half_limit_at() - max(0, self.limit_ms - self.isolation_ms) / 2000
+
+    def half_limit_at(self) -> float:
         return self.limit_at() - self.limit_ms / 2000
 
     def limit_at(self) -> float:

@@ -130,6 +130,35 @@ def test_an_isolated_primary_keeps_its_score_if_only_a_banned_node_shows_one(nod
     assert guardians.run(5.0).scores["n1"] == score
 
 
+@pytest.mark.parametrize(("watchdog_ms", "isolation_ms"), [(1500, 1500), (8000, 1500), (60_000, 600), (1500, 4000)])
+@pytest.mark.parametrize("stalled", ["n2 n3", "n2", "n3", ""])
+def test_an_isolated_primary_yields_only_to_a_peer_that_is_not_stalled(watchdog_ms, isolation_ms, stalled):
+    guardians = Guardians(3, watchdog_ms=watchdog_ms, isolation_ms=isolation_ms).run(BEGIN_S)
+    guardians.stall(9.0, *stalled.split())
+    guardians.run(isolation_ms / 1000).of["n1"].request_score(2, None, "isolated", True, guardians.now)
+    assert guardians.run(4.0).scores["n1"] == (1000 if stalled == "n2 n3" else None)
+
+
+@pytest.mark.parametrize("overview", ["maintenance", "promoted", "banned", "unclean"])
+@pytest.mark.parametrize("score", [None, -1, 9, 10, 99, 100])
+def test_a_stalled_and_an_isolated_primary_judge_their_peer_alike(overview, score):
+    stalled, isolated = Guardians(2).run(BEGIN_S), Guardians(2).run(BEGIN_S)
+    for guardians in (stalled, isolated):
+        guardians.crm_mon_output = (Path(__file__).parent / "cib" / f"overview-{overview}.xml").read_text()
+        guardians.of["n2"].request_score(2, score, "test", False, guardians.now)
+        guardians.run(0.5)
+    stalled.stall(4.0, "n1")
+    isolated.of["n1"].request_score(2, None, "isolated", True, isolated.now)
+    assert ("n1" in stalled.run(3.0).killed) == (isolated.run(3.0).scores["n1"] is None)
+
+
+def test_an_early_mark_does_not_bring_the_queries_or_the_kill_forward():
+    guardians = Guardians(2, watchdog_ms=8000).run(BEGIN_S)
+    guardians.stall(9.0, "n1")
+    assert guardians.run(3.9).scores["n1"] == 999 and not guardians.ran("get_mark")
+    assert killed_after(guardians.run(5.0)) == {"n1": 8.0}
+
+
 def test_without_crm_mon_the_scores_decide():
     guardians = Guardians(2).run(BEGIN_S)
     guardians.failing = {"get_bans"}
