@@ -8,7 +8,6 @@ from food import __version__
 from food.guardian.cleanup import NOT_CLEARED, clear_pacemaker_state
 from food.guardian.guardian import Guardian
 from food.guardian.parameters import InvalidParameter, parse_arguments, resolve_parameters, usage
-from food.guardian.processes import environment
 from food.guardian.run_directory import RunDirectory
 from food.guardian.startup.preflight import (
     EXIT_ARGUMENTS,
@@ -56,7 +55,6 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def run(given: dict[str, str], switches: set[str]) -> int:
     os.umask(0o022)  # Pacemaker's umask is stricter; modes that matter are set explicitly
-    os.environ.update(PATH=environment(os.environ)["PATH"])  # posix_spawnp looks for the tools here
     if "clear" in switches:
         # A stop must work with any parameters, so resolve only the ones that the cleanup needs.
         found = resolve_parameters({name: given[name] for name in ("id", "node", "run_dir") if name in given}, {})
@@ -69,8 +67,11 @@ def run(given: dict[str, str], switches: set[str]) -> int:
         validate(given)
         return EXIT_OK
     guardian = Guardian(given, "foreground" in switches)
-    guardian.prepare()
-    return guardian.run()
+    try:
+        guardian.prepare()
+        return guardian.run()
+    finally:
+        guardian.drain_log()
 
 
 if __name__ == "__main__":

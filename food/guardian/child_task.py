@@ -1,8 +1,11 @@
 """Run file I/O in a forked child process, so that a hanging disk cannot block the guardian's loop."""
 
+import contextlib
 import os
 import signal
 from collections.abc import Callable
+
+from food.guardian.processes import close_descriptors
 
 RESULT_BYTES_MAX = 64 * 1024  # a pipe's capacity, so the child never waits for a reader
 
@@ -16,10 +19,11 @@ class ChildTask:
     def is_running(self) -> bool:
         return self._pid != 0
 
-    def start(self, work: Callable[[], str]) -> None:
+    def start(self, work: Callable[[], str], stdout: int = -1) -> None:
         """Fork a child process that runs `work` and writes the returned string to a pipe.
 
-        Raises OSError if the fork fails, for lack of memory or because of too many processes.
+        The child inherits only the descriptor `stdout`, as its standard output. Raises OSError if the fork fails, for
+        lack of memory or because of too many processes.
         """
         result, writing = os.pipe()
         try:
@@ -31,9 +35,10 @@ class ChildTask:
         if pid == 0:
             try:
                 signal.set_wakeup_fd(-1)
-                # A child that hangs must not hold the guardian's locks and pipes.
                 os.dup2(writing, 0)
-                os.closerange(1, os.sysconf("SC_OPEN_MAX"))
+                if stdout >= 0:
+                    os.dup2(stdout, 1)
+                close_descriptors(2 if stdout >= 0 else 1)
                 os.write(0, work().encode()[:RESULT_BYTES_MAX])
             finally:
                 os._exit(0)  # the child must never return into the guardian's loop
@@ -45,6 +50,23 @@ class ChildTask:
         if pid != self._pid:
             return None
         result = os.read(self._result_pipe, RESULT_BYTES_MAX).decode()
+        self._forget()
+        return result
+
+    def reap(self) -> None:
+        """Discard the task's result if it has exited, for a caller that does not reap the children itself."""
+        with contextlib.suppress(ChildProcessError):  # it was reaped together with other children
+            if not self._pid or not os.waitpid(self._pid, os.WNOHANG)[0]:
+                return
+        self._forget()
+
+    def cancel(self) -> None:
+        """Kill the running task, if any, and discard its result."""
+        if self._pid:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self._pid, signal.SIGKILL)
+            self._forget()
+
+    def _forget(self) -> None:
         os.close(self._result_pipe)
         self._pid, self._result_pipe = 0, -1
-        return result

@@ -47,7 +47,7 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *,
                 return False
             while not tools.is_full() and (job := reconciler.next_job(now)):
                 tools.start(job, now)
-            poller.poll(max(0, reconciler.wake_at(now) - now) * 1000 + 1)
+            poller.poll(max(0, min(reconciler.wake_at(now), tools.read_at(now)) - now) * 1000 + 1)
             now = time.monotonic()
             tools.read()
             for pid, status in reap_children():

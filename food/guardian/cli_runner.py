@@ -4,18 +4,24 @@ Nothing here blocks. The reconciler decides which jobs to run and interprets the
 """
 
 import contextlib
+import errno
 import os
 import select
 import signal
 from collections.abc import Callable, Sequence
 
 from food.guardian.controllers.base import Job
-from food.guardian.processes import environment
+from food.guardian.processes import close_descriptors, environment
 from food.guardian.reconciler import Reconciler
 
 TOOLS_MAX = 32  # more than one per job kind, so that hanging tools cannot block the deletion of the score
-OUTPUT_BYTES_MAX = 1024 * 1024
-READ_BYTES = 65536
+OUTPUT_BYTES_MAX = 1024 * 1024  # of standard output; a tool that prints more fails, because a part could mislead
+ERROR_TAIL_BYTES = 4096  # how much of standard error is kept
+ERROR_CHARS_MAX = 500  # of its last line, which goes into packets to the daemon
+READ_BYTES = 65536  # a pipe's capacity, so one read gets all that an exited tool has left
+WAKEUPS_MAX = 64  # how often one tool's output may wake the loop
+THROTTLED_READ_S = 0.02  # the interval at which it is read after that
+LOCK_DESCRIPTOR = 3
 EXIT_FAILED = 1
 EXIT_NOT_FOUND = 127
 
@@ -23,77 +29,134 @@ EXIT_NOT_FOUND = 127
 class CliProcess:
     """A running CLI tool. It gets its own process group, because crm_master is a shell script with children."""
 
-    __slots__ = ("_chunks", "deadline", "errors", "limit_s", "name", "output", "pid", "status")
+    __slots__ = (
+        "_error_tail", "_output", "_poller", "_stderr", "_stdout", "_wakeups_left",
+        "deadline", "limit_s", "name", "overflowed", "pid", "status",
+    )  # fmt: skip
 
-    def __init__(self, argv: Sequence[str], now: float, limit_s: float, lock: int = -1) -> None:
-        """Spawn the tool, which holds the descriptor `lock` open while it runs.
+    def __init__(self, argv: Sequence[str], now: float, limit_s: float, lock: int, poller: select.poll) -> None:
+        """Start the tool, which holds the descriptor `lock` open while it runs, and register its pipes with `poller`.
 
-        Raises OSError if no file descriptors are left.
+        Raises OSError if no file descriptors or processes are left.
         """
         self.name = argv[0]
         self.limit_s, self.deadline = limit_s, now + limit_s
         self.status: int | None = None
-        self._chunks: tuple[list[bytes], list[bytes]] = ([], [])
-        self.output, output_end = _pipe()
+        self.overflowed = False  # it was killed because it printed too much
+        self._output, self._error_tail, self._wakeups_left = bytearray(), b"", WAKEUPS_MAX
+        self._poller = poller
+        pipes: list[int] = []
         try:
-            self.errors, errors_end = _pipe()
+            pipes += _pipe()
+            pipes += _pipe()
+            self.pid = _spawn(argv, pipes[1], pipes[3], lock)
         except OSError:
-            os.close(self.output)
-            os.close(output_end)
+            for descriptor in pipes[::2]:
+                os.close(descriptor)
             raise
-        self.pid = 0
-        try:
-            self.pid = os.posix_spawnp(
-                argv[0],
-                list(argv),
-                environment(os.environ),
-                file_actions=[
-                    (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-                    (os.POSIX_SPAWN_DUP2, output_end, 1),
-                    (os.POSIX_SPAWN_DUP2, errors_end, 2),
-                    *([(os.POSIX_SPAWN_DUP2, lock, 3)] if lock >= 0 else []),
-                ],
-                setpgroup=0,
-                setsigmask=[],
-                setsigdef=[signal.SIGPIPE],  # Python ignores it, and the tool would inherit that
-            )
-        except OSError as error:
-            os.write(errors_end, f"{argv[0]} cannot be run: {error.strerror}".encode())
-            self.status = EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_FAILED
         finally:
-            os.close(output_end)
-            os.close(errors_end)
+            for descriptor in pipes[1::2]:
+                os.close(descriptor)
+        self._stdout, self._stderr = pipes[::2]  # -1 once closed
+        poller.register(self._stdout, select.POLLIN)
+        poller.register(self._stderr, select.POLLIN)
+
+    @property
+    def is_throttled(self) -> bool:
+        """Whether the tool has printed so often that its pipes no longer wake the loop, and are read on a timer."""
+        return self._wakeups_left == 0
 
     def read(self) -> None:
-        for descriptor, chunks in ((self.output, self._chunks[0]), (self.errors, self._chunks[1])):
-            while sum(map(len, chunks)) < OUTPUT_BYTES_MAX:
-                try:
-                    chunk = os.read(descriptor, READ_BYTES)
-                except BlockingIOError:
-                    break
-                if not chunk:
-                    break
-                chunks.append(chunk)
+        """Read one chunk from each of the tool's pipes, and kill the tool if its output is too long."""
+        self._stdout, output = self._read_pipe(self._stdout)
+        self._stderr, errors = self._read_pipe(self._stderr)
+        self._output += output
+        self._error_tail = (self._error_tail + errors)[-ERROR_TAIL_BYTES:]
+        if len(self._output) > OUTPUT_BYTES_MAX and not self.overflowed:
+            self.overflowed = True
+            self.kill()
+            self.close()
+        if (output or errors) and self._wakeups_left:
+            self._wakeups_left -= 1
+            if self.is_throttled:
+                self._unregister(self._stdout)
+                self._unregister(self._stderr)
+
+    def _read_pipe(self, descriptor: int) -> tuple[int, bytes]:
+        """Return the descriptor and the data that was waiting. At end of file, close it and return -1 instead.
+
+        A pipe at end of file would wake the loop all the time, and the tool may not exit for a long time.
+        """
+        try:
+            if descriptor >= 0 and (data := os.read(descriptor, READ_BYTES)):
+                return descriptor, data
+        except BlockingIOError:
+            return descriptor, b""
+        self._close_pipe(descriptor)
+        return -1, b""
+
+    def _close_pipe(self, descriptor: int) -> None:
+        if descriptor >= 0:
+            self._unregister(descriptor)
+            os.close(descriptor)
+
+    def _unregister(self, descriptor: int) -> None:
+        with contextlib.suppress(KeyError, ValueError):  # it is throttled or closed already
+            self._poller.unregister(descriptor)
 
     def kill(self) -> None:
-        if not self.pid:
-            return  # the spawn failed, and killpg(0) would kill our own group
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.pid, signal.SIGKILL)
 
     def stdout_text(self) -> str:
-        return b"".join(self._chunks[0]).decode(errors="replace")
+        return self._output.decode(errors="replace")
 
     def error(self) -> str:
         """Return an error message for a failed tool: the timeout, its last line of stderr, or its exit status."""
         if self.status == -signal.SIGKILL:
             return f"{self.name}: timed out after {self.limit_s:.0f} s"
-        last_line = b"".join(self._chunks[1]).decode(errors="replace").strip().split("\n")[-1]
+        last_line = self._error_tail.decode(errors="replace").strip().split("\n")[-1][:ERROR_CHARS_MAX]
         return f"{self.name}: {last_line or f'exit status {self.status}'}"
 
     def close(self) -> None:
-        os.close(self.output)
-        os.close(self.errors)
+        self._close_pipe(self._stdout)
+        self._close_pipe(self._stderr)
+        self._stdout = self._stderr = -1
+
+
+def _spawn(argv: Sequence[str], stdout: int, stderr: int, lock: int) -> int:
+    """Start a program in a new process group, and return its PID. Raises OSError if the fork fails.
+
+    posix_spawn would wait until the program is loaded, which a hung disk or fapolicyd can delay without limit.
+    """
+    env = environment(os.environ)
+    paths = [os.path.join(directory, argv[0]) for directory in env["PATH"].split(":")]
+    if pid := os.fork():
+        with contextlib.suppress(OSError):  # the child has been quicker
+            os.setpgid(pid, pid)
+        return pid
+    status, why = EXIT_NOT_FOUND, os.strerror(errno.ENOENT)
+    try:
+        signal.set_wakeup_fd(-1)
+        os.setpgid(0, 0)
+        for source, target in ((stdout, 1), (stderr, 2), (lock, LOCK_DESCRIPTOR)):
+            if source >= 0:
+                os.dup2(source, target)
+        close_descriptors(LOCK_DESCRIPTOR + (lock >= 0))
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        signal.pthread_sigmask(signal.SIG_SETMASK, [])
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Python ignores it, and the tool would inherit that
+        for path in paths:
+            try:
+                os.execve(path, list(argv), env)
+            except (FileNotFoundError, NotADirectoryError):
+                continue
+            except OSError as error:
+                status, why = EXIT_FAILED, str(error.strerror)
+        os.write(2, f"{argv[0]} cannot be run: {why}".encode())
+        os._exit(status)
+    finally:
+        os._exit(EXIT_FAILED)  # the child must never return into the guardian's loop
 
 
 def _pipe() -> tuple[int, int]:
@@ -118,15 +181,11 @@ class CliRunner:
     def start(self, job: Job, now: float) -> None:
         argv = self._reconciler.command(job)
         try:
-            tool = CliProcess(argv, now, self._reconciler.timeouts.timeout_s(job.kind), self.lock)
+            tool = CliProcess(argv, now, self._reconciler.timeouts.timeout_s(job.kind), self.lock, self._poller)
         except OSError as error:
             self._reconciler.on_job_done(job, EXIT_FAILED, "", f"{argv[0]} cannot be run: {error.strerror}", now)
             return
-        self._poller.register(tool.output, select.POLLIN)
-        self._poller.register(tool.errors, select.POLLIN)
         self._running.append((job, tool))
-        if tool.status is not None:  # the spawn failed
-            self._finish(job, tool, now)
 
     def read(self) -> None:
         for _, tool in self._running:
@@ -143,12 +202,14 @@ class CliRunner:
         tool.read()
         self._unregister(job, tool)
         assert tool.status is not None
-        self._reconciler.on_job_done(job, tool.status, tool.stdout_text(), tool.error(), now)
+        if tool.overflowed:
+            error = f"{tool.name}: its output exceeds the limit of {OUTPUT_BYTES_MAX} bytes"
+            self._reconciler.on_job_done(job, EXIT_FAILED, "", error, now)
+        else:
+            self._reconciler.on_job_done(job, tool.status, tool.stdout_text(), tool.error(), now)
 
     def _unregister(self, job: Job, tool: CliProcess) -> None:
         self._running.remove((job, tool))
-        self._poller.unregister(tool.output)
-        self._poller.unregister(tool.errors)
         tool.close()
 
     def cancel(self, is_unwanted: Callable[[Job], bool]) -> None:
@@ -172,3 +233,7 @@ class CliRunner:
 
     def wake_at(self) -> float:
         return min((tool.deadline for _, tool in self._running), default=float("inf"))
+
+    def read_at(self, now: float) -> float:
+        """Return the time at which `read` must be called even if no pipe wakes the loop."""
+        return now + THROTTLED_READ_S if any(tool.is_throttled for _, tool in self._running) else float("inf")

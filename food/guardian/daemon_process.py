@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 PR_SET_PDEATHSIG = 1
 PACKET_BYTES_MAX = 64 * 1024
 PACKETS_PER_ITERATION = 64
-STDERR_READS_PER_ITERATION = 16
+STDERR_BYTES_PER_ITERATION = 64 * 1024  # a pipe's capacity
+STDERR_LINES_PER_ITERATION = 100  # of a child's flood of lines, only the last are logged
 DAEMON_NICE = -10  # high priority, because CPU starvation beyond the watchdog timeout causes a failover
 UNSENT_MAX = 256  # a daemon that leaves this many packets unread is effectively dead
 
@@ -100,7 +101,6 @@ class DaemonProcess:
         os.close(lock)
         os.close(errors_end)
         self._poller.register(self._pipe, select.POLLIN)
-        self._poller.register(self._errors, select.POLLIN)
 
     def signal(self, number: int) -> None:
         if self.pid:
@@ -160,19 +160,14 @@ class DaemonProcess:
     # Standard error
 
     def read_stderr(self) -> None:
-        for _ in range(STDERR_READS_PER_ITERATION):
-            if self._errors < 0:
-                return
-            try:
-                chunk = os.read(self._errors, 65536)
-            except BlockingIOError:
-                return
-            if not chunk:
-                self._poller.unregister(self._errors)
-                os.close(self._errors)
-                self._errors = -1
-                return
-            for line in chunk.decode(errors="replace").splitlines():
-                if line.strip():
-                    self.last_error = line.strip()
-                    self._log("warning", f"daemon stderr: {line}")
+        """Log what the daemon has printed. Call this in every loop iteration.
+
+        The pipe does not wake the loop, so a daemon that prints without end cannot keep the loop busy.
+        """
+        if self._errors < 0:
+            return
+        with contextlib.suppress(BlockingIOError):
+            text = os.read(self._errors, STDERR_BYTES_PER_ITERATION).decode(errors="replace")
+            for line in [*filter(str.strip, text.splitlines())][-STDERR_LINES_PER_ITERATION:]:
+                self.last_error = line.strip()
+                self._log("warning", f"daemon stderr: {line}")

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 from food.conditions.catalog import Code, Condition
 from food.guardian.controllers.base import Backoff, Outbox
-from food.guardian.daemon_process import start_child
+from food.guardian.daemon_process import STDERR_LINES_PER_ITERATION, start_child
 from food.guardian.processes import Owner, describe_exit_status, set_oom_score
 
 HEARTBEAT_TIMEOUT_S = 3.5  # then the gateway is killed, so that its clients notice a stall within 5 s
@@ -99,7 +99,7 @@ class GatewayProcess:
             lines = os.read(self._errors, ERRORS_BYTES_MAX).decode(errors="replace").splitlines()
             if "" in lines:
                 self._heartbeat_deadline = now + HEARTBEAT_TIMEOUT_S
-            for line in filter(None, map(str.strip, lines)):
+            for line in [*filter(None, map(str.strip, lines))][-STDERR_LINES_PER_ITERATION:]:
                 if line.startswith(EXPIRES_PREFIX):
                     with contextlib.suppress(ValueError):
                         self.expiries = json.loads(line.removeprefix(EXPIRES_PREFIX))

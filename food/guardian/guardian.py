@@ -1,10 +1,14 @@
 """The guardian's main loop, which feeds events to the reconciler and carries out its decisions.
 
 The guardian is the daemon's parent, and the only process that talks to Pacemaker and Corosync. Nothing in the loop may
-block, because the daemon must be watched, and its death handled, even while a CLI tool hangs. The guardian must start
-quickly, and survive failures that kill the daemon. So it is small, and uses neither pyzmq nor msgpack.
+block, because the daemon must be watched, and its death handled, even while a CLI tool hangs. So the loop does a
+bounded amount of work for each input, and leaves all files outside /run, /proc and /sys to child processes.
+
+The guardian must start quickly, and survive failures that kill the daemon. So it is small, and uses neither pyzmq nor
+msgpack.
 """
 
+import contextlib
 import json
 import os
 import select
@@ -23,6 +27,7 @@ from food.guardian.crash_reporter import CrashReporter, wait_for_guardian_exit
 from food.guardian.daemon_link import DaemonLink
 from food.guardian.daemon_process import DaemonProcess
 from food.guardian.gateway_process import GatewayProcess
+from food.guardian.log_writer import QueuedLogger
 from food.guardian.pacemaker import Instance
 from food.guardian.parameters import RELOADABLE
 from food.guardian.pauses import PauseDetector, read_clocks
@@ -31,15 +36,17 @@ from food.guardian.processes import (
     SignalPipe,
     action_timeout_s,
     describe_exit_status,
+    has_pending_kill,
     package_command,
     python_command,
     reap_children,
     set_oom_score,
 )
 from food.guardian.reconciler import Reconciler
+from food.guardian.reload import Reload, ReloadResult
 from food.guardian.run_directory import RunDirectory
 from food.guardian.startup.bootstrap_record import BootstrapRecord
-from food.guardian.startup.last_good import LastGoodParameters, shortened
+from food.guardian.startup.last_good import LastGoodParameters
 from food.guardian.startup.preflight import (
     EXIT_GENERIC,
     EXIT_INSTALLED,
@@ -57,11 +64,13 @@ from food.guardian.startup.start_check import StartCheck
 from food.guardian.startup.store_location import location_file, record_location
 from food.guardian.startup.validation import check_start, gateway_options
 from food.shared.encryption_keys import INSECURE
-from food.shared.logger import Logger
 
 PAUSE_THRESHOLD_S = 0.2
 UNIT_START_S = 600.0  # TimeoutStartSec in deploy/food@.service
 DAEMON_EXIT_POLL_S = 0.005  # interval of polling whether a killed guardian's daemon has exited
+DAEMON_EXIT_S_MAX = 1.0  # after this long, it is enough that the daemon has received SIGKILL
+# Only the parsers of the tools' output need these. They are imported while the daemon starts.
+LATE_IMPORTS = ("datetime", "xml.parsers.expat", "zlib")
 
 
 class Guardian:
@@ -83,7 +92,7 @@ class Guardian:
         self.owner = check_start(self.parameters)
         self.daemon_lock: os.stat_result | None = None  # the file that the daemon holds, until it is found missing
         self.stop_requested = False
-        self.journal: Logger | None = None
+        self.journal: QueuedLogger | None = None
         self.files = RunDirectory(str(self.parameters["run_dir"]))
         self.instance = Instance("" if self.external else self.identity, str(self.parameters["node"] or ""))
         self.had_store = BootstrapRecord(location_file(self.identity, self.files.path), self.files.path)
@@ -110,6 +119,7 @@ class Guardian:
         self.daemon = DaemonProcess(self.poller, self.log)
         self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log)
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
+        self.pending_reload = Reload(self.last_good, self.identity)
         self.link = self.new_link()
 
     def new_link(self) -> DaemonLink:
@@ -127,6 +137,11 @@ class Guardian:
         if self.journal:
             self.journal.log(level, text)
 
+    def drain_log(self) -> None:
+        """Wait a moment for the last log lines to be written. Call this before the process exits."""
+        if self.journal:
+            self.journal.drain()
+
     # Start
 
     def prepare(self) -> None:
@@ -143,7 +158,8 @@ class Guardian:
         data_dir, location_path = str(self.parameters["data_dir"]), location_file(self.identity, self.files.path)
         make_owned_directory(data_dir, 0o700, self.owner)
         prepare_log(self.identity, self.owner)
-        self.journal = Logger(self.identity, "guardian", str(self.parameters["log_level"]), foreground=self.foreground)
+        level = str(self.parameters["log_level"])
+        self.journal = QueuedLogger(self.identity, "guardian", level, foreground=self.foreground)
         self.had_store.load(data_dir)
         if error := record_location(location_path, data_dir):
             self.log("warning", error)
@@ -195,6 +211,7 @@ class Guardian:
             self.crash_reporter.send_state(self.handover())
             raise StartRefused(EXIT_GENERIC, text) from None
         finally:
+            self.pending_reload.cancel()
             self.cli_runner.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
         for name in ("moving", "control.sock", "monitor.sock", "client.sock", "gateway.sock"):
             self.files.remove(name)
@@ -223,6 +240,9 @@ class Guardian:
             with refuse_on_os_error(self.files.path):
                 self.files.write_attribute_names()
         self.log("info", f"started the daemon as process {self.daemon.pid}, user {self.owner.name}")
+        for name in LATE_IMPORTS:
+            with contextlib.suppress(ImportError):  # the parser reports it
+                __import__(name)
 
     def daemon_command(self) -> list[str]:
         program = self.parameters["daemon"]
@@ -265,7 +285,8 @@ class Guardian:
         while not self.reconciler.stopped(now):
             # A long sleep must not look like a pause of the machine.
             awake_at = now + self.reconciler.peer_checks.pause_threshold_s / 4
-            timeout_ms = max(0, min(self.reconciler.wake_at(now), self.cli_runner.wake_at(), awake_at) - now) * 1000 + 1
+            tools_at = min(self.cli_runner.wake_at(), self.cli_runner.read_at(now))
+            timeout_ms = max(0, min(self.reconciler.wake_at(now), tools_at, awake_at) - now) * 1000 + 1
             self.poller.poll(timeout_ms)
             late_s = time.monotonic() - now - timeout_ms / 1000
             now = time.monotonic()
@@ -314,7 +335,9 @@ class Guardian:
                 self.log("warning", error)
             elif (refused := self.start_check.on_child_exit(pid)) is not None:
                 self.report_invalid_parameters(refused)
-            elif self.had_store.on_child_exit(pid, now):
+            elif result := self.pending_reload.on_child_exit(pid):
+                self.apply_reload(result)
+            elif self.had_store.on_child_exit(pid, now) or (self.journal and self.journal.on_child_exit(pid)):
                 continue
             elif pid == self.crash_reporter.pid:
                 self.crash_reporter.on_exit()
@@ -333,7 +356,7 @@ class Guardian:
         if self.reconciler.attributes.must_retry_persist(now):
             self.link.persist_attribute_names(now)
         self.link.send_changes(self.conditions(), self.gateway.expiries)
-        if self.reconciler.phase == "up":
+        if self.reconciler.phase == "up" and not self.pending_reload.is_pending:
             self.last_good.persist(self.parameters, now)
             self.start_check.begin_if_due(self.arguments, self.parameters, self.link.keys, now)
         if self.reconciler.must_kill(now):
@@ -351,8 +374,11 @@ class Guardian:
         self.cli_runner.cancel(lambda job: self.reconciler.is_obsolete(job, now))
         self.cli_runner.kill_overdue(now)
         self.run_tools(now)
+        self.pending_reload.begin_if_due(now)
         self.flush()
         self.maintain_crash_reporter(now)
+        if self.journal:
+            self.journal.flush()
 
     def run_tools(self, now: float) -> None:
         self.reconciler.failure_report.time_of_day_s = time.time() - time.monotonic()
@@ -447,26 +473,30 @@ class Guardian:
         os.close(self.cli_runner.lock)  # otherwise this process would look like an orphaned tool
         self.daemon.close()
         self.create_components()
+        if self.journal:
+            self.journal.reset()
         handover = wait_for_guardian_exit(guardian) or handover
-        if self.external:
+        try:
+            if not self.external:
+                return self.work(lambda: self.inherit(handover))
             locks.write_holder(self.lock, os.getpid(), "external clearing")
             if self.files.has("adopted"):
                 self.log("error", "the guardian died: deleting this node's promotion score and attributes")
                 clear_pacemaker_state(self.files, self.identity)  # if that fails, the next guardian tries again
             return EXIT_OK
-        return self.work(lambda: self.inherit(handover))
+        finally:
+            self.drain_log()
 
     def inherit(self, handover: bytes) -> None:
         """Restore a killed guardian's state from `handover`, in the standby process that takes its place.
 
-        The kernel kills the daemon together with its guardian. This waits for that exit, and then starts to delete the
+        The kernel kills the daemon together with its guardian. This waits for its death, and then starts to delete the
         promotion score and to report the failure to Pacemaker.
         """
         locks.write_holder(self.lock, os.getpid())
         role, reason, exit_values, stop_requested = json.loads(handover)
         self.log("error", "food's supervisor (guardian) died, which stops food: the crash reporter takes over")
-        while locks.holder(self.files.file(locks.DAEMON_LOCK)) is not None:
-            time.sleep(DAEMON_EXIT_POLL_S)
+        self.wait_for_daemon_death()
         # A tool of the killed guardian may still set what is deleted now. Then the agent's stop has to clear once more.
         self.adoption.cleanup_pending = not locks.wait_until_free(self.files.file(locks.TOOLS_LOCK), 0)
         self.load_leftover_state()
@@ -476,6 +506,14 @@ class Guardian:
         if stop_requested:
             self.stop(now)
         self.recover(reason or "its guardian was killed", now)
+
+    def wait_for_daemon_death(self) -> None:
+        """Wait until a killed guardian's daemon has exited, or is killed and a hung disk keeps it from exiting."""
+        deadline = time.monotonic() + DAEMON_EXIT_S_MAX
+        while (pid := locks.holder(self.files.file(locks.DAEMON_LOCK))) is not None:
+            if time.monotonic() >= deadline and has_pending_kill(pid):
+                return
+            time.sleep(DAEMON_EXIT_POLL_S)
 
     # Packets to the daemon
 
@@ -498,7 +536,8 @@ class Guardian:
         """
         nodes = self.reconciler.nodes
         node_list_error = Code.START_WOULD_FAIL(detail=nodes.refusal) if nodes.refusal else None
-        return [*self.refused, *filter(None, [self.gateway.condition, node_list_error, self.had_store.condition])]
+        others = self.pending_reload.condition, self.gateway.condition, node_list_error, self.had_store.condition
+        return [*self.refused, *filter(None, others)]
 
     def reloaded(self, changed: dict[str, object]) -> dict[str, str]:
         """Return a value for every reloadable parameter: the agent's from `changed`, or "" if it is unset.
@@ -512,7 +551,7 @@ class Guardian:
         return any(str(self.arguments.get(name) or "") != value for name, value in self.reloaded(changed).items())
 
     def reload(self, changed: dict[str, object]) -> None:
-        """Apply the reloadable parameters that the agent sent through the daemon.
+        """Begin to apply the reloadable parameters that the agent sent through the daemon.
 
         A parameter that the agent does not set falls back to the configuration file. If systemd started this instance
         (the resource parameter external=true), the command line's value takes precedence over that file. An invalid
@@ -520,12 +559,12 @@ class Guardian:
         """
         self.arguments = {**self.given, **self.reloaded(changed)}
         self.start_check.expedite()
-        try:
-            choice = self.last_good.choose(self.arguments)
-        except ValueError as error:  # keep running with the old parameters
-            self.report_invalid_parameters([Code.START_WOULD_FAIL(detail=shortened(error))])
+        self.pending_reload.request(self.arguments)
+
+    def apply_reload(self, result: ReloadResult) -> None:
+        self.report_invalid_parameters(result.conditions)
+        if (parameters := result.parameters) is None:
             return
-        parameters, keys = choice.parameters, keys_packet(choice.secret, self.identity)
         before, self.parameters = self.parameters, parameters
         self.reconciler.watchdog.limit_ms = int(parameters["watchdog_ms"] or 0)
         self.reconciler.watchdog.isolation_ms = int(parameters["isolation_ms"] or 0)
@@ -533,8 +572,7 @@ class Guardian:
             self.journal.set_level(str(parameters["log_level"]))
         changes = [f"{name}={parameters[name]}" for name in RELOADABLE if before[name] != parameters[name]]
         self.log("notice" if changes else "debug", f"parameters reloaded: {', '.join(changes) or 'no change'}")
-        self.report_invalid_parameters([Code.SETTING_REPLACED(detail=text) for text in choice.refused])
-        self.link.send_settings(parameters, keys)
+        self.link.send_settings(parameters, result.keys)
 
     def report_invalid_parameters(self, conditions: list[Condition]) -> None:
         """Replace the warnings about parameters that the node attribute food-state shows, and log the new ones."""

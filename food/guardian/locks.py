@@ -22,6 +22,7 @@ ACQUIRE_TIMEOUT_S = 0.2
 RETRY_INTERVAL_S = 0.01
 TEXT_BYTES_MAX = 32
 SHARED_DESCRIPTOR_MIN = 10  # above the descriptors that a tool gets
+READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK  # opening a named pipe must not wait
 
 
 class LockHeld(Exception):
@@ -72,7 +73,7 @@ def acquire_shared(path: str) -> int:
 def wait_until_free(path: str, limit_s: float) -> bool:
     """Wait up to `limit_s` until no process holds the lock, and return whether it became free."""
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+        descriptor = os.open(path, READ)
     except FileNotFoundError:
         return True
     try:
@@ -95,7 +96,7 @@ def _overwrite(descriptor: int, text: bytes) -> None:
 def holder(path: str) -> int | None:
     """Return the PID of the lock's holder, 0 if the PID is not written yet, or None if the lock is free."""
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+        descriptor = os.open(path, READ)
     except FileNotFoundError:
         return None
     try:

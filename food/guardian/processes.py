@@ -57,6 +57,12 @@ def reap_children() -> Iterator[tuple[int, int]]:
         yield pid, status
 
 
+def close_descriptors(first: int) -> None:
+    """Close all descriptors from `first` on, so that a forked child that hangs holds none of the guardian's locks."""
+    # With an old C library, closerange makes a system call for each number, and the limit may be in the millions.
+    os.closerange(first, max(map(int, os.listdir("/proc/self/fd"))) + 1)
+
+
 def set_oom_score(score: int) -> None:
     """Set this process's oom_score_adj, ignoring errors. OOM_NEVER exempts it from the OOM killer."""
     with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:  # only root may lower it
@@ -101,11 +107,21 @@ def package_command(package: str) -> list[str]:
 
 
 def notify_systemd() -> None:
-    """Send READY=1 to systemd, for a unit with Type=notify. Only the first call has an effect."""
-    name = os.environ.pop("NOTIFY_SOCKET", "")
-    if name:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
-            sender.sendto(b"READY=1", "\0" + name[1:] if name.startswith("@") else name)
+    """Send READY=1 to systemd once, for a unit with Type=notify. If its socket is full, the next call tries again."""
+    if name := os.environ.get("NOTIFY_SOCKET"):
+        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+            sender.sendto(b"READY=1", socket.MSG_DONTWAIT, "\0" + name[1:] if name.startswith("@") else name)
+            del os.environ["NOTIFY_SOCKET"]
+
+
+def has_pending_kill(pid: int) -> bool:
+    """Return whether the process has received SIGKILL. It never runs again, even if a hung disk delays its exit."""
+    try:
+        with open(f"/proc/{pid}/status", "rb") as file:
+            masks = [int(line.split()[1], 16) for line in file if line.startswith((b"SigPnd:", b"ShdPnd:"))]
+    except OSError:
+        return False
+    return any(mask & 1 << (signal.SIGKILL - 1) for mask in masks)
 
 
 def action_timeout_s() -> float:

@@ -39,13 +39,13 @@ class RunDirectory:
         return f"{self.path}/{name}"
 
     def has(self, name: str) -> bool:
-        return os.path.exists(self.file(name))
+        return os.path.lexists(self.file(name))
 
     def is_same(self, name: str, opened: os.stat_result) -> bool:
         """Return whether the file `name` is still the one described by `opened`, and not removed or replaced."""
         try:
-            return os.path.samestat(os.stat(self.file(name)), opened)
-        except FileNotFoundError:
+            return os.path.samestat(os.lstat(self.file(name)), opened)
+        except (FileNotFoundError, NotADirectoryError):
             return False
 
     def remove(self, name: str) -> None:

@@ -100,8 +100,13 @@ class Logger:
 
     def _write(self, level: str, line: bytes) -> None:
         stamp = time.strftime("%Y-%m-%dT%H:%M:%S") + f".{int(time.time() * 1000) % 1000:03d}"
-        whole = f"{stamp} food[{os.getpid()}] {level}: ".encode() + line + b"\n"
-        os.write(sys.stderr.fileno() if self._foreground else self._file, whole)
+        self._output(f"{stamp} food[{os.getpid()}] {level}: ".encode() + line + b"\n")
+
+    def _output(self, line: bytes) -> None:
+        os.write(self._descriptor(), line)
+
+    def _descriptor(self) -> int:
+        return sys.stderr.fileno() if self._foreground else self._file
 
     def _reconnect(self) -> None:
         """Reconnect to the logging socket, which a restarted journald replaces. On failure, the next line retries."""

@@ -289,7 +289,7 @@ POINTS = [
         "os EIO",
         "the daemon exited",
     ),
-    Point("guardian", "spawn", "os:posix_spawnp", "promote", "crm_master", "before", "os EAGAIN"),
+    Point("guardian", "spawn", "food.guardian.cli_runner:_spawn", "promote", "crm_master", "before", "os EAGAIN"),
     Point("guardian", "pipe", CLI_START, "promote", "crm_master", "before", "os EMFILE", "; retrying"),
     Point("guardian", "note", RUN_DIR + "write_attribute_names", "start", "", "before", "os ENOSPC", "No space", 2),
     Point("guardian", "hear", LINK + "read", "reload", "", "before", "os EIO", "the guardian failed"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import json
 import os
 import pwd
@@ -42,11 +43,12 @@ class Guarded:
         self.directory = directory
         self.environment = {**os.environ, **self.tools.environment(), "PYTHONPATH": str(ROOT)}
         self.constants: dict[str, float] = {}  # the guardian's constants, in the form that `override_constants` takes
+        self.prelude = ""  # Python code that the guardian's process runs first
         self.process: subprocess.Popen[str] | None = None
 
     def start(self, *more: str, **environment: str) -> subprocess.Popen[str]:
         overrides = override_constants(self.constants)
-        program = f"{overrides}; import runpy; runpy.run_module('food.guardian', run_name='__main__')"
+        program = f"{overrides}\n{self.prelude}\nimport runpy; runpy.run_module('food.guardian', run_name='__main__')"
         argv = [sys.executable, "-c", program, *self.arguments, *more]
         self.process = subprocess.Popen(
             argv,
@@ -403,9 +405,7 @@ def test_the_daemon_is_told_the_reloaded_parameters(guarded: Guarded) -> None:
 def test_configuration_file_on_a_hung_disk_blocks_nothing(guarded: Guarded) -> None:
     config = guarded.directory / "food.toml"
     config.touch()
-    switch = guarded.directory / "switch"
-    guarded.environment |= {"LD_PRELOAD": str(shim.build(guarded.directory)), "SHIM_SWITCH": str(switch)}
-    guarded.environment["SHIM_ROOT"] = str(config)
+    switch = hang_on(guarded, config)
     guarded.up("backup", 100, "--config", str(config))
     switch.write_text(f"{shim.ALL} {shim.HANG}")
 
@@ -424,6 +424,78 @@ def test_configuration_file_on_a_hung_disk_blocks_nothing(guarded: Guarded) -> N
     switch.unlink()
     assert left, "no process waited for the file"
     eventually("their end", lambda: not any(map(is_left, left)))
+
+
+def hang_on(guarded: Guarded, path: Path) -> Path:
+    """Prepare for all I/O on `path` to hang while the returned file says so."""
+    switch = guarded.directory / "switch"
+    guarded.environment |= {"LD_PRELOAD": str(shim.build(guarded.directory)), "SHIM_SWITCH": str(switch)}
+    guarded.environment["SHIM_ROOT"] = str(path)
+    return switch
+
+
+@only_long
+def test_key_file_on_a_hung_disk_delays_only_the_reload(guarded: Guarded) -> None:
+    switch = hang_on(guarded, guarded.secret)
+    guarded.constants["reload.SLOW_S"] = 0.1
+    guarded.up()
+    switch.write_text(f"{shim.ALL} {shim.HANG}")
+    guarded.send_from_daemon({"reload": {"key_file": str(guarded.secret), "isolation_ms": "2500"}})
+    guarded.send_from_daemon({"order": 2, "score": 10, "why": "test"})
+    eventually("next order", lambda: guarded.tools.score == "10")
+    eventually("a warning", lambda: complaints(guarded))
+    switch.unlink()
+    told = eventually("settings", lambda: [p["settings"] for p in guarded.heard() if "settings" in p])
+    assert told[0]["isolation_ms"] == 2500
+    eventually("no warning", lambda: not complaints(guarded))
+
+
+@only_long
+def test_log_that_nobody_reads_does_not_keep_a_dead_primarys_score(guarded: Guarded) -> None:
+    guarded.up("primary", 1000, "--foreground")
+    assert guarded.process and guarded.process.stderr
+    fcntl.fcntl(guarded.process.stderr, fcntl.F_SETPIPE_SZ, 4096)
+    guarded.send_from_daemon(*[{"order": "x" * 200}] * 100, {"order": 2, "score": 10, "why": "test"})
+    eventually("next order", lambda: guarded.tools.score == "10")
+    os.kill(guarded.daemon_pid, signal.SIGKILL)
+    eventually("score gone", lambda: guarded.tools.score is None)
+    assert guarded.stop() == 0 and guarded.pid(locks.GUARDIAN_LOCK) is None
+
+
+# Records the calls that may wait for a disk or for another program, in the guardian itself and once its daemon is up.
+AUDIT = """
+import os, sys
+from food.guardian.guardian import Guardian
+record, pid, loop = os.open({record!r}, os.O_WRONLY | os.O_CREAT), os.getpid(), Guardian.loop
+def audited_loop(guardian):
+    def audit(event, arguments):
+        if event in ("open", "import", "os.listdir", "os.rename", "os.remove", "os.posix_spawn", "subprocess.Popen"):
+            if os.getpid() == pid and guardian.reconciler.phase != "starting":
+                os.write(record, f"{{arguments[0]}}\\n".encode())
+    sys.addaudithook(audit)
+    loop(guardian)
+Guardian.loop = audited_loop
+"""
+
+
+def test_the_loop_touches_no_disk_and_loads_no_program(guarded: Guarded) -> None:
+    record = guarded.directory / "record"
+    guarded.prelude = AUDIT.format(record=str(record))
+    guarded.up("primary", 1000)
+    guarded.send_from_daemon(
+        {"had_store": True},
+        {"reload": {"key_file": str(guarded.secret), "log_level": "debug"}},
+        {"order": 2, "survey": True},
+        {"order": 3, "look": "n2"},
+        {"order": 4, "attributes": {"food-state": "primary"}},
+    )
+    for field in ("settings", "survey", "look"):
+        eventually(field, lambda field=field: [packet for packet in guarded.heard() if field in packet])
+    os.kill(guarded.daemon_pid, signal.SIGKILL)
+    eventually("score gone", lambda: guarded.tools.score is None)
+    assert guarded.stop() == 0
+    paths = record.read_text().splitlines()
+    assert paths and [path for path in paths if not path.startswith((f"{guarded.run_dir}/", "/proc/", "/sys/"))] == []
 
 
 # Keys

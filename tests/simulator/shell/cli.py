@@ -94,7 +94,7 @@ class VirtualCliProcess(CliProcess):
 
     def __init__(self, sim, node, argv, now, limit_s):
         self.name, self.limit_s, self.deadline, self.status = argv[0], limit_s, now + limit_s, None
-        self.pid, self.output, self.errors, self._chunks = id(self), -1, -1, ([], [b"no connection"])
+        self.pid, self.overflowed, self._error_tail = id(self), False, b"no connection"
         self._sim, self._node, self.argv = sim, node, argv
         fault = sim.cli_faults.get((node, self.name))
         took_s = inf if fault == "hangs" else sim.cli_s(self.name)

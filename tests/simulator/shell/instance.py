@@ -43,7 +43,7 @@ class Files(Nothing):
 class Runner(cli_runner.CliRunner):
     def __init__(self, sim, node, reconciler):
         super().__init__(reconciler, NOTHING)
-        self._make = lambda argv, now, limit_s, lock: VirtualCliProcess(sim, node, argv, now, limit_s)
+        self._make = lambda argv, now, limit_s, lock, poller: VirtualCliProcess(sim, node, argv, now, limit_s)
 
     def start(self, job, now):
         with patch.object(cli_runner, "CliProcess", self._make):
@@ -68,6 +68,7 @@ class Instance(Guardian):
         self.cli_runner = Runner(sim, name, self.reconciler)
         self.files = Files()
         self.gateway = self.had_store = self.last_good = self.start_check = self.pauses = NOTHING
+        self.pending_reload = self.journal = NOTHING
         self.arguments = self.parameters = None
         self.gateway_command = self.maintain_crash_reporter = self.adoption = NOTHING
         self.conditions = list

@@ -5,16 +5,22 @@ tests/processes/test_guardian.py runs the whole loop.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pwd
+import signal
+import socket
+import subprocess
 import time
 from pathlib import Path
 
 import pytest
 
 from food.conditions.catalog import Code
+from food.guardian import guardian as module
 from food.guardian import locks
 from food.guardian.guardian import Guardian
+from food.guardian.processes import notify_systemd
 from food.shared.encryption_keys import INSECURE
 
 
@@ -71,3 +77,35 @@ def test_the_gateway_is_told_every_link(tmp_path: Path) -> None:
     assert {f"{own},10.0.0.2:10001,[fd00::2]:10001", "10.0.0.1,fd00::1"} <= {*guardian.gateway_command()}
     guardian.link.addresses = {"n1": "10.0.0.1"}
     assert own in guardian.gateway_command(), "there is no other node"
+
+
+def test_a_killed_daemon_that_cannot_exit_does_not_hold_up_the_crash_reporter(tmp_path, monkeypatch) -> None:
+    """A zombie stands for the daemon: like a process that waits for a hung disk, it shows its pending SIGKILL."""
+    monkeypatch.setattr(module, "DAEMON_EXIT_S_MAX", 0)
+    guardian, lock = new(tmp_path), locks.acquire(str(tmp_path / locks.DAEMON_LOCK))
+    with subprocess.Popen(["sleep", "60"]) as daemon:
+        locks.write_holder(lock, daemon.pid)
+        waits = iter([lambda: None, lambda: os.kill(daemon.pid, signal.SIGKILL)])
+        monkeypatch.setattr(module.time, "sleep", lambda _: next(waits)())
+        guardian.wait_for_daemon_death()
+        assert not [*waits], "it must wait for as long as the daemon may still run"
+    os.close(lock)
+
+
+def test_a_full_socket_only_delays_the_notification_of_systemd(tmp_path, monkeypatch) -> None:
+    path = str(tmp_path / "notify")
+    monkeypatch.setenv("NOTIFY_SOCKET", path)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as systemd:
+        systemd.bind(path)
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as other:
+                    other.sendto(b"other", path)
+        notify_systemd()
+        received = []
+        for _ in range(3):
+            with contextlib.suppress(BlockingIOError):
+                while True:
+                    received.append(systemd.recv(100))
+            notify_systemd()
+    assert received.count(b"READY=1") == 1
