@@ -72,8 +72,8 @@ def misplaced_parameter_error() -> str:
     for name, *_ in PARAMETERS:
         if name not in ALLOWED_WITH_EXTERNAL and parameter(name):
             option = "" if name == "args" else f"--{name.replace('_', '-')} "
-            remedy = f'unset it here, and write FOOD_OPTIONS="{option}…" in /etc/default/food@{resource_name()}'
-            return f"{name} is set and external is true: {systemd_unit()} starts the daemon, so {remedy}"
+            remedy = f'unset it, and write FOOD_OPTIONS="{option}…" in /etc/default/food@{resource_name()}'
+            return f"{name} is set and external is true: {remedy} ({systemd_unit()} starts the daemon)"
     return ""
 
 

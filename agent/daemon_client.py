@@ -109,7 +109,7 @@ def request_without_libraries(
 
     fault, detail = f"{sys.executable} cannot use pyzmq and msgpack", f"({type(cause).__name__}: {cause!s:.200})"
     # Not OCF_ERR_INSTALLED, because the daemon is running: Pacemaker reads that code as "not running" in a probe, and
-    # bans the node after any other action. The detail comes last, because Pacemaker truncates the exit reason.
+    # bans the node after any other action. The detail comes last, where a long exit reason can omit it.
     failure = OcfError(
         OCF_ERR_GENERIC, f"{fault}: if Python was changed, switch back; otherwise reinstall them {detail}"
     )

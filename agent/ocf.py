@@ -1,4 +1,4 @@
-"""The OCF interface: exit codes, Pacemaker's environment variables, the action's deadline, and error reporting."""
+"""The OCF interface: exit codes, Pacemaker's environment variables, the action's deadline, and logging."""
 
 import os
 import sys
@@ -98,12 +98,6 @@ class ActionTimer:
 
 
 timer = ActionTimer()
-
-
-def ocf_exit_reason(text: str) -> None:
-    """Set the text that Pacemaker shows beside a failed action."""
-    prefix = os.environ.get("OCF_EXIT_REASON_PREFIX", "ocf-exit-reason:")
-    print(prefix + " ".join(text.split()), file=sys.stderr)
 
 
 def ocf_log(level: str, text: str) -> None:

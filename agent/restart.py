@@ -20,6 +20,7 @@ from agent.command_line import (
     split_reloadable,
     systemd_unit,
 )
+from agent.exit_reason import NOT_RESTARTED
 from agent.ocf import (
     MARGIN_FRACTION,
     OCF_ERR_GENERIC,
@@ -157,7 +158,7 @@ def restart_instance(lock: int, timeout_ms: int) -> None:
     except OcfError as error:
         ocf_log("error", f"restart failed: {error}")
         remove_run_file("reason")
-        write_run_file("reason", f"it did not start with the new parameters: {error}")  # for the next monitor
+        write_run_file("reason", f"{NOT_RESTARTED}{error}")  # for the next monitor
         timer.reset()
         stop_instance()  # the daemon may merely have been too slow
 

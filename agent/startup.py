@@ -7,6 +7,7 @@ import time
 from agent.command_line import reloadable_settings, systemd_unit
 from agent.daemon_client import DaemonNotRunning, NotReady, RequestTimeout, request
 from agent.diagnosis import recorded_reason
+from agent.exit_reason import NOT_STARTED, START_TIMED_OUT
 from agent.late_mount import retry_if_mount_missing
 from agent.ocf import (
     OCF_ERR_ARGS,
@@ -85,17 +86,17 @@ def launch_guardian(arguments: list[str]) -> None:
         if exited:
             retry_if_mount_missing(stderr)
             reason = recorded_reason()
-            text = f"the daemon did not start: {reason}" if reason else stderr
+            text = NOT_STARTED + reason if reason else stderr
             raise error_from_exit(os.waitstatus_to_exitcode(status), text)
         if saw_socket and not is_daemon_running() and has_run_file("reason"):
             # The guardian keeps running until a stop, so that it can report the death.
-            raise DiedDuringStart(OCF_ERR_GENERIC, f"the daemon did not start: {recorded_reason()}")
+            raise DiedDuringStart(OCF_ERR_GENERIC, NOT_STARTED + recorded_reason())
         return True
 
     problem = wait_until_ready(check_guardian, confirm_ready)
     if problem:
         reason = (problem == NOT_UP and recorded_reason()) or problem
-        raise OcfError(OCF_ERR_GENERIC, f"food's start timed out: {reason}")
+        raise OcfError(OCF_ERR_GENERIC, START_TIMED_OUT + reason)
 
 
 def wait_until_ready(check_guardian: "Callable[[bool], bool]", query_daemon: "Callable[[float], None]") -> str:

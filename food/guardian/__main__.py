@@ -46,7 +46,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return EXIT_ARGUMENTS
     except KeyMissing as error:
         # Exit status 6 would stop the resource on every node, although only this node lacks the file.
-        print(f"{error}, or {PLAINTEXT_HINT}", file=sys.stderr)
+        print(f"{error}. Or, set {PLAINTEXT_HINT}", file=sys.stderr)
         return EXIT_INSTALLED
     except StartRefused as refused:
         print(refused, file=sys.stderr)

@@ -392,7 +392,7 @@ def run(name: str, how: Callable[[Path], object]) -> Fault:
 
 ELSEWHERE = "nodelist.node.0.name (str) = n7\nnodelist.node.0.ring0_addr (str) = 10.0.0.7\n"
 TWO = NODES.format("10.0.0.1") + "nodelist.node.1.name (str) = n2\nnodelist.node.1.ring0_addr (str) = 10.0.0.2\n"
-OTHER_PROGRAM = "another program, or another food resource, is using that port: choose another `port`"
+OTHER_PROGRAM = "free that port, or choose another `port`"
 PLACES = (
     Place(
         "the log's port is taken", lambda n: taken(n, 0), GENERIC, f"cannot listen on {ADDRESS}:{PORT}: Address already"
@@ -955,7 +955,7 @@ class Finder:
         return None if name == {!r} else path_finder.find_spec(name, *more)
 sys.meta_path[-1] = Finder
 """
-REMEDY = "if Python was changed, switch back; otherwise install python3-zmq, python3-msgpack and"
+REMEDY = "if Python was changed, switch back; otherwise install what is missing (python3-zmq, python3-msgpack and"
 
 
 class Lacking(NamedTuple):

@@ -500,7 +500,7 @@ def test_unknown_action_and_usage(node: AgentNode) -> None:
 
 def test_exit_reason_has_pacemakers_prefix(node: AgentNode) -> None:
     assert node("frobnicate", OCF_EXIT_REASON_PREFIX="why:") == 3
-    assert node.errors.startswith("why:unknown action")
+    assert node.errors.splitlines()[-1].startswith("why:unknown action")
 
 
 def test_an_unexpected_error_is_exit_code_1_with_a_reason(node: AgentNode) -> None:

@@ -91,10 +91,17 @@ class AgentNode:
             timeout=2 * HANG_TIMEOUT_S,
         )
         self.output, self.errors = done.stdout, done.stderr
+        assert len(self.shown_reason.encode()) <= 128, f"Pacemaker would cut off the end of {self.shown_reason!r}"
         return done.returncode
 
     @property
     def reason(self) -> str:
+        """The last action's whole exit reason. If the agent has shortened it, that is the line before."""
+        found = re.findall(r"^food: (.*)\nocf-exit-reason:", self.errors, re.MULTILINE)
+        return str(found[-1]) if found else self.shown_reason
+
+    @property
+    def shown_reason(self) -> str:
         found = re.findall(r"^ocf-exit-reason:(.*)$", self.errors, re.MULTILINE)
         return str(found[-1]) if found else ""
 

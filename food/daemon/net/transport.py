@@ -657,7 +657,7 @@ def _bracketed(address: str) -> str:
 
 def _bind_error(address: str, port: int, error: zmq.ZMQError | OSError) -> str:
     if error.errno == zmq.EADDRINUSE:
-        remedy = "another program, or another food resource, is using that port: choose another `port`"
+        remedy = "free that port, or choose another `port`"
     elif error.errno == zmq.EADDRNOTAVAIL:
         remedy = "that address is not one of this node's: check `address` or Corosync's node list"
     else:

@@ -512,7 +512,7 @@ def _require_sound_machine(directory: Path) -> None:
     """
     untouched = f"the store in {directory} was left as it is"
     if refusal := blake2b_error():
-        raise StoreBroken(f"{refusal}; {untouched}")
+        raise StoreBroken(f"{refusal} ({untouched})")
     try:
         _Sample().write_and_read()
     except MemoryError as error:
@@ -520,7 +520,7 @@ def _require_sound_machine(directory: Path) -> None:
     except Exception as error:
         raise StoreBroken(
             f"{sys.executable} failed food's storage self-test ({type(error).__name__}: {error}): reinstall Python,"
-            f" SQLite, msgpack and sortedcontainers; {untouched}"
+            f" SQLite, msgpack and sortedcontainers ({untouched})"
         ) from error
 
 

@@ -50,8 +50,7 @@ def check_installed() -> None:
     # This is what importlib.util.find_spec does, but importing that takes 0.5 ms.
     missing = [name for name in NEEDED_MODULES if not any(finder.find_spec(name, None) for finder in sys.meta_path)]
     if missing:
-        # Pacemaker shows only the first 128 characters.
-        remedy = f"if Python was changed, switch back; otherwise install {PACKAGE_HINT}"
+        remedy = f"if Python was changed, switch back; otherwise install what is missing ({PACKAGE_HINT})"
         raise StartRefused(EXIT_INSTALLED, f"{sys.executable} lacks {', '.join(missing)}: {remedy}")
 
 

@@ -98,7 +98,7 @@ def test_a_taken_port_is_named_with_the_remedy(run_dir: Path, offset: int) -> No
     with socket.create_server((HERE, PORT + offset)), pytest.raises(CannotListen) as caught:
         Transport(HERE, PORT, run_dir, keys=KEYS)
     assert f"{HERE}:{PORT + offset}" in str(caught.value)
-    assert "another program, or another food resource, is using that port: choose another `port`" in str(caught.value)
+    assert "free that port, or choose another `port`" in str(caught.value)
 
 
 @pytest.mark.usefixtures("impatient")
@@ -290,7 +290,7 @@ def test_a_link_that_is_added_is_listened_on_or_named(run_dir: Path) -> None:
         assert [listening(PORT + offset) for offset in range(3)] == [{HERE, THERE, ELSEWHERE}] * 3
         assert opened.endpoint == f"{THERE}:{PORT + 2}"
         with create_server((ALSO_THERE, PORT)):
-            assert "is using that port" in opened.set_links(f"{THERE},{ALSO_THERE}")[0]
+            assert "Address already in use" in opened.set_links(f"{THERE},{ALSO_THERE}")[0]
         assert opened.change_keys(derive(bytes(32), "food", "/new")) == []
     finally:
         opened.close()
