@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
+from food import __version__
 from food.client.status import MemberStatus, NodeStatus, Promotion, Status, Usage
 from food.client.text import printable
 from food.conditions.entry import Kind
@@ -47,6 +48,7 @@ def describe(status: Status) -> str:
     parts += [printable(node.no_space, NO_SPACE_CHARS_MAX) for node in status.nodes.values() if node.no_space]
     parts.append("\n".join(_warnings(status.nodes.values())))
     parts.append(_versions(status.nodes.values()))
+    parts.append(_pending_restart(status))
     clusters = {printable(node.cluster) for node in status.nodes.values() if node.cluster}
     if len(clusters) > 1:
         parts.append("These nodes belong to different clusters: " + ", ".join(sorted(clusters)) + ".")
@@ -240,6 +242,18 @@ def _versions(nodes: Iterable[NodeStatus]) -> str:
         running.setdefault(_name(node.version or "an older one"), []).append(_name(node.node))
     texts = (f"{', '.join(sorted(names))}: {version}" for version, names in sorted(running.items()))
     return f"Versions differ: {'; '.join(texts)}." if len(running) > 1 else ""
+
+
+def _pending_restart(status: Status) -> str:
+    """Return a sentence if the daemon on this machine does not run the installed version, or else "".
+
+    The installed version is foodctl's own, so it says nothing about other machines.
+    """
+    for endpoint, node in status.nodes.items():
+        if endpoint.startswith(("/", "ipc://")) and node.version != __version__:
+            name, running = _name(node.node), _name(node.version or "an older one")
+            return f"Version {__version__} is installed here, but {name} runs {running} until food restarts on it."
+    return ""
 
 
 # --- Cells ---
