@@ -18,7 +18,7 @@ TOOLS_MAX = 32  # more than one per job kind, so that hanging tools cannot block
 OUTPUT_BYTES_MAX = 1024 * 1024  # of standard output; a tool that prints more fails, because a part could mislead
 ERROR_TAIL_BYTES = 4096  # how much of standard error is kept
 ERROR_CHARS_MAX = 500  # of its last line, which goes into packets to the daemon
-READ_BYTES = 65536  # a pipe's capacity, so one read gets all that an exited tool has left
+READ_BYTES = 65536
 WAKEUPS_MAX = 64  # how often one tool's output may wake the loop
 THROTTLED_READ_S = 0.02  # the interval at which it is read after that
 LOCK_DESCRIPTOR = 3
@@ -66,8 +66,11 @@ class CliProcess:
         """Whether the tool has printed so often that its pipes no longer wake the loop, and are read on a timer."""
         return self._wakeups_left == 0
 
-    def read(self) -> None:
-        """Read one chunk from each of the tool's pipes, and kill the tool if its output is too long."""
+    def read(self) -> bool:
+        """Read one chunk from each of the tool's pipes, and return whether there was any.
+
+        This kills the tool if its output is too long.
+        """
         self._stdout, output = self._read_pipe(self._stdout)
         self._stderr, errors = self._read_pipe(self._stderr)
         self._output += output
@@ -81,6 +84,7 @@ class CliProcess:
             if self.is_throttled:
                 self._unregister(self._stdout)
                 self._unregister(self._stderr)
+        return bool(output or errors)
 
     def _read_pipe(self, descriptor: int) -> tuple[int, bytes]:
         """Return the descriptor and the data that was waiting. At end of file, close it and return -1 instead.
@@ -199,7 +203,9 @@ class CliRunner:
                 self._finish(job, tool, now)
 
     def _finish(self, job: Job, tool: CliProcess, now: float) -> None:
-        tool.read()
+        for _ in range(OUTPUT_BYTES_MAX // READ_BYTES + 1):  # bounded, because a child of the tool may still print
+            if not tool.read():
+                break
         self._unregister(job, tool)
         assert tool.status is not None
         if tool.overflowed:

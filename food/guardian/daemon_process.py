@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 PR_SET_PDEATHSIG = 1
 PACKET_BYTES_MAX = 64 * 1024
 PACKETS_PER_ITERATION = 64
-STDERR_BYTES_PER_ITERATION = 64 * 1024  # a pipe's capacity
+STDERR_BYTES_PER_ITERATION = 64 * 1024
 STDERR_LINES_PER_ITERATION = 100  # of a child's flood of lines, only the last are logged
 DAEMON_NICE = -10  # high priority, because CPU starvation beyond the watchdog timeout causes a failover
 UNSENT_MAX = 256  # a daemon that leaves this many packets unread is effectively dead

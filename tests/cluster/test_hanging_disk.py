@@ -86,6 +86,26 @@ def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluste
     cluster.assert_converged()
 
 
+@only_release
+def test_the_role_moves_if_the_guardian_is_killed_while_the_disk_hangs(on_a_disk_of_its_own: Cluster) -> None:
+    cluster = on_a_disk_of_its_own
+    node = cluster.hosts[0]
+    cluster.operator("pcs", "resource", "update", RESOURCE, "watchdog_ms=600000")
+    cluster.settle()
+    if cluster.primary() != node:
+        cluster.operator("pcs", "resource", "move", cluster.clone, node, "--promoted")
+        cluster.settle()
+    guardian, state = cluster.guardian(node), ["cat", f"/proc/{cluster.daemon(node)}/status"]
+    with cluster.load() as load, frozen(cluster, node):
+        cluster.wait(lambda: "State:\tD" in cluster.lab.run(node, state).stdout, "a daemon that waits for its disk")
+        cluster.operator("kill", "-KILL", str(guardian), node=node)
+        cluster.wait_primary_not(node)
+        wait_served(cluster, load)
+    cluster.settle()
+    assert_clean(load)
+    cluster.assert_converged()
+
+
 @only_long
 def test_a_daemon_whose_disk_hangs_is_spared_if_too_few_others_run(on_a_disk_of_its_own: Cluster) -> None:
     cluster = on_a_disk_of_its_own
