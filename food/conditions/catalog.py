@@ -338,7 +338,7 @@ class Code(Enum):
     BLOCKED_MAINTENANCE = Entry(Kind.FAILOVER, WARNING,
         "the cluster is in maintenance mode, so Pacemaker would neither fence nor promote", doc="End the maintenance.")
     BLOCKED_FENCING_DISABLED = Entry(Kind.FAILOVER, WARNING, "fencing is disabled",
-        "pcs property set stonith-enabled=true", doc="Two nodes need fencing.")
+        "{command}", doc="Two nodes need fencing. Run the command, which names the option that is in effect.")
     BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING,
         "{node} could not take over alone, because {peer} has not confirmed the member list yet{cause}",
         doc="This is normal for a second after a start. If it persists, the peer runs a version without two-node mode.")

@@ -367,7 +367,7 @@ class Pair:
         if (check := self._last_checks.get(node)) is None:
             return Code.BLOCKED_PEER_CHECK_FAILS(node=own.node, peer=node)
         if check.fencing_disabled:
-            return Code.BLOCKED_FENCING_DISABLED()
+            return Code.BLOCKED_FENCING_DISABLED(command=check.fencing_remedy, with_remedy=bool(check.fencing_remedy))
         if not self._seen_running(peer):
             return Code.BLOCKED_PEER_NOT_SHOWN(node=own.node, peer=node)
         if check.left:

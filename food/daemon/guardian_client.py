@@ -151,6 +151,7 @@ class GuardianClient:
             maintenance=found["maintenance"],
             former=ProcessId(*former) if former else None,
             began=Moment(*start) if start else None,
+            fencing_remedy=found.get("fencing_remedy", ""),
         )
         pair.on_peer_check(check, now_ms)
 

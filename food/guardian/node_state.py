@@ -4,10 +4,11 @@ They read the fencing history, the node's state in the CIB, and Corosync's membe
 """
 
 from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, xpath_literal
+from food.shared.cluster_options import NEW_NAMES, ClusterOptions, NvSet, is_false, is_true
 from food.shared.pause_threshold import CMAP_PREFIXES, pause_threshold_ms
 
-FENCING_ENABLED = "fencing-enabled", "stonith-enabled"  # a cluster option's names; the newer one counts if both are set
-MAINTENANCE = "maintenance-mode"
+FENCING_ENABLED, MAINTENANCE = "stonith-enabled", "maintenance-mode"
+OPTION_NAMES = (FENCING_ENABLED, NEW_NAMES[FENCING_ENABLED], MAINTENANCE)
 OCF_NOT_INSTALLED, OCF_NOT_RUNNING = "5", "7"  # an agent's exit status, as the CIB shows it
 EVENTS_MAX = 1_000  # per node, so that a peer check fits into a packet. Pacemaker keeps 500 for all nodes together
 
@@ -90,7 +91,7 @@ def _utc(text: str) -> str:
 class NodeState:
     """A node's status in the CIB, and the cluster options that decide whether it would be fenced."""
 
-    __slots__ = ("_operations", "attributes", "id", "left", "lost", "off", "online")
+    __slots__ = ("_operations", "attributes", "id", "left", "lost", "off", "online", "options")
 
     def __init__(self, elements: Elements) -> None:
         self.attributes: dict[str, str] = {}
@@ -106,6 +107,7 @@ class NodeState:
                 has_history = True
             elif tag == "lrm_rsc_op":
                 self._operations[fields.get("id", "")] = fields
+        self.options = _cluster_options(elements)
         self.id = state.get("id", "")  # Corosync's node ID
         # Since Pacemaker 2.1.7 `in_ccm` and `crmd` are times, and 0 while the node is away.
         self.lost = state.get("in_ccm") in ("false", "0")
@@ -118,12 +120,21 @@ class NodeState:
 
     @property
     def fencing_disabled(self) -> bool:
-        enabled = next((self.attributes[name] for name in FENCING_ENABLED if name in self.attributes), "")
-        return enabled.lower() in ("false", "off", "no", "n", "0")
+        """Whether fencing is off, or is off while some rule applies."""
+        values = [self.options.get(FENCING_ENABLED), *self.options.overrides_by_rule(FENCING_ENABLED).values()]
+        return any(map(is_false, values))
+
+    @property
+    def fencing_remedy(self) -> str:
+        """The command that turns fencing on, or that shows the rule which turns it off."""
+        if any(map(is_false, self.options.overrides_by_rule(FENCING_ENABLED).values())):
+            return "see the rule in cibadmin --query --scope crm_config"
+        return self.options.command(FENCING_ENABLED, "true")
 
     @property
     def maintenance(self) -> bool:
-        return self.attributes.get(MAINTENANCE, "").lower() in ("true", "on", "yes", "y", "1")
+        """Whether the cluster is in maintenance mode. If a rule causes that, crm_mon shows the clone as unmanaged."""
+        return is_true(self.options.get(MAINTENANCE))
 
     def operation(self, resource: str) -> tuple[int, int] | None:
         """Return (completion time, call ID) of the resource's last operation on this node, or None.
@@ -169,21 +180,40 @@ class NodeState:
         return found.get("operation", ""), found.get("rc-code", ""), found.get("op-status", "")
 
 
+def _cluster_options(elements: Elements) -> ClusterOptions:
+    """Collect the cluster options from a flat list, in which each set is followed by its rule and its nvpairs."""
+    feature_set, sets = "", list[NvSet]()
+    for tag, fields in elements:
+        if tag == "cib":
+            feature_set = fields.get("crm_feature_set", "")
+        elif tag == "cluster_property_set":
+            sets.append(NvSet(fields))
+        elif sets and tag == "rule":
+            sets[-1].has_rule = True
+        elif sets and tag == "nvpair" and fields.get("name") in OPTION_NAMES:
+            sets[-1].add(fields)
+    return ClusterOptions(feature_set, sets)
+
+
 def get_node_state(instance: Instance, node: str) -> Argv:
     """Return the cibadmin command that reads a node's status and the fencing options in one atomic query.
 
     It selects single elements, because a node's full status takes more than a kilobyte per resource.
     """
     state, resource = f"/cib/status/node_state[@uname={xpath_literal(node)}]", instance.resource
-    options = " or ".join(f"@name='{name}'" for name in (*FENCING_ENABLED, MAINTENANCE))
+    options = " or ".join(f"@name='{name}'" for name in OPTION_NAMES)
+    sets = "/cib/configuration/crm_config/cluster_property_set"
     paths = (
+        "/cib",  # for its feature set
         state,
         f"{state}/transient_attributes/*/nvpair[@name={xpath_literal(f'{resource}-store')}]",
         f"{state}/transient_attributes/*/nvpair[@name={xpath_literal(f'{resource}-ended')}]",
         f"{state}/lrm",
         f"{state}/lrm/*/*/lrm_rsc_op[@id={xpath_literal(f'{resource}_last_0')}]",
         f"({state}/lrm/*/*/lrm_rsc_op)[1]",  # shows whether the node has any operation history
-        f"/cib/configuration/crm_config/cluster_property_set/nvpair[{options}]",
+        sets,
+        f"{sets}/rule",
+        f"{sets}/nvpair[{options}]",
     )
     return ["cibadmin", "--query", "--no-children", "--xpath", " | ".join(paths)]
 

@@ -82,6 +82,7 @@ class PeerCheck(TypedDict):
     fenced: list[int]
     fencing_failed: str
     fencing_disabled: bool
+    fencing_remedy: NotRequired[str]  # a guardian of 0.4.0 or older does not send it
     operation: tuple[int, int] | None
     lost: bool
     joins: int | None

@@ -61,7 +61,7 @@ CASES = {
     # Can every node be fenced?
     "fencing off": Case("pcs property set stonith-enabled=false", "danger fencing-off", live=True),
     "fencing off, three nodes": Case("pcs property set stonith-enabled=false", "danger fencing-off", nodes=3),
-    "fencing off by its new name": Case("pcs property set fencing-enabled=false --force", "danger fencing-off"),
+    "a name that Pacemaker ignores before 3.0.2": Case("pcs property set fencing-enabled=false --force", ""),
     "a node without a device": Case(ONLY_N2, "danger no-fence-device", live=True),
     "a host map, in other capitals": Case("pcs stonith update fencing pcmk_host_list= 'pcmk_host_map=N1:4;n2:5'", ""),
     "a disabled device": Case("pcs stonith disable fencing", "danger no-fence-device, danger no-fence-device"),

@@ -179,9 +179,9 @@ def _replace_variable(word: str, sample: list[str]) -> str:
         return word
     if is_pair and key in VALUES:
         return word.replace(VARIABLE, VALUES[key])
-    if is_pair or not sample:
+    if (is_pair and key != VARIABLE) or not sample:
         raise Unclassified(f"add a sample for {word} to VALUES or SUBCOMMANDS")
-    return word.replace(VARIABLE, sample[0])
+    return sample[0] if is_pair else word.replace(VARIABLE, sample[0])
 
 
 # What pcs 0.11.6 to 0.12.3 deprecate, for machines with an older pcs: a pattern, and the form to use instead.

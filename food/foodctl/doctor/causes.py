@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from food.client.text import printable
 from food.conditions.catalog import Code, Condition
 from food.foodctl.doctor import installation, instances
-from food.foodctl.doctor.cib import Resource, is_false, is_true
+from food.foodctl.doctor.cib import Resource, is_true
 from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.instances import Instance
 from food.foodctl.doctor.locations import hosts
@@ -107,10 +107,9 @@ def unmanaged(facts: Facts, resource: Resource) -> Iterator[Condition]:
     """Yield the settings that keep Pacemaker from acting on the resource on any node."""
     if is_true(facts.cib.option("maintenance-mode")):
         yield Code.CLUSTER_MAINTENANCE(command=facts.commands.option("maintenance-mode", "false"))
-    for name, default, is_set in (("is-managed", "true", is_false), ("maintenance", "false", is_true)):
-        if is_set(resource.option(name)):
-            command = facts.commands.unset_meta(resource, name, default)
-            yield Code.CLONE_UNMANAGED(clone=resource.top, setting=f"{name}={resource.option(name)}", command=command)
+    for name, default in resource.unmanaged_by():
+        command = facts.commands.unset_meta(resource, name, default)
+        yield Code.CLONE_UNMANAGED(clone=resource.top, setting=f"{name}={resource.option(name)}", command=command)
 
 
 def unfenced(facts: Facts) -> list[Condition]:

@@ -7,46 +7,30 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from xml.etree.ElementTree import Element
 
-INFINITY = 1_000_000
+from food.shared.cluster_options import INFINITY as INFINITY
+from food.shared.cluster_options import PACEMAKER_3_0_0, ClusterOptions, NvSet
+from food.shared.cluster_options import is_false as is_false
+from food.shared.cluster_options import is_true as is_true
+from food.shared.cluster_options import score as score
+
 PROMOTED = ("Promoted", "Master")
 LEGACY_ROLES = {"Promoted": "Master", "Unpromoted": "Slave"}
 NEW_ROLES_SCHEMA = (3, 7)  # older CIB schemas accept only the legacy names
-# Pacemaker 3.0.2 has new names for these options. If both are set, the new one applies.
-NEW_NAMES = {
-    "stonith-enabled": "fencing-enabled",
-    "stonith-action": "fencing-action",
-    "stonith-timeout": "fencing-timeout",
-    "stonith-watchdog-timeout": "fencing-watchdog-timeout",
-}
-UNITS_S = {"": 1.0, "s": 1.0, "sec": 1.0, "ms": 0.001, "msec": 0.001, "m": 60.0, "min": 60.0, "h": 3600.0, "hr": 3600.0}
-ISO_DURATION = re.compile(r"p(?:(\d+)d)?(?:t(?:(\d+)h)?(?:(\d+)m)?(?:(\d+)s)?)?")
-ISO_UNITS_S = (86_400, 3_600, 60, 1)
-
-
-def is_true(value: str | None) -> bool:
-    return (value or "").lower() in ("true", "yes", "y", "on", "1")
-
-
-def is_false(value: str | None) -> bool:
-    return (value or "").lower() in ("false", "no", "n", "off", "0")
-
-
-def score(text: str | None) -> int:
-    """Parse a Pacemaker score. Invalid text counts as 0, as in Pacemaker."""
-    found = re.fullmatch(r"([+-]?)(INFINITY|\d{1,18})", (text or "").strip())
-    if not found:
-        return 0
-    size = INFINITY if found[2] == "INFINITY" else min(int(found[2]), INFINITY)
-    return -size if found[1] == "-" else size
+NO_POWEROFF_SCHEMA = (4, 0)  # stonith-action=poweroff means "off" only in older schemas
+# Pacemaker drops a fraction, and compares only the beginning of a unit: "1.5minutes" is 60 s.
+DURATION = re.compile(r"\s*([+-]?\d+)[\d.]*\s*(?:(ms|us|s|m|h).*)?", re.IGNORECASE)
+UNITS_S = {"": 1.0, "s": 1.0, "ms": 0.001, "us": 0.000_001, "m": 60.0, "h": 3600.0}
+ISO_DURATION = re.compile(r"P(?:(\d+)W)?(?:(\d+)D)?T?(?:(\d+)H)?(?:(\d+)M)?(?:(\d+)S)?")
+ISO_UNITS_S = (604_800, 86_400, 3_600, 60, 1)
+CASELESS_OPTIONS = ("no-quorum-policy", "node-health-strategy")
 
 
 def seconds(text: str | None) -> float:
     """Parse a duration such as 5, 5s, 500ms or PT1M30S into seconds. Invalid text counts as 0."""
-    text = (text or "").strip().lower()
-    if iso := ISO_DURATION.fullmatch(text):
+    if iso := ISO_DURATION.fullmatch(text or ""):
         return sum(float(count or 0) * unit_s for count, unit_s in zip(iso.groups(), ISO_UNITS_S, strict=True))
-    found = re.fullmatch(r"(-?\d+(?:\.\d+)?) *([a-z]*)", text)
-    return float(found[1]) * UNITS_S.get(found[2], 0.0) if found else 0.0
+    found = DURATION.fullmatch(text or "")
+    return float(found[1]) * UNITS_S[(found[2] or "").lower()] if found else 0.0
 
 
 @dataclass(frozen=True, repr=False)  # the parameters may contain passwords
@@ -62,6 +46,7 @@ class Resource:
     operations: list[dict[str, str]]
     clone: str  # "" if it is in none
     promotable: bool
+    feature_set: tuple[int, ...] = ()  # of the Pacemaker that reads these settings
 
     @property
     def id(self) -> str:
@@ -75,6 +60,22 @@ class Resource:
     @property
     def is_disabled(self) -> bool:
         return self.option("target-role").lower() in ("stopped", "unpromoted", "slave")
+
+    @property
+    def migration_threshold(self) -> int:
+        """The fail count that keeps the resource off a node."""
+        threshold = score(self.option("migration-threshold"))
+        if threshold < 0:
+            return 1 if self.feature_set < PACEMAKER_3_0_0 else INFINITY
+        return threshold or INFINITY
+
+    def unmanaged_by(self) -> Iterator[tuple[str, str]]:
+        """Yield the name and default of each meta attribute that keeps Pacemaker from managing the resource."""
+        managed = self.meta.get("is-managed", ("true", ""))[0]
+        if not is_true(managed) and managed.lower() != "default":  # an invalid value counts as false
+            yield "is-managed", "true"
+        if is_true(self.option("maintenance")):
+            yield "maintenance", "false"
 
     def option(self, name: str) -> str:
         return self.meta.get(name, ("", ""))[0]
@@ -93,10 +94,11 @@ class Resource:
 class Cib:
     def __init__(self, root: Element) -> None:
         self.root = root
+        schema = re.fullmatch(r"pacemaker-(\d+)\.(\d+)", root.get("validate-with", ""))
+        self._schema = tuple(map(int, schema.groups())) if schema else ()
         self._by_id = {element.get("id"): element for element in root.iterfind("configuration//*[@id]")}
         sets = root.findall("configuration/crm_config/cluster_property_set")
-        self._options = self._merge_nvpairs(sets, first="cib-bootstrap-options")
-        self.in_later_sets = self._merge_nvpairs(sets[1:]).keys()
+        self.options = ClusterOptions(root.get("crm_feature_set", ""), map(self._nvset, sets))
         self.resources = list(self._resources(root.iterfind("configuration/resources/*"), []))
         self._referenced_ids = {
             tag.get("id", ""): [one.get("id", "") for one in tag] for tag in root.iterfind("configuration/tags/tag")
@@ -118,15 +120,24 @@ class Cib:
 
     def role_name(self, role: str) -> str:
         """Return the name for Promoted or Unpromoted that this CIB's schema accepts."""
-        schema = re.fullmatch(r"pacemaker-(\d+)\.(\d+)", self.root.get("validate-with", ""))
-        return LEGACY_ROLES[role] if schema and tuple(map(int, schema.groups())) < NEW_ROLES_SCHEMA else role
+        return LEGACY_ROLES[role] if self._schema and self._schema < NEW_ROLES_SCHEMA else role
 
     def option_name(self, name: str) -> str:
-        """Return the name that the CIB uses for a cluster option: its new `fencing-*` name if set, else `name`."""
-        return NEW_NAMES[name] if NEW_NAMES.get(name) in self._options else name
+        """Return the name under which a cluster option takes effect: `name`, or its new `fencing-*` name."""
+        return self.options.name_in_effect(name)
 
     def option(self, name: str) -> str:
-        return self._options.get(self.option_name(name), "")
+        """Return a cluster option's value as Pacemaker understands it, or "" if its default applies."""
+        value = self.options.get(name)
+        if value is None:
+            return ""
+        if name == "stonith-watchdog-timeout":  # any invalid text, such as "auto" or "off", acts as a negative value
+            return value if DURATION.fullmatch(value) else "-1"
+        if value == "poweroff" and self._schema >= NO_POWEROFF_SCHEMA:
+            return ""
+        if name.endswith(("-delay", "-timeout")) and seconds(value) < 0:
+            return ""
+        return value.lower() if name in CASELESS_OPTIONS else value
 
     def attributes(self, node: str) -> dict[str, str]:
         """Return a node's attributes. Transient values override permanent ones."""
@@ -147,19 +158,19 @@ class Cib:
     def _resolved(self, element: Element) -> Element:
         return self._by_id.get(element.get("id-ref"), element)
 
-    def _merge_nvpairs(self, sets: Iterable[Element], first: str = "") -> dict[str, str]:
-        """Merge nvpair sets into one dictionary, skipping sets that have a rule.
+    def _nvset(self, element: Element) -> NvSet:
+        element = self._resolved(element)
+        found = NvSet(element.attrib, has_rule=element.find("rule") is not None)
+        for pair in element.iterfind("nvpair"):
+            found.add(self._resolved(pair).attrib | pair.attrib)
+        return found
 
-        The set with the ID `first` takes precedence, and then the set with the highest score.
-        """
+    def _merge_nvpairs(self, sets: Iterable[Element]) -> dict[str, str]:
+        """Merge nvpair sets into one dictionary, skipping sets that have a rule. The highest score takes precedence."""
         found: dict[str, str] = {}
-        for one in sorted(
-            map(self._resolved, sets), key=lambda one: (one.get("id") != first, -score(one.get("score")))
-        ):
-            for pair in one.iterfind("nvpair") if one.find("rule") is None else ():
-                source = self._resolved(pair)
-                if source.get("value"):
-                    found.setdefault(pair.get("name") or source.get("name", ""), source.get("value", ""))
+        for one in sorted(map(self._nvset, sets), key=lambda one: -one.score):
+            if not one.has_rule:
+                found = one.values | found
         return found
 
     def _resources(self, elements: Iterable[Element], ancestors: list[Element]) -> Iterator[Resource]:
@@ -179,6 +190,9 @@ class Cib:
             meta |= {
                 name: (value, owner) for name, value in self._merge_nvpairs(source.findall("meta_attributes")).items()
             }
+        parameters: dict[str, str] = {}
+        for source in reversed([*own, *ancestors, *self.root.findall("configuration/rsc_defaults")]):
+            parameters |= self._merge_nvpairs(source.findall("instance_attributes"))
         for_operations = self.root.findall("configuration/op_defaults/meta_attributes")
         clone = next((one for one in ancestors if one.tag != "group"), Element("none"))
         return Resource(
@@ -186,7 +200,7 @@ class Cib:
             standard=own[-1].get("class", ""),
             provider=own[-1].get("provider", ""),
             agent=own[-1].get("type", ""),
-            parameters=self._merge_nvpairs(found for source in own for found in source.iterfind("instance_attributes")),
+            parameters={name: value for name, value in parameters.items() if value},
             meta=meta,
             operations=[
                 self._merge_nvpairs([*op.findall("meta_attributes"), *for_operations]) | op.attrib
@@ -196,4 +210,5 @@ class Cib:
             clone=clone.get("id", ""),
             promotable=clone.tag == "master"
             or is_true(self._merge_nvpairs(clone.findall("meta_attributes")).get("promotable")),
+            feature_set=self.options.feature_set,
         )

@@ -65,11 +65,7 @@ class Commands(NamedTuple):
 
     def option(self, name: str, value: str) -> str:
         """Return the command that sets a cluster option."""
-        actual = self.cib.option_name(name)
-        plain = f"crm_attribute --name {actual} {f'--update {value}' if value else '--delete'}"
-        if actual != name or name in self.cib.in_later_sets:  # pcs may lack a new name, and changes only the first set
-            return plain
-        return self._pcs_or_plain(("property", "set", f"{name}={value}"), plain)
+        return self.cib.options.command(name, value, has_pcs=self.has_pcs)
 
     def begin_standby(self, node: str) -> str:
         plain = shlex.join(["crm_attribute", "--node", node, "--name", "standby", "--update", "on"])

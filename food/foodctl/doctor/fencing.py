@@ -37,7 +37,7 @@ def devices(cib: Cib) -> list[Resource]:
 
 def has_host_list(device: Resource) -> bool:
     listed = "pcmk_host_list" in device.parameters or "pcmk_host_map" in device.parameters
-    return device.parameters.get("pcmk_host_check", "static-list" if listed else "") == "static-list"
+    return device.parameters.get("pcmk_host_check", "static-list" if listed else "").lower() == "static-list"
 
 
 def has_sbd_disk(cib: Cib) -> bool:

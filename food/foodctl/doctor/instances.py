@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from xml.etree.ElementTree import Element
 
-from food.foodctl.doctor.cib import INFINITY, Cib, Resource, is_false, is_true, score
+from food.foodctl.doctor.cib import Cib, Resource, is_false, is_true, score
 
 OCF_SUCCESS, OCF_ERR_INSTALLED, OCF_RUNNING_PROMOTED = "0", "5", "8"
 OCF_HARD_ERRORS = ("2", "3", "4", OCF_ERR_INSTALLED, "6")  # they keep a resource off the node until a cleanup
@@ -68,7 +68,7 @@ def hard_failure(cib: Cib, resource: Resource, node: str) -> Element | None:
 
 def reached_fail_limit(cib: Cib, resource: Resource, node: str) -> bool:
     counts = (value for name, value in cib.attributes(node).items() if name.startswith(f"fail-count-{resource.id}#"))
-    return sum(map(score, counts)) >= (score(resource.option("migration-threshold")) or INFINITY)
+    return sum(map(score, counts)) >= resource.migration_threshold
 
 
 def exit_reason(cib: Cib, resource: Resource, node: str) -> str:

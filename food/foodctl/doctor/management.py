@@ -7,13 +7,22 @@ from collections.abc import Iterator
 
 from food.conditions.catalog import Code
 from food.foodctl.doctor import causes, failover, fencing
-from food.foodctl.doctor.cib import Resource, is_false, is_true, score, seconds
+from food.foodctl.doctor.cib import Resource, is_true, seconds
 from food.foodctl.doctor.commands import join_commands, pcs
 from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.locations import hosts, is_pair
 
 THRESHOLD_MIN = 5  # one failure can add two to the fail count
+# The cluster options that decide whether a failover is safe and possible.
+DECISIVE_OPTIONS = (
+    "stonith-enabled",
+    "stonith-action",
+    "stonith-watchdog-timeout",
+    "priority-fencing-delay",
+    "no-quorum-policy",
+    "maintenance-mode",
+)
 
 
 def examine_cluster(facts: Facts) -> Iterator[Finding]:
@@ -26,6 +35,11 @@ def examine_cluster(facts: Facts) -> Iterator[Finding]:
             "When the maintenance is done, return control to Pacemaker",
             facts.commands.option("maintenance-mode", "false"),
         )
+    for name in DECISIVE_OPTIONS:
+        for owner, value in facts.cib.options.overrides_by_rule(name).items():
+            text = f"the set {owner} has {name}={value} while its rule applies, and the doctor does not evaluate rules"
+            remedy = "Check that the rule applies only when you intend it to"
+            yield Finding(WARNING, "option-by-rule", text, remedy, "cibadmin --query --scope crm_config")
     if not facts.foods:
         command = facts.commands.create_food()
         yield Finding(
@@ -62,20 +76,19 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
 
 def _options(facts: Facts, resource: Resource) -> Iterator[Finding]:
     unset = facts.commands.unset_meta
-    for name, default, is_set in (("is-managed", "true", is_false), ("maintenance", "false", is_true)):
-        if is_set(resource.option(name)):
-            text = f"Pacemaker does not manage {resource.id} ({name}={resource.option(name)}), so there is no failover"
-            yield Finding(
-                DANGER,
-                "maintenance",
-                text,
-                "When the maintenance is done, return control to Pacemaker",
-                unset(resource, name, default),
-            )
+    for name, default in resource.unmanaged_by():
+        text = f"Pacemaker does not manage {resource.id} ({name}={resource.option(name)}), so there is no failover"
+        yield Finding(
+            DANGER,
+            "maintenance",
+            text,
+            "When the maintenance is done, return control to Pacemaker",
+            unset(resource, name, default),
+        )
     if resource.is_disabled:
         text = f"{resource.id} has target-role={resource.option('target-role')}, so no node becomes the primary"
         yield Finding(DANGER, "disabled", text, "Enable it", unset(resource, "target-role", "Promoted"))
-    if 0 < (threshold := score(resource.option("migration-threshold"))) < THRESHOLD_MIN:
+    if (threshold := resource.migration_threshold) < THRESHOLD_MIN:
         text = (
             f"with migration-threshold={threshold}, one or two failures keep {resource.id} off a node until a cleanup"
         )

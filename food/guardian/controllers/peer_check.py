@@ -122,6 +122,7 @@ class PeerCheckController(Controller):
             "fenced": fencing.succeeded,
             "fencing_failed": fencing.failed,
             "fencing_disabled": state.fencing_disabled,
+            "fencing_remedy": state.fencing_remedy,
             "operation": state.operation(resource),
             "lost": membership.has_lost(state),
             "joins": membership.joins(state),

@@ -146,8 +146,7 @@ def test_the_delays_of_a_device_count_with_their_median(device: dict[str, str], 
 
 def test_a_kdump_level_must_time_out_first() -> None:
     assert waits(loss(cluster(KDUMP))) == {"priority_fencing_delay": 5, "kdump": 60, "device_delay": 1}
-    for name in ("stonith-timeout", "fencing-timeout"):
-        assert waits(loss(cluster(KDUMP, options={name: "20s"})))["kdump"] == 20
+    assert waits(loss(cluster(KDUMP, options={"stonith-timeout": "20s"})))["kdump"] == 20
 
 
 def test_the_priority_delay_applies_only_to_level_1() -> None:
@@ -175,7 +174,7 @@ def test_a_device_delay_below_one_second_decides_no_fence_race(delay, dangers):
 def test_sbd_waits_for_msgwait_or_the_watchdog_timeout() -> None:
     disk = loss(cluster(DISK), sbd=SbdTimeouts({"sbd": 30}))
     assert (waits(disk), disk.plus_fence_device) == ({"priority_fencing_delay": 5, "sbd_msgwait": 30}, False)
-    for options, expected_s in (({}, 10), ({"fencing-watchdog-timeout": "20s"}, 20), (AUTOMATIC, 14)):
+    for options, expected_s in (({}, 10), ({"stonith-watchdog-timeout": "20s"}, 20), (AUTOMATIC, 14)):
         estimate = loss(cluster(WATCHDOG, options=options), sbd=SbdTimeouts({}, watchdog_s=7))
         assert (waits(estimate), estimate.plus_fence_device) == ({"watchdog_timeout": expected_s}, False)
 

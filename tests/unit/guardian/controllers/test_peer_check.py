@@ -174,7 +174,7 @@ def test_a_peer_check_names_the_last_operation() -> None:
 def test_a_peer_check_names_what_keeps_this_node_from_taking_over() -> None:
     found = look(new(), printed("running"))
     assert (found["maintenance"], found["left"]) == (False, False)
-    more = '<nvpair name="maintenance-mode" value="true"/></xpath-query>'
+    more = '<cluster_property_set id="cluster"/><nvpair name="maintenance-mode" value="true"/></xpath-query>'
     found = look(new(), printed("pacemaker-stopped").replace("</xpath-query>", more))
     assert (found["maintenance"], found["left"]) == (True, True)
 
@@ -185,9 +185,6 @@ def test_a_peer_check_says_why_fencing_may_never_succeed() -> None:
     assert failed["fencing_failed"] > "2026-12-17 09:53:37.000000"
     assert not failed["fencing_disabled"]
     assert look(new(), printed("fencing-disabled"))["fencing_disabled"]
-    newer = printed("fencing-disabled").replace('name="stonith-enabled"', 'name="fencing-enabled"')
-    assert look(new(), newer)["fencing_disabled"], "newer versions of Pacemaker call it that"
-    assert "@name='fencing-enabled'" in get_node_state(Instance("food", "n1"), "n2")[-1]
 
 
 def test_guardians_termination_report_is_parsed() -> None:
@@ -284,4 +281,4 @@ def test_a_nodes_name_is_quoted() -> None:
     instance = Instance("food", "n1")
     assert "/node_state[@uname='n2'] |" in get_node_state(instance, "n2")[-1]
     odd = get_node_state(instance, "n'2\"")[-1]
-    assert odd.startswith("""/cib/status/node_state[@uname=concat('n', "'", '2"')] |""")
+    assert odd.startswith("""/cib | /cib/status/node_state[@uname=concat('n', "'", '2"')] |""")

@@ -1,4 +1,6 @@
 <xpath-query>
+  <cib crm_feature_set="3.16.1" validate-with="pacemaker-3.7"/>
+  <cluster_property_set id="cluster"/>
   <nvpair id="cluster-stonith-enabled" name="stonith-enabled" value="false"/>
   <node_state id="2" uname="n2" in_ccm="false" crmd="offline" crm-debug-origin="do_state_transition" join="down" expected="member">
     <lrm id="2">

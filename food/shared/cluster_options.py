@@ -1,0 +1,108 @@
+"""Read Pacemaker's cluster options as Pacemaker does, and build the commands that change them.
+
+The guardian and the doctor both use this module. It imports nothing at run time, so that the guardian starts fast.
+Callers name an option by its `stonith-*` name, which every version of Pacemaker knows.
+"""
+
+from __future__ import annotations
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+INFINITY = 1_000_000
+FIRST_SET = "cib-bootstrap-options"  # takes precedence over the other sets, whatever their scores
+# The feature sets of Pacemaker's releases. The CIB has that of the DC, which is the oldest Pacemaker in the cluster.
+PACEMAKER_3_0_0, PACEMAKER_3_0_2 = (3, 20, 0), (3, 20, 5)
+# From 3.0.2 on, these new names override the old ones. Older versions ignore them, but tools write them anyway.
+NEW_NAMES = {
+    "stonith-enabled": "fencing-enabled",
+    "stonith-action": "fencing-action",
+    "stonith-timeout": "fencing-timeout",
+    "stonith-watchdog-timeout": "fencing-watchdog-timeout",
+}
+
+
+def is_true(value: str | None) -> bool:
+    return (value or "").lower() in ("true", "yes", "y", "on", "1")
+
+
+def is_false(value: str | None) -> bool:
+    return (value or "").lower() in ("false", "no", "n", "off", "0")
+
+
+def score(text: str | None) -> int:
+    """Parse a Pacemaker score. As in Pacemaker, text after the number is ignored, and invalid text counts as 0."""
+    text = (text or "").strip()
+    unsigned = text[1:] if text.startswith(("+", "-")) else text
+    digits = unsigned.removesuffix(unsigned.lstrip("0123456789"))
+    size = INFINITY if unsigned == "INFINITY" else int(min(float(digits or 0), INFINITY))
+    return -size if text.startswith("-") else size
+
+
+class NvSet:
+    """A set of name-value pairs in the CIB, such as a cluster_property_set."""
+
+    __slots__ = ("has_rule", "id", "score", "values")
+
+    def __init__(self, fields: dict[str, str], *, has_rule: bool = False) -> None:
+        """Create an empty set from its XML attributes."""
+        self.id = fields.get("id", "")
+        self.score = score(fields.get("score"))
+        self.has_rule = has_rule
+        self.values: dict[str, str] = {}
+
+    def add(self, fields: dict[str, str]) -> None:
+        """Add an nvpair, given its XML attributes. The first one with a name counts, even if its value is empty."""
+        if fields.get("value", "#default").lower() != "#default":
+            self.values.setdefault(fields.get("name", ""), fields["value"])
+
+
+class ClusterOptions:
+    """The cluster options of one CIB. Rules are not evaluated, so a set with a rule may or may not apply."""
+
+    __slots__ = ("_first_in_document", "_sets", "feature_set")
+
+    def __init__(self, feature_set: str, sets: Iterable[NvSet]) -> None:
+        """Take the CIB's attribute crm_feature_set, and its cluster_property_sets in document order."""
+        self.feature_set = tuple(map(score, feature_set.split(".")))
+        self._sets = list(sets)
+        self._first_in_document = self._sets[0] if self._sets else None
+        self._sets.sort(key=lambda one: (one.id != FIRST_SET, -one.score))
+
+    def get(self, name: str) -> str | None:
+        """Return the option's value while no rule applies, or None if it is not set."""
+        return next((one.values[actual] for actual, one in self._definitions(name) if not one.has_rule), None)
+
+    def name_in_effect(self, name: str) -> str:
+        """Return the name under which the option has the value that `get` returns."""
+        return next((actual for actual, one in self._definitions(name) if not one.has_rule), name)
+
+    def overrides_by_rule(self, name: str) -> dict[str, str]:
+        """Return the values that replace the result of `get` while a rule applies, by the ID of their set."""
+        found: dict[str, str] = {}
+        for actual, one in self._definitions(name):
+            if not one.has_rule:
+                break
+            found.setdefault(one.id, one.values[actual])
+        return found
+
+    def command(self, name: str, value: str, *, has_pcs: bool = True) -> str:
+        """Return the shell command that makes `value` take effect, or restores the default if `value` is empty."""
+        everywhere = self._definitions(name)
+        found = [(actual, one) for actual, one in everywhere if not one.has_rule]
+        # pcs may lack a new name, and changes only the first set.
+        if has_pcs and found in ([], [(name, self._first_in_document)]):
+            return f"pcs property set {name}={value}"
+        change = f"--update {value}" if value else "--delete"
+        commands = []
+        # Deleting only the value in effect would uncover the next one.
+        for actual, one in found[:1] if value else reversed(found):
+            is_ambiguous = sum(other == actual for other, _ in everywhere) > 1
+            commands.append(f"crm_attribute --name {actual} {f'--set-name {one.id} ' * is_ambiguous}{change}")
+        return " && ".join(commands) or f"crm_attribute --name {name} {change}"
+
+    def _definitions(self, name: str) -> list[tuple[str, NvSet]]:
+        """Return (name, set) for each nvpair that Pacemaker reads for the option, in order of precedence."""
+        names = (NEW_NAMES[name], name) if name in NEW_NAMES and self.feature_set >= PACEMAKER_3_0_2 else (name,)
+        return [(actual, one) for actual in names for one in self._sets if actual in one.values]
