@@ -7,6 +7,8 @@
 # The priorities of the two nodes can be equal, for example with a second clone whose primary is on the other node. Then
 # that delay does not apply. So the last line lets this node win a tie: its fencing always waits for one second more. It
 # replaces the devices' own delays, which Pacemaker adds to the five seconds. Keep device delays below half of that.
+# If the other node's name starts with this one's, as db2 does with db, the other node gets that second instead. Before
+# Pacemaker 3.0.2, a delay for db would apply to both.
 #
 # Afterwards, shorten the failover with transition-delay.sh.
 #
@@ -22,4 +24,4 @@
 
 pcs property set priority-fencing-delay=5s
 pcs resource meta food priority=1
-for device in $(pcs stonith status | awk '/stonith:/ {print $2}'); do pcs stonith update $device pcmk_delay_base=$(crm_node -n):1s pcmk_delay_max=; done
+for device in $(pcs stonith status | awk '/stonith:/ {print $2}'); do pcs stonith update $device pcmk_delay_base=$(crm_node -l | cut -d' ' -f2 | grep -i ^$(crm_node -n) | sort -f | tail -n1):1s pcmk_delay_max=; done

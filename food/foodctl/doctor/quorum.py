@@ -11,10 +11,13 @@ from food.foodctl.doctor.cib import Cib, Resource, is_false, score, seconds
 from food.foodctl.doctor.commands import join_commands, pcs
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+from food.shared.cluster_options import PACEMAKER_3_0_2
 
 PRIORITY_DELAY = "priority-fencing-delay"
 DELAYS = ("pcmk_delay_base", "pcmk_delay_max", "delay")  # the last one is the agents' own
 PRIORITY_DELAY_S, TIE_DELAY_S = 5, 1  # as in the recommended two-node setup
+# A longer delay before fencing is reported. The remedy leaves SLOW_DEVICE_S, because the device's speed is unknown.
+DELAY_S_MAX, SLOW_DEVICE_S = 20, 15
 
 
 def examine(facts: Facts) -> Iterator[Finding]:
@@ -22,6 +25,7 @@ def examine(facts: Facts) -> Iterator[Finding]:
     if facts.cib.option("no-quorum-policy") == "ignore" and len(facts.nodes) > 1:
         text = "no-quorum-policy is ignore, so a node that is cut off or boots alone fences the healthy ones"
         yield Finding(DANGER, "quorum-ignored", text, "Unset it", facts.commands.option("no-quorum-policy", ""))
+    yield from _long_delay(facts)
     if facts.has_quorum_device:
         if not facts.device_votes:
             harm = "there is no failover" if two else "the cluster survives the loss of fewer nodes"
@@ -81,17 +85,12 @@ def _race(facts: Facts) -> Iterator[Finding]:
 
     Both nodes keep quorum in a partition, so one must wait before it fences the other.
     """
-    usable_levels = [fencing.usable(facts, node) for node in facts.nodes]
-    if not all(usable_levels) or not facts.foods:
+    first = [_first_level(facts, node) for node in facts.nodes]
+    if not all(first) or not facts.foods:
         return
-    # For each node, the first level that does not need a kernel crash (fence_kdump), or else its first level.
-    first = [
-        next((level for level in found if not fencing.requires_kernel_crash(level)), found[0])
-        for found in usable_levels
-    ]
     one, other = (delay_range_s(level, node) for level, node in zip(first, facts.nodes, strict=True))
     lead_s = max(one[1] - other[0], other[1] - one[0])  # by how much the devices' own delays can favor a node
-    priority_s, weights = seconds(facts.cib.option(PRIORITY_DELAY)), _weights(facts.cib)
+    priority_s, weights = _priority_delay_s(facts.cib), _weights(facts.cib)
     if facts.forecast and not any(facts.forecast.outages.values()):
         waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
     else:  # food does not run as it should, so its priority says nothing yet
@@ -120,6 +119,41 @@ def _race(facts: Facts) -> Iterator[Finding]:
         )
 
 
+def _long_delay(facts: Facts) -> Iterator[Finding]:
+    """Yield a finding if the fencing of a lost node, and so the failover, can be delayed by more than DELAY_S_MAX."""
+    if not facts.foods or len(facts.nodes) < 2 or is_false(facts.cib.option("stonith-enabled")):
+        return
+    first = [_first_level(facts, node) for node in facts.nodes]
+    # Pacemaker drops the priority's delay if more than half of the nodes remain.
+    priority_s = _priority_delay_s(facts.cib) if len(facts.nodes) == 2 and _weights(facts.cib) else 0
+    delay_s = priority_s + max(delay_range_s(level, node)[1] for level, node in zip(first, facts.nodes, strict=True))
+    if delay_s <= DELAY_S_MAX or not all(first):
+        return
+    if len(facts.nodes) == 2 and not facts.has_quorum_device:
+        remedy = (
+            f"Shorten the delays, but keep {PRIORITY_DELAY} longer than your fence device takes to switch a node off "
+            f"({PRIORITY_DELAY_S} s is enough for a fast one)"
+        )
+        is_suitable = 2 * TIE_DELAY_S <= priority_s <= SLOW_DEVICE_S
+        commands = [] if is_suitable else [facts.commands.option(PRIORITY_DELAY, f"{SLOW_DEVICE_S}s")]
+        commands.append(_recommended_delay_commands(facts, first, SLOW_DEVICE_S))
+    else:
+        remedy = "Remove the delays, because quorum decides which nodes may fence"
+        commands = [facts.commands.option(PRIORITY_DELAY, "")] if priority_s else []
+        commands += _device_delay_commands(facts, first)
+    text = f"fencing can be delayed by {delay_s:g} s, and the loss of a node stops writes for that much longer"
+    yield Finding(WARNING, "long-fencing-delay", text, remedy, join_commands(*commands))
+
+
+def _first_level(facts: Facts, node: str) -> list[Resource]:
+    """Return the node's first usable level that needs no kernel crash (fence_kdump), or else its first one, or []."""
+    return min(fencing.usable(facts, node), key=fencing.requires_kernel_crash, default=[])
+
+
+def _priority_delay_s(cib: Cib) -> int:
+    return int(seconds(cib.option(PRIORITY_DELAY)))  # Pacemaker rounds it down
+
+
 def _weights(cib: Cib) -> list[int]:
     """Return the amount by which each resource raises the priority of its node for `priority-fencing-delay`.
 
@@ -145,7 +179,7 @@ def _can_be_equal(weights: list[int]) -> bool:
 def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], priority_s: float) -> str:
     """Return the shell commands that set the fencing delays recommended for two nodes.
 
-    With them the primary wins a fence race, or the first node if the priorities are equal. `first` holds the devices
+    With them the primary wins a fence race, or one fixed node if the priorities are equal. `first` holds the devices
     that are tried first against each node, and `priority_s` is the current `priority-fencing-delay`.
     """
     commands, food = [], facts.foods[0].resource
@@ -153,23 +187,45 @@ def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], prior
         commands.append(facts.commands.option(PRIORITY_DELAY, f"{PRIORITY_DELAY_S}s"))
     if not score(food.option("priority")):
         commands.append(facts.commands.meta(food.id, "priority", "1"))
-    for device in {device.id: device for level in first for device in level}.values():
+    # Before 3.0.2, a delay for "db" would also apply to "db2", and break no tie.
+    winner = 1 if facts.nodes[1].lower().startswith(facts.nodes[0].lower()) else 0
+    tie = {first[winner][0].id: f"{facts.nodes[winner]}:{TIE_DELAY_S}s"}
+    return join_commands(*commands, *_device_delay_commands(facts, first, tie))
+
+
+def _device_delay_commands(facts: Facts, levels: list[list[Resource]], base: dict[str, str] | None = None) -> list[str]:
+    """Return the commands that remove the devices' own delays, and set the `pcmk_delay_base` given by device ID."""
+    commands = []
+    for device in {device.id: device for level in levels for device in level}.values():
         values = {name: "" for name in DELAYS if name in device.parameters}
-        if device.id == first[0][0].id:
-            values["pcmk_delay_base"] = f"{facts.nodes[0]}:{TIE_DELAY_S}s"
+        if base and device.id in base:
+            values["pcmk_delay_base"] = base[device.id]
         if values:
             commands.append(facts.commands.parameters(device, **values))
-    return join_commands(*commands)
+    return commands
 
 
 def delay_range_s(level: list[Resource], node: str) -> tuple[float, float]:
     """Return the minimum and maximum time that these devices wait before they fence the node."""
     least = most = 0.0
     for device in level:
-        base, limit, own = (device.parameters.get(name, "") for name in DELAYS)
-        by_node = dict(re.findall(r"([^:;\s]+):([^;\s]+)", base.lower()))  # n1:0s;n2:5s
+        limit, own = (device.parameters.get(name, "") for name in DELAYS[1:])
         # Pacemaker's fencer rounds both of its delays down to whole seconds.
-        base_s, limit_s = int(seconds(by_node.get(node.lower(), base))), int(seconds(limit))
+        base_s, limit_s = (max(int(seconds(text)), 0) for text in (_delay_base(device, node), limit))
+        if limit_s > base_s and device.feature_set < PACEMAKER_3_0_2:  # the random delay stays below its limit
+            limit_s -= 1
         least += seconds(own) + min(base_s, limit_s or base_s)
         most += seconds(own) + (limit_s or base_s)
     return least, most
+
+
+def _delay_base(device: Resource, node: str) -> str:
+    """Return the device's `pcmk_delay_base` for the node: a plain duration, or the first match in "n1:0s;n2:5s".
+
+    Before 3.0.2, Pacemaker lets a name in the list match every node whose name starts with it.
+    """
+    base, by_prefix = device.parameters.get("pcmk_delay_base", ""), device.feature_set < PACEMAKER_3_0_2
+    for name, value in re.findall(r"([^:;\s]+):([^;\s]+)", base):
+        if name.lower() == (node[: len(name)] if by_prefix else node).lower():
+            return str(value)
+    return "" if ":" in base else base

@@ -135,8 +135,8 @@ def test_a_quorum_device_adds_the_wait_for_its_vote() -> None:
     ("device", "n1_s", "n2_s"),
     [
         ({"pcmk_delay_base": "n1:2s;n2:4s"}, 2, 4),
-        ({"pcmk_delay_base": "2s", "pcmk_delay_max": "10s"}, 6, 6),
-        ({"pcmk_delay_base": "n1:9s", "pcmk_delay_max": "4s"}, 4, 2),
+        ({"pcmk_delay_base": "2s", "pcmk_delay_max": "11s"}, 6, 6),
+        ({"pcmk_delay_base": "n1:9s", "pcmk_delay_max": "4s"}, 4, 1.5),
         ({"delay": "3"}, 4, 3),
     ],
 )
