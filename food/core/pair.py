@@ -309,8 +309,14 @@ class Pair:
         return any(_process(peer) == self._evicted.get(node) for peer in peers)
 
     def is_alone_without(self, node: str) -> bool:
-        members = self._local.log.members
-        return members is not None and members.members == (self._local.member,) and node in members.away
+        """Return whether this is the only member because it has continued without `node`.
+
+        The membership keeps the former name of a renamed node. So any node may be the one whose name is gone.
+        """
+        local, members = self._local, self._local.log.members
+        if members is None or local.voters != (local.store,):
+            return False
+        return any(away == node or away not in local.nodes for away in members.away)
 
     def may_follow(self, sender: Member) -> bool:
         """Return whether this node may follow `sender` as primary (protocol.md, T11).
@@ -551,7 +557,7 @@ class Pair:
     def _unanswered(self) -> list[str]:
         """Return the nodes that have never replied to a poll; empty unless this process started as the only member."""
         members, own = self._local.log.members, self._local.member
-        if members is None or members.members != (own,) or members.number != self._membership_at_start:
+        if members is None or self._local.voters != (own.store,) or members.number != self._membership_at_start:
             return []
         answered = {peer.member.node for peer in self._peers.known.values()}
         return [node for node in self._local.nodes if node not in {own.node, *answered, *self._peers.abandoned_nodes}]

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
+from simulator import invariants
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
 from food.conditions.catalog import Code
@@ -51,3 +54,45 @@ def test_remedy_for_a_rename_waits_until_all_members_answer(running: tuple[str, 
     rename(sim, "n1", "n2")
     serve(sim, "N1", *running)
     assert ["foodctl member remove" in text for text in rename_texts(sim, "N1")] == [len(running) == 2] * 2
+
+
+@pytest.mark.parametrize("renamed", [("n1",), ("n2",), ("n1", "n2")])
+def test_only_member_asks_pacemaker_about_its_silent_peer(renamed: tuple[str, ...]) -> None:
+    sim = paired()
+    sim.power_off("n2", "n1")
+    rename(sim, *renamed)
+    own, peer = sim.names
+    sim.start(own)
+    sim.run(500, own)
+    pair = sim.node(own).running.pair
+    assert pair.leadership_blocker(sim.now) == Code.PEER_MAY_BE_NEWER(node=peer)
+    pair.expedite_peer_check(sim.now)
+    assert pair.node_to_check(sim.now) == peer
+
+
+@pytest.mark.parametrize("renamed", [("n1",), ("n2",), ("n1", "n2")])
+def test_a_rename_does_not_hide_a_split_brain(renamed: tuple[str, ...]) -> None:
+    with (
+        patch.object(invariants, "must", lambda *_: None),
+        patch.object(invariants.Invariants, "_check_continues_alone", lambda *_: None),
+    ):
+        sim = paired()
+        for name, other in (("n1", "n2"), ("n2", "n1")):  # both get a false fencing report
+            sim.run(1_000, name)
+            sim.show_terminated(name, other)
+            sim.run(100, name)
+            sim.promote(name, name)
+            sim.propose(name, name.encode())
+            sim.run(100, name)
+            assert sim.write_status(name.encode()) == 0
+        rename(sim, *renamed)
+        for name in sim.names:
+            sim.start(name)
+        sim.run(SETTLE_MS)
+        for name in sim.names:
+            sim.promote(name)
+            sim.run(SETTLE_MS)
+        for name in sim.names:
+            replica = sim.node(name).running
+            assert name.lower().encode() in sim.values(name)
+            assert replica.pair.split_brain() and replica.desired_score.score is None
