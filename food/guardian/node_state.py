@@ -72,7 +72,7 @@ def parse_fencing(status: int, output: str) -> tuple[bool, FencingHistory | None
     import zlib  # noqa: F401
 
     try:
-        return (True, FencingHistory(_elements(output))) if status == EXIT_OK else (False, None)
+        return (True, FencingHistory(parse_elements(output))) if status == EXIT_OK else (False, None)
     except ValueError:
         return False, None
 
@@ -222,7 +222,7 @@ def parse_node_state(status: int, output: str) -> tuple[bool, NodeState | None]:
     if status == EXIT_NO_SUCH:
         return True, NodeState([])
     try:
-        return (True, NodeState(_elements(output))) if status == EXIT_OK else (False, None)
+        return (True, NodeState(parse_elements(output))) if status == EXIT_OK else (False, None)
     except ValueError:
         return False, None
 
@@ -270,7 +270,7 @@ def parse_membership(status: int, output: str) -> tuple[bool, Membership]:
     return True, Membership({fields[0]: fields[3] for fields in lines if len(fields) == 4})
 
 
-def _elements(text: str) -> Elements:
+def parse_elements(text: str) -> Elements:
     """Parse XML into (tag, attributes) pairs in document order. Raises ValueError if it is invalid or truncated."""
     from xml.parsers import expat  # imported late, for a fast start: few clusters need it
 

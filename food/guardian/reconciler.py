@@ -40,6 +40,7 @@ SETS, DELETES, QUERIES = "sets", "deletes", "asks"
 # Kinds of jobs that run at the same time as any other job, and so delay none. A failover may wait for the last five.
 CONCURRENT_KINDS = (
     "resolve",
+    "get_node_names",
     "get_crm_mon",
     "get_default_score",
     "set_default_score",
@@ -99,7 +100,7 @@ class Reconciler:
         self.timeouts = AdaptiveTimeout()
         self.watchdog = Watchdog(now, watchdog_ms)
         self.outbox = Outbox()
-        self.nodes = NodeListController(self.outbox, instance, address)
+        self.nodes = NodeListController(self.outbox, instance, address, external=external)
         self.attributes = AttributeController(self.outbox)
         self.score = ScoreController(self.outbox, instance, self.nodes, self.attributes)
         self.failure_report = FailureReportController(self.outbox)
@@ -167,6 +168,7 @@ class Reconciler:
                 QUERIES, cluster_status.get_crm_mon, cluster_status.parse_crm_mon, self.cluster_status.on_result
             ),
             "list_nodes": JobKind(QUERIES, corosync.list_nodes, corosync.parse_nodes, nodes.on_listed),
+            "get_node_names": JobKind(QUERIES, corosync.get_node_names, corosync.parse_node_names, nodes.on_names_read),
             "resolve": JobKind(QUERIES, corosync.resolve, corosync.parse_resolved, nodes.on_resolved),
         }
 

@@ -6,36 +6,46 @@ This module does no I/O; base.py explains how controllers are driven.
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
-from food.guardian.pacemaker import EXIT_OK, Argv, Instance
+from food.guardian.node_state import parse_elements
+from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance
 from food.shared.addresses import is_loopback, is_numeric_address
 from food.shared.ip_version import FAMILIES, family_of, preferred_address
 
 READ_AGAIN_S = 5.0
 RESOLVE_INTERVAL_S = 60.0  # host names are resolved periodically, because their addresses may change
 LINKS = [f"ring{number}_addr" for number in range(8)]  # as many as Corosync allows
+# Only Corosync 2 has these keys. Peer checks could not read its membership, which they need to verify a fencing.
+COROSYNC_2_MEMBERS = "runtime.totem.pg.mrp.srp.members."
+COROSYNC_2_REFUSAL = "this node runs Corosync 2, and food needs Corosync 3 or newer: upgrade the cluster"
+NAMES_UNKNOWN = "Corosync's node list lacks names, and Pacemaker's cannot be read"
 
 
 class Node:
     """A node in corosync.conf: its name in the cluster, and its address on each link, which may be a host name."""
 
-    __slots__ = ("hosts", "ip_version", "local", "name")
+    __slots__ = ("hosts", "id", "ip_version", "local", "name")
 
-    def __init__(self, name: str, hosts: list[str], local: bool, ip_version: str) -> None:
-        self.name = name
+    def __init__(self, entry: dict[str, str], hosts: list[str], local: bool, ip_version: str) -> None:
+        self.id = entry.get("nodeid", "")
+        # Empty if Pacemaker calls the node by its `uname -n`, which Corosync does not know.
+        first = entry.get(LINKS[0], "")
+        self.name = entry.get("name") or ("" if is_numeric_address(first) else first)
         self.hosts = hosts
         self.local = local
         self.ip_version = ip_version  # the cluster's setting, which selects among a host name's addresses
 
 
 def list_nodes(instance: Instance) -> Argv:
-    return ["corosync-cmapctl", "nodelist", "totem.ip_version", "totem.transport"]
+    return ["corosync-cmapctl", "nodelist", "totem.ip_version", "totem.transport", COROSYNC_2_MEMBERS]
 
 
-def parse_nodes(status: int, output: str) -> tuple[bool, list[Node]]:
-    """Parse corosync-cmapctl's output into (success, nodes).
+def parse_nodes(status: int, output: str) -> tuple[bool, list[Node] | str]:
+    """Parse corosync-cmapctl's output into (success, nodes), or (False, the reason) if food cannot use this Corosync.
 
     The relevant lines look like `nodelist.node.0.ring0_addr (str) = 10.0.0.1`.
     """
+    if COROSYNC_2_MEMBERS in output:
+        return False, COROSYNC_2_REFUSAL
     found: dict[str, dict[str, str]] = {}
     totem: dict[str, str] = {}
     local_position = ""
@@ -54,11 +64,26 @@ def parse_nodes(status: int, output: str) -> tuple[bool, list[Node]]:
     links = [link for link in LINKS if all(entry.get(link) for entry in found.values())] or LINKS[:1]
     version = effective_ip_version(totem.get("ip_version", ""), totem.get("transport", ""))
     nodes = [
-        Node(entry.get("name") or entry[links[0]], [entry[link] for link in links], position == local_position, version)
+        Node(entry, [entry[link] for link in links], position == local_position, version)
         for position, entry in found.items()
         if entry.get(links[0])
     ]
     return status == EXIT_OK, nodes
+
+
+def get_node_names(instance: Instance) -> Argv:
+    return ["cibadmin", "--query", "--no-children", "--xpath", "/cib/configuration/nodes/node[not(@type='remote')]"]
+
+
+def parse_node_names(status: int, output: str) -> tuple[bool, dict[str, str] | None]:
+    """Parse cibadmin's output into (success, the names by node ID). A node that has never joined is missing."""
+    if status != EXIT_OK:
+        return (True, {}) if status == EXIT_NO_SUCH else (False, None)
+    try:
+        nodes = [fields for tag, fields in parse_elements(output) if tag == "node"]
+    except (ValueError, ImportError):  # an update of the distribution may have removed the XML parser
+        return False, None
+    return True, {fields.get("id", ""): fields.get("uname", "") for fields in nodes}
 
 
 def resolve(instance: Instance, host: str, database: str = "ahosts") -> Argv:
@@ -87,9 +112,12 @@ def addresses_of(found: list[str], ip_version: str) -> list[str]:
 
 
 class NodeListController(Controller):
-    """Controller that reads Corosync's node list every few seconds and resolves its host names one at a time."""
+    """Controller that reads Corosync's node list every few seconds and resolves its host names one at a time.
 
-    def __init__(self, outbox: Outbox, instance: Instance, own_address: str) -> None:
+    It asks Pacemaker for the names that the list lacks, except with `external`, where food starts before Pacemaker.
+    """
+
+    def __init__(self, outbox: Outbox, instance: Instance, own_address: str, *, external: bool = False) -> None:
         super().__init__(outbox)
         self._instance = instance
         self._own_address = own_address  # the parameter `address` replaces Corosync's address of this node
@@ -104,13 +132,21 @@ class NodeListController(Controller):
         self._resolved_before: dict[str, list[str]] = {}
         self._wrong_family: dict[str, list[str]] = {}  # by host name: results that had no address of an allowed family
         self._resolving = False  # whether to look up host names now
+        self._external = external
+        self._names: dict[str, str] | None = {} if external else None  # by node ID; None until Pacemaker has answered
+        self._names_due = False
         self._read_at = 0.0
         self._backoff = Backoff("reading Corosync's node list", outbox)
 
     # Jobs
 
     def lookups(self, now: float) -> Iterator[Job]:
-        """Yield a job for the next unresolved host name. After a failed lookup, wait until the list is read again."""
+        """Yield jobs for missing node names, and for the next unresolved host name.
+
+        After a failed lookup, wait until the list is read again.
+        """
+        if self._names_due:
+            yield Job("get_node_names")
         if self._resolving:
             for host in self._unresolved()[:1]:
                 # /etc/hosts may have one family and DNS the other. Only a query for that family finds it then.
@@ -131,8 +167,10 @@ class NodeListController(Controller):
         if result.succeeded and isinstance(result.value, list):
             self._set_nodes(result.value, now)
             error = ""
-            if not self.addresses and not self._unresolved():
+            if not self.addresses and not self._unresolved() and not self._awaits_names():
                 error = f"no usable node list from Corosync for node {self._instance.node or 'unknown'}"
+        elif isinstance(result.value, str):
+            error = self.refusal = result.value
         self.error = error
         if error:
             self._backoff.on_failure(now, error)
@@ -141,6 +179,15 @@ class NodeListController(Controller):
         else:
             self._read_at = now + READ_AGAIN_S
             self._backoff.on_success()
+
+    def on_names_read(self, job: Job, result: JobResult, now: float) -> None:
+        self._names_due = False
+        if isinstance(result.value, dict):
+            self._names = result.value
+            self._update()
+        elif self._names is None:
+            self._outbox.log("warning", f"{NAMES_UNKNOWN}: {result.error}; trying again")
+            self._outbox.reason = NAMES_UNKNOWN
 
     def on_resolved(self, job: Job, result: JobResult, now: float) -> None:
         host = job.name
@@ -164,7 +211,7 @@ class NodeListController(Controller):
         """Return why Corosync's node list cannot be read or resolved yet, or "" if no cause is known."""
         if self.error or self.addresses:
             return self.error
-        return next(map(self._unresolvable, self._unresolved()), "")
+        return next(map(self._unresolvable, self._unresolved()), NAMES_UNKNOWN if self._awaits_names() else "")
 
     def peer_names(self) -> list[str]:
         return sorted(name for name in self.addresses if name != self._instance.node)
@@ -177,11 +224,27 @@ class NodeListController(Controller):
             self._resolve_at = now + RESOLVE_INTERVAL_S
         self._listed = nodes
         self._resolving = True
+        self._names_due = not self._external and not all(node.name for node in nodes)
         for node in nodes:
             self._ip_version = node.ip_version
-            if node.local and not self._instance.node:
-                self._instance.node = node.name
         self._update()
+
+    def _awaits_names(self) -> bool:
+        return self._names is None and not all(node.name for node in self._listed)
+
+    def _by_name(self) -> dict[str, Node]:
+        """Return all listed nodes by the names that Pacemaker uses.
+
+        A node whose name is unknown goes by its address until it joins. It must not be left out, because the others
+        would then bootstrap or lead without waiting for it. For that reason, no two nodes may share a name either.
+        """
+        found: dict[str, Node] = {}
+        own = "" if self._external else self._instance.node
+        # A name in the CIB may be left over from a former node, so the more reliable ones come first.
+        for node in sorted(self._listed, key=lambda node: (not node.name, not node.local)):
+            known = own if node.local and own else (self._names or {}).get(node.id, "")
+            found[node.name or (known if known and known not in found else node.hosts[0])] = node
+        return dict(sorted(found.items(), key=lambda item: self._listed.index(item[1])))
 
     def _unresolved(self) -> list[str]:
         hosts = [host for node in self._listed for host in node.hosts]
@@ -202,10 +265,13 @@ class NodeListController(Controller):
         return ",".join(dict.fromkeys([*(link[0] for link in links), *(link[-1] for link in links)]))
 
     def _update(self) -> None:
-        own = self._instance.node
-        if not own or not self._listed or self._unresolved():
+        if self._awaits_names():
             return
-        found = {node.name: self._links(node) for node in self._listed}
+        nodes = self._by_name()
+        own = self._instance.node = self._instance.node or next((name for name in nodes if nodes[name].local), "")
+        if not own or not nodes or self._unresolved():
+            return
+        found = {name: self._links(node) for name, node in nodes.items()}
         if self._own_address:
             found[own] = self._own_address
         before, self.refusal = self.refusal, check_addresses(own, found)

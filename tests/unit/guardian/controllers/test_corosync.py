@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from food.guardian.controllers.corosync import READ_AGAIN_S, RESOLVE_INTERVAL_S, check_addresses, parse_nodes
+from food.guardian.controllers.corosync import (
+    COROSYNC_2_REFUSAL,
+    READ_AGAIN_S,
+    RESOLVE_INTERVAL_S,
+    check_addresses,
+    list_nodes,
+    parse_nodes,
+)
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 
@@ -32,7 +39,7 @@ def run(reconciler: Reconciler, now: float, nodes: str, names: dict[str, str]) -
 def test_odd_lines_are_skipped() -> None:
     odd = "nodelist.node.0.ring0_addr (str) = 10.0.0.1\nnodelist.node.1.name (str) = n2\nrubbish\n = \nnodelist. = 1\n"
     _, nodes = parse_nodes(0, odd)
-    assert [(node.name, node.hosts) for node in nodes] == [("10.0.0.1", ["10.0.0.1"])]
+    assert [(node.name, node.hosts) for node in nodes] == [("", ["10.0.0.1"])]
 
 
 def test_host_names_are_resolved_one_by_one_and_the_list_is_used_when_all_are() -> None:
@@ -138,3 +145,60 @@ def test_a_node_without_a_name_is_told_to_get_one() -> None:
     assert check_addresses("n1", {"10.0.0.1": "10.0.0.1"}).endswith(
         "add `name: n1` to its entry in corosync.conf, on all nodes"
     )
+
+
+# --- Nodes without `name:` ---
+
+NAMELESS = "nodelist.local_node_pos (u32) = 0\n" + "".join(
+    f"nodelist.node.{n - 1}.nodeid (u32) = {n}\nnodelist.node.{n - 1}.ring0_addr (str) = 10.0.0.{n}\n"
+    for n in (1, 2, 3)
+)
+
+
+def learn_names(reconciler: Reconciler, now: float, names: dict[int, str] | None) -> list[str]:
+    """Run the due jobs with these names by node ID in the CIB, or with a failing cibadmin. Return the node names."""
+    nodes = "".join(f'<node id="{number}" uname="{name}"/>' for number, name in (names or {}).items())
+    while job := reconciler.next_job(now):
+        if job.kind == "list_nodes":
+            reconciler.on_job_done(job, 0, NAMELESS, "", now)
+        else:
+            reconciler.on_job_done(job, 102 if names is None else 0, f"<xpath-query>{nodes}</xpath-query>", "", now)
+    assert not reconciler.must_kill(now)
+    return [*reconciler.nodes.addresses]
+
+
+@pytest.mark.parametrize(
+    ("names", "expected"),
+    [
+        ({1: "a", 2: "b", 3: "c", 4: "removed"}, "a b c"),
+        ({1: "a", 2: "b"}, "a b 10.0.0.3"),
+        ({}, "a 10.0.0.2 10.0.0.3"),
+        ({1: "former", 2: "a", 3: "c"}, "a 10.0.0.2 c"),
+        ({2: "b", 3: "b"}, "a b 10.0.0.3"),
+    ],
+)
+def test_missing_names_come_from_pacemaker_and_no_node_is_left_out(names: dict[int, str], expected: str) -> None:
+    assert learn_names(Reconciler(0.0, 1500, Instance("food", "a")), 1.0, names) == expected.split()
+
+
+def test_names_are_awaited_then_kept_and_updated() -> None:
+    reconciler = Reconciler(0.0, 1500, Instance("food"))
+    assert learn_names(reconciler, 1.0, None) == [] and reconciler.nodes.describe_wait()
+    assert learn_names(reconciler, 7.0, {1: "a", 2: "b"}) == ["a", "b", "10.0.0.3"]
+    assert learn_names(reconciler, 13.0, None) == ["a", "b", "10.0.0.3"]
+    assert learn_names(reconciler, 19.0, {1: "a", 2: "b", 3: "c"}) == ["a", "b", "c"]
+
+
+def test_an_external_daemon_does_not_wait_for_pacemakers_names() -> None:
+    reconciler = Reconciler(0.0, 1500, Instance("", "a"), external=True)
+    assert run(reconciler, 1.0, NAMELESS, {}) == ["list_nodes"] and reconciler.must_kill(1.0)
+
+
+def test_corosync_2_is_refused() -> None:
+    reconciler = Reconciler(0.0, 1500, Instance("food", "n0"))
+    key = "runtime.totem.pg.mrp.srp.members.1.status"
+    assert any(map(key.startswith, list_nodes(Instance("food"))))
+    run(reconciler, 1.0, f"{node_list('10.0.0.1', '10.0.0.2')}\n{key} (str) = joined", {})
+    assert reconciler.must_kill(1.0) and not reconciler.nodes.addresses
+    reconciler.daemon_died("killed by signal 9", 1.1)
+    assert reconciler.reason == COROSYNC_2_REFUSAL
