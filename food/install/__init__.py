@@ -1,6 +1,7 @@
 """`food install`: install food on a cluster node. deploy/install and deploy/package run the same code.
 
 files.py        which file goes where
+durable.py      syncs files, and replaces a directory atomically
 agent_bundle.py joins the agent's modules into one file
 agent_launcher.py  the shell launcher that precedes the installed agent
 python.py       whether a Python can run food

@@ -78,5 +78,5 @@ def _stage(args: argparse.Namespace) -> Iterable[str]:
     else:
         layout, interpreter, version = files.LOCAL, python.find(args.python), files.version()
     files.check_complete(layout)
-    files.put(root, layout, interpreter, version)
+    files.put(root, layout, interpreter, version, sync=False)
     return [f"food's files are in {root} (version {version}, for {interpreter})"]

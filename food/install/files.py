@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from food import __version__
-from food.install import Refused
+from food.install import Refused, durable
 from food.install.agent_bundle import bundle
 from food.install.agent_launcher import with_launcher
 
@@ -79,12 +79,12 @@ def version() -> str:
     return __version__
 
 
-def put(root: Path, layout: Layout, python: str, version: str) -> None:
+def put(root: Path, layout: Layout, python: str, version: str, *, sync: bool = True) -> None:
     """Install food's files below `root`, to be run by the interpreter `python`. food may be running meanwhile.
 
-    All files are staged beside their destinations first, so a full or read-only file system leaves the old installation
-    intact. Single files are then replaced atomically. The Python package is not: it is briefly missing between two
-    renames.
+    Invariant: at every moment, and after a crash at any moment, each installed path holds its complete old or new
+    content. So all files are first staged beside their destinations and synced, and only then renamed. A full or
+    read-only file system leaves the old installation intact. `sync=False` saves seconds where nothing runs from `root`.
     """
     first_line = f"#!{python} -Es\n"
     # Read the files before the library is replaced, because they may be inside it.
@@ -108,9 +108,15 @@ def put(root: Path, layout: Layout, python: str, version: str) -> None:
             path.parent.mkdir(parents=True, exist_ok=True)
             staged[path].write_text(text, "utf-8")
             staged[path].chmod(mode)
-        _put_library(library, layout, python, version)
+        _stage_library(library, layout, python, version)
+        if sync:
+            durable.sync_tree(library / "food.new")
+            directories = {parent for path in (*staged, library / "food") for parent in path.parents}
+            durable.sync([*staged.values(), *(path for path in directories if path.is_relative_to(root))])
+        durable.replace_tree(library / "food.new", library / "food")
         for path, new_path in staged.items():
             new_path.replace(path)
+            durable.sync([path.parent])  # before the next file, which may need this one
     finally:
         shutil.rmtree(library / "food.new", ignore_errors=True)
         for new_path in staged.values():
@@ -141,18 +147,18 @@ def remove(root: Path, *, shared_with_package: bool) -> None:
             _below(root, destination).rmdir()
 
 
-def _put_library(library: Path, layout: Layout, python: str, version: str) -> None:
-    """Replace the installed Python package in `library` with a copy of this one, stamped with `version`.
+def _stage_library(library: Path, layout: Layout, python: str, version: str) -> None:
+    """Write a copy of this Python package, stamped with `version`, to food.new in `library`.
 
-    The copy is prepared beside the installed one, and byte-compiled unless it is for a distribution's package.
+    The copy is byte-compiled unless it is for a distribution's package.
     """
-    final, new_path, old = library / "food", library / "food.new", library / "food.old"
+    new_path = library / "food.new"
     copies = {path: path.relative_to(PACKAGE) for path in (*PACKAGE.rglob("*.py"), PACKAGE / "py.typed")}
     if not layout.packaged:  # for `food install --remove`, when the checkout or pip's food is gone
         copies |= {
             path: "install" / path.relative_to(SOURCE) for pattern in PACKAGE_DATA for path in SOURCE.glob(pattern)
         }
-    for leftover in (new_path, old):
+    for leftover in (new_path, library / "food.old"):  # the installer of 0.4.0 or older can leave the second
         _remove_tree(leftover)
     for path, name in copies.items():
         (new_path / name).parent.mkdir(parents=True, exist_ok=True)
@@ -162,12 +168,6 @@ def _put_library(library: Path, layout: Layout, python: str, version: str) -> No
     if not layout.packaged:  # the daemon's user cannot write here, and would compile it at every start
         argv = [python, "-I", "-m", "compileall", "-q", "-d", f"{layout.library}/food", str(new_path)]
         subprocess.run(argv, check=True)
-    try:
-        final.rename(old)
-    except OSError:  # there is none, or it lies in a lower layer of an overlay file system, as in a container
-        _remove_tree(final)
-    new_path.rename(final)
-    _remove_tree(old)
 
 
 def _with_assignment(program: str, name: str, value: str) -> str:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from food.install import Refused, files, hardening, python
+from food.install import Refused, durable, files, hardening, python
 
 ROOT = Path("/")
 USER = "food"
@@ -35,6 +35,7 @@ def install(interpreter: str) -> Iterator[str]:
         directory.mkdir(parents=True, exist_ok=True)
         os.chown(directory, 0, 0)
         directory.chmod(0o755)
+    durable.sync([DATA, DATA.parent])
     version = files.version()
     files.put(ROOT, files.LOCAL, interpreter, version)
     _reload_systemd()

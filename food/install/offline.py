@@ -5,11 +5,15 @@ needs neither pip nor ensurepip. The bundle's header runs this module from a tem
 
 Invariant: the libraries of an environment never change, and it is not deleted while the installed commands or a running
 process use it. So an upgrade, failed or not, cannot take libraries away from a running daemon or from the agent.
+
+Invariant: an environment is used only after it has been synced, and only while it is undamaged. Its libraries are
+compared with the wheels. Bytecode differs from one compilation to the next, so it is compared with a recorded digest.
 """
 
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import os
 import shutil
 import subprocess
@@ -18,16 +22,20 @@ import tempfile
 import zipfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from importlib.util import cache_from_source
 from pathlib import Path
 
 from food import __version__
-from food.install import Refused, files, node, python
+from food.install import Refused, durable, files, node, python
 
 HOME = Path("/opt/food")
 PREFIX = "bundle-"
 INTERPRETER = "bin/python3"
 SITE_PACKAGES = f"lib/python{sys.version_info.major}.{sys.version_info.minor}/site-packages"
-SUCCESS_MARKER = "installed"  # in an environment: its last `food install` ran to the end
+LIBRARY = Path(files.LOCAL.library, "food")
+# Files in an environment. Each holds a digest, and is written after the files that the digest covers were synced.
+CREATION_MARKER = "created"  # the environment is complete; covers its bytecode and pyvenv.cfg
+SUCCESS_MARKER = "installed"  # its last `food install` ran to the end; covers the bytecode in LIBRARY
 
 
 def main(wheel_directory: str) -> int:
@@ -62,7 +70,7 @@ def _install(libraries: dict[Path, bytes]) -> bool:
     if subprocess.run(_install_command(environment), check=False).returncode:
         # The environment stays, because the remedy may apply to it: fapolicyd must be told to trust its files.
         raise Refused(f"food install failed: fix the cause and run this installer again; it will reuse {environment}")
-    (environment / SUCCESS_MARKER).touch()
+    _write_marker(environment / SUCCESS_MARKER, _bytecode_paths(LIBRARY))
     # The previous one stays too: a command that was started a moment ago may not show in /proc yet.
     for unused in {*_environments()} - {environment, previous, *_running_environments()}:
         shutil.rmtree(unused, ignore_errors=True)
@@ -99,14 +107,41 @@ def _read_tree(directory: Path) -> dict[Path, bytes]:
     return {path.relative_to(directory): path.read_bytes() for path in paths}
 
 
+def _bytecode_paths(directory: Path) -> list[Path]:
+    """Return the paths from which this Python loads the bytecode of the modules below a directory."""
+    return [Path(cache_from_source(path, optimization="")) for path in sorted(directory.rglob("*.py"))]
+
+
+def _generated_paths(environment: Path) -> list[Path]:
+    """Return the files that a virtual environment needs besides those from the wheels."""
+    return [environment / "pyvenv.cfg", *_bytecode_paths(environment / SITE_PACKAGES)]
+
+
+def _digest(paths: list[Path]) -> bytes:
+    return hashlib.sha256(b"".join(hashlib.sha256(path.read_bytes()).digest() for path in paths)).hexdigest().encode()
+
+
+def _write_marker(marker: Path, paths: list[Path]) -> None:
+    marker.write_bytes(_digest(paths))
+    durable.sync([marker, marker.parent])
+
+
+def _is_marker_valid(marker: Path, paths: list[Path]) -> bool:
+    """Return whether the marker exists, and the files are as they were when it was written."""
+    try:
+        return marker.read_bytes() == _digest(paths)
+    except FileNotFoundError:
+        return False
+
+
 def _environments() -> list[Path]:
     return sorted(path for path in HOME.glob(f"{PREFIX}*") if path.name.removeprefix(PREFIX).isdecimal())
 
 
 def _matches(environment: Path, libraries: dict[Path, bytes]) -> bool:
-    """Return whether a virtual environment is for this Python, and holds exactly these library files."""
+    """Return whether a virtual environment is undamaged, is for this Python, and holds exactly these library files."""
     return (
-        (environment / "pyvenv.cfg").is_file()
+        _is_marker_valid(environment / CREATION_MARKER, _generated_paths(environment))
         and os.path.realpath(environment / INTERPRETER) == os.path.realpath(sys.executable)
         and _read_tree(environment / SITE_PACKAGES) == libraries
     )
@@ -124,6 +159,9 @@ def _create_environment(libraries: dict[Path, bytes]) -> Path:
             (site_packages / name).write_bytes(content)
         # The daemon's user cannot write here, and would compile the libraries at every start.
         subprocess.run([base_python, "-I", "-m", "compileall", "-qq", site_packages], check=True)
+        durable.sync_tree(environment)
+        durable.sync(environment.parents)
+        _write_marker(environment / CREATION_MARKER, _generated_paths(environment))
     except (OSError, subprocess.CalledProcessError) as error:
         shutil.rmtree(environment, ignore_errors=True)
         raise Refused(f"cannot create {environment}, which needs about 30 MiB and a writable {HOME}: {error}") from None
@@ -139,7 +177,8 @@ def _is_up_to_date(environment: Path) -> bool:
 
     Raises Refused if the environment's Python cannot run food.
     """
-    if not ((environment / SUCCESS_MARKER).exists() and node.has_user_and_data_directory()):
+    is_finished = _is_marker_valid(environment / SUCCESS_MARKER, _bytecode_paths(LIBRARY))
+    if not (is_finished and node.has_user_and_data_directory()):
         return False
     python.check(str(environment / INTERPRETER), node.USER)  # do not report success if the daemon cannot start
     with tempfile.TemporaryDirectory() as staging:

@@ -171,6 +171,25 @@ def test_install_without_pip_is_idempotent_and_repairs_damage(tmp_path: Path, ol
 
 @only_long
 @as_root
+def test_same_bundle_repairs_damaged_bytecode(tmp_path: Path, old: Path) -> None:
+    run_on_node(
+        tmp_path,
+        f"""
+        changes true {old}
+        for tree in /usr/local/lib/food /opt/food; do
+            find $tree -name '*.pyc' -size +8k -exec truncate -s 4096 {{}} +
+            changes true {old}
+            works 98.0
+            foodctl --help
+        done
+        environments bundle-1 bundle-2
+        changes false {old}
+        """,
+    )
+
+
+@only_long
+@as_root
 def test_failed_upgrade_leaves_the_old_installation_working(tmp_path: Path, old: Path, new: Path) -> None:
     run_on_node(
         tmp_path,
