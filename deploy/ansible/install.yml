@@ -13,6 +13,8 @@
     food_corosync: "{{ dict(food_cluster.stdout | regex_findall('(?m)^(\\S+) \\(\\w+\\) = (.*)$')) }}"
     food_nodes: "{{ food_cluster.stdout | regex_findall('(?m)^nodelist\\.node\\.\\d+\\.nodeid .* = (\\d+)$') | sort }}"
     food_is_pair: "{{ food_nodes | length == 2 and 'quorum.device.model' not in food_corosync }}"
+    food_token_ms: "{{ food_corosync['runtime.config.totem.token'] }}"
+    food_consensus_ms: "{{ food_corosync['runtime.config.totem.consensus'] }}"
   tasks:
     - name: Check the arguments
       ansible.builtin.import_tasks: tasks/check-arguments.yml
@@ -47,6 +49,24 @@
           Give corosync.conf the same value on every node, and run corosync-cfgtool -R.
         quiet: true
 
+    - name: Refuse a short consensus timeout on more than two nodes
+      ansible.builtin.assert:
+        that: food_nodes | length == 2 or food_consensus_ms | int >= food_token_ms | int
+        fail_msg: >-
+          Corosync's consensus timeout of {{ food_consensus_ms }} ms is below its token timeout of {{ food_token_ms }} ms,
+          which is only safe on two nodes. Run recipes/two-nodes-consensus.sh unset on every node, then corosync-cfgtool -R.
+        quiet: true
+
+    - name: Require a cluster that suits food_short_consensus
+      when: food_short_consensus | default(false) | bool
+      ansible.builtin.assert:
+        that: [food_is_pair | bool, food_token_ms | int >= 3000]
+        fail_msg: >-
+          food_short_consensus needs two nodes without a quorum device, and a token timeout of at least 3000 ms.
+          This cluster has {{ food_nodes | length }} nodes, {{ 'a' if 'quorum.device.model' in food_corosync else 'no' }}
+          quorum device and {{ food_token_ms }} ms. Remove the variable.
+        quiet: true
+
     - name: Copy the bundle
       ansible.builtin.import_tasks: tasks/copy-bundle.yml
 
@@ -61,6 +81,12 @@
 
     - name: Install food
       ansible.builtin.import_tasks: tasks/install-bundle.yml
+
+    # The templates are shell scripts, which ansible-lint cannot see through the lookup.
+    - name: Check food_parameters
+      when: food_parameters is defined
+      ansible.builtin.shell: "{{ lookup('ansible.builtin.template', 'check-parameters.sh.j2') }}"  # noqa: command-instead-of-shell
+      changed_when: false
 
     # By number: a new service file would need a reload, which drops the rules that are not permanent.
     - name: Open food's ports in firewalld
@@ -78,7 +104,6 @@
       register: food_firewall
       changed_when: "'opened' in food_firewall.stdout_lines"
 
-    # The template is a shell script, which ansible-lint cannot see through the lookup.
     - name: Create the clone with the recommended settings
       run_once: true
       ansible.builtin.shell: "{{ lookup('ansible.builtin.template', 'create-clone.sh.j2') }}"  # noqa: command-instead-of-shell
@@ -88,11 +113,26 @@
     - name: Wait for the cluster
       ansible.builtin.import_tasks: tasks/wait-until-ready.yml
 
+    - name: Read the node's name and food's status
+      ansible.builtin.shell: crm_node --name && foodctl --id food --output json status
+      register: food_status
+      changed_when: false
+
+    # The check above covers only the members. A node that joined the cluster later is not one.
+    - name: Require every node to be a voting member
+      vars:
+        node: "{{ food_status.stdout_lines[0] }}"
+        voters: "{{ (food_status.stdout_lines[1] | from_json).members | selectattr('votes') | map(attribute='node') | list }}"
+      ansible.builtin.assert:
+        that: node in voters
+        fail_msg: >-
+          food is installed on {{ node }}, but its voting members are {{ voters | join(', ') }}. To add the node, run
+          `crm_resource --cleanup --resource food --node {{ node }}`, wait until `foodctl member list` shows it as a learner,
+          and run `foodctl member add {{ node }}`.
+        quiet: true
+
     - name: Shorten Corosync's consensus timeout on two nodes
-      when:
-        - food_short_consensus | default(true) | bool
-        - food_is_pair | bool
-        - food_corosync['runtime.config.totem.token'] | int >= 3000
+      when: food_short_consensus | default(false) | bool
       ansible.builtin.import_tasks: tasks/shorten-consensus.yml
 
     - name: Run the doctor

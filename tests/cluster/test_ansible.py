@@ -11,7 +11,7 @@ import pytest
 from cluster import doctor, recipes
 from cluster.operations import AGENT, CLONE, RESOURCE, Cluster, assert_clean
 from cluster.playbooks import NEWEST, OLDEST, PLAYBOOKS, Ansible, programs
-from cluster.upgrading import install, versions
+from cluster.upgrading import INSTALL_S, install, versions
 from lab import Lab, layout
 from lab.cluster import ENVIRONMENT
 from lab.initial_files import FENCE_DEVICE
@@ -69,6 +69,11 @@ def files(cluster, nodes=None):
     return {node: cluster.lab.run(node, argv, check=False).stdout for node in nodes or cluster.hosts}
 
 
+def failed_task(run):
+    assert not run.succeeded
+    return re.findall(r"^TASK \[(.*)\]", run.output.partition("\nfatal: ")[0], re.M)[-1]
+
+
 def assert_changes_nothing(cluster, ansible, playbook, **variables):
     def state():
         return daemons(cluster), files(cluster), cluster.operator("cibadmin", "--query", "--scope", "configuration")
@@ -93,6 +98,19 @@ def settings(cluster, *environment):
 def consensus_ms(cluster):
     argv = ["corosync-cmapctl", "-g", "runtime.config.totem.consensus"]
     return {int(cluster.lab.run(node, argv).stdout.split()[-1]) for node in cluster.hosts}
+
+
+def run_consensus_recipe(cluster, action):
+    for node in cluster.hosts:
+        cluster.operator("sh", str(recipes.RECIPES / "two-nodes-consensus.sh"), action, node=node)
+
+
+def write_short_consensus(cluster):
+    """Put only `consensus: 600` into effect, as the recipe of 0.4.0 does."""
+    for node in cluster.hosts:
+        cluster.operator("sed", "-i", "/^totem {/a consensus: 600", layout.COROSYNC_CONF, node=node)
+    cluster.operator("corosync-cfgtool", "-R")
+    cluster.wait(lambda: consensus_ms(cluster) == {600}, "the reload")
 
 
 def assert_recipes_add_nothing(cluster, *names):
@@ -132,7 +150,12 @@ def test_two_nodes_are_installed_and_upgraded(tmp_path, bundle, next_bundle):
         run = ansible.play("install.yml", "--limit=n1.example", **variables)
         assert not run.succeeded and not run.changed and "Corosync lists 1, 2" in run.output
 
+        assert ansible.play("install.yml", **variables).succeeded
+        doctor.assert_silent(cluster)
+        assert consensus_ms(cluster) == {3600}
+
         # If only one corosync.conf could be changed, there must be no reload. The next run completes the change.
+        variables["food_short_consensus"] = True
         run = ansible.play(
             "install.yml", unreachable='[ $host = n2 ] && [ -z "${2##*consensus.sh set*}" ]', **variables
         )
@@ -143,6 +166,15 @@ def test_two_nodes_are_installed_and_upgraded(tmp_path, bundle, next_bundle):
         doctor.assert_silent(cluster)
         assert consensus_ms(cluster) == {600}
         assert_changes_nothing(cluster, ansible, "install.yml", **variables)
+
+        # An incomplete short setting is kept unless the operator asks, and then it is completed.
+        run_consensus_recipe(cluster, "unset")
+        write_short_consensus(cluster)
+        assert_changes_nothing(cluster, ansible, "install.yml", food_bundle=bundle)
+        run = ansible.play("install.yml", **variables)
+        assert run.succeeded and run.changed == {*lab.nodes}
+        run_consensus_recipe(cluster, "verify")
+
         assert_recipes_add_nothing(cluster, "two-nodes.pcs.sh", "transition-delay.sh")
         for node in lab.nodes:
             rules = lab.run(node, ["cat", "/run/firewall-rules"]).stdout.splitlines()
@@ -164,10 +196,21 @@ def test_three_nodes_are_installed(tmp_path, bundle):
         cluster, ansible = Cluster(lab), Ansible(lab, tmp_path, NEWEST)
         before, default_consensus = settings(cluster), consensus_ms(cluster)
         variables = {"food_bundle": bundle, "food_parameters": {"port": 10002, "external": False}}
+        for task, wrong in (
+            ("Require a cluster that suits food_short_consensus", {"food_short_consensus": True}),
+            ("Check food_parameters", {"food_parameters": {"datadir": "/var/lib/food/elsewhere"}}),
+            ("Check food_parameters", {"food_parameters": {"port": "many"}}),
+        ):
+            assert failed_task(ansible.play("install.yml", **variables | wrong)) == task
+            assert settings(cluster) == before
+
         assert ansible.play("install.yml", **variables).succeeded
         doctor.assert_silent(cluster)
         assert consensus_ms(cluster) == default_consensus
         assert_changes_nothing(cluster, ansible, "install.yml", **variables)
+        for other in ({"port": 10005}, {"etcd_port": 2379}):
+            run = ansible.play("install.yml", food_bundle=bundle, food_parameters=other)
+            assert failed_task(run) == "Check food_parameters" and not run.changed
 
         # The result is what pcs makes of the handbook's command, and the operator's own delay is kept.
         created = settings(cluster)
@@ -180,6 +223,32 @@ def test_three_nodes_are_installed(tmp_path, bundle):
         """
         cluster.operator("sh", "-ec", script)
         assert settings(cluster, "CIB_file=/run/cib.xml") == created
+
+
+def test_a_later_node_must_become_a_voting_member(tmp_path, bundle):
+    with Lab("ansible-later", 3, token_ms=DEFAULT_TOKEN_MS) as lab:
+        cluster, ansible = Cluster(lab), Ansible(lab, tmp_path, NEWEST)
+        for node in ("n1", "n2"):
+            lab.run(node, ["sh", str(bundle)], timeout_s=INSTALL_S)
+        cluster.operator("pcs", "resource", "create", RESOURCE, "ocf:food:food", "promotable")
+        cluster.wait_state("n1", "waiting for n3")
+        cluster.operator("foodctl", "member", "bootstrap", "n1", "n2", "--yes")
+
+        write_short_consensus(cluster)
+        run = ansible.play("install.yml", food_bundle=bundle)
+        assert failed_task(run) == "Refuse a short consensus timeout on more than two nodes" and not run.changed
+        run_consensus_recipe(cluster, "unset")
+        cluster.operator("corosync-cfgtool", "-R")
+        cluster.wait(lambda: min(consensus_ms(cluster)) > DEFAULT_TOKEN_MS, "the reload")
+
+        run = ansible.play("install.yml", food_bundle=bundle)
+        assert failed_task(run) == "Require every node to be a voting member"
+        for remedy in ("crm_resource --cleanup --resource food --node n3", "foodctl member add n3"):
+            assert f"`{remedy}`" in run.output
+            cluster.operator(*remedy.split())
+            cluster.wait(lambda: cluster.runs("n3") and cluster.idle(), "food on n3")
+        cluster.settle()
+        assert_changes_nothing(cluster, ansible, "install.yml", food_bundle=bundle)
 
 
 def test_a_failing_node_stops_the_upgrade_of_a_release(readable_path, broken_bundle, next_bundle):

@@ -1,9 +1,17 @@
 ---
+- name: Find out whether the recipe's settings are in effect
+  ansible.builtin.script:
+    cmd: ../recipes/two-nodes-consensus.sh verify
+    executable: /bin/sh
+  register: food_consensus_before
+  changed_when: false
+  failed_when: false
+
 # Different values would shift the fence race. So both files change before the one reload, and both nodes verify it.
 - name: Change the consensus timeout
   when: >-
-    ansible_play_hosts_all | map('extract', hostvars, ['food_cluster', 'stdout'])
-    | reject('search', '(?m)^runtime.config.totem.consensus .* = 600$') | list | length > 0
+    ansible_play_hosts_all | map('extract', hostvars, ['food_consensus_before', 'rc'])
+    | reject('equalto', 0) | list | length > 0
   block:
     # An older daemon, of any clone, could miss a pause that now gets its node fenced.
     - name: Require the installed version and a safe configuration on both nodes
