@@ -139,17 +139,20 @@ def test_an_isolated_primary_yields_only_to_a_peer_that_is_not_stalled(watchdog_
     assert guardians.run(4.0).scores["n1"] == (1000 if stalled == "n2 n3" else None)
 
 
-@pytest.mark.parametrize("overview", ["maintenance", "promoted", "banned", "unclean"])
+@pytest.mark.parametrize("overview", ["maintenance", "promoted"])
+@pytest.mark.parametrize("banned", ["n2", "n7"])
 @pytest.mark.parametrize("score", [None, -1, 9, 10, 99, 100])
-def test_a_stalled_and_an_isolated_primary_judge_their_peer_alike(overview, score):
+def test_a_stalled_and_an_isolated_primary_judge_their_peer_alike(overview, banned, score):
+    text = (Path(__file__).parent / "cib" / f"overview-{overview}.xml").read_text()
     stalled, isolated = Guardians(2).run(BEGIN_S), Guardians(2).run(BEGIN_S)
     for guardians in (stalled, isolated):
-        guardians.crm_mon_output = (Path(__file__).parent / "cib" / f"overview-{overview}.xml").read_text()
+        guardians.crm_mon_output = text.replace('node="n2" weight', f'node="{banned}" weight')
         guardians.of["n2"].request_score(2, score, "test", False, guardians.now)
         guardians.run(0.5)
     stalled.stall(4.0, "n1")
     isolated.of["n1"].request_score(2, None, "isolated", True, isolated.now)
-    assert ("n1" in stalled.run(3.0).killed) == (isolated.run(3.0).scores["n1"] is None)
+    replaceable = (overview, banned) == ("promoted", "n7") and score in (10, 100)
+    assert ("n1" in stalled.run(3.0).killed) == (isolated.run(3.0).scores["n1"] is None) == replaceable
 
 
 def test_an_early_mark_does_not_bring_the_queries_or_the_kill_forward():
