@@ -110,7 +110,8 @@ class Identity:
         A client that was just refused for lack of space, or has just freed some, expects the status to show that.
         """
         with suppress(TimeoutError):
-            return await asyncio.wait_for(self._daemons.status(), FRESH_S)
+            async with asyncio.timeout(FRESH_S):
+                return await self._daemons.status()
         return self.status
 
     # --- The Cluster and Maintenance services ---

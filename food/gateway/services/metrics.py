@@ -40,7 +40,8 @@ class Metrics:
             self._promotions = parse_history(await self._daemons.query(queries.PROMOTIONS, stale=True))
         self._resident_bytes = self._identity.status.resident_bytes
         with suppress(TimeoutError):  # `etcdctl check datascale` reads it right before and after its writes
-            self._resident_bytes = (await asyncio.wait_for(self._daemons.status(), FRESH_S)).resident_bytes
+            async with asyncio.timeout(FRESH_S):
+                self._resident_bytes = (await self._daemons.status()).resident_bytes
         page: bytes = generate_latest(self._registry)
         return page
 

@@ -246,8 +246,9 @@ class Streams:
         """
         if size > self.window or size > self.initial_window + stream.credit or self.must_resize:
             return False
+        if self.open.pop(stream.id, None) is None:  # the call has outlived its stream
+            return False
         self.window -= size
-        del self.open[stream.id]
         if self.open or self._written:  # the responses to other calls may join it in one write
             self.write(frames)
             self._streamed += size

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import resource
 
 import pytest
@@ -76,3 +77,20 @@ def test_open_file_limit_is_raised_to_hard_limit() -> None:
         assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == hard
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+@served
+async def test_a_status_call_ends_whenever_it_is_cancelled(services, state):
+    for steps in itertools.count():
+        reply = asyncio.get_running_loop().create_future()
+        state.status = lambda reply=reply: reply
+        call = asyncio.create_task(services.identity.describe({}))
+        await asyncio.sleep(0)
+        reply.set_result(parse(None))
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        if not call.cancel():
+            break
+        await asyncio.wait([call])
+        assert call.cancelled()
+    assert steps

@@ -7,6 +7,7 @@ import threading
 import time
 import tracemalloc
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -276,3 +277,22 @@ async def test_disconnect_or_reset_cancels_calls() -> None:
             wire.connection.lost()
         await run_ready_tasks()
         assert ended.is_set()
+
+
+@running
+async def test_a_call_that_outlives_its_stream_takes_no_send_window() -> None:
+    async def deaf(request: Message) -> Message:
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        return {"prev_kv": {"value": bytes(10_000)}}
+
+    wire = Wire(deaf=Method(PUT, SCHEMAS["PutResponse"], unary=deaf), large=Method(PUT, SCHEMAS["PutResponse"], large))
+    for stream in range(1, 20, 2):
+        wire.call(stream, "/deaf")
+        await run_ready_tasks()
+        wire.connection.receive(frame(frames.RST_STREAM, 0, stream, bytes(4)))
+        await run_ready_tasks()
+    assert wire.take() == []
+    wire.call(21, "/large")
+    await run_ready_tasks()
+    assert wire.take()[-1] == (frames.HEADERS, 21, {"grpc-status": "0"})
