@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 from food.gateway.api import Api
 from food.gateway.memory.response_memory import READS_MAX, ResponseMemory
 from food.gateway.proto.errors import TOO_MANY_REQUESTS, EtcdError
 from food.gateway.proto.responses import BODY_BYTES_MAX, BODY_TOO_LARGE, JSON, Response, date, error_response, text
 from food.gateway.transport import json_api
-from food.gateway.transport.frames import CANCEL, DATA, END_HEADERS, END_STREAM, HEADERS
+from food.gateway.transport.frames import CANCEL, DATA, END_HEADERS, END_STREAM, ENHANCE_YOUR_CALM, HEADERS
 from food.gateway.transport.header_blocks import literal
 from food.gateway.transport.http2_streams import Stream, Streams
+from food.gateway.transport.json_messages import MessageReader
 from food.gateway.transport.peer import Peer
 
 
@@ -39,25 +41,37 @@ class JsonCalls:
         return True
 
     def on_data(self, stream: Stream, data: bytes) -> None:
-        """Buffer more of the request body, and start handling the request once it is complete."""
+        """Buffer more of the request body, and start handling the request once it is complete.
+
+        A bidirectional call without a Content-Length starts at once, because its client may wait for responses before
+        it ends the body.
+        """
         streams = self._streams
-        if stream.begun:  # already refused; the error response waits for the client's window
+        if stream.begun and not stream.request_event:  # refused; the error response waits for the client's window
             return None
         stream.received += data
         if len(stream.received) > BODY_BYTES_MAX:
             return self._abort(stream, text(*BODY_TOO_LARGE))
-        if stream.ended:
-            method = self._api.by_json_path.get(stream.headers.call)
+        method = self._api.by_json_path.get(stream.headers.call)
+        if stream.request_event:
+            stream.request_event.set()
+        elif stream.ended:
             memory = streams.response_memory.get(method.response.name) if method else self._endpoint_memory
             handler = streams.respond_with_reservation(memory, self._handle, stream) if memory else self._handle(stream)
             stream.task = asyncio.create_task(handler)
+        elif method and method.streaming and not method.server_streaming and stream.headers.length is None:
+            stream.request_event = asyncio.Event()
+            stream.task = asyncio.create_task(self._handle_streamed(stream))
         streams.send_window_update(stream)
         return streams.track_buffered(stream, self._abort)
 
     def _abort(self, stream: Stream, response: Response | None = None) -> None:
+        if stream.begun:  # too late for an error status
+            return self._streams.reset(stream.id, ENHANCE_YOUR_CALM)
         stream.cancel_call()
+        stream.request_event = None
         self._streams.release(stream)
-        Reply(self._streams, stream).send_response(response or error_response(EtcdError(*TOO_MANY_REQUESTS)))
+        return Reply(self._streams, stream).send_response(response or error_response(EtcdError(*TOO_MANY_REQUESTS)))
 
     async def _handle(self, stream: Stream) -> int:
         """Handle a complete request, and return the response size in bytes."""
@@ -65,6 +79,11 @@ class JsonCalls:
         self._streams.release(stream)  # from here on the request may be executed, so it must not be evicted
         await json_api.handle_request(self._api, self._peer, stream.headers, stream.timeout, body, reply)
         return reply.size
+
+    async def _handle_streamed(self, stream: Stream) -> None:
+        body = MessageReader(stream, partial(self._streams.track_buffered, stream, self._abort))
+        reply = Reply(self._streams, stream)
+        await json_api.handle_request(self._api, self._peer, stream.headers, stream.timeout, body, reply)
 
 
 class Reply:
@@ -86,6 +105,7 @@ class Reply:
             self._streams.send(stream, DATA, END_STREAM, response.body)
 
     def begin(self) -> None:
+        self._stream.begun = True
         self._streams.send(self._stream, HEADERS, END_HEADERS, _block(200, JSON))
 
     async def wait_writable(self) -> None:

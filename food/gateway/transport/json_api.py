@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from decimal import Decimal
 from typing import Protocol
@@ -45,8 +45,19 @@ class Reply(Protocol):
     def end(self) -> None: ...
 
 
+class StreamedBody(Protocol):
+    """The body of a bidirectional call, which is handled while it arrives."""
+
+    def messages(self, method: Method) -> AsyncGenerator[Message, None]:
+        """Yield the messages as they arrive. Raises EtcdError."""
+
+    @property
+    def is_single(self) -> bool:
+        """Whether the body has ended, and had only one message."""
+
+
 async def handle_request(
-    api: Api, peer: Peer, headers: RequestHeaders, timeout: bytes | None, body: bytes, reply: Reply
+    api: Api, peer: Peer, headers: RequestHeaders, timeout: bytes | None, body: bytes | StreamedBody, reply: Reply
 ) -> None:
     """Handle one non-gRPC request, and send its response or error through `reply`.
 
@@ -63,13 +74,16 @@ async def handle_request(
         method = method.for_request(headers)
         left_s = parse_timeout(timeout) if timeout else None
         refuse_if(timeout and left_s is None, (INVALID_ARGUMENT, INVALID_TIMEOUT))
+        if not isinstance(body, bytes):
+            api.begin_call(headers.token, peer.common_name)
+            return await _stream(method, body.messages(method), lambda: body.is_single, left_s, reply)
         if method.unary and not method.waits:
             budget.begin_call(peer.account, budget.JSON_COPIES)
             budget.charge(len(body))
         messages = parse_body(method, body)
         api.begin_call(headers.token, peer.common_name)
         if method.streaming:
-            return await _stream(method, messages, left_s, reply)
+            return await _stream(method, _each(messages), lambda: len(messages) == 1, left_s, reply)
         assert method.unary
         if left_s:  # as in etcd's JSON API, 0 means no limit
             async with asyncio.timeout(left_s):
@@ -82,12 +96,17 @@ async def handle_request(
     return reply.send_response(found)
 
 
-async def _stream(method: Method, messages: Sequence[Message], left_s: float | None, reply: Reply) -> None:
-    """Run a streaming call, and send each response as one line of JSON."""
+async def _stream(
+    method: Method, requests: AsyncIterator[Message], is_single: Callable[[], bool], left_s: float | None, reply: Reply
+) -> None:
+    """Run a streaming call, and send each response as one line of JSON.
+
+    `is_single` returns whether the client has ended its request after one message.
+    """
     assert method.streaming
     begun = False
     try:
-        responses = method.streaming(_each(messages))
+        responses = method.streaming(requests)
         async with asyncio.timeout(left_s or None), method.scope(), aclosing(responses):
             async for response in responses:
                 await reply.wait_writable()
@@ -97,7 +116,7 @@ async def _stream(method: Method, messages: Sequence[Message], left_s: float | N
                 as_json = response.json() if type(response) is EventsResponse else to_json(method.response, response)
                 reply.write_chunk(encode_json({"result": as_json}) + b"\n")
                 is_over = response.get("compact_revision") or isinstance(response.get("cancel_reason"), Denial)
-                if is_over and len(messages) == 1:
+                if is_over and is_single():
                     break  # nothing more can come, and Patroni before 4.0.7 would keep waiting with stale keys
                 del response, as_json  # an idle stream must not retain a large response
                 await reply.drain()

@@ -6,6 +6,7 @@ import http.client
 import io
 import json
 from dataclasses import replace
+from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -22,8 +23,9 @@ from support.http2_wire import (
     run_ready_tasks,
     running,
 )
+from support.long import SEED
 from support.state_daemons import StateDaemons
-from support.virtual_time import until
+from support.virtual_time import settled, until
 
 from food.client.status import parse
 from food.gateway.api import Api, Method, Services
@@ -32,7 +34,7 @@ from food.gateway.memory import response_memory as answers_module
 from food.gateway.proto.messages import SCHEMAS
 from food.gateway.proto.responses import BODY_BYTES_MAX
 from food.gateway.transport import http1_requests
-from food.gateway.transport.frames import DATA, END_STREAM, HEADERS, WINDOW_UPDATE, frame
+from food.gateway.transport.frames import DATA, END_STREAM, HEADERS, RST_STREAM, WINDOW_UPDATE, frame
 from food.gateway.transport.http1 import Http1
 from food.gateway.transport.peer import Peer
 
@@ -117,6 +119,69 @@ async def test_only_successful_requests_are_executed(ask):
 async def test_a_stream_has_a_line_for_each_response(ask):
     status, body, _ = await ask(api_of({"echo": ECHO}), "POST", "/v3/echo", b'{"lease":1}{"lease":2}')
     assert (status, body) == (200, b'{"result":{"watch_id":"1"}}\n{"result":{"watch_id":"2"}}\n')
+
+
+def opened(api, path="/v3/echo"):
+    """Return an HTTP/2 connection whose stream 1 is a JSON request with a body of unknown length."""
+    wire, fields = Wire(api=api), [(":method", "POST"), (":scheme", "http"), (":authority", "localhost")]
+    wire.connection.receive(wire.block(1, [*fields, (":path", path)]))
+    return wire
+
+
+async def lines_after(wire, data, flags=0):
+    wire.connection.receive(frame(DATA, flags, 1, data))
+    await run_ready_tasks()
+    return [json.loads(payload) for kind, _, payload in wire.take() if kind == DATA and payload]
+
+
+@running
+async def test_http2_answers_each_message_as_soon_as_it_is_complete_however_it_is_split():
+    r, api = Random(SEED), api_of({"echo": ECHO})
+    wire = opened(api)
+    for number in range(1, 200):
+        unknown = [{"".join(r.choices('{}[]"\\é ', k=r.randrange(6))): {}} for _ in range(r.randrange(3))]
+        message = json.dumps({"x": unknown, "lease": number}, ensure_ascii=False).encode()
+        rest, end = r.choice([b"", b" \r\n"]) + message[:-1], b"}" + r.choice([b"", b"\n"])
+        while rest:
+            size = r.choice([1, 2, 20])
+            assert await lines_after(wire, rest[:size]) == []
+            rest = rest[size:]
+        assert await lines_after(wire, end) == [{"result": {"watch_id": str(number)}}]
+        assert api.request_buffers.bytes == 0
+    assert await lines_after(wire, b"", END_STREAM) == [] and not wire.connection._streams.open
+
+
+@pytest.mark.parametrize(("bad", "flags"), [(b"hello", 0), (b'{"lease":}', 0), (b"}", 0), (b'{"a":"\\', END_STREAM)])
+@running
+async def test_an_invalid_message_ends_an_open_request_with_an_error(bad, flags):
+    first, later = (opened(api_of({"echo": ECHO})) for _ in range(2))
+    assert [line["code"] for line in await lines_after(first, bad, flags)] == [3]
+    assert await lines_after(later, b"{}")
+    assert [line["error"]["grpc_code"] for line in await lines_after(later, bad, flags)] == [3]
+    assert not first.connection._streams.open and not later.connection._streams.open
+
+
+@running
+async def test_an_open_request_buffers_a_limited_amount():
+    api = api_of({"echo": ECHO})
+    wire = opened(api)
+    assert await lines_after(wire, b'{}{"key":"')
+    for _ in range(BODY_BYTES_MAX // 16_000 + 1):
+        wire.connection.receive(frame(DATA, 0, 1, b"a" * 16_000))
+    await settled()
+    assert wire.take()[-1][:2] == (RST_STREAM, 1) and api.request_buffers.bytes == 0
+
+
+@running
+async def test_an_open_request_renews_leases():
+    api, state = await whole_api()
+    await state.write("grant", 7, 60_000)
+    renewals = opened(api, "/v3/lease/keepalive")
+    for _ in range(3):
+        renewals.connection.receive(frame(DATA, 0, 1, b'{"ID":7}'))
+        await settled()
+        assert int(json.loads(renewals.take()[-1][2])["result"]["TTL"]) > 0
+    renewals.connection.lost()
 
 
 @either
