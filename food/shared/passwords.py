@@ -11,6 +11,8 @@ import hashlib
 import hmac
 import os
 import re
+from collections.abc import Set
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
@@ -80,8 +82,7 @@ def verify_password(password: bytes, stored: bytes) -> bool:
     """Return whether a password matches a stored hash. Raise OSError if bcrypt is needed but unavailable.
 
     For a missing or invalid hash, the password is hashed anyway, so that an unknown user takes as long as one whose
-    hash food created. A bcrypt hash imported from etcd takes a different time, so timing can reveal that such a user
-    exists.
+    hash food created.
     """
     if is_bcrypt(stored):
         return _matches_bcrypt(password, stored)
@@ -91,3 +92,25 @@ def verify_password(password: bytes, stored: bytes) -> bool:
     except ValueError:
         hash_password(password)
         return False
+
+
+def decoy_for(stored: bytes) -> bytes:
+    """Return a hash that takes as long to verify as `stored`. All hashes of one method and cost have the same decoy."""
+    if is_bcrypt(stored):
+        return b"$2b" + stored[3:7] + b"." * 53
+    return PBKDF2 + b"$0$0" if stored.startswith(PBKDF2 + b"$") else b""
+
+
+def verify_login(password: bytes, stored: bytes, decoys: Set[bytes]) -> bool:
+    """Return whether a password matches a stored hash, and do the same work for every user if it does not.
+
+    `decoys` has the `decoy_for` of every user's hash. A failure computes one hash of each kind, so its duration does
+    not reveal whether the user exists. A fixed delay would not do: concurrent logins would show the difference in work.
+    Raises OSError like `verify_password`.
+    """
+    if verify_password(password, stored):
+        return True
+    for decoy in {b"", *decoys} - {decoy_for(stored)}:
+        with suppress(OSError):
+            verify_password(password, decoy)
+    return False

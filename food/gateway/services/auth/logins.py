@@ -1,7 +1,7 @@
 """Password checks, and authorization of the calls that the gateway handles by itself.
 
-A failed login costs the client a delay of PENALTY_S, this node one hash computation, and the primary nothing, because
-the stored hash is read locally.
+A failed login costs the client a delay of PENALTY_S, this node one hash computation for each kind of hash that users
+have, and the primary nothing, because the stored hashes are read locally.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from food.client.users import parse_users
 from food.gateway.backend.caller import CALLER, GATEWAY, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
@@ -47,6 +48,9 @@ class Logins:
         self._checks: dict[bytes, asyncio.Task[bool]] = {}  # in progress
         self._verified: set[bytes] = set()
         self._users_on = False  # as last reported
+        self._decoys: set[bytes] = set()  # one for each kind of hash in the user table
+        self._decoys_status: queries.UsersStatus | None = None  # the version of that table
+        self._reading_decoys = asyncio.Lock()
 
     async def refresh(self) -> None:
         """Reload the secret that signs login tokens, and the setting whether authentication is enabled.
@@ -93,7 +97,7 @@ class Logins:
     async def hash_password(self, password: str) -> bytes:
         return await self._run_in_hasher(passwords.hash_password, password.encode(errors="replace"))
 
-    async def _run_in_hasher(self, work: Callable[..., Found], *args: bytes) -> Found:
+    async def _run_in_hasher(self, work: Callable[..., Found], *args: object) -> Found:
         """Run `work` in the hashing thread. Raises EtcdError if too many jobs are queued."""
         refuse_if(self._waiting >= WAITING_MAX, BUSY)
         self._waiting += 1
@@ -153,12 +157,26 @@ class Logins:
         if key in self._verified:
             return True
         if key not in self._checks:
-            self._checks[key] = asyncio.create_task(self._run_in_hasher(passwords.verify_password, password, stored))
+            self._checks[key] = asyncio.create_task(self._verify(password, stored))
             self._checks[key].add_done_callback(partial(self._on_checked, key))
         try:
             return await asyncio.shield(self._checks[key])
         except OSError as error:
             raise EtcdError(UNAVAILABLE, f"food: {error}") from None
+
+    async def _verify(self, password: bytes, stored: bytes) -> bool:
+        await self._refresh_decoys()
+        return await self._run_in_hasher(passwords.verify_login, password, stored, self._decoys)
+
+    async def _refresh_decoys(self) -> None:
+        """Find out which kinds of password hashes the users have, if the user table has changed. Raises EtcdError."""
+        with acting_as(GATEWAY):
+            status = await self._daemons.query(queries.USERS_STATUS, stale=True)
+            async with self._reading_decoys:  # concurrent logins read the table only once
+                if status != self._decoys_status:
+                    users = parse_users(await self._daemons.query(queries.USERS, stale=True)).users
+                    self._decoys = {passwords.decoy_for(user.password) for user in users.values()}
+                    self._decoys_status = status
 
     def _on_checked(self, key: bytes, check: asyncio.Task[bool]) -> None:
         del self._checks[key]

@@ -3,9 +3,10 @@
 import asyncio
 from unittest import mock
 
+import pytest
 from support.state_daemons import served
 
-from food.gateway.proto.errors import LOGIN_FAILED, UNAVAILABLE
+from food.gateway.proto.errors import LOGIN_FAILED, UNAVAILABLE, EtcdError
 from food.gateway.services.auth import logins
 from food.shared import passwords
 
@@ -35,3 +36,38 @@ async def test_a_right_password_is_checked_once_and_only_until_it_is_changed(ser
 async def test_unknown_names_share_no_check_and_excess_logins_get_unavailable(services, state):
     answers, made = await burst(services, state, [(f"u{number}", "guess") for number in range(logins.WAITING_MAX + 1)])
     assert made == logins.WAITING_MAX and answers[-1].code == UNAVAILABLE
+
+
+@served
+async def test_every_failed_login_computes_the_same_hashes(services, state):
+    """Otherwise its duration would reveal whether the user exists."""
+
+    async def computed(name):
+        found = []
+        with (
+            mock.patch.object(passwords, "_derive_hash", lambda method, *_: found.append(method) or b"x"),
+            mock.patch.object(passwords, "_matches_bcrypt", lambda _, stored: found.append(stored[4:6]) or False),
+            mock.patch.object(logins, "PENALTY_S", 0),
+            pytest.raises(EtcdError) as refused,
+        ):
+            await services.logins.authenticate({"name": name, "password": "guess"})
+        assert refused.value.args == LOGIN_FAILED
+        return sorted(found)
+
+    await burst(services, state, [])
+    names, kinds = ["nobody", "root", "shared"], {passwords.SCRYPT}
+    for kind, stored in (
+        (passwords.SCRYPT, passwords.SCRYPT + b"$00$00"),
+        (b"10", b"$2a$10$" + b"a" * 53),
+        (b"10", b"$2y$10$" + b"b" * 53),
+        (b"14", b"$2a$14$" + b"c" * 53),
+        (passwords.PBKDF2, passwords.PBKDF2 + b"$00$00"),
+    ):
+        names.append(f"user{len(names)}")
+        kinds.add(kind)
+        await state.write("auth", "add_user", [names[-1], stored])
+        assert [await computed(name) for name in names] == [sorted(kinds)] * len(names)
+
+
+def test_the_decoy_for_an_imported_hash_is_one_that_libcrypt_computes():
+    assert not passwords._matches_bcrypt(b"guess", passwords.decoy_for(b"$2a$04$" + b"a" * 53))
