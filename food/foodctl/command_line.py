@@ -148,7 +148,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         warn_about_wildcards(options)
         code: int = options.run(options)
-        if sys.stdout:
+        if sys.stdout and not code:  # unwritable output must not hide another failure
             sys.stdout.flush()
         return code
     except KeyboardInterrupt:

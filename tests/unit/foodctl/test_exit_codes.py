@@ -23,7 +23,7 @@ from food.client.errors import PermissionDenied, Unavailable
 from food.client.leases import Lease, Term
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
-from food.foodctl import __main__, commands
+from food.foodctl import __main__, bench, commands
 from food.foodctl.backups import commands as backup_commands
 from food.foodctl.command_line import main
 from food.shared.encryption_keys import KEY_BYTES, ClientKeys
@@ -112,6 +112,13 @@ def test_exit_code_3_means_that_nothing_was_changed(
     assert codes[0] == UNCHANGED and codes[-1] not in (UNCHANGED, UNKNOWN)
 
 
+@only_long
+def test_an_outage_between_two_benchmarks_is_not_reported_as_unchanged(cluster: FakeCluster) -> None:
+    pools = [bench.ClientPool(cluster.endpoints, 1), Unavailable("the test refuses")]
+    with patch.object(bench, "ClientPool", side_effect=pools):
+        assert main(["bench", "--clients", "1,1", "--seconds", "0.01"]) == UNKNOWN
+
+
 def test_a_deletion_that_is_refused_halfway_is_not_reported_as_refused(cluster: FakeCluster) -> None:
     for code in outages(cluster, "keys", ["del", "--prefix", ""], PermissionDenied):
         assert (code == 6) == (contents_of(cluster) == cluster.before)
@@ -178,6 +185,7 @@ def test_unwritable_output(cluster: FakeCluster, command: str, code: int) -> Non
     reader, closed = os.pipe()
     os.close(reader)
     argv = ["bash", "-c", f'closed={closed}; "$0" -m food.foodctl --timeout {HANG_TIMEOUT_S} {command}', sys.executable]
-    done = subprocess.run(argv, cwd=ROOT, pass_fds=[closed], capture_output=True, timeout=HANG_TIMEOUT_S)
+    env = os.environ | {"PYTHONUNBUFFERED": ""}  # buffered output fails once more when Python exits
+    done = subprocess.run(argv, cwd=ROOT, env=env, pass_fds=[closed], capture_output=True, timeout=HANG_TIMEOUT_S)
     os.close(closed)
     assert done.returncode == code and b"Traceback" not in done.stderr, done
