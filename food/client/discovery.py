@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from food.client.failover_hint import NO_NODE_ANSWERS, failover_hint
+from food.client.failover_hint import NO_NODE_ANSWERS, PRIMARY_AND_ALL_SILENT, failover_hint
 from food.client.status import NodeStatus, parse
 from food.shared.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address
 from food.shared.codec import pack
@@ -132,7 +132,6 @@ class PrimaryFinder:
         """Record a node's reply to a status probe, and update which endpoint the client treats as the primary."""
         if not isinstance(info, dict):
             return
-        self.infos[endpoint] = info
         self.failed.pop(endpoint, None)
         found = parse(info)
         self._statuses[endpoint] = now, found
@@ -140,6 +139,7 @@ class PrimaryFinder:
         self._last_seen[endpoint] = LastSeen(
             now, f"{found.node:.60} is {found.role:.20}" if named else "replied without its name or role"
         )
+        self.infos[endpoint] = info  # after `_last_seen`, which must have each endpoint of `infos`
         if found.role != "primary":
             self._not_primary(endpoint, now)
             self._hint(found.primary_endpoint, found.primary_node, now)
@@ -184,15 +184,17 @@ class PrimaryFinder:
 
     def describe(self, now: float) -> str:
         """Return a summary of each endpoint's last known state, for error messages."""
-        parts = []
+        parts, silent = [], self._silent_primaries(now)
         for endpoint in self.endpoints:
             seen = self._last_seen.get(endpoint)
             if seen is None:
                 parts.append(f"{endpoint}: no answer")
+            elif endpoint in silent and endpoint not in self.failed:
+                parts.append(f"{endpoint}: was primary {now - seen.at:.1f} s ago, no answer since")
             else:
                 age = f", {now - seen.at:.1f} s ago" if now - seen.at > 2 * self.probe_every_s else ""
                 parts.append(f"{endpoint}: {seen.text}{age}")
-        if self._announcements:
+        if len(self._announcements) > len(silent):
             parts.append("foodctl status shows why the primary does not serve")
         return "; ".join(parts)
 
@@ -202,11 +204,18 @@ class PrimaryFinder:
         The hint describes the state that the nodes last reported, and the remedy.
         """
         since = now - STATUS_FRESH_S
+        had_primary = bool(self._silent_primaries(now))
         if statuses := [status for at, status in self._statuses.values() if at >= since]:
-            return failover_hint(statuses)
+            return failover_hint(statuses, had_primary)
         # Silence means something only if the nodes were probed all that time, and no connection error explains it.
         probed = self._seeking_since is not None and self._seeking_since <= since <= self._next_probe
-        return NO_NODE_ANSWERS if probed and any(one not in self.failed for one in self.endpoints) else ""
+        if not probed or all(one in self.failed for one in self.endpoints):
+            return ""
+        return PRIMARY_AND_ALL_SILENT if had_primary else NO_NODE_ANSWERS
+
+    def _silent_primaries(self, now: float) -> list[str]:
+        """Return the endpoints whose last status, which is no longer fresh, said that they were primary."""
+        return [one for one, announcement in self._announcements.items() if announcement.at < now - STATUS_FRESH_S]
 
     def _not_primary(self, endpoint: str, now: float) -> None:
         self._announcements.pop(endpoint, None)

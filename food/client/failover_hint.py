@@ -17,6 +17,11 @@ NO_NODE_ANSWERS = (
     "No node responds, so this client cannot tell whether a failover is in progress: "
     "check the network, and that the endpoints include every node"
 )
+PRIMARY_AND_ALL_SILENT = (
+    "The primary has stopped responding, so a failover is probably in progress, but no other node responds to confirm "
+    "that: raise the timeout (timeout_s, or foodctl --timeout), and check the network, and that the endpoints include "
+    "every node"
+)
 # One of two members has lost its peer, and Pacemaker's fencing will not end the wait.
 _BLOCKED = (
     Code.PEER_SILENT_FENCING_DISABLED,
@@ -26,10 +31,11 @@ _BLOCKED = (
 )
 
 
-def failover_hint(statuses: Sequence[NodeStatus]) -> str:
+def failover_hint(statuses: Sequence[NodeStatus], had_primary: bool = False) -> str:
     """Return a hint for a timeout error if the nodes' statuses show a failover, otherwise an empty string.
 
-    The hint names the state of the failover and the remedy.
+    The hint names the state of the failover and the remedy. `had_primary` means that the node which this client knew as
+    the primary has stopped responding.
     """
     if any(status.role == Role.PRIMARY and status.why_code is Code.PRIMARY for status in statuses):
         return ""
@@ -54,6 +60,8 @@ def failover_hint(statuses: Sequence[NodeStatus]) -> str:
     for status in statuses:
         if status.why_code in (Code.IN_SYNC, Code.CATCHING_UP) and status.reaches_majority:
             return _waiting(f"{_name(status.node)} reaches no primary, and Pacemaker has yet to promote a node")
+    if had_primary and all(status.why_code is Code.UNSPECIFIED and status.role != Role.PRIMARY for status in statuses):
+        return _waiting("the primary has stopped responding, so a failover is probably in progress")
     return ""
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from food.client.discovery import PrimaryFinder
 from food.client.errors import OutcomeUnknown
-from food.client.failover_hint import NO_NODE_ANSWERS
+from food.client.failover_hint import NO_NODE_ANSWERS, PRIMARY_AND_ALL_SILENT
 from food.client.retry import Request, Requester
 
 pytestmark = pytest.mark.quick
@@ -64,6 +64,19 @@ def test_silence_is_reported_only_after_unanswered_probes() -> None:
     assert finder.probes(5.0) and finder.explain_timeout(5.0) == NO_NODE_ANSWERS
     finder.on_failed("a:1", "the key is refused", 5.0)
     assert finder.explain_timeout(5.0) == ""
+
+
+@pytest.mark.parametrize("survivor", [SURVIVOR, ONE_OF_THREE, status("n2", "backup", "", silent="n1"), None])
+def test_a_primary_that_has_fallen_silent_points_to_a_failover(survivor: dict[str, Any] | None) -> None:
+    finder = PrimaryFinder(["a:1", "b:1"])
+    finder.on_info("a:1", status("n1", "primary", "primary"), 0.0)
+    for now in (1.0, 15.8):
+        finder.needs_primary = True
+        assert finder.probes(now)
+    if survivor:
+        finder.on_info("b:1", survivor, 15.8)
+    assert "a:1: was primary" in finder.describe(15.8) and "foodctl status" not in finder.describe(15.8)
+    assert finder.explain_timeout(15.8).startswith("Waiting for a failover" if survivor else PRIMARY_AND_ALL_SILENT)
 
 
 def test_hint_keeps_an_unknown_outcome_unknown() -> None:
