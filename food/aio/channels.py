@@ -1,6 +1,9 @@
 """The asyncio client's transport, which multiplexes all requests over one set of connections.
 
 food/client/retry.py decides what is sent where, and when. food/client/channels.py is the blocking equivalent.
+
+An exception such as KeyboardInterrupt can strike between any two steps, and leave a message half sent or a write sent
+but not recorded. So after an exception in one of its event loop callbacks, the transport starts afresh (`_reset`).
 """
 
 from __future__ import annotations
@@ -15,13 +18,13 @@ import weakref
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import zmq
 
-from food.client.channels import CLOSE_WAIT_S, EVENTS, POLL_MS, POLLIN, Settings, Sockets, StatusQuery
+from food.client.channels import CLOSE_WAIT_S, CLOSED, EVENTS, FORKED, POLL_MS, POLLIN, Settings, Sockets, StatusQuery
 from food.client.connection import Connection
-from food.client.errors import FoodError, OutcomeUnknown
+from food.client.errors import FoodError, OutcomeUnknown, Unavailable
 from food.client.retry import REQUESTER_SHIFT, Outcome, Request, Requester, is_reply, parse_reply
 from food.client.status import Status
 from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, pack_batch
@@ -31,6 +34,7 @@ POLL_S = POLL_MS / 1000
 BATCH_ID = 1 << 61  # the ID of a batch; no attempt has this ID
 
 Done = Callable[[Outcome], None]
+T = TypeVar("T")
 
 
 class Batch:
@@ -103,8 +107,17 @@ class WatchedSockets(Sockets):
             for requester in frames:
                 requester.on_unsendable(now)
 
+    def disconnect(self) -> None:
+        """Close all connections, including half-opened ones. They are opened again on demand."""
+        for descriptor in self._by_descriptor:
+            with suppress(OSError):  # it is not registered yet, or no longer
+                self.epoll.unregister(descriptor)
+        self._context.close_sockets()
+        self.poller = zmq.Poller()
+        self._connections, self._by_socket, self._by_descriptor, self._used = {}, {}, {}, set()
+
     def close(self) -> None:
-        self.epoll.close()
+        self.epoll.close()  # first: this tells the event loop's callbacks to leave the sockets alone
         super().close()
 
     def _send(self, endpoint: str, frame: bytes, credential: bytes | None = None) -> bool:
@@ -120,8 +133,8 @@ class WatchedSockets(Sockets):
     def _open(self, endpoint: str) -> Connection | None:
         connection = super()._open(endpoint)
         for socket in connection.sockets if connection else ():
-            self.epoll.register(int(socket.FD), select.EPOLLIN)
             self._by_descriptor[int(socket.FD)] = socket
+            self.epoll.register(int(socket.FD), select.EPOLLIN)
             self._used.add(socket)
         return connection
 
@@ -137,14 +150,12 @@ class _Release:
     """A finalizer that frees the threads and descriptors of a client's sockets, without keeping the client alive."""
 
     def __init__(self, sockets: WatchedSockets):
-        self.loop: asyncio.AbstractEventLoop | None = None  # set once the loop watches the sockets
+        self.loop: asyncio.AbstractEventLoop | None = None  # set before the loop watches the sockets
         self._sockets = sockets
         self._pid = os.getpid()
 
     def now(self) -> None:
-        if self._sockets.closed:
-            return
-        if self.loop and not self.loop.is_closed():
+        if self.loop and not self.loop.is_closed() and not self._sockets.epoll.closed:
             self.loop.remove_reader(self._sockets.epoll)
         self._sockets.close()
 
@@ -167,6 +178,17 @@ def _resolve(future: asyncio.Future[Outcome], outcome: Outcome) -> None:
         future.set_result(outcome)
 
 
+def _closed_error(_: Request | None) -> FoodError:
+    return OutcomeUnknown("the Client was closed while the request was in flight")
+
+
+def _interrupted_error(request: Request | None) -> FoodError:
+    text = "an exception interrupted the event loop while the request was in flight"
+    if request and request.kind not in "wm":
+        return Unavailable(f"{text}: try again")
+    return OutcomeUnknown(f"{text}, so its outcome is unknown")
+
+
 def _call_if_alive(reference: weakref.WeakMethod[Callable[[], None]]) -> None:
     if method := reference():
         method()
@@ -184,10 +206,13 @@ class Channels:
         self._requesters = [Requester(self._sockets.finder, self._abandoned)]
         self._idle = self._requesters[:]
         self._in_flight: dict[Requester, Done] = {}
+        self._awaited: dict[asyncio.Future[Outcome], Request] = {}  # by `run`, until its task has resumed
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._is_watched = False  # the loop reports the sockets' events
         self._due: dict[Requester, None] = {}  # requesters with something to send in the next `_exchange`
         self._tick_timer: asyncio.TimerHandle | None = None  # calls `_tick` at `_tick_at`
         self._tick_at = math.inf
+        self._pid = os.getpid()
         self._closed = False
         self._release = _Release(self._sockets)
         # Not in __del__: if a client is collected as part of a cycle, ZeroMQ's context has already lost track of its
@@ -198,16 +223,24 @@ class Channels:
         if not getattr(self, "_closed", True):
             warn("unclosed food.aio.Client: use `async with`, or `await client.close()`", ResourceWarning, source=self)
 
+    def why_unusable(self) -> str:
+        """Return why this process can send no more requests, or "" if it can."""
+        return FORKED if self._pid != os.getpid() else CLOSED if self._closed else ""
+
     async def run(self, request: Request, timeout_s: float) -> Any:
         """Run a request and return the reply's value. Raise FoodError if it fails."""
         future: asyncio.Future[Outcome] = self._bind_loop().create_future()
-        done = partial(_resolve, future)
-        requester = self.start(request, timeout_s, done)
+        done, requester = partial(_resolve, future), None
         try:
+            self._awaited[future] = request
+            requester = self.start(request, timeout_s, done)
             value, error = await future
         except BaseException:  # the task was cancelled or closed, so the request must not be sent again
-            self.cancel(requester, done)
+            if requester:
+                self.cancel(requester, done)
             raise
+        finally:
+            self._awaited.pop(future, None)
         if error:
             try:
                 raise error
@@ -221,19 +254,21 @@ class Channels:
         `done` is called later with the outcome, and must not raise. Raise FoodError if the request is invalid or the
         client is closed.
         """
-        if self._closed or not self._loop:  # getting the running loop costs a system call
+        if self._closed or not self._is_watched:  # getting the running loop costs a system call
             self._bind_loop()
         requester = self._idle.pop() if self._idle else self._new_requester()
-        if refused := requester.submit(request, time.monotonic(), timeout_s):
-            self._idle.append(requester)
-            assert refused.error
-            try:
+        try:
+            self._in_flight[requester] = done
+            if refused := requester.submit(request, time.monotonic(), timeout_s):
+                assert refused.error
                 raise refused.error
-            finally:
-                del refused  # as in `run`
-        self._in_flight[requester] = done
-        self._send_soon(requester)
-        return requester
+            self._send_soon(requester)
+            return requester
+        except BaseException:
+            refused = None  # as in `run`
+            self._in_flight[requester] = done
+            self.cancel(requester, done)
+            raise
 
     def cancel(self, requester: Requester, done: Done) -> None:
         """Abort a running request without calling its `done` callback. Do nothing if it has already ended.
@@ -249,54 +284,102 @@ class Channels:
     async def status(self, timeout_s: float, everybody: bool = False) -> Status:
         self._bind_loop()
         query = StatusQuery(self._sockets, timeout_s, everybody)
-        while query.should_continue():
+        while self._guarded(query.should_continue):
             await asyncio.sleep(POLL_S)
             self._bind_loop()  # raises FoodError if the client was closed meanwhile
-            self._receive()
+            self._on_readable()
         return query.status()
 
     async def close(self) -> None:
         """Close the client's sessions on the servers if the primary replies soon, then close all sockets.
 
-        Pending requests, including reads, fail with OutcomeUnknown.
+        Pending requests, including reads, fail with OutcomeUnknown. A call from another thread leaves the work to the
+        client's own event loop, and does not wait for it.
         """
+        if self._pid != os.getpid():  # the parent uses the same connections, and the same epoll in its event loop
+            self._closed = True
+            self._sockets.epoll.close()
+            return
         if self._closed:
             return
-        self._closed = True
-        for requester in self._requesters:
-            requester.interrupt()
-            requester.session.abandon()
-        for requester in [*self._in_flight]:
-            self._end(requester, Outcome(None, OutcomeUnknown("the Client was closed while the request was in flight")))
-        closer = self._new_requester()
         try:
-            if self._loop is asyncio.get_running_loop() and closer.finish(time.monotonic(), CLOSE_WAIT_S):
-                closed: asyncio.Future[Outcome] = self._loop.create_future()
-                self._in_flight[closer] = partial(_resolve, closed)
-                self._send_soon(closer)
-                await closed
-        finally:
-            self._in_flight.clear()
-            if self._tick_timer:  # it refers to this object, and may outlive the event loop
-                self._tick_timer.cancel()
-            self._release.now()
+            self._closed = True
+            if self._loop is asyncio.get_running_loop():
+                await self._close_sessions()
+            self._shut_down_in_own_loop()
+        except BaseException:
+            self._shut_down_in_own_loop()
+            raise
 
     # --- Internals ---
 
     def _bind_loop(self) -> asyncio.AbstractEventLoop:
         """Attach to the running event loop on first use, and return that loop.
 
-        Raise FoodError if the client is closed or belongs to another loop.
+        Raise FoodError if the client is closed, or belongs to another loop or process.
         """
-        if self._closed:
-            raise FoodError("the Client is closed")
-        if self._loop is None:
-            self._loop = self._release.loop = asyncio.get_running_loop()
-            # Use a weak reference, or the loop would keep a client alive that the application has dropped.
-            self._loop.add_reader(self._sockets.epoll, _call_if_alive, weakref.WeakMethod(self._receive))
+        if self._loop is None:  # before the next check, so that a `close` in another thread either sees it or is seen
+            self._release.loop = self._loop = asyncio.get_running_loop()
+        if why := self.why_unusable():
+            raise FoodError(why)
         if self._loop is not asyncio.get_running_loop():
             raise FoodError("this Client belongs to another event loop: create a new one for each asyncio.run")
+        if not self._is_watched:
+            # Use a weak reference, or the loop would keep a client alive that the application has dropped.
+            self._loop.add_reader(self._sockets.epoll, _call_if_alive, weakref.WeakMethod(self._on_readable))
+            self._is_watched = True
         return self._loop
+
+    async def _close_sessions(self) -> None:
+        assert self._loop
+        self._fail_all(_closed_error)
+        closer = self._new_requester()
+        if closer.finish(time.monotonic(), CLOSE_WAIT_S):
+            closed: asyncio.Future[Outcome] = self._loop.create_future()
+            self._awaited[closed] = Request("w", "close", ())
+            self._in_flight[closer] = partial(_resolve, closed)
+            self._send_soon(closer)
+            await closed
+
+    def _shut_down_in_own_loop(self) -> None:
+        """Call `_shut_down` now, or from the client's event loop if that is running in another thread."""
+        if self._loop and self._loop.is_running() and self._loop is not asyncio._get_running_loop():
+            with suppress(RuntimeError):  # the loop has just been closed
+                self._loop.call_soon_threadsafe(self._shut_down)
+                return
+        self._shut_down()
+
+    def _shut_down(self) -> None:
+        self._fail_all(_closed_error)
+        self._release.now()
+
+    def _guarded(self, step: Callable[[], T]) -> T | None:
+        """Run a step that uses the sockets, unless they are closed. If it raises, reset the transport."""
+        try:
+            return None if self._sockets.epoll.closed else step()
+        except BaseException:
+            self._reset()
+            raise
+
+    def _reset(self) -> None:
+        """Fail all requests and drop all connections, so that later requests depend on no half-updated state."""
+        if not self._sockets.epoll.closed:
+            self._sockets.disconnect()
+        self._fail_all(_interrupted_error)
+
+    def _fail_all(self, error_for: Callable[[Request | None], FoodError]) -> None:
+        """End each pending request with `error_for(request)`, abandon all sessions, and stop the timer."""
+        pending = [(done, requester.request) for requester, done in self._in_flight.items()]
+        pending += [(partial(_resolve, future), request) for future, request in self._awaited.items()]
+        for requester in self._requesters:
+            requester.interrupt()
+            requester.session.abandon()
+        self._in_flight, self._idle, self._due = {}, self._requesters[:], {}
+        if self._tick_timer:  # it refers to this object, and may outlive the event loop
+            self._tick_timer.cancel()
+        self._tick_timer, self._tick_at = None, math.inf
+        for done, request in pending:
+            done(Outcome(None, error_for(request)))
 
     def _new_requester(self) -> Requester:
         self._requesters.append(Requester(self._sockets.finder, self._abandoned, len(self._requesters)))
@@ -312,7 +395,7 @@ class Channels:
         This timer stops when no request is in flight, and pauses while there are only watches that wait for changes.
         """
         self._tick_timer, self._tick_at = None, math.inf
-        if not self._in_flight or self._sockets.closed:
+        if not self._in_flight:
             return
         now = time.monotonic()
         active = [requester for requester in self._in_flight if not requester.is_awaiting_reply(now)]
@@ -331,7 +414,7 @@ class Channels:
         if at < self._tick_at:
             if self._tick_timer:
                 self._tick_timer.cancel()
-            self._tick_timer, self._tick_at = self._loop.call_later(at - now, self._tick), at
+            self._tick_timer, self._tick_at = self._loop.call_later(at - now, self._guarded, self._tick), at
 
     def _send_soon(self, requester: Requester) -> None:
         """Schedule the sending of a requester's request or retry for the next event loop iteration.
@@ -340,7 +423,7 @@ class Channels:
         """
         assert self._loop
         if not self._due:
-            self._loop.call_soon(self._exchange)
+            self._loop.call_soon(self._guarded, self._exchange)
         self._due[requester] = None
 
     def _exchange(self) -> None:
@@ -348,17 +431,16 @@ class Channels:
 
         Sending may consume ZeroMQ's edge-triggered signal for a reply that has already arrived.
         """
-        if self._sockets.closed:
-            return
         due, self._due, now = self._due, {}, time.monotonic()
         self._sockets.send_all_due(due, now)
         if self._sockets.finder.needs_primary:
             self._sockets.send_probes(now)
         self._receive()
 
+    def _on_readable(self) -> None:
+        self._guarded(self._receive)
+
     def _receive(self) -> None:
-        if self._sockets.closed:
-            return
         now = time.monotonic()
         if ready := self._sockets.readable():
             self._receive_from(ready, now)

@@ -132,7 +132,8 @@ class Keys:
     async def close(self) -> None:
         """Close the client's connections. Later requests raise `FoodError`.
 
-        The client also spends up to half a second closing its sessions on the servers. Closing twice is harmless.
+        The client also spends up to half a second closing its sessions on the servers. Closing twice is harmless, and
+        any thread may call this. Leases that were not ended count as lost at once, and expire in the store.
         """
         await self._channels.close()
 
@@ -784,6 +785,10 @@ class Keys:
         return parse_lease_info(await self._list("lease", (index(lease),), False))
 
     # --- Internals ---
+
+    def _why_unusable(self) -> str:
+        """Return why this process can send no more requests with this client, or "" if it can."""
+        return self._channels.why_unusable()
 
     async def _write(self, op: Put | Delete, only_if: Checkable | int | None) -> Txn:
         """Run one Put or Delete as a transaction. Raise CompareFailed if `only_if` does not hold.

@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 Lock = asyncio.Lock
+Work = Callable[[], Coroutine[Any, Any, None]]
 
 _tasks: set[asyncio.Task[None]] = set()  # strong references: the event loop keeps only weak ones
 
@@ -24,7 +25,7 @@ class Flag(asyncio.Event):
         return self.is_set()
 
 
-def start(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+def start(work: Work) -> None:
     """Run the coroutine function `work` in a background task."""
     task = asyncio.create_task(work())
     _tasks.add(task)

@@ -2,19 +2,27 @@
 
 A channel carries one request at a time. `Channels` gives each concurrent thread its own channel, so threads never wait
 for each other. food/aio/channels.py is the equivalent for asyncio.
+
+An exception such as KeyboardInterrupt can strike between any two steps, and leave a message half sent or a write sent
+but not recorded. So only a channel whose request ran to its end is used again.
 """
 
 from __future__ import annotations
 
 import os
+import select
+import sys
 import time
-from collections.abc import Iterator, Sequence
+import warnings
+import weakref
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import zmq
 
 from food.client.connection import Connection, hostname_to_resolve
+from food.client.context import Context
 from food.client.discovery import PrimaryFinder
 from food.client.endpoints import require_linux, socket_for_keys
 from food.client.errors import FoodError, Unavailable
@@ -34,6 +42,11 @@ CLOSE_WAIT_S = 0.5  # time allowed for closing sessions; otherwise the servers d
 
 # Plain integers, because `&` on pyzmq's enums is slow.
 POLLIN, POLLOUT, NOBLOCK, EVENTS = int(zmq.POLLIN), int(zmq.POLLOUT), int(zmq.NOBLOCK), int(zmq.EVENTS)
+
+CLOSED = "the Client is closed"
+FORKED = "a Client cannot be used after a fork: create a new one in the child process"
+
+T = TypeVar("T")
 
 
 class Settings(NamedTuple):
@@ -75,7 +88,7 @@ class Sockets:
         require_files(CONTEXT_FILES + THREAD_FILES * len(self._named))
         own_socket = socket_for_keys(self.finder.configured, settings.node_id)
         self.keyring: Keyring = others.keyring if others else Keyring(settings.key_file, own_socket)
-        self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context(1 + len(self._named))
+        self._context = Context(1 + len(self._named))
         if others:
             self.finder.others = others.finder.others
         self._connections: dict[str, Connection] = {}
@@ -84,11 +97,27 @@ class Sockets:
         self._unsent_probes: set[str] = set()
 
     def close(self) -> None:
-        self._context.destroy(linger=0)
+        self._context.destroy()
 
     @property
     def closed(self) -> bool:
         return self._context.closed
+
+    def wait(self) -> list[tuple[Any, int]]:
+        """Wait up to POLL_MS for a socket to become ready, and return the result of `poller.poll`.
+
+        Under gevent, wait in its replacement for `select.poll`, because ZeroMQ's own poll would stall all greenlets.
+        """
+        monkey = sys.modules.get("gevent.monkey")
+        if not (monkey and monkey.is_module_patched("select")):
+            return self.poller.poll(POLL_MS)
+        if ready := self.poller.poll(0):  # this also rearms the sockets' edge-triggered descriptors
+            return ready
+        descriptors = select.poll()
+        for socket in self._by_socket:
+            descriptors.register(int(socket.FD), select.POLLIN)
+        descriptors.poll(POLL_MS)
+        return self.poller.poll(0)
 
     def send_due(self, requester: Requester, now: float) -> None:
         target = requester.due(now)
@@ -211,15 +240,13 @@ class Channel:
         self.sockets = Sockets(settings, others)
         self.used_at = 0.0
         self._requester = Requester(self.sockets.finder, abandoned)
+        # For a channel that is dropped: with its client, or by an exception on its way from or to the pool. Not at
+        # exit, when a thread may still be using it.
+        self._finalizer = weakref.finalize(self, _close_unless_forked, self.sockets, os.getpid())
+        self._finalizer.atexit = False
 
-    def run(self, request: Request, timeout_s: float) -> Any:
-        outcome = self._run_until_done(self._requester.submit(request, time.monotonic(), timeout_s))
-        if outcome.error:
-            try:
-                raise outcome.error
-            finally:
-                del outcome  # break the reference cycle through the error's traceback
-        return outcome.value
+    def run(self, request: Request, timeout_s: float) -> Outcome:
+        return self._run_until_done(self._requester.submit(request, time.monotonic(), timeout_s))
 
     def status(self, timeout_s: float, everybody: bool) -> Status:
         query = StatusQuery(self.sockets, timeout_s, everybody)
@@ -233,7 +260,7 @@ class Channel:
         Its server-side session is queued, so that another channel of the client closes it before the next write.
         """
         self._requester.session.abandon()
-        self.sockets.close()
+        self._close_sockets()
 
     def close(self, timeout_s: float) -> None:
         """Close this channel's server-side session if the primary replies within `timeout_s`, then its sockets."""
@@ -241,28 +268,34 @@ class Channel:
             if self._requester.finish(time.monotonic(), timeout_s):
                 self._run_until_done(None)
         finally:
-            self.sockets.close()
+            self._close_sockets()
+
+    def _close_sockets(self) -> None:
+        self.sockets.close()
+        self._finalizer.detach()
 
     def _run_until_done(self, outcome: Outcome | None) -> Outcome:
-        try:
-            while outcome is None:
-                now = time.monotonic()
-                outcome = self._requester.expire(now)
-                if outcome is None:
-                    self.sockets.send_due(self._requester, now)
-                    self.sockets.send_probes(now)
-                    outcome = self._receive()
-        finally:
-            self._requester.interrupt()  # matters only after an exception such as Ctrl-C
+        while outcome is None:
+            now = time.monotonic()
+            outcome = self._requester.expire(now)
+            if outcome is None:
+                self.sockets.send_due(self._requester, now)
+                self.sockets.send_probes(now)
+                outcome = self._receive()
         return outcome
 
     def _receive(self) -> Outcome | None:
         sockets = self.sockets
-        for endpoint, frame in sockets.receive(sockets.poller.poll(POLL_MS)):
+        for endpoint, frame in sockets.receive(sockets.wait()):
             outcome = self._requester.receive(endpoint, frame, time.monotonic())
             if outcome:
                 return outcome
         return None
+
+
+def _close_unless_forked(sockets: Sockets, pid: int) -> None:
+    if pid == os.getpid():
+        sockets.close()
 
 
 class StatusQuery:
@@ -309,23 +342,29 @@ class Channels:
         first = Channel(settings, self._abandoned)
         self._first_sockets = first.sockets  # their keys and known members stay usable after they are closed
         self._idle = [first]  # a stack: the most recently used channel is reused first
-        self._closed = False
         self._pid = os.getpid()
+        self._closed = False
+
+    def __del__(self, warn: Callable[..., None] = warnings.warn) -> None:  # `warnings` may be gone at exit
+        if not getattr(self, "_closed", True):
+            warn("unclosed food.Client: use `with`, or call `client.close()`", ResourceWarning, source=self)
+
+    def why_unusable(self) -> str:
+        """Return why this process can send no more requests, or "" if it can."""
+        return FORKED if self._pid != os.getpid() else CLOSED if self._closed else ""
 
     def run(self, request: Request, timeout_s: float) -> Any:
         """Run a request on an idle channel and return the reply's value. Raise FoodError if it fails."""
-        channel = self._acquire()
-        try:
-            return channel.run(request, timeout_s)
-        finally:
-            self._release(channel)
+        value, error = self._on_idle_channel(Channel.run, request, timeout_s)
+        if error:
+            try:
+                raise error
+            finally:
+                del error  # break the reference cycle through the error's traceback
+        return value
 
     def status(self, timeout_s: float, everybody: bool) -> Status:
-        channel = self._acquire()
-        try:
-            return channel.status(timeout_s, everybody)
-        finally:
-            self._release(channel)
+        return self._on_idle_channel(Channel.status, timeout_s, everybody)
 
     def close(self) -> None:
         """Close all idle channels. A request in progress on another thread finishes, and then closes its channel."""
@@ -338,11 +377,20 @@ class Channels:
                 return
             channel.close(deadline - time.monotonic())
 
+    def _on_idle_channel(self, method: Callable[..., T], *args: Any) -> T:
+        """Call a method of an idle channel, and return its result. If it raises, abandon the channel."""
+        channel = self._acquire()
+        try:
+            result = method(channel, *args)
+        except BaseException:
+            channel.abandon()
+            raise
+        self._release(channel)
+        return result
+
     def _acquire(self) -> Channel:
-        if self._pid != os.getpid():
-            raise FoodError("a Client cannot be used after a fork: create a new one in the child process")
-        if self._closed:
-            raise FoodError("the Client is closed")
+        if why := self.why_unusable():
+            raise FoodError(why)
         try:
             return self._idle.pop()
         except IndexError:

@@ -41,6 +41,10 @@ class Client(Keys):
     Threads can share a blocking client, and the tasks of one event loop can share an asyncio client. A child process
     needs its own. Call `close` when you are done, or use the client as a context manager.
 
+    The client stays usable after Ctrl-C or a cancellation. An interrupted write has an unknown outcome, and a lock that
+    was being acquired or released is released in the background. The blocking client also works under gevent, if
+    `monkey.patch_all()` is called before food is imported.
+
     Besides the errors that it lists, any method that sends a request can raise these subclasses of `FoodError`:
 
     - `Unavailable`: the request timed out and was not executed.

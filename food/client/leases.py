@@ -2,6 +2,13 @@
 """Automatically renewed leases, and the locks, elections and work queues that are built on them.
 
 A lease expires when it is no longer renewed, and its keys are deleted with it. So a dead process leaves no lock behind.
+
+Two rules keep this true for a process that lives on after an exception at any point, such as Ctrl-C or a cancellation:
+
+- Whatever acquires or releases does so inside one `try` block, which reaches up to the hand-over to the application.
+  Its handler passes what may be left in the store to a background task (`Claim.abandon`, `Lease.free`).
+- `held` is computed from the current state, and waiters check it every RECHECK_S. Nothing depends on a notification,
+  which an exception could cut short, and which a fork or a closed client would never send.
 """
 
 from __future__ import annotations
@@ -9,7 +16,7 @@ from __future__ import annotations
 import math
 import random
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import index
@@ -22,16 +29,27 @@ from food.client.keys import Keys
 from food.client.listing import Item
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put, Txn
-from food.client.waiting import Flag, Lock, start
+from food.client.waiting import Flag, Lock, Work, start
 
 RENEWALS = 3  # renewals per TTL
 RENEW_RETRY_S = 0.1  # delay after a local error, such as running out of file descriptors
 FREE_BACKOFF_S = 0.1  # delay before each attempt to delete an orphaned lock key
+RECHECK_S = 1.0  # the longest that a waiter sleeps before it checks whether its lease is still held
 
 
 def now_s() -> float:
     """Return monotonic time in seconds, including time in suspend, during which leases still expire."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def wait_while(is_held: Callable[[], bool], ended: Flag, seconds: float) -> bool:
+    """Wait up to `seconds` for `ended` to be set or `is_held` to become false. Return whether neither has happened."""
+    while not ended.is_set() and is_held():
+        if seconds <= 0:
+            return True
+        ended.wait(min(seconds, RECHECK_S))
+        seconds -= RECHECK_S
+    return False
 
 
 class Lease:
@@ -41,7 +59,8 @@ class Lease:
 
     The lease is lost `ttl_s` after its last successful renewal was sent. It is renewed every third of `ttl_s`, so it is
     only certain to outlast a failover, or a pause of this process, that takes less than two thirds of `ttl_s`. The keys
-    of a lost lease are deleted, and `begin` creates a new lease.
+    of a lost lease are deleted, and `begin` creates a new lease. A lease also counts as lost once its client is closed,
+    and in a forked child, which does not renew it. The parent keeps it.
 
     Attributes:
         ttl_s: The time to live in seconds.
@@ -58,6 +77,7 @@ class Lease:
         self.left: WeakValueDictionary[tuple[bytes, bytes], Term] = WeakValueDictionary()
         self.stopped = True  # set by `end`, cleared by `begin`
         self._expires_at = 0.0  # measured from sending the last renewal, so the servers never expire the lease earlier
+        self._unrevoked = 0  # the lease's number, until its revocation has been tried
         self._ended = Flag()
         self._grant_lock = Lock()
 
@@ -71,11 +91,19 @@ class Lease:
         return self.number
 
     def __enter__(self) -> Self:
-        self.begin()
-        return self
+        try:
+            self.begin()
+            return self
+        except BaseException:  # no `__exit__` will follow
+            self._abandon()
+            raise
 
     def __exit__(self, *_: object) -> None:
-        self.end()
+        try:
+            self.end()
+        except BaseException:  # it may have struck before `end` could take over
+            self._abandon()
+            raise
 
     @property
     def held(self) -> bool:
@@ -85,7 +113,7 @@ class Lease:
     @property
     def remaining_s(self) -> float:
         """The seconds until the lease is lost if no further renewal succeeds; 0 or less if it is not held."""
-        return 0.0 if self._ended.is_set() else self._expires_at - now_s()
+        return 0.0 if self._ended.is_set() or self.food._why_unusable() else self._expires_at - now_s()
 
     def begin(self) -> None:
         """Obtain a new lease from the store and start renewing it. Do nothing if the lease is still held."""
@@ -94,16 +122,22 @@ class Lease:
 
     def renew_lost(self) -> None:
         """Replace a lost lease with a new one. Do nothing while it is held, before `begin`, or after `end`."""
+        if not self.stopped and (why := self.food._why_unusable()):
+            raise FoodError(why)  # in a forked child, the lock below may be taken forever
         with self._grant_lock:
             if self.held or self.stopped:
                 return
             self._mark_lost()
-            sent = now_s()
-            self.number = self.food.grant(self.ttl_s)
-            self._expires_at, self._ended = sent + self.ttl_s, Flag()
-            if not self.held:  # the grant took longer than the TTL, so the lease may be about to expire
-                self._renew(self.food.timeout_s)
-            start(self._keep_alive)
+            try:
+                sent = now_s()
+                self.number = self._unrevoked = self.food.grant(self.ttl_s)
+                self._expires_at, self._ended = sent + self.ttl_s, Flag()
+                if not self.held:  # the grant took longer than the TTL, so the lease may be about to expire
+                    self._renew(self.food.timeout_s)
+                start(self._keep_alive)
+            except BaseException:  # a lease that nothing renews must not count as held
+                self._mark_lost()
+                raise
             if self.stopped:  # `end` was called meanwhile, and may have found no lease
                 self._revoke()
 
@@ -112,24 +146,47 @@ class Lease:
 
         This raises no `FoodError`. If the revocation fails, the keys are deleted when the lease expires.
         """
-        self.stopped = True
-        self._revoke()
+        try:
+            self.stopped = True
+            self._revoke()
+        except BaseException:
+            self._abandon()
+            raise
 
     def _revoke(self) -> None:
         number = self.number  # another thread may begin the next lease as soon as this one is lost
         if self.held:
             self._mark_lost()
-            with suppress(FoodError):
-                self.food.revoke(number, min(self.ttl_s, self.food.timeout_s))
+            self._send_revoke(number)
+
+    def _send_revoke(self, number: int) -> None:
+        with suppress(FoodError):
+            self.food.revoke(number, min(self.ttl_s, self.food.timeout_s))
+        if self._unrevoked == number:
+            self._unrevoked = 0
+
+    def _abandon(self) -> None:
+        """End the lease without waiting: revoke it in the background."""
+        self.stopped = True
+        number, self._unrevoked = self._unrevoked, 0
+        self._mark_lost()
+        if number:
+            self._start(partial(self._send_revoke, number))
+
+    def _start(self, cleanup: Work) -> None:
+        """Run `cleanup` in the background, unless the client can no longer send its requests."""
+        if not self.food._why_unusable():
+            start(cleanup)
 
     def _keep_alive(self) -> None:
         """Renew the lease periodically until it ends or is lost, and then mark it and its locks as no longer held.
 
         After each renewal, also check whether the key of one of its locks was deleted.
         """
-        ended, next_s = self._ended, self._expires_at - self.ttl_s + self.ttl_s / RENEWALS
+        ended = self._ended
         try:
-            while not ended.wait(max(0.0, next_s - now_s())):
+            next_s = self._expires_at - self.ttl_s + self.ttl_s / RENEWALS
+            while wait_while(lambda: self.held, ended, next_s - now_s()):
                 next_s, until = now_s() + self.ttl_s / RENEWALS, self._expires_at
                 try:
                     self._renew(until - now_s(), until)
@@ -195,18 +252,12 @@ class Lease:
         Raises:
             LeaseLost: The lease has ended or was never started.
         """
-        number = index(self)
+        claim = Claim(self)
         try:
-            done = self.food.txn([absent(key), *when], [Put(key, name, number)], otherwise)
-        except LeaseLost:
-            if number == self.number:
-                self._mark_lost()
+            return claim.take(key, name, when, otherwise)
+        except BaseException:
+            claim.abandon()
             raise
-        except BaseException as error:  # also if the task is cancelled, or after Ctrl-C
-            if getattr(error, "executed", True):
-                self.free(key)
-            raise
-        return (Term(self, number, key, done.revision) if done else None), done
 
     def free(self, key: bytes, token: int = 0) -> None:
         """Delete, in the background, an orphaned lock key: one that this lease may own although no caller holds it.
@@ -215,9 +266,11 @@ class Lease:
 
         Args:
             key: The lock's key.
-            token: The revision that created the key, or 0 if it is unknown.
+            token: The revision that created the key, or 0 if it is unknown. Its `Term`, if any, is no longer held.
         """
-        start(partial(self._free, key, token, self.number, self._ended))
+        if term := self.terms.get(token):
+            term.over()
+        self._start(partial(self._free, key, token, self.number, self._ended))
 
     def _free(self, key: bytes, token: int, number: int, ended: Flag) -> None:
         """Delete a lock key that an interrupted acquire or release left behind, retrying until `ended` is set.
@@ -225,7 +278,7 @@ class Lease:
         `token` is the revision that created the key. If it is 0 (unknown), the key is deleted only if it belongs to the
         lease with the ID `number` and no caller holds the lock. `ended` is set when that lease ends.
         """
-        while not ended.wait(FREE_BACKOFF_S):
+        while wait_while(lambda: self.held, ended, FREE_BACKOFF_S):
             with suppress(FoodError):
                 if not token:
                     ours = [Condition(key, "lease", "=", number), Condition(key, "version", "=", 1)]
@@ -283,16 +336,15 @@ class Term:
         Returns:
             Whether it is still held, which means that the wait timed out.
         """
-        self._over.wait(seconds)
-        return self.held
+        return wait_while(lambda: self.held, self._over, math.inf if seconds is None else seconds)
 
     def end(self) -> None:
         """Release the lock, or resign the leadership. The lease stays alive.
 
         If the request fails, its error is raised and the release is retried in the background.
         """
-        self.over()
         try:
+            self.over()
             self._lease.food.txn(when=[self], then=[Delete(self.key)])
         except BaseException:  # including cancellation: the key would block others as long as the lease lives
             self._lease.free(self.key, self.token)
@@ -315,42 +367,85 @@ class Term:
             self._lease.terms.pop(self.token, None)  # another thread may do the same at this moment
 
 
-def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = None, *, elect: bool = False) -> Term:
+class Claim:
+    """An attempt to acquire a lock key. It records what the attempt may have created, so that `abandon` can undo it."""
+
+    def __init__(self, lease: Lease):
+        self._lease = lease
+        self._key: bytes | None = None  # set from before the request, unless that is known to have created nothing
+        self._token = 0  # the revision that created the key, once it is known
+
+    def abandon(self) -> None:
+        """Release whatever was acquired, in the background. Call this if the application will not get the `Term`."""
+        if self._key is not None:
+            self._lease.free(self._key, self._token)
+
+    def take(
+        self, key: bytes, name: Text, when: Sequence[Checkable] = (), otherwise: Sequence[Operation] = ()
+    ) -> tuple[Term | None, Txn]:
+        """Try once to acquire a lock key. `Lease.take` describes the arguments and the result."""
+        lease, number = self._lease, index(self._lease)
+        self._key, self._token = key, 0
+        try:
+            done = lease.food.txn([absent(key), *when], [Put(key, name, number)], otherwise)
+        except FoodError as error:
+            if not error.maybe_executed:
+                self._key = None
+            if isinstance(error, LeaseLost) and number == lease.number:
+                lease._mark_lost()
+            raise
+        if not done:
+            self._key = None
+            return None, done
+        self._token = done.revision
+        return Term(lease, number, key, done.revision), done
+
+    def acquire(
+        self, key: bytes, name: Text, wait_s: float | None = None, give_up: Callable[[], bool] = lambda: False
+    ) -> Term | None:
+        """Wait until the lock `key` is free, create it with the value `name`, and return the holding (a `Term`).
+
+        Return None if `give_up` becomes true meanwhile. Raise Taken after `wait_s`, and LeaseLost if the lease ends.
+        """
+        lease, started_s = self._lease, now_s()
+        while True:
+            term, found = self.take(key, name, otherwise=[Get(key)])
+            if term and term.held:
+                return term
+            if term and not lease.held:
+                raise LeaseLost(f"{display_text(key)}: the lease ended before the lock was acquired")
+            if term:
+                continue  # another thread has freed the key in the meantime, or begun a new lease
+            after, cluster, deleted = found.revision, "", False
+            while not deleted:
+                if lease.stopped:
+                    raise LeaseLost(f"{display_text(key)}: lock not acquired: the lease was ended meanwhile")
+                if give_up():
+                    return None
+                if wait_s is not None and now_s() - started_s >= wait_s:
+                    holder = display_text(found.answers[0].value) if found.answers and found.answers[0] else None
+                    raise Taken(f"{display_text(key)} is locked by {'another client' if holder is None else holder}")
+                try:
+                    changes = lease.food.changes(key, after=after, exact=True, cluster=cluster)
+                except Compacted:
+                    break
+                after, cluster = changes.revision, changes.cluster
+                deleted = any(event.deleted for event in changes.events)
+
+
+def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = None) -> Term:
     """Wait until the lock `key` is free, create it with the value `name` under `lease`, and return the holding.
 
     The result is a `Term` (one holding of a lock). Raise Taken after `wait_s` seconds, and LeaseLost if the lease ends.
-
-    `Client.elect` sets `elect`. A program that breaks out of an `elect` loop keeps the lock. If it starts another such
-    loop while it still holds the lock, the existing `Term` is returned at once.
     """
-    food, started_s, which = lease.food, now_s(), (to_bytes(key), to_bytes(name))
-    while True:
-        left = lease.left.pop(which, None) if elect else None
-        if left and left.held:
-            return left
-        term, found = lease.take(to_bytes(key), name, otherwise=[Get(key)])
-        if term and term.held:
-            return term
-        if term and not lease.held:
-            raise LeaseLost(f"{display_text(to_bytes(key))}: the lease ended before the lock was acquired")
-        if term:
-            continue  # another thread has freed the key in the meantime, or begun a new lease
-        after, cluster, deleted = found.revision, "", False
-        while not deleted and not (elect and which in lease.left):
-            if lease.stopped:
-                raise LeaseLost(f"{display_text(to_bytes(key))}: lock not acquired: the lease was ended meanwhile")
-            if wait_s is not None and now_s() - started_s >= wait_s:
-                holder = found.answers[0] if found.answers else None
-                raise Taken(
-                    f"{display_text(to_bytes(key))} is locked by "
-                    f"{display_text(holder.value) if holder else 'another client'}"
-                )
-            try:
-                changes = food.changes(key, after=after, exact=True, cluster=cluster)
-            except Compacted:
-                break
-            after, cluster = changes.revision, changes.cluster
-            deleted = any(event.deleted for event in changes.events)
+    claim = Claim(lease)
+    try:
+        term = claim.acquire(to_bytes(key), name, wait_s)
+        assert term
+        return term
+    except BaseException:
+        claim.abandon()
+        raise
 
 
 class Locking:
@@ -361,13 +456,26 @@ class Locking:
         self._term: Term | None = None
 
     def __enter__(self) -> Term:
-        self._term = acquire(self._key, self._name, self._lease, self._wait_s)
-        return self._term
+        term = None
+        try:
+            term = self._term = acquire(self._key, self._name, self._lease, self._wait_s)
+            return term
+        except BaseException:  # no `__exit__` will follow
+            self._free_if_held(term)
+            raise
 
     def __exit__(self, *_: object) -> None:
-        if self._term and self._term.held:
-            with suppress(LeaseLost):
-                self._term.end()
+        try:
+            if self._term and self._term.held:
+                with suppress(LeaseLost):
+                    self._term.end()
+        except BaseException:  # it may have struck before `end` could take over
+            self._free_if_held(self._term)
+            raise
+
+    def _free_if_held(self, term: Term | None) -> None:
+        if term and term.held:
+            self._lease.free(term.key, term.token)
 
 
 def terms(key: Text, name: Text, lease: Lease) -> Iterator[Term]:
@@ -377,18 +485,28 @@ def terms(key: Text, name: Text, lease: Lease) -> Iterator[Term]:
     iteration does not resign. So a later call with the same lease, key and name yields the ongoing period again,
     instead of waiting forever for its own key to disappear.
     """
+    which = to_bytes(key), to_bytes(name)
     lease.stopped = False
     while not lease.stopped:
+        claim = Claim(lease)
+        known = lease.left.get(which)  # a term that the application has been given
         try:
-            lease.renew_lost()
-            term = acquire(key, name, lease, elect=True)
+            if known and (known := lease.left.pop(which, None)) and known.held:
+                term: Term | None = known
+            else:
+                known = None
+                lease.renew_lost()
+                term = claim.acquire(which[0], name, give_up=lambda: which in lease.left)
+            if term:
+                yield (known := term)  # one step, so that no exception finds `known` set before the hand-over
+                term.wait()
         except LeaseLost:
             continue
-        try:
-            yield term
-            term.wait()
         except BaseException:  # also if the loop was left by `break`: that closes this generator
-            lease.left[to_bytes(key), to_bytes(name)] = term
+            if known:
+                lease.left[which] = known
+            else:
+                claim.abandon()
             raise
 
 
@@ -415,24 +533,25 @@ class Job:
     def done(self) -> None:
         """Mark the job as done, which removes it from the queue.
 
-        After `OutcomeUnknown` it is safe to call this again.
+        After `OutcomeUnknown` or an interruption it is safe to call this again.
 
         Raises:
             LeaseLost: The reservation was lost, so another worker may have the job.
         """
         removal = [Delete(self._item.key), Delete(self.term.key)]
+        done_before, self._maybe_done = self._maybe_done, True  # first, since an exception may strike after the write
         try:
             removed = self._lease.food.txn(when=[self.term], then=removal, otherwise=[Get(self._item.key)])
-        except BaseException as error:  # also if the task is cancelled, or after Ctrl-C
-            self._maybe_done = self._maybe_done or getattr(error, "executed", True)
+        except FoodError as error:
+            self._maybe_done = done_before or error.maybe_executed
             raise
         kept = self._lease.held and self._lease.number == self.term.lease_number
-        if not removed and not (self._maybe_done and kept and removed.answers == [None]):
+        self.term.over()
+        self._maybe_done = False
+        if not removed and not (done_before and kept and removed.answers == [None]):
             raise LeaseLost(
                 f"job {self.id} cannot be marked done: its reservation was lost, so another worker may have it"
             )
-        self._maybe_done = False
-        self.term.over()
 
     def give_back(self) -> None:
         """Return the job to the queue, so that any worker can reserve it."""
@@ -483,6 +602,12 @@ class Queue:
                 with suppress(Compacted):  # the next iteration reads the queue again
                     self._food.changes(self._name, after=revision)
                 continue
-            term, _ = lease.take(self._name + b"taken/" + free.id.encode(), "", [free])
-            if term:
-                yield Job(free, term, lease)
+            claim, job = Claim(lease), None
+            try:
+                term, _ = claim.take(self._name + b"taken/" + free.id.encode(), "", [free])
+                if term:
+                    yield (job := Job(free, term, lease))  # one step, as in `terms`
+            except BaseException:
+                if job is None:
+                    claim.abandon()
+                raise

@@ -1,14 +1,49 @@
-"""Concurrency primitives for the blocking client. food/aio/waiting.py has the equivalents for asyncio."""
+"""Concurrency primitives for the blocking client. food/aio/waiting.py has the equivalents for asyncio.
+
+`threading.Event` and `threading.Thread.start` take a lock in Python code, so Ctrl-C or a fork at the wrong moment
+leaves that lock taken forever. The replacements here share no lock.
+"""
 
 from __future__ import annotations
 
+import _thread
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 
-Flag = threading.Event
 Lock = threading.Lock
+Work = Callable[[], None]
 
 
-def start(work: Callable[[], None]) -> None:
-    """Run `work` in a background daemon thread."""
-    threading.Thread(target=work, daemon=True).start()
+class Flag:
+    """An event that is set once and never cleared."""
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._gates: set[threading.Lock] = set()  # a taken lock for each waiter
+
+    def is_set(self) -> bool:
+        return self._is_set
+
+    def set(self) -> None:
+        self._is_set = True
+        for gate in list(self._gates):
+            with suppress(RuntimeError):  # an earlier call has released it
+                gate.release()
+
+    def wait(self, seconds: float) -> bool:
+        """Wait up to `seconds` for the flag to be set, and return whether it is set."""
+        gate = threading.Lock()
+        gate.acquire()
+        try:
+            self._gates.add(gate)
+            if not self._is_set:
+                gate.acquire(timeout=seconds)
+        finally:
+            self._gates.discard(gate)
+        return self._is_set
+
+
+def start(work: Work) -> None:
+    """Run `work` in a background thread, which does not keep the process alive."""
+    _thread.start_new_thread(work, ())

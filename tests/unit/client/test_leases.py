@@ -25,6 +25,11 @@ from food.client.transaction import Txn
 HOUR_S = 3600.0
 
 
+class OpenClient:
+    def _why_unusable(self) -> str:
+        return ""
+
+
 @pytest.fixture
 def cluster() -> Iterator[FakeCluster]:
     with fake_cluster_with_long_timeouts() as cluster:
@@ -47,7 +52,7 @@ def renewed_often(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_lease_outlives_a_request_that_nobody_answers() -> None:
     """With a client timeout of 2 s and a TTL of 60 s, a failover of 3 s must not end the lease."""
 
-    class Food:
+    class Food(OpenClient):
         timeout_s = 0.0
         looks = 0
 
@@ -82,7 +87,7 @@ def test_a_lease_that_was_seen_as_lost_stays_lost(monkeypatch: pytest.MonkeyPatc
     slept_s, seen = [0.0], list[bool]()
     monkeypatch.setattr(leases, "now_s", lambda: time.monotonic() + slept_s[0])
 
-    class Food:
+    class Food(OpenClient):
         timeout_s = 5.0
 
         def grant(self, ttl_s: float) -> int:
@@ -280,7 +285,7 @@ def test_an_election_ends_with_its_lease(client: Client) -> None:
 def test_local_error_does_not_end_unexpired_lease() -> None:
     errors = [Unavailable("too few file descriptors")] * 3
 
-    class Food:
+    class Food(OpenClient):
         timeout_s = 5.0
         renewed = 0
 
