@@ -84,8 +84,10 @@ class Code(Enum):
         f"{_SILENT}; it was reported as fenced, but may still run", _CONFIRM,
         doc=f"The peer never left Corosync, or answered after it was reported as fenced. {_TWO_NODES}")
     PEER_SILENT_PACEMAKER_STOPPED = Entry(Kind.ROLE, WARNING,
-        f"{_SILENT}; Pacemaker does not run there, and will not fence it", "pcs stonith fence {node}",
-        doc="The cluster was stopped on the peer while food kept running.")
+        f"{_SILENT}; Pacemaker does not run there, and will not fence it",
+        "with sbd, turn it off first, or writes can be lost; pcs stonith fence {node}",
+        doc="The cluster was stopped on the peer while food kept running. sbd has stopped with it, so fence_sbd would"
+            " report success without resetting the peer.")
     PAIRING_LOST = Entry(Kind.ROLE, WARNING,
         "writes wait: {cause}, and {node} may have accepted writes alone", "start {node}",
         doc=f"This node was paused or reported as fenced, and its peer has not answered since. {_TWO_NODES}")
@@ -332,13 +334,14 @@ class Code(Enum):
             " lacks.")
     BLOCKED_BANNED = Entry(Kind.FAILOVER, WARNING,
         "{constraint} bans {node} from promotion, see pcs constraint; to lift the ban",
-        "{command}", doc="A constraint, often left by a move, keeps the role from the backup node. Run the command.")
+        "{command}", doc="A constraint, often left by a move, keeps the role from the backup node.")
     BLOCKED_UNMANAGED = Entry(Kind.FAILOVER, WARNING, "{clone} is unmanaged or in maintenance, see pcs status",
         doc="Pacemaker would promote nobody. End the maintenance.")
     BLOCKED_MAINTENANCE = Entry(Kind.FAILOVER, WARNING,
         "the cluster is in maintenance mode, so Pacemaker would neither fence nor promote", doc="End the maintenance.")
     BLOCKED_FENCING_DISABLED = Entry(Kind.FAILOVER, WARNING, "fencing is disabled",
-        "{command}", doc="Two nodes need fencing. Run the command, which names the option that is in effect.")
+        "once foodctl doctor finds no other fault in the fencing, {command}",
+        doc="Two nodes need fencing. If you enable it without a fence device, Pacemaker stops managing all resources.")
     BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING,
         "{node} could not take over alone, because {peer} has not confirmed the member list yet{cause}",
         doc="This is normal for a second after a start. If it persists, the peer runs a version without two-node mode.")
@@ -352,15 +355,15 @@ class Code(Enum):
     BLOCKED_PEER_CHECK_FAILS = Entry(Kind.FAILOVER, WARNING, "{node} cannot query Pacemaker for the state of {peer}",
         "see the system log on {node}", doc="Pacemaker's commands fail on the first node. Its log names the command.")
     BLOCKED_PACEMAKER_STOPPED = Entry(Kind.FAILOVER, WARNING,
-        "Pacemaker does not run on {peer}, so that node would not be fenced if it failed", "pcs cluster start {peer}",
-        doc="Start the cluster there.")
+        "Pacemaker does not run on {peer}, so that node would not be fenced if it failed", "start the cluster there",
+        doc="food keeps running there, for example with `external=true`.")
     BLOCKED_RENAMED = Entry(Kind.FAILOVER, WARNING,
         "{node} cannot continue alone while it is listed as {former}, its former name",
         doc="One of two nodes was renamed. Run the commands that `foodctl status` names.")
 
     # --- Why Pacemaker does not run or promote food. foodctl finds these when root runs it on a node. ---
 
-    PACEMAKER_DOWN = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker does not run on this node", "{command}",
+    PACEMAKER_DOWN = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker does not run on this node", "start the cluster here",
         doc="Start the cluster here, or run `foodctl` on another node.")
     PACEMAKER_STARTING = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has not elected a DC yet",
         doc="This takes up to 20 s after the cluster starts. Until then, Pacemaker starts nothing.")

@@ -128,8 +128,8 @@ def _promotion_blocker(status: ClusterStatus, node: str) -> Condition | None:
         return None
     if is_deliberate_ban(status.ban):
         return Code.BLOCKED_NEVER_LEADS(node=node)
-    left_by_move = status.ban.startswith("cli-")
-    command = f"pcs resource clear {status.clone}" if left_by_move else f"pcs constraint delete {status.ban}"
+    left_by_move = status.ban.startswith("cli-")  # any other constraint may also apply to other nodes and resources
+    command = f"pcs constraint delete {status.ban}" if left_by_move else "change or delete that constraint"
     return Code.BLOCKED_BANNED(constraint=status.ban, node=node, command=command)
 
 

@@ -27,7 +27,7 @@ from food.foodctl.doctor.cib import Cib, Resource, score
 from food.foodctl.doctor.commands import join_commands
 from food.foodctl.doctor.facts import Facts, food_resources
 from food.foodctl.doctor.gather import from_status, read_cib, read_cluster
-from food.foodctl.doctor.locations import locations
+from food.foodctl.doctor.locations import locations, removal_command
 from food.foodctl.doctor.placement import IN_SYNC, PRIMARY
 from food.foodctl.doctor.scheduler import Scheduler
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
@@ -160,9 +160,9 @@ def _promotion_blocker(facts: Facts, resource: Resource, primary: NodeStatus, no
     )
     # Constraints that count against this node, or for another one.
     found = (one for one in locations(facts, resource, *facts.nodes) if one.score)
-    if names := sorted({one.id for one in found if (one.score < 0) == (one.node == node)}):
-        remove = join_commands(*(facts.commands.delete("rsc_location", name) for name in names))
-        return f"{text} because of the constraint {', '.join(names)}; unless you need it, {remove}"
+    if against := {one.id: one for one in sorted(found) if (one.score < 0) == (one.node == node)}:
+        remove = join_commands(*(removal_command(facts, resource, one) for one in against.values()))
+        return f"{text} because of the constraint {', '.join(against)}; unless you need it, {remove or 'change it'}"
     return f"{text}: foodctl doctor examines the constraints, the clone's limits and the node's health"
 
 

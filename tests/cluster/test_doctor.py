@@ -201,9 +201,8 @@ def test_different_keys(by_recipes: Cluster) -> None:
     right, wrong = cluster.primary(), cluster.backups()[0]
     lab.run(wrong, ["dd", "if=/dev/urandom", f"of={AUTHKEY}", "bs=256", "count=1"])
     cluster.operator("pcs", "resource", "restart", CLONE, wrong)
-    for node, files in ((wrong, f"{right}:{AUTHKEY} {AUTHKEY}"), (right, f"{AUTHKEY} {wrong}:{AUTHKEY}")):
-        copy, restart = the_finding(cluster, "danger keys-differ", node).command.split(" && ")
-        assert copy == f"scp -3p {files}"
+    [(remedy, restart)] = {the_finding(cluster, "danger keys-differ", node)[3:] for node in cluster.hosts}
+    assert f"{right} has in {AUTHKEY}" in remedy
     lab.run(wrong, ["sh", "-c", f"base64 -d >{AUTHKEY}"], input=lab.run(right, ["base64", AUTHKEY]).stdout)  # no sshd
     cluster.operator("sh", "-ec", restart)
     assert_mended(cluster)
@@ -302,9 +301,9 @@ def on_the_file(command: str) -> list[str]:
 )
 def test_the_quorum_of_two_nodes(by_recipes: Cluster, edit: str, expected: str) -> None:
     change_corosync(by_recipes, "sed", "-i", edit, layout.COROSYNC_CONF)
-    stop, update, start = the_finding(by_recipes, expected).command.split(" && ")
-    assert (stop, start) == ("pcs cluster stop --all", "pcs cluster start --all")
-    change_corosync(by_recipes, *on_the_file(update))
+    assert not the_finding(by_recipes, expected).command
+    as_it_says = r"/two_node\|auto_tie_breaker\|wait_for_all/d; s/provider: corosync_votequorum/&\ntwo_node: 1/"
+    change_corosync(by_recipes, "sed", "-i", as_it_says, layout.COROSYNC_CONF)
     assert_mended(by_recipes)
 
 

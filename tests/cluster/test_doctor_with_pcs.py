@@ -37,6 +37,21 @@ export CIB_file=/run/cib.xml
 pcs() {{ command pcs -f $CIB_file "$@"; }}
 crm_node() {{ echo n1; }}
 """
+REVERSED = "pcs constraint colocation add other with Promoted food-clone"
+# What an operator types where the doctor has only words.
+BY_HAND = {
+    "only kdump in the levels": "pcs stonith level add 2 n1 fencing",
+    "method=cycle by default": "pcs stonith update gce method=onoff --force",
+    "external": "pcs resource update food external=",
+    "external with sbd": "pcs resource update food external=",
+    "two clones can tie": "cibadmin --delete --xpath //rsc_colocation",
+    "food follows a resource": f"cibadmin --delete --xpath //rsc_colocation; {REVERSED}",
+    "food follows a resource, in a set": f"cibadmin --delete --xpath //rsc_colocation; {REVERSED}",
+    "a small preference by a pattern": "cibadmin --delete --xpath //rsc_location",
+    "only one node may be promoted": "cibadmin --delete --xpath //rsc_location",
+    "one of three may not be promoted": "cibadmin --delete --xpath //rsc_location",
+    "no clone": "pcs resource promotable food",  # only pcs can put a clone around a resource
+}
 
 
 class Files:
@@ -98,10 +113,10 @@ def test_printed_commands_fix_configurations_made_by_pcs(files: Files, name: str
     else:
         assert found == run_checks(facts_of(recorded(name), case.nodes, forecast=True))
     for has_pcs in (True, False):
-        assert_mended(files, cib, case.nodes, has_pcs)
+        assert_mended(files, cib, case.nodes, has_pcs, BY_HAND.get(name, ""))
 
 
-def assert_mended(files: Files, cib: str, nodes: int, has_pcs: bool) -> None:
+def assert_mended(files: Files, cib: str, nodes: int, has_pcs: bool, by_hand: str) -> None:
     found = examined(cib, nodes, has_pcs)
     for _ in range(ROUNDS_MAX):
         assert has_pcs or not [one for one in found if "pcs " in one.line()]
@@ -109,10 +124,8 @@ def assert_mended(files: Files, cib: str, nodes: int, has_pcs: bool) -> None:
         left = [one for one in found if one.level != NOTE and one.name != "watchdog-only"]
         if not left:
             return
-        if not left[0].command:
-            assert (has_pcs, left[0].name) == (False, "not-promotable"), "only pcs can put a clone around a resource"
-            return
-        cib = files.run(cib, filled_in(left[0].command))
+        assert left[0].command or by_hand, left[0].line()
+        cib = files.run(cib, filled_in(left[0].command) or by_hand)
         found = examined(cib, nodes, has_pcs)
         assert left[0] not in found
     assert [one for one in found if one.level != NOTE] == []

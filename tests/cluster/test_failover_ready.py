@@ -145,7 +145,7 @@ def test_survivor_reports_missing_promotion_once_its_peer_is_fenced(pair: Cluste
             shown, (code, line) = status(pair), check(pair)
             pair.log(f"\n{shown}{line}")
             for text in (pair.states()[backup], shown, line):
-                assert "pcs constraint" in text and f"pcs resource clear {CLONE}" in text
+                assert f"pcs constraint delete cli-ban-{CLONE}-on-{backup}" in text
             assert code == 2 and shown.startswith("Nobody is primary")
             (row,) = (row.split() for row in shown.splitlines() if row.startswith(f"{primary} "))
             assert "primary" not in row and row[5] == "none" and row[-1] == "fenced"

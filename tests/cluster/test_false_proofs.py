@@ -462,7 +462,7 @@ def test_a_node_dies_while_its_food_runs_without_pacemaker(bare):
         warning = f"Pacemaker does not run on {backup}, so that node would not be fenced if it failed"
         cluster.wait(lambda: warning in lab.run(primary, ["foodctl", "check"], check=False).stdout, "check's warning")
         lab.kill(backup)
-        wait_says(cluster, primary, f"will not fence it: pcs stonith fence {backup}")
+        wait_says(cluster, primary, f"pcs stonith fence {backup}")
         assert_writes_wait(cluster, load)
         cluster.operator("pcs", "stonith", "fence", backup, node=primary)
         wait_served(cluster, load)

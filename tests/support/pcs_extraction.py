@@ -7,6 +7,7 @@ known at run time, such as a field of an f-string or a shell variable, becomes V
 from __future__ import annotations
 
 import ast
+import dataclasses
 import functools
 import itertools
 import re
@@ -140,13 +141,12 @@ def doctor_commands() -> Iterator[Words]:
     """Yield what each method of the doctor's command builder returns for sample arguments."""
     cib = Cib(recorded("method=cycle"))
     food, ipmi = (next(one for one in cib.resources if one.id == name) for name in ("food", "ipmi"))
-    builder = doctor.Commands(cib, has_pcs=True)
+    builder = doctor.Commands(Cib(recorded("no food")), has_pcs=True)
     unset = ("no-quorum-policy", "stop-all-resources", "stonith-watchdog-timeout")
     options = {"stonith-enabled": "true", "maintenance-mode": "false", "priority-fencing-delay": "5s"}
     samples = {
         "only_pcs": [],  # it passes on the caller's commands
         "option": [*options.items(), *((name, "") for name in unset)],
-        "begin_standby": [("n2",)],
         "end_mode": [("n2", "standby"), ("n2", "maintenance")],
         "confirm_fencing": [("n2",)],
         "unblock_quorum": [("n2",)],
@@ -158,12 +158,12 @@ def doctor_commands() -> Iterator[Words]:
         "add_monitor": [("plain", "Promoted", 10), ("plain", "Unpromoted", 11)],
         "restart": [("food-clone", "n2")],
         "cleanup": [("food", "n2")],
-        "clear": [("food-clone",)],
-        "delete": [("op", "plain-start"), ("rsc_location", "ban")],
+        "update_operation": [("plain-start", "enabled", "true")],
+        "delete_location": [("ban",)],
         "allow": [("fencing", "n2")],
         "keep_on_cluster_nodes": [("food-clone",)],
         "create_device": [("n2",)],
-        "enable_device": [("fencing",)],
+        "enable_device": [(dataclasses.replace(ipmi, meta={"target-role": ("Stopped", "ipmi")}),)],
         "level": [("n2", "2", ["ipmi"]), ("n2", "1", ["fencing", "ipmi"], "level")],
     }
     methods = {name for name, value in vars(doctor.Commands).items() if callable(value) and not name.startswith("_")}

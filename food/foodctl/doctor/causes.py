@@ -17,6 +17,7 @@ from food.foodctl.doctor.instances import Instance
 from food.foodctl.doctor.locations import hosts
 
 REASON_CHARS_MAX = 300
+UNSET = "remove that setting"  # if no command can
 WAITING_FOR_PEERS = (Code.ISOLATED, Code.PEER_NOT_SEEN, Code.PEER_MAY_BE_NEWER, Code.PAIRING_LOST)
 
 
@@ -100,7 +101,7 @@ def disabled(facts: Facts, resource: Resource) -> Condition | None:
         setting, command = "stop-all-resources", facts.commands.option("stop-all-resources", "")
     else:
         return None
-    return Code.CLONE_DISABLED(clone=resource.top, setting=setting, command=command)
+    return Code.CLONE_DISABLED(clone=resource.top, setting=setting, command=command or UNSET)
 
 
 def unmanaged(facts: Facts, resource: Resource) -> Iterator[Condition]:
@@ -109,7 +110,9 @@ def unmanaged(facts: Facts, resource: Resource) -> Iterator[Condition]:
         yield Code.CLUSTER_MAINTENANCE(command=facts.commands.option("maintenance-mode", "false"))
     for name, default in resource.unmanaged_by():
         command = facts.commands.unset_meta(resource, name, default)
-        yield Code.CLONE_UNMANAGED(clone=resource.top, setting=f"{name}={resource.option(name)}", command=command)
+        yield Code.CLONE_UNMANAGED(
+            clone=resource.top, setting=f"{name}={resource.option(name)}", command=command or UNSET
+        )
 
 
 def unfenced(facts: Facts) -> list[Condition]:

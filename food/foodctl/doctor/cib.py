@@ -151,6 +151,10 @@ class Cib:
         found = {one.id for one in self.resources if (one.provider, one.agent) == ("pacemaker", "remote")}
         return found | {one.option("remote-node") for one in self.resources if one.option("remote-node")}
 
+    def element(self, name: str) -> Element:
+        """Return the element of the configuration with this ID, or an empty one."""
+        return self._by_id.get(name, Element("none"))
+
     def named(self, name: str) -> set[str]:
         """Return an ID from a constraint, plus its resources' IDs if it names a tag or a template."""
         return {name, *self._referenced_ids.get(name, ())}

@@ -2,12 +2,15 @@
 
 They use pcs if it is installed, and otherwise Pacemaker's own tools, which also work alongside crmsh. Each command has
 the same effect on whichever node it is run.
+
+Invariant: a finding has a command only if a test runs it on a real cluster, and if it makes nothing worse when an
+operator pastes it now. Otherwise the command is "", and the finding's words say what to do.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from food.foodctl.doctor.cib import Cib, Resource
@@ -22,7 +25,8 @@ def pcs(*arguments: str) -> str:
 
 
 def join_commands(*commands: str) -> str:
-    return " && ".join(commands)
+    """Join the steps of one change with `&&`. Return "" if a step has no command, since half a change can do harm."""
+    return " && ".join(commands) if all(commands) else ""
 
 
 def crm_resource(resource: str, *arguments: str) -> str:
@@ -61,15 +65,26 @@ class Commands(NamedTuple):
         """Return the pcs command with these arguments if pcs is installed, and otherwise the `plain` commands."""
         return pcs(*arguments) if self.has_pcs else join_commands(*plain)
 
+    def _edit(self, owner: str, tag: str, names: Collection[str], arguments: Sequence[str], *plain: str) -> str:
+        """Return the command that changes these names in a resource's attribute sets of the type `tag`, or "".
+
+        Neither tool follows a reference or edits a template, and both may write into a set whose rule limits it to some
+        nodes. pcs also changes only the first set, and cannot validate a resource that has a template.
+        """
+        element = self.cib.element(owner)
+        sets, template = element.findall(tag), self.cib.element(element.get("template", ""))
+        is_indirect = any(part.tag == "rule" or part.get("id-ref") for one in sets for part in one.iter())
+        if is_indirect or any(pair.get("name") in names for pair in template.iterfind(f"{tag}/nvpair")):
+            return ""
+        if len(sets) > 1 or element.get("template"):
+            return join_commands(*plain)
+        return self._pcs_or_plain(arguments, *plain)
+
     # The cluster and its nodes
 
     def option(self, name: str, value: str) -> str:
         """Return the command that sets a cluster option."""
         return self.cib.options.command(name, value, has_pcs=self.has_pcs)
-
-    def begin_standby(self, node: str) -> str:
-        plain = shlex.join(["crm_attribute", "--node", node, "--name", "standby", "--update", "on"])
-        return self._pcs_or_plain(("node", "standby", node, "--wait"), plain, "crm_resource --wait")
 
     def end_mode(self, node: str, mode: str) -> str:
         """Return the command that takes a node out of "standby" or "maintenance" mode.
@@ -98,6 +113,8 @@ class Commands(NamedTuple):
         return f'<op id="{name}" name="monitor" interval="{interval_s}s" timeout="20s" role="{role}"/>'
 
     def create_food(self) -> str:
+        if any(self.cib.element(name).get("id") for name in ("food", "food-clone")):  # cibadmin would overwrite it
+            return ""
         timed = (f'<op id="food-{op}" name="{op}" interval="0s" timeout="{time}s"/>' for op, time in TIMEOUTS_S.items())
         operations = "".join([*timed, *(self._monitor("food", *monitor) for monitor in MONITORS_S.items())])
         clone = (
@@ -110,7 +127,7 @@ class Commands(NamedTuple):
     def meta(self, owner: str, name: str, value: str) -> str:
         """Return the command that sets a meta attribute on the resource, group or clone `owner`."""
         plain = crm_resource(owner, "--meta", *_change(name, value))
-        return self._pcs_or_plain(("resource", "meta", owner, f"{name}={value}"), plain)
+        return self._edit(owner, "meta_attributes", [name], ("resource", "meta", owner, f"{name}={value}"), plain)
 
     def unset_meta(self, resource: Resource, name: str, default: str) -> str:
         """Return the command that resets a meta attribute of the resource to its default.
@@ -122,15 +139,22 @@ class Commands(NamedTuple):
 
     def parameters(self, resource: Resource, **values: str) -> str:
         """Return the command that sets parameters of a resource or a fence device."""
+        if resource.option("provides") == "unfencing":  # Pacemaker would unfence again, and restart every resource
+            return ""
         kind = "stonith" if resource.standard == "stonith" else "resource"
         plain = (crm_resource(resource.id, *_change(name, value)) for name, value in values.items())
-        return self._pcs_or_plain((kind, "update", resource.id, *map("=".join, values.items())), *plain)
+        arguments = (kind, "update", resource.id, *map("=".join, values.items()))
+        return self._edit(resource.id, "instance_attributes", values, arguments, *plain)
 
     def add_monitor(self, resource: str, role: str, interval_s: int) -> str:
         arguments = ("monitor", f"interval={interval_s}s", "timeout=20s", f"role={role}")
         monitor = self._monitor(resource, role, interval_s)
         xml = f'<primitive id="{resource}"><operations>{monitor}</operations></primitive>'
         return self._pcs_or_plain(("resource", "op", "add", resource, *arguments), modify(xml))
+
+    def update_operation(self, operation: str, name: str, value: str) -> str:
+        """Return the command that sets one property of an operation. pcs would reset its other properties."""
+        return modify(f'<op id="{operation}" {name}="{value}"/>')
 
     def restart(self, resource: str, node: str) -> str:
         plain = crm_resource(resource, "--restart", "--node", node)
@@ -140,14 +164,9 @@ class Commands(NamedTuple):
         plain = crm_resource(resource, "--cleanup", "--node", node)
         return self._pcs_or_plain(("resource", "cleanup", resource, f"node={node}"), plain)
 
-    def clear(self, resource: str) -> str:
-        return self._pcs_or_plain(("resource", "clear", resource), crm_resource(resource, "--clear"))
-
-    def delete(self, tag: str, name: str) -> str:
-        """Return the command that deletes an operation or a constraint, given its XML tag and ID."""
-        arguments = ("resource", "op") if tag == "op" else ("constraint",)
-        plain = shlex.join(["cibadmin", "--delete", "--xml-text", f'<{tag} id="{name}"/>'])
-        return self._pcs_or_plain((*arguments, "delete", name), plain)
+    def delete_location(self, constraint: str) -> str:
+        plain = shlex.join(["cibadmin", "--delete", "--xml-text", f'<rsc_location id="{constraint}"/>'])
+        return self._pcs_or_plain(("constraint", "delete", constraint), plain)
 
     def allow(self, resource: str, node: str) -> str:
         """Return the command that lets a resource run on a node, through a location constraint with the score 0."""
@@ -176,9 +195,11 @@ class Commands(NamedTuple):
         arguments = ("stonith", "create", "NAME", "AGENT", f"pcmk_host_list={node}", "OPTIONS")
         return self._pcs_or_plain(arguments, modify(xml), option)
 
-    def enable_device(self, device: str) -> str:
-        plain = crm_resource(device, "--meta", *_change("target-role", "Started"))
-        return self._pcs_or_plain(("stonith", "enable", device), plain)
+    def enable_device(self, device: Resource) -> str:
+        plain = crm_resource(device.id, "--meta", *_change("target-role", "Started"))
+        if device.meta["target-role"][1] != device.id:  # pcs would only delete the device's own value
+            return plain
+        return self._edit(device.id, "meta_attributes", ["target-role"], ("stonith", "enable", device.id), plain)
 
     def level(self, node: str, number: str, devices: Sequence[str], replaced: str = "") -> str:
         """Return the command that sets a node's fencing level to these devices.
@@ -188,7 +209,6 @@ class Commands(NamedTuple):
         level = f'id="{replaced or f"level-{node}-{number}"}" target="{node}" index="{number}"'
         xml = f'<fencing-topology><fencing-level {level} devices="{",".join(devices)}"/></fencing-topology>'
         plain = modify(f"<configuration>{xml}</configuration>")
-        add = self._pcs_or_plain(("stonith", "level", "add", number, node, *devices), plain)
-        if replaced and self.has_pcs:
-            return join_commands(pcs("stonith", "level", "delete", number, "target", node), add)
-        return add
+        if replaced:  # pcs would have to delete the level first, and the node could not be fenced with it meanwhile
+            return plain
+        return self._pcs_or_plain(("stonith", "level", "add", number, node, *devices), plain)

@@ -13,7 +13,7 @@ from food.conditions.catalog import Code, Condition
 from food.foodctl.doctor import causes
 from food.foodctl.doctor.cli import CliFailed
 from food.foodctl.doctor.facts import Facts, food_resources
-from food.foodctl.doctor.gather import from_status, read_cluster, start_command
+from food.foodctl.doctor.gather import from_status, read_cluster
 
 CLI_TIMEOUT_S = 1.0  # for each of two tools
 CRM_EX_DISCONNECT = 102
@@ -54,7 +54,7 @@ class Diagnosis:
             return []
         self._read()
         if (facts := self._facts) is None:
-            return [Code.PACEMAKER_DOWN(command=start_command())] if self._is_pacemaker_down else []
+            return [Code.PACEMAKER_DOWN()] if self._is_pacemaker_down else []
         chosen = [one for one in food_resources(facts.cib) if self._resource in (None, *one.family)]
         if len(chosen) != 1:
             return [found] if (found := causes.no_quorum(facts)) else []

@@ -9,9 +9,10 @@ import shlex
 from collections.abc import Iterator, Sequence
 
 from food.foodctl.doctor.cib import Resource, is_true, score
-from food.foodctl.doctor.commands import crm_resource, modify
+from food.foodctl.doctor.commands import crm_resource
 from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+from food.foodctl.doctor.locations import hosts
 
 # Other findings that already explain a failed simulation, and have their own remedies.
 EXPLAINING = frozenset(
@@ -64,16 +65,19 @@ def _remedies(facts: Facts, food: FoodResource) -> Iterator[tuple[str, str]]:
     resource, cib, commands = food.resource, facts.cib, facts.commands
     for one in resource.operations:
         if one.get("name") == "monitor" and one.get("on-fail") in ("block", "ignore", "stop"):
-            restart = modify(f'<op id="{one.get("id")}" on-fail="restart"/>')
+            restart = commands.update_operation(one.get("id", ""), "on-fail", "restart")
             yield f"Replace on-fail={one['on-fail']} of the monitor {one.get('id')}", restart
     for name, least in (LIMITS | {"clone-max": len(food.members)}).items():
         if resource.option(name) and score(resource.option(name)) < max(least, 1):
-            yield (
-                f"Remove the limit {name}={resource.option(name)}",
-                commands.unset_meta(resource, name, str(max(least, 1))),
-            )
+            # Without clone-max, food would also start on the nodes that the operator has left out.
+            enough = str(least or len(hosts(facts, resource)))
+            raised = commands.meta(resource.meta[name][1] or resource.top, name, enough)
+            yield f"Raise {name} from {resource.option(name)} to {enough}", raised
     if is_true(cib.option("stop-all-resources")):
-        yield "Unset stop-all-resources", commands.option("stop-all-resources", "")
+        yield (
+            "Unset stop-all-resources, which starts the cluster's other resources too",
+            commands.option("stop-all-resources", ""),
+        )
     if cib.option("node-health-strategy") not in ("", "none") and not is_true(resource.option("allow-unhealthy-nodes")):
         for node in facts.nodes:
             for name, value in cib.attributes(node).items():

@@ -17,6 +17,8 @@ KDUMP = "fence_kdump"  # succeeds only if the node's kernel has crashed
 WATCHDOG = "fence_watchdog"
 SBD = frozenset({"fence_sbd", "external/sbd"})  # with a shared disk
 CYCLE_BY_DEFAULT = _agents("gce")  # fence_sbd also cycles, but it waits until the node must have reset itself
+# The agents test only whether this parameter is present, and fence-agents 4.12 passes a false value on to them.
+MISSING_AS_OFF = ("missing_as_off", "missing-as-off")
 ALWAYS_MISSING_AS_OFF = _agents("zvmip")  # regardless of the parameter missing_as_off
 VIRTUAL = _agents(
     "aliyun aws azure_arm docker ecloud gce hetzner_cloud ibm_powervs ibm_vpc kubevirt ldom lpar nutanix_ahv openstack "

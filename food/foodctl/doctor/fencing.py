@@ -16,7 +16,7 @@ from food.foodctl.doctor.cib import Cib, Resource, is_false, is_true, seconds
 from food.foodctl.doctor.commands import join_commands
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import DANGER, NOTE, Finding
-from food.foodctl.doctor.locations import MOVE_CONSTRAINT_PREFIXES, locations, may_run
+from food.foodctl.doctor.locations import MOVE_CONSTRAINT_PREFIXES, locations, may_run, removal_command
 
 LOSS = "so acknowledged writes can be lost"
 HARMLESS = "which is safe for food unless it has exactly two members"
@@ -76,24 +76,30 @@ def has_levels(facts: Facts, node: str) -> bool:
 
 
 def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
+    found = list(_device_findings(facts, pair))
     if is_false(facts.cib.option("stonith-enabled")):
         harm = (
             "if one of the two nodes dies, writes wait" if pair else "a node that cannot stop food blocks the failover"
         )
-        command = facts.commands.option("stonith-enabled", "true")
+        # With fencing and no device, Pacemaker stops managing every resource. With an unsafe one, writes can be lost.
+        is_ready = (devices(facts.cib) or trusts_watchdog(facts.cib)) and all(one.level != DANGER for one in found)
         yield Finding(
             DANGER,
             "fencing-off",
             f"fencing is off: {harm}",
-            "Once every node has a fence device, turn fencing on",
-            command,
+            "Once every node has a working fence device, turn fencing on, which fences any node that is lost now",
+            facts.commands.option("stonith-enabled", "true") if is_ready else "",
         )
+    yield from found
+
+
+def _device_findings(facts: Facts, pair: bool) -> Iterator[Finding]:
     in_use: dict[str, Resource] = {}
     for node in facts.nodes if len(facts.nodes) > 1 else ():
         methods = usable(facts, node)
         in_use |= {device.id: device for method in methods for device in method}
         if all(requires_kernel_crash(method) for method in methods) and not is_fenced_by_watchdog(facts, node):
-            yield _no_device_finding(facts, node)
+            yield _no_device_finding(facts, node, pair)
         yield from _left_running(facts, node, pair)
     for device in in_use.values():
         yield from _unchecked(facts, device, pair)
@@ -197,43 +203,53 @@ def _listed(found: list[Resource]) -> str:
     return ", ".join(f"{device.id}: {device.agent}" for device in found)
 
 
-def _no_device_finding(facts: Facts, node: str) -> Finding:
+def _no_device_finding(facts: Facts, node: str, pair: bool) -> Finding:
     """Return the doctor's finding for a node that cannot be fenced, with the remedy for the most specific cause."""
 
-    def finding(why: str, remedy: str, command: str) -> Finding:
+    def finding(why: str, remedy: str, command: str = "") -> Finding:
         return Finding(DANGER, "no-fence-device", f"{why}, so there is no failover if {node} dies", remedy, command)
 
-    for device in devices(facts.cib):
-        if device.agent == fence_agents.KDUMP or not _can_target(facts, device, node):
-            continue
+    def is_unsafe(device: Resource) -> bool:
+        """Return whether using the device would replace a missing failover with a risk of losing writes."""
+        is_weak = fence_agents.leaves_running(device, requested_action(facts.cib))
+        return pair and (is_weak or any(one.level == DANGER for one in _unchecked(facts, device, pair)))
+
+    candidates = [
+        one for one in devices(facts.cib) if one.agent != fence_agents.KDUMP and _can_target(facts, one, node)
+    ]
+    for device in sorted(candidates, key=is_unsafe):
         if not _is_enabled(device):
-            return finding(
-                f"the fence device {device.id} is disabled", "Enable it", facts.commands.enable_device(device.id)
-            )
-        if not _others_may_use(facts, device, node):
-            others = [other for other in facts.nodes if other != node]
-            bans = [one for one in locations(facts, device, *others) if one.score < 0]
-            bans.sort(key=lambda one: not one.id.startswith(MOVE_CONSTRAINT_PREFIXES))
-            allow = (
-                facts.commands.delete("rsc_location", bans[0].id)
-                if bans
-                else facts.commands.allow(device.top, others[0])
-            )
-            why = f"no other node may use the fence device {device.id} against {node}"
-            return finding(why, "Allow it", allow)
-    for device in _usable_devices(facts, node).values():
-        if device.agent != fence_agents.KDUMP:  # so the node has levels
-            methods = _fencing_methods(facts, node)
-            index = next(
-                (str(index) for index in range(1, 10) if all(method.number != str(index) for method in methods)), "9"
-            )
-            why = f"no fencing level of {node} has only devices that can turn it off"
-            return finding(why, "Add one", facts.commands.level(node, index, [device.id]))
+            why, remedy = f"the fence device {device.id} is disabled", "Enable it"
+            command = facts.commands.enable_device(device)
+        elif not _others_may_use(facts, device, node):
+            why, remedy = f"no other node may use the fence device {device.id} against {node}", "Allow it"
+            command = _allow_command(facts, device, node)
+        else:
+            continue
+        if is_unsafe(device):
+            return finding(why, f"It can report success while {node} still runs, so correct it or add another device")
+        return finding(why, remedy, command)
+    if any(device.agent != fence_agents.KDUMP for device in _usable_devices(facts, node).values()):  # so it has levels
+        # No command: one device may not be enough, and a level for the node would hide those for a pattern.
+        return finding(
+            f"no fencing level of {node} has only devices that can turn it off",
+            "Repair a level, or add one with all devices that it takes to turn the node off, such as both power feeds",
+        )
     return finding(
         f"no fence device can turn {node} off",
         "Add one (`stonith_admin --list-installed` shows the agents)",
         facts.commands.create_device(node),
     )
+
+
+def _allow_command(facts: Facts, device: Resource, node: str) -> str:
+    """Return the command that lets another node use the device against `node`, or "" if one change is not enough."""
+    others = [other for other in facts.nodes if other != node]
+    if any(one.exclusive for one in locations(facts, device, *facts.nodes)):
+        return ""
+    bans = [one for one in locations(facts, device, *others) if one.score < 0]
+    bans.sort(key=lambda one: not one.id.startswith(MOVE_CONSTRAINT_PREFIXES))
+    return removal_command(facts, device, bans[0]) if bans else facts.commands.allow(device.top, others[0])
 
 
 def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
@@ -295,9 +311,11 @@ def _unchecked(facts: Facts, device: Resource, pair: bool) -> Iterator[Finding]:
     requested = requested_action(facts.cib)
     if fence_agents.cycles(device, requested) and not fence_agents.leaves_running(device, requested):
         text = f"the fence device {device.id} uses method=cycle and does not check that the node has gone off, {harm}"
-        yield Finding(
-            level, "method-cycle", text, "Set method=onoff", facts.commands.parameters(device, method="onoff")
-        )
+        remedy = "Set method=onoff, which takes longer, and then test the fencing of each node"
+        if device.agent in fence_agents.CYCLE_BY_DEFAULT:  # stopping a cloud instance may outlast the fencing timeout
+            yield Finding(level, "method-cycle", text, f"{remedy}. It may need a longer pcmk_reboot_timeout")
+        else:
+            yield Finding(level, "method-cycle", text, remedy, facts.commands.parameters(device, method="onoff"))
     text = f"the fence device {device.id} reports success for a machine that it cannot find, {harm}"
     if device.agent in fence_agents.ALWAYS_MISSING_AS_OFF:
         remedy = (
@@ -305,7 +323,6 @@ def _unchecked(facts: Facts, device: Resource, pair: bool) -> Iterator[Finding]:
             "machine is renamed"
         )
         yield Finding(NOTE, "missing-as-off", text, remedy)
-    elif is_true(device.parameters.get("missing_as_off")):
-        yield Finding(
-            level, "missing-as-off", text, "Unset missing_as_off", facts.commands.parameters(device, missing_as_off="")
-        )
+    elif names := [name for name in fence_agents.MISSING_AS_OFF if name in device.parameters]:
+        unset = facts.commands.parameters(device, **dict.fromkeys(names, ""))
+        yield Finding(level, "missing-as-off", text, f"Unset {names[0]}, because even `false` can turn it on", unset)

@@ -13,12 +13,21 @@ from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.endpoints import PORT_DEFAULT
 from food.shared.addresses import is_numeric_address
+from food.shared.encryption_keys import INSECURE
 from food.shared.firewalld import Firewall, Source, UnknownFirewall, command_to_open
 
 Link = list[Source]  # a peer's addresses on one Corosync link: a host name can have several
 
 
 def examine(facts: Facts, food: FoodResource, parameters: Mapping[str, str]) -> Iterator[Finding]:
+    for finding in _blocked_ports(facts, food, parameters):
+        if parameters.get("plaintext", "").strip().lower() == INSECURE:  # only the firewall protects the data
+            remedy = f"{finding.remedy}, but only for trusted addresses, because food runs without encryption keys"
+            finding = finding._replace(remedy=remedy, command="")
+        yield finding
+
+
+def _blocked_ports(facts: Facts, food: FoodResource, parameters: Mapping[str, str]) -> Iterator[Finding]:
     with suppress(UnknownFirewall):
         runtime = Firewall()
         permanent = Firewall(runtime)

@@ -94,12 +94,8 @@ def _read_cluster_or_explain() -> Facts:
     except (Unavailable, ElementTree.ParseError) as error:
         raise Unavailable(
             f"the cluster's configuration cannot be read ({error}). Run this on a node where Pacemaker runs, or start "
-            f"it here: {start_command()}"
+            "the cluster here"
         ) from None
-
-
-def start_command() -> str:
-    return "pcs cluster start" if is_installed("pcs") else "systemctl start pacemaker"
 
 
 def read_cluster(timeout_s: float | None = None) -> Facts:

@@ -64,8 +64,7 @@ def examine(facts: Facts, food: FoodResource, parameters: Mapping[str, str]) -> 
             "selinux-denial",
             f"within the last hour, SELinux on {facts.local} denied {', '.join(clients)} access to the client socket"
             f" of {name}",
-            "Let the denied clients use TCP and a key file, or run them unconfined. To see the denials",
-            "ausearch --message AVC --start today",
+            f"Let the denied clients use TCP and a key file, or run them unconfined. The denials are in {AUDIT_LOG}",
         )
 
 

@@ -34,16 +34,14 @@ def _by_value(values: Mapping[str, str]) -> str:
     return "; ".join(sorted(f"{', '.join(names)}: {value}" for value, names in nodes.items()))
 
 
-def _restart(facts: Facts, resource: Resource, node: str) -> str:
-    """Return the shell command that restarts the instance on one node.
+def _restart(facts: Facts, resource: Resource, node: str) -> tuple[str, str]:
+    """Return the words and the shell command that restart the instance on one node.
 
-    With external=true, it puts the node in standby, which moves all its resources away, restarts the systemd unit, and
-    ends the standby.
+    With external=true there is no command: the node must be in standby meanwhile, which moves its other resources.
     """
-    if not is_true(resource.parameters.get("external")):
-        return facts.commands.restart(resource.top, node)
-    unit = ["systemctl", *(() if node == facts.local else ("--host", node)), "restart", f"food@{resource.id}"]
-    return join_commands(facts.commands.begin_standby(node), shlex.join(unit), facts.commands.end_mode(node, "standby"))
+    if is_true(resource.parameters.get("external")):
+        return f"restart food@{resource.id} on {node} while that node is in standby", ""
+    return f"restart {resource.id} on {node}", facts.commands.restart(resource.top, node)
 
 
 def _versions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
@@ -54,13 +52,17 @@ def _versions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     elif len({*food.versions.values()}) > 1:
         others = (node for node, version in food.versions.items() if version != facts.version)
         node = min(others, key=lambda node: (node == food.primary, node))
+        words, command = _restart(facts, food.resource, node)
+        # The others may be no majority without this node, or it may not be able to start again.
+        if food.silent or food.conditions or food.outage_reason:
+            words, command = f"{words}, once `foodctl check` reports OK", ""
         yield Finding(
             WARNING,
             "versions-differ",
             f"the nodes run different versions of {name} ({_by_value(food.versions)})",
-            f"Install the same one everywhere (this node has {facts.version}), and restart one node at a time, "
-            "beginning with",
-            _restart(facts, food.resource, node),
+            f"Install the same one everywhere (this node has {facts.version}), and restart one node at a time. "
+            f"First {words}",
+            command,
         )
 
 
@@ -87,14 +89,12 @@ def _keys(facts: Facts, resource: Resource) -> Iterator[Finding]:
     names, files = _keys_in_use(facts, resource)
     if PLAINTEXT in names.values():
         text = f"{resource.id} runs without encryption keys, so whoever reaches its ports can read and write everything"
-        command = facts.commands.parameters(resource, plaintext="no")
-        yield Finding(
-            WARNING,
-            "plaintext",
-            text,
-            "Enable encryption, and give clients on other machines a key file from `foodctl client-key`",
-            command,
+        # No command: food would not start again on a node that lacks the secret, and only this node can be examined.
+        remedy = (
+            f"Give every node the same {CLUSTER_SECRET} (handbook/guides/security.md), and only then unset the "
+            "parameter plaintext. Clients on other machines then need a key file from `foodctl client-key`"
         )
+        yield Finding(WARNING, "plaintext", text, remedy)
     if keys_differ(facts, resource):
         text = f"the nodes have different keys for {resource.id} ({_by_value(names)}), so they cannot replicate"
         yield Finding(DANGER, "keys-differ", text, *_same_keys(facts, resource, names, files))
@@ -104,7 +104,7 @@ def _same_keys(facts: Facts, resource: Resource, names: dict[str, str], files: d
     """Return the advice and the shell command that give all nodes the same encryption keys.
 
     `names` and `files` hold each node's key ID and key file. Only the CIB is used, so that every node gives the same
-    advice.
+    advice. No command copies the file: it is usually Corosync's key as well, and food cannot tell which one that needs.
     """
     if any(_has_outdated_secret(facts, resource, node) for node in names):  # so the files may be equal already
         return read_secret_again(facts, resource)
@@ -115,12 +115,13 @@ def _same_keys(facts: Facts, resource: Resource, names: dict[str, str], files: d
     counts = Counter(names.values())
     right = max(files, key=lambda node: (counts[names[node]], is_promoted(node)))
     wrong = [node for node in names if names[node] != names[right]]
-
-    def place(node: str) -> str:
-        return ("" if node == facts.local else f"{node}:") + files.get(node, files[right])
-
-    copies = (shlex.join(["scp", "-3p", place(right), place(node)]) for node in wrong)
-    return f"Copy the keys from {right}", join_commands(*copies, *(_restart(facts, resource, node) for node in wrong))
+    copy = (
+        f"Make {', '.join(wrong)} use the secret that {right} has in {files[right]}, and keep any file that you replace"
+    )
+    if CLUSTER_SECRET in files.values():
+        copy += f": Corosync reads {CLUSTER_SECRET} at its next start, and needs the same one on every node"
+    words, commands = zip(*(_restart(facts, resource, node) for node in wrong), strict=True)
+    return f"{copy}. Then {', and '.join(words)}", join_commands(*commands)
 
 
 def _has_outdated_secret(facts: Facts, resource: Resource, node: str) -> bool:
@@ -141,7 +142,7 @@ def read_secret_again(facts: Facts, resource: Resource) -> tuple[str, str]:
         path = path.removeprefix("/.") if path.startswith("/./") else f"/.{path}"
     else:  # the configuration file may name one
         path = min(_keys_in_use(facts, resource)[1].values(), default=CLUSTER_SECRET)
-    return f"{first}, have food read it", facts.commands.parameters(resource, key_file=path)
+    return f"{first}, have food read it by setting key_file={path}", facts.commands.parameters(resource, key_file=path)
 
 
 def _open_port(facts: Facts, food: FoodResource) -> Finding:
@@ -153,12 +154,16 @@ def _open_port(facts: Facts, food: FoodResource) -> Finding:
         remedy += f" add --etcd-local group to the options of food@{name}.service, and restart one node at a time"
         return Finding(WARNING, "etcd-open", text, remedy)
     command = facts.commands.parameters(food.resource, etcd_local="group")
-    return Finding(WARNING, "etcd-open", text, f"{remedy} restrict access to the port, which restarts food", command)
+    return Finding(
+        WARNING, "etcd-open", text, f"{remedy} set etcd_local=group, which restarts food on all nodes at once", command
+    )
 
 
 def _certificates(file: Certificates, now: float) -> Iterator[Finding]:
     what = f"{file.path} ({file.parameter})"
-    remedy, command = "Replace it on every node; food needs no restart", shlex.join(["cp", "NEW_FILE", file.path])
+    with_key = ", and etcd_key too if the key is new" if file.parameter == "etcd_cert" else ""
+    remedy = f"Replace it on every node{with_key}; food needs no restart"
+    command = shlex.join(["cp", "NEW_FILE", file.path])
     if not file.expiries:
         yield Finding(WARNING, "certificate", f"no certificate can be read from {what}: {file.error}", remedy, command)
         return

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 from xml.etree.ElementTree import Element
 
 from food.foodctl.doctor.cib import INFINITY, PROMOTED, Cib, Resource, is_false, score
 from food.foodctl.doctor.facts import Facts, FoodResource, Location
+from food.shared.deliberate_bans import is_deliberate_ban
 
 MOVE_CONSTRAINT_PREFIXES = ("cli-prefer-", "cli-ban-")  # ID prefixes of the constraints that crm_resource creates
 
@@ -49,6 +51,21 @@ def may_run(facts: Facts, resource: Resource, node: str, *, after_clear: bool = 
     if not scores:
         return facts.locations is None or not is_false(facts.cib.option("symmetric-cluster"))
     return -INFINITY not in scores and sum(scores) >= 0
+
+
+def removal_command(facts: Facts, resource: Resource, location: Location) -> str:
+    """Return the command that deletes a location constraint, or "" if that could do more than undo this one score.
+
+    A pattern, tag or set also places other resources, and a rule can cover other nodes or test their connectivity. In
+    an opt-in cluster, the constraint may be all that lets the resource run on its node. A deliberate ban stays, too.
+    """
+    constraint = facts.cib.element(location.id).attrib
+    is_for_one_node = "node" in constraint or location.id.startswith(MOVE_CONSTRAINT_PREFIXES)
+    without = dataclasses.replace(facts, locations=[one for one in facts.locations or () if one.id != location.id])
+    stops = may_run(facts, resource, location.node) and not may_run(without, resource, location.node)
+    if constraint.get("rsc") not in resource.family or not is_for_one_node or stops or is_deliberate_ban(location.id):
+        return ""
+    return facts.commands.delete_location(location.id)
 
 
 def hosts(facts: Facts, resource: Resource) -> list[str]:

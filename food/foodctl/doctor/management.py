@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from food.conditions.catalog import Code
 from food.foodctl.doctor import causes, failover, fencing
 from food.foodctl.doctor.cib import Resource, is_true, seconds
-from food.foodctl.doctor.commands import join_commands, pcs
+from food.foodctl.doctor.commands import pcs
 from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.locations import hosts, is_pair
@@ -51,9 +51,14 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     resource = food.resource
     if not resource.promotable:
         text = f"{resource.top} is not a promotable clone, so no node becomes the primary"
-        wrap = facts.commands.only_pcs(pcs("resource", "promotable", resource.top))
-        command = facts.commands.meta(resource.clone, "promotable", "true") if resource.clone else wrap
-        yield Finding(DANGER, "not-promotable", text, "Make the resource a promotable clone", command)
+        if any(one.top == resource.top and one is not resource for one in facts.cib.resources):
+            # Cloning the group would start its other members, such as an address or a file system, on every node.
+            remedy, command = f"Take {resource.id} out of its group, and make it a promotable clone of its own", ""
+        else:
+            wrap = facts.commands.only_pcs(pcs("resource", "promotable", resource.top))
+            remedy = "Make the resource a promotable clone"
+            command = facts.commands.meta(resource.clone, "promotable", "true") if resource.clone else wrap
+        yield Finding(DANGER, "not-promotable", text, remedy, command)
     yield from _options(facts, resource)
     yield from _monitors(facts, resource)
     yield from _nodes(facts, food)
@@ -107,12 +112,14 @@ def _monitors(facts: Facts, resource: Resource) -> Iterator[Finding]:
     for role, promoted in (("Promoted", True), ("Unpromoted", False)):
         if resource.monitor_s(promoted):
             continue
-        interval = min({*range(10, 11 + len(taken))} - taken)
-        taken.add(interval)
-        commands = [facts.commands.delete("op", one.get("id", "")) for one in resource.monitors(promoted)]
-        commands.append(facts.commands.add_monitor(resource.id, role, interval))
+        if disabled := resource.monitors(promoted):  # it keeps the operator's interval, timeout and on-fail
+            remedy, command = "Enable it", facts.commands.update_operation(disabled[0].get("id", ""), "enabled", "true")
+        else:
+            interval = min({*range(10, 11 + len(taken))} - taken)
+            taken.add(interval)
+            remedy, command = "Add one", facts.commands.add_monitor(resource.id, role, interval)
         text = f"{resource.id} has no enabled monitor for the role {role}, so Pacemaker can miss a failure"
-        yield Finding(DANGER, "no-monitor", text, "Add one", join_commands(*commands))
+        yield Finding(DANGER, "no-monitor", text, remedy, command)
 
 
 def _nodes(facts: Facts, food: FoodResource) -> Iterator[Finding]:
@@ -151,7 +158,7 @@ def _external(facts: Facts, resource: Resource) -> Finding:
 
     Such a daemon keeps running after Pacemaker stops on its node, and fencing then no longer covers it.
     """
-    unit, sbd, commands = f"food@{resource.id}", fencing.has_sbd(facts.cib), facts.commands
+    sbd = fencing.has_sbd(facts.cib)
     if sbd:
         harm = f"sbd stops with the cluster while food keeps running, and then fencing resets nothing, {fencing.LOSS}"
     else:
@@ -160,8 +167,6 @@ def _external(facts: Facts, resource: Resource) -> Finding:
         DANGER if sbd else WARNING,
         "external",
         f"{resource.id} is started by systemd (external=true), which is risky with two members: {harm}",
-        "Let Pacemaker start it instead. "
-        f"Run `{commands.meta(resource.top, 'target-role', 'Stopped')} && crm_resource --wait`, then `systemctl "
-        f"disable --now {unit}` on both nodes. Give the resource any options from /etc/default/{unit}, and then",
-        join_commands(commands.parameters(resource, external=""), commands.meta(resource.top, "target-role", "")),
+        "Let Pacemaker start it instead, which needs a stop of food on both nodes: see "
+        "handbook/guides/outside-pacemaker.md",
     )

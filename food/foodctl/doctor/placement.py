@@ -11,7 +11,7 @@ from food.foodctl.doctor import failover
 from food.foodctl.doctor.cib import INFINITY, PROMOTED, Resource, score
 from food.foodctl.doctor.facts import Facts, FoodResource, Location
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.doctor.locations import MOVE_CONSTRAINT_PREFIXES, hosts, locations, may_run
+from food.foodctl.doctor.locations import MOVE_CONSTRAINT_PREFIXES, hosts, locations, may_run, removal_command
 from food.shared.deliberate_bans import is_deliberate_ban
 
 # food's promotion scores, to which Pacemaker adds those of the constraints.
@@ -58,7 +58,9 @@ def _left_by_moves(facts: Facts, moved: Resource, food: Resource) -> Iterator[Fi
                 f"a move has left the constraint {one.id}, so {what} goes back to {nodes} even if that node "
                 "is not in sync"
             )
-        yield Finding(DANGER, "left-by-move", text, "Remove it", facts.commands.clear(one.resource))
+        remove = removal_command(facts, moved, one)
+        remedy = "Remove it" if remove else "Replace it with a constraint that has the score 0"
+        yield Finding(DANGER, "left-by-move", text, remedy, remove)
 
 
 def _preferences(facts: Facts, resource: Resource, nodes: list[str], found: list[Location]) -> Iterator[Finding]:
@@ -71,12 +73,14 @@ def _preferences(facts: Facts, resource: Resource, nodes: list[str], found: list
     for one, names in _by_constraint(one for one in found if one.score > 0 and totals[one.node] > least):
         strong = totals[one.node] - least >= PRIMARY - IN_SYNC
         harm = "take the role from a healthy primary" if strong else "promote a node that is not in sync"
+        remove = removal_command(facts, resource, one)
+        change = "Remove this constraint" if remove else f"Change this one so that {resource.top} gets the score 0"
         yield Finding(
             DANGER if strong else WARNING,
             "preference",
             f"the constraint {one.id} prefers {names} for {resource.top}, so Pacemaker may {harm}",
-            "To prefer a node, give the others a score of -5 for the promoted role. Remove this constraint",
-            facts.commands.delete("rsc_location", one.id),
+            f"To prefer a node, give the others a score of -5 for the promoted role. {change}",
+            remove,
         )
 
 
@@ -94,16 +98,16 @@ def _bans(facts: Facts, resource: Resource, nodes: list[str], found: list[Locati
             text = f"the constraint {one.id} can keep Pacemaker from promoting {resource.top} on {names}"
         else:
             text = f"the constraint {one.id} keeps {resource.top} off {names}, where food has a member"
-        remove = facts.commands.delete("rsc_location", one.id)
-        yield Finding(
-            failover.level(facts, resource), "ban", text, "Unless the ban is intended, remove the constraint", remove
-        )
+        remove = removal_command(facts, resource, one)
+        change = "remove the constraint" if remove else f"exempt {resource.top} on {names} from the constraint"
+        yield Finding(failover.level(facts, resource), "ban", text, f"Unless the ban is intended, {change}", remove)
 
 
 def _colocated(facts: Facts, resource: Resource) -> Iterator[Finding]:
     """Yield findings for colocations that make food's placement depend on another resource.
 
-    Following a clone that runs everywhere, such as that of food's file system, is allowed.
+    Following a clone that runs everywhere, such as that of food's file system, is allowed. There is no command,
+    because deleting the constraint would separate resources that belong together, such as the primary and its address.
     """
     cloned = {name for one in facts.cib.resources if one.clone for name in one.family}
     for one in _colocations(facts):
@@ -114,8 +118,7 @@ def _colocated(facts: Facts, resource: Resource) -> Iterator[Finding]:
                 "colocation",
                 f"the constraint {one.id} places {resource.top} according to where {one.leader} runs, "
                 "so Pacemaker may demote a healthy primary or promote nobody",
-                f"Colocate {one.leader} with food's promoted role instead, and remove this constraint",
-                facts.commands.delete("rsc_colocation", one.id),
+                f"Reverse it, so that {one.leader} is placed according to the promoted role of {resource.top}",
             )
 
 

@@ -6,7 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 
-from food.foodctl.doctor import fencing
+from food.foodctl.doctor import fencing, instances
 from food.foodctl.doctor.cib import Cib, Resource, is_false, score, seconds
 from food.foodctl.doctor.commands import join_commands, pcs
 from food.foodctl.doctor.facts import Facts
@@ -24,7 +24,10 @@ def examine(facts: Facts) -> Iterator[Finding]:
     two = len(facts.nodes) == 2
     if facts.cib.option("no-quorum-policy") == "ignore" and len(facts.nodes) > 1:
         text = "no-quorum-policy is ignore, so a node that is cut off or boots alone fences the healthy ones"
-        yield Finding(DANGER, "quorum-ignored", text, "Unset it", facts.commands.option("no-quorum-policy", ""))
+        if _depends_on_ignoring_quorum(facts):
+            yield Finding(DANGER, "quorum-ignored", text, "Fix the other finding about quorum first, and then unset it")
+        else:
+            yield Finding(DANGER, "quorum-ignored", text, "Unset it", facts.commands.option("no-quorum-policy", ""))
     yield from _long_delay(facts)
     if facts.has_quorum_device:
         if not facts.device_votes:
@@ -55,29 +58,33 @@ def examine(facts: Facts) -> Iterator[Finding]:
             yield Finding(DANGER, "watchdog-trusted", f"{text}, {fencing.LOSS}", "Unset it", command)
 
 
+def _depends_on_ignoring_quorum(facts: Facts) -> bool:
+    """Return whether the default no-quorum-policy would stop all resources now, or when one of two nodes dies."""
+    if facts.has_quorum_device:
+        has_spare_vote = bool(facts.device_votes)
+    else:
+        has_spare_vote = all(finding.name != "no-two-node" for finding in _two_node(facts))
+    return instances.lacks_quorum(facts.cib) or (len(facts.nodes) == 2 and not has_spare_vote)
+
+
 def _two_node(facts: Facts) -> Iterator[Finding]:
-    """Yield a finding if Corosync's quorum options do not suit two nodes without a quorum device."""
+    """Yield a finding if Corosync's quorum options do not suit two nodes without a quorum device.
 
-    def update(*options: str) -> str:
-        """Return the pcs commands that stop the cluster, update the quorum options and start it again.
-
-        With any update, pcs also writes two_node where it applies, which implies wait_for_all.
-        """
-        stop, start = (pcs("cluster", verb, "--all") for verb in ("stop", "start"))
-        return facts.commands.only_pcs(stop, pcs("quorum", "update", *options), start)
-
+    There is no command: it would stop every resource, and leave them stopped if a later step failed.
+    """
     remedy = (
-        "Stop the whole cluster, and give each corosync.conf `two_node: 1` without auto_tie_breaker and wait_for_all"
+        "In the quorum section of corosync.conf on both nodes, set `two_node: 1`, and remove auto_tie_breaker and "
+        "wait_for_all. Then stop the cluster on both nodes, which stops all resources, and start it again"
     )
     if facts.corosync.get("quorum.auto_tie_breaker") == "1":
         text = "with auto_tie_breaker, only one of the two nodes can continue alone"
-        yield Finding(DANGER, "no-two-node", text, remedy, update("auto_tie_breaker=0", "wait_for_all="))
+        yield Finding(DANGER, "no-two-node", text, remedy)
     elif facts.corosync.get("quorum.two_node") != "1":
         text = "Corosync has neither two_node nor a quorum device, so one node alone has no quorum"
-        yield Finding(DANGER, "no-two-node", text, remedy, update("wait_for_all="))
+        yield Finding(DANGER, "no-two-node", text, remedy)
     elif facts.corosync.get("quorum.wait_for_all") == "0":
         text = "wait_for_all is 0, so a node that boots without seeing the other one has quorum and fences it"
-        yield Finding(DANGER, "no-wait-for-all", text, remedy, update("wait_for_all="))
+        yield Finding(DANGER, "no-wait-for-all", text, remedy)
 
 
 def _race(facts: Facts) -> Iterator[Finding]:

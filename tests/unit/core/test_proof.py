@@ -285,4 +285,4 @@ def test_a_node_without_pacemaker_has_to_be_fenced_by_hand():
     sim = paired()
     pair(sim, "n1").on_peer_check(sim.peer_check("n2")._replace(left=True), sim.now)
     sim.run(2_000, "n1")
-    assert why(sim, "n1").endswith("will not fence it: pcs stonith fence n2")
+    assert why(sim, "n1").endswith("or writes can be lost; pcs stonith fence n2")

@@ -12,7 +12,7 @@ BANNED = IDLE._replace(ban="cli-ban-food-clone-on-n2")
 NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
 BAN_TEXT = (
     "cli-ban-food-clone-on-n2 bans n2 from promotion, see pcs constraint;"
-    " to lift the ban: pcs resource clear food-clone"
+    " to lift the ban: pcs constraint delete cli-ban-food-clone-on-n2"
 )
 UNMANAGED_TEXT = "food-clone is unmanaged or in maintenance, see pcs status"
 A_WHILE_MS = 8_000
@@ -51,7 +51,7 @@ def without_primary() -> Watched:
         (BANNED, BAN_TEXT),
         (
             IDLE._replace(ban="mine"),
-            "mine bans n2 from promotion, see pcs constraint; to lift the ban: pcs constraint delete mine",
+            "mine bans n2 from promotion, see pcs constraint; to lift the ban: change or delete that constraint",
         ),
         (IDLE._replace(quorum=False), "it has no quorum, see pcs quorum status"),
         (IDLE._replace(managed=False, promoted=True, busy=True), UNMANAGED_TEXT),

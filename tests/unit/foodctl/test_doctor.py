@@ -94,9 +94,8 @@ def test_the_page_has_an_entry_for_every_finding() -> None:
 
 
 def test_remedy_keeps_fabric_agent_and_adds_power_device() -> None:
-    assert commands(case("a fabric agent as the second level")) == [
-        "pcs stonith level delete 2 target n1 && pcs stonith level add 2 n1 scsi fencing"
-    ]
+    [command] = commands(case("a fabric agent as the second level"))
+    assert 'target="n1" index="2" devices="scsi,fencing"' in command
 
 
 def test_the_members_decide_whether_food_is_a_pair() -> None:
@@ -143,7 +142,7 @@ def test_a_device_may_take_its_agent_and_parameters_from_a_template() -> None:
         '<resources><template id="t" class="stonith" type="fence_ipmilan"><instance_attributes id="a">'
         '<nvpair id="m" name="method" value="cycle"/></instance_attributes></template><primitive id="p" template="t"/>'
     )
-    assert commands(changed(TWO, "<resources>", device)) == ["pcs stonith update p method=onoff"]
+    assert names(changed(TWO, "<resources>", device)) == "danger method-cycle"
 
 
 def test_a_constraint_may_name_a_tag() -> None:
@@ -225,22 +224,20 @@ def test_version_mismatch_remedy_restarts_backup_first() -> None:
 def test_keys_of_majority_are_considered_correct() -> None:
     odd, usual = "keys 11111111 from /etc/key", "keys 22222222 from /etc/key"
     [finding] = judge(with_attribute(THREE, "food-keys", n1=odd, n2=usual, n3=usual))
-    assert (finding.level, finding.name, finding.remedy) == ("danger", "keys-differ", "Copy the keys from n2")
+    assert finding[:2] == ("danger", "keys-differ") and "n2 has in /etc/key" in finding.remedy
     assert names(with_attribute(TWO, "food-keys", n1=usual, n2=usual)) == ""
     assert (
         names(with_attribute(TWO, "food-keys", n1="PLAINTEXT, anyone", n2="PLAINTEXT, anyone")) == "warning plaintext"
     )
 
 
-@pytest.mark.parametrize(
-    ("place", "copy"), [("0", "n2:/etc/key /etc/key"), ("1", "/etc/key n1:/etc/key"), ("2", "n2:/etc/key n1:/etc/key")]
-)
-def test_every_node_copies_the_keys_in_the_same_direction(place: str, copy: str) -> None:
+@pytest.mark.parametrize("place", ["0", "1", "2"])
+def test_every_node_restarts_the_same_node_for_its_keys(place: str) -> None:
     facts = with_attribute(
         THREE, "food-keys", n1="keys 1 from /etc/key", **dict.fromkeys(("n2", "n3"), "keys 2 from /etc/key")
     )
     facts = dataclasses.replace(facts, corosync={**facts.corosync, "nodelist.local_node_pos": place})
-    assert commands(facts) == [f"scp -3p {copy} && pcs resource restart food-clone n1"]
+    assert commands(facts) == ["pcs resource restart food-clone n1"]
 
 
 @pytest.mark.parametrize(("given", "path"), [("", "/etc/key"), ("/etc/key", "/./etc/key"), ("/./etc/key", "/etc/key")])
@@ -390,7 +387,7 @@ def test_id_chooses_a_resource_by_any_of_its_names(node: Node) -> None:
     node.has("a ban in a group, with other names")
     for name in ("kv", "store"):
         code, said = node.doctor("--id", name)
-        assert code == 1 and said.endswith(": pcs resource clear store\n")
+        assert code == 1 and said.endswith(": pcs constraint delete cli-ban-store-on-n2\n")
     assert node.doctor("--id", "food") == (
         2,
         "foodctl: food is not a food resource; the cluster's food resources are: kv\n",
@@ -422,7 +419,7 @@ def test_it_says_that_the_scheduler_could_not_be_asked(node: Node) -> None:
 def test_it_says_why_it_cannot_examine(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.tool("cibadmin", f"echo {PASSWORD}; echo 'Could not connect to the CIB' >&2; exit 102")
     code, said = node.doctor()
-    assert code == 3 and "(cibadmin: Could not connect to the CIB)" in said and said.endswith("pcs cluster start\n")
+    assert code == 3 and "(cibadmin: Could not connect to the CIB)" in said and "start the cluster" in said
     assert PASSWORD not in said and command.report() in said
     monkeypatch.setattr(cli, "CLI_TIMEOUT_S", 0.1)
     node.tool("cibadmin", "exec sleep 3600")

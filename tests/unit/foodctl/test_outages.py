@@ -142,7 +142,7 @@ def test_keys_of_pacemakers_primary_win_if_two_nodes_differ(nodes: tuple[str, st
     facts = cluster(*nodes)
     for node in ("n1", "n2"):
         facts.cib.transient[node] = {"food-keys": f"keys {node} from /etc/key", "food-state": "reworded"}
-    assert (dangers(facts), run_checks(facts)[0].remedy) == (["keys-differ"], f"Copy the keys from {right}")
+    assert dangers(facts) == ["keys-differ"] and f"that {right} has" in run_checks(facts)[0].remedy
     assert [one.code for one in causes.of_outage(facts, facts.foods[0])] == [Code.KEYS_DIFFER]
 
 
