@@ -35,7 +35,7 @@ from food.daemon.compat import guardian_conditions
 from food.daemon.former_store import FormerStore
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.memory_pressure import MemoryPressure
+from food.daemon.memory_pressure import MemoryPressure, OtherProcesses
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.transport import BATCH_MAX, Transport
 from food.daemon.net.wire import LENIENT, decode, encode
@@ -80,6 +80,7 @@ class Daemon:
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
         self._data_dir = Path(self._settings["data_dir"])
         self._limits, self._memory_pressure = memory.limits(), MemoryPressure()
+        self._other_processes = OtherProcesses()
         self._warn_below_history_mib = float("inf")
         if low_memory:
             self._logger.warning(
@@ -455,7 +456,8 @@ class Daemon:
 
     def _check_memory(self, now_ms: int) -> None:
         """Measure the free memory, limit the store's growth while it is low, and log when that begins or ends."""
-        local, left = self.replica.local, self._limits.headroom(memory.current_usage())
+        local = self.replica.local
+        left = self._limits.headroom(memory.current_usage(), self._other_processes.used_bytes(now_ms))
         self._memory_pressure.check(local, left, now_ms)
         self._client_requests.memory.memory_left = left
         self._guardian.low_memory = now_ms < self._memory_pressure.low_memory_until_ms

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 PROC, MEMINFO = Path("/proc/self"), Path("/proc/meminfo")
 UNLIMITED = 2**63
+PROCESSES_MAX = 64  # measured in one process tree
 # Address space without memory behind it, which RLIMIT_AS also counts: libraries, thread stacks and malloc arenas.
 UNUSED_ADDRESS_BYTES = 160 * 1024 * 1024
 # Above memory.high the kernel does not kill, but slows the process down until the watchdog does.
@@ -38,14 +39,36 @@ class Limits(NamedTuple):
         """The tightest limit in bytes: the memory that the daemon may plan to use."""
         return max(0, min(self.resident, self.data, self.addresses - UNUSED_ADDRESS_BYTES))
 
-    def headroom(self, used: MemoryUsage) -> int:
-        """Return how many bytes the process can grow before it reaches any limit."""
-        return min(self.resident - used.resident, self.data - used.data, self.addresses - used.addresses)
+    def headroom(self, used: MemoryUsage, others_bytes: int = 0) -> int:
+        """Return how many bytes the process can grow before it reaches any limit.
+
+        `others_bytes` is the memory of other processes, which share the machine and the cgroup, but not the rlimits.
+        """
+        return min(self.resident - others_bytes - used.resident, self.data - used.data, self.addresses - used.addresses)
 
 
 def current_usage() -> MemoryUsage:
     addresses, resident, _, _, _, data, *_ = (int(n) * mmap.PAGESIZE for n in (PROC / "statm").read_text().split())
     return MemoryUsage(resident, data, addresses)
+
+
+def used_by_process_tree(root: int) -> int:
+    """Return the anonymous resident memory in bytes of process `root` and its descendants, except for this process.
+
+    Pages that a forked process still shares with its parent count twice, because only root may read the exact figure.
+    Processes that have exited or are hidden are skipped.
+    """
+    total, pids = 0, [root]
+    for _ in range(PROCESSES_MAX):
+        if not pids:
+            break
+        if (pid := pids.pop()) == os.getpid():
+            continue
+        with contextlib.suppress(OSError):
+            _, resident, shared, *_ = map(int, Path(f"/proc/{pid}/statm").read_bytes().split())
+            total += (resident - shared) * mmap.PAGESIZE
+            pids += map(int, Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split())
+    return total
 
 
 def limits() -> Limits:

@@ -1,6 +1,8 @@
 """Three daemons with little memory, and writers that never stop. The limit is RLIMIT_DATA, which needs no root."""
 
 import mmap
+import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +22,12 @@ PORT, WRITERS = 19_310, 3
 FILLING_S = 600
 LIMITED = """import resource, runpy
 resource.setrlimit(resource.RLIMIT_DATA, ({0}, {0}))
+runpy.run_module("food.daemon", run_name="__main__")"""
+# The machine has 200 MiB beyond what the daemon's parent, which is pytest, and its other children take at present.
+SMALL_MACHINE = """import os, runpy
+from food.shared import memory
+limits = memory.limits()._replace(resident=memory.used_by_process_tree(os.getppid()) + 200 * 2**20)
+memory.limits = lambda: limits
 runpy.run_module("food.daemon", run_name="__main__")"""
 
 
@@ -123,3 +131,20 @@ def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
         wait_for_same_state(cluster)
         assert food.count() == full * writers.keys and not food.count(f"{writers.refused[0][0]:07}/")
         print(f"figure: limit {memory_mib} MiB, values of {value_bytes} B: a daemon took up to {peak} MiB")
+
+
+def test_the_store_stops_growing_while_the_daemons_siblings_take_the_memory():
+    def accepts():
+        try:
+            return food.put(f"key/{time.monotonic()}", bytes(8192))
+        except NoSpace:
+            return False
+
+    with Cluster(1, PORT, ("-c", SMALL_MACHINE)) as cluster, client(cluster) as food:
+        cluster.promote("n1")
+        assert accepts()
+        gateway = [sys.executable, "-c", "import sys; held = b'x' * 200 * 2**20; sys.stdin.read()"]
+        with subprocess.Popen(gateway, stdin=subprocess.PIPE):
+            eventually("the quota is lowered", lambda: food.status().primary.usage.quota < MIB)
+            assert not accepts()
+        eventually("writes are accepted again", accepts)

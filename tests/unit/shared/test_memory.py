@@ -2,7 +2,10 @@
 
 import gc
 import mmap
+import os
 import resource
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -72,3 +75,16 @@ def test_the_use_grows_with_what_is_allocated():
     with mmap.mmap(-1, 40 * MIB, mmap.MAP_PRIVATE) as held:  # use mmap, because the heap may have this much free
         held[::4096] = bytes(len(held) // 4096)
         assert all(after - was > len(held) // 2 for after, was in zip(memory.current_usage(), before, strict=True))
+
+
+def test_other_processes_count_against_the_machine_but_not_against_the_rlimits():
+    hold = "held = b'x' * 64 * 1024 * 1024; print(flush=True); input()"
+    argv = ["sh", "-c", '"$@"; exit', "parent", sys.executable, "-c", hold]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        parent.stdout.readline()
+        used = memory.used_by_process_tree(parent.pid)
+        parent.communicate(b"\n")
+    assert 64 * MIB < used < 96 * MIB
+    assert memory.used_by_process_tree(parent.pid) == memory.used_by_process_tree(os.getpid()) == 0
+    assert Limits(100, UNLIMITED, UNLIMITED).headroom(MemoryUsage(10, 10, 10), 30) == 60
+    assert Limits(UNLIMITED, 100, 100).headroom(MemoryUsage(10, 10, 10), 30) == 90
