@@ -18,8 +18,8 @@
 # With a quorum device (`pcs quorum device add`), there must be no `two_node`, and pcs removes it. The device decides which
 # node continues, so you can leave out the lines below, and their delay. food still has two members, and needs fencing.
 #
-# With sbd, set SBD_DELAY_START=yes on both nodes: in /etc/sysconfig/sbd on RHEL and SLES, in /etc/default/sbd on Debian
-# and Ubuntu. sbd ignores the other file. With fence_ipmilan, set method=onoff. Before you go live, run
+# sbd needs a start delay, and without a disk it resets both nodes if you add a quorum device while the cluster runs: see
+# ../handbook/guides/two-nodes.md. With fence_ipmilan, set method=onoff. Before you go live, run
 # `foodctl doctor`, and try both: pcs stonith fence n1, then n2.
 
 pcs property set priority-fencing-delay=5s

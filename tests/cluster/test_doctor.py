@@ -325,11 +325,12 @@ def start_quorum_device(cluster: Cluster, node: str) -> None:
 
 @only_long
 def test_two_nodes_with_a_quorum_device(by_recipes: Cluster) -> None:
-    """This test comes last, because the device stays. The doctor's command for diskless sbd adds it."""
+    """This test comes last, because the device stays."""
     cluster, lab = by_recipes, by_recipes.lab
     has_watchdog = ("crm_attribute", "--name=have-watchdog", "--update=true")  # as Pacemaker sets it if sbd runs
     cluster.operator(*has_watchdog)
-    command = the_finding(cluster, "danger watchdog-only").command.replace("HOST", layout.CLIENT_ADDRESS)
+    the_finding(cluster, "danger watchdog-only")
+    command = f"pcs quorum device add model net host={layout.CLIENT_ADDRESS} algorithm=ffsplit"
     for node in cluster.hosts:  # the lab sets it, pcs does not: with it, the start would wait for the device, too
         cluster.operator("sed", "-i", "/wait_for_all/d", layout.COROSYNC_CONF, node=node)
     change_corosync(cluster, *on_the_file(f"{command} tls=off --force"))

@@ -120,7 +120,7 @@ def assert_mended(files: Files, cib: str, nodes: int, has_pcs: bool, by_hand: st
     found = examined(cib, nodes, has_pcs)
     for _ in range(ROUNDS_MAX):
         assert has_pcs or not [one for one in found if "pcs " in one.line()]
-        # The fix for the watchdog changes corosync.conf: see test_doctor.py.
+        # The fix for the watchdog needs sbd: see tests/machines/test_diskless_sbd.py.
         left = [one for one in found if one.level != NOTE and one.name != "watchdog-only"]
         if not left:
             return

@@ -92,10 +92,10 @@ def _read_cluster_or_explain() -> Facts:
     try:
         return read_cluster()
     except (Unavailable, ElementTree.ParseError) as error:
-        raise Unavailable(
-            f"the cluster's configuration cannot be read ({error}). Run this on a node where Pacemaker runs, or start "
-            "the cluster here"
-        ) from None
+        remedy = "Run this on a node where Pacemaker runs, or start the cluster here"
+        with suppress(Unavailable):
+            remedy = sbd_config.explain_failed_start(parse_keys(run("corosync-cmapctl", "quorum."))) or remedy
+        raise Unavailable(f"the cluster's configuration cannot be read ({error}). {remedy}") from None
 
 
 def read_cluster(timeout_s: float | None = None) -> Facts:

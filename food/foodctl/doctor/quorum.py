@@ -6,11 +6,12 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 
-from food.foodctl.doctor import fencing, instances
+from food.foodctl.doctor import fencing, instances, sbd_quorum
 from food.foodctl.doctor.cib import Cib, Resource, is_false, score, seconds
-from food.foodctl.doctor.commands import join_commands, pcs
+from food.foodctl.doctor.commands import join_commands
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+from food.foodctl.doctor.locations import is_pair
 from food.shared.cluster_options import PACEMAKER_3_0_2
 
 PRIORITY_DELAY = "priority-fencing-delay"
@@ -40,22 +41,17 @@ def examine(facts: Facts) -> Iterator[Finding]:
                 "systemctl enable --now corosync-qdevice",
             )
     elif two and fencing.has_sbd(facts.cib) and not fencing.has_sbd_disk(facts.cib):
-        yield Finding(
-            DANGER,
-            "watchdog-only",
-            "sbd has only a watchdog, so when one of the two nodes dies, the other one may reset itself",
-            "Give sbd a shared disk, or add a quorum device on a third machine",
-            facts.commands.only_pcs(pcs("quorum", "device", "add", "model", "net", "host=HOST", "algorithm=ffsplit")),
-        )
+        yield sbd_quorum.watchdog_only(facts)
     elif two:
         yield from _two_node(facts)
         if not is_false(facts.cib.option("stonith-enabled")):
             yield from _race(facts)
-        if fencing.trusts_watchdog(facts.cib):
-            name = facts.cib.option_name("stonith-watchdog-timeout")
-            text = f"with {name}, a node that is cut off counts as fenced although sbd's disk keeps it running"
-            command = facts.commands.option("stonith-watchdog-timeout", "")
-            yield Finding(DANGER, "watchdog-trusted", f"{text}, {fencing.LOSS}", "Unset it", command)
+    pair = two or any(is_pair(facts, food) for food in facts.foods)
+    if pair and fencing.has_sbd_disk(facts.cib) and fencing.trusts_watchdog(facts.cib):
+        name = facts.cib.option_name("stonith-watchdog-timeout")
+        text = f"with {name}, a node that is cut off counts as fenced although sbd's disk keeps it running"
+        command = facts.commands.option("stonith-watchdog-timeout", "")
+        yield Finding(DANGER, "watchdog-trusted", f"{text}, {fencing.LOSS}", "Unset it", command)
 
 
 def _depends_on_ignoring_quorum(facts: Facts) -> bool:

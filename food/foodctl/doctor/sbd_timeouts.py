@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 from typing import NamedTuple
 
-from food.client.errors import Unavailable
 from food.foodctl.doctor import fence_agents, fencing, sbd_config
 from food.foodctl.doctor.cib import Cib, seconds
-from food.foodctl.doctor.cli import run
-
-DUMP_S = 5.0  # sbd's own I/O timeout is 3 s
 
 
 class SbdTimeouts(NamedTuple):
@@ -27,15 +22,6 @@ def read_sbd_timeouts(cib: Cib) -> SbdTimeouts:
         if device.agent in fence_agents.SBD:
             given = device.parameters.get("devices") or device.parameters.get("sbd_device")
             disks = re.findall(r"[^,;\s]+", given or settings.get("SBD_DEVICE", ""))
-            if found := _read_msgwait_s(disks):
-                msgwait_s[device.id] = found
+            if found := sbd_config.read_disk_timeouts(disks).get("msgwait"):
+                msgwait_s[device.id] = float(found)
     return SbdTimeouts(msgwait_s, seconds(settings.get("SBD_WATCHDOG_TIMEOUT")))
-
-
-def _read_msgwait_s(disks: list[str]) -> float:
-    """Return msgwait from the header of the first disk that can be read, or 0. sbd requires equal headers."""
-    for disk in disks:
-        with suppress(Unavailable):
-            if found := re.search(r"\(msgwait\) *: *(\d+)", run("sbd", "-d", disk, "dump", timeout_s=DUMP_S)):
-                return float(found[1])
-    return 0.0

@@ -19,7 +19,7 @@ from food.client.compat import predates_codes
 from food.client.errors import Unavailable
 from food.foodctl import commands
 from food.foodctl.command_line import main
-from food.foodctl.doctor import consensus, gather, sbd_config, sbd_timeouts
+from food.foodctl.doctor import consensus, gather, sbd_config
 from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.facts import Facts, Forecast, Outage
@@ -192,7 +192,7 @@ def test_the_timeouts_of_sbd_come_from_its_disk_and_its_file(monkeypatch: pytest
 
     settings = {"SBD_WATCHDOG_TIMEOUT": "15", "SBD_DEVICE": "/dev/a;/dev/b"}
     monkeypatch.setattr(sbd_config, "read_config", lambda: sbd_config.SbdConfig([], settings, {}))
-    monkeypatch.setattr(sbd_timeouts, "run", run)
+    monkeypatch.setattr(sbd_config, "run", run)
     cib = cluster(DISK).cib
     parameters = next(one for one in cib.resources if one.id == "sbd").parameters
     for devices, expected in (("/dev/a", {}), ("/dev/a,/dev/b", {"sbd": 30}), ("", {"sbd": 30})):
