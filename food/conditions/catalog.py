@@ -256,6 +256,14 @@ class Code(Enum):
             " itself.")
     LINK_UNUSED = Entry(Kind.LINKS, WARNING, "{detail}, then restart food on this node",
         doc="The daemon cannot listen on a link that was added to Corosync.")
+    NETWORK_DOWN = Entry(Kind.LINKS, CRITICAL, "no other machine can reach food here, because {cause}",
+        "repair this node's network",
+        doc="None of the addresses that food listens on works, so only local clients are served. If this node has"
+            " fenced its peer, the peer was probably healthy. Start it after the repair.")
+    NO_CARRIER = Entry(Kind.LINKS, WARNING, "no other machine can reach food here, because {cause}",
+        "check the cable, unless it leads directly to a node that is off",
+        doc="As `network_down`, but the interface is up and has no route through a gateway. So it may be a direct cable"
+            " to the peer.")
     PACEMAKER_TOOL_FAILS = Entry(Kind.PACEMAKER, WARNING, _DETAIL,
         doc="One of Pacemaker's commands keeps failing or hangs, for example because /run is full. Pacemaker lacks this"
             " node's score or attributes, which blocks a failover. food retries, waiting up to two minutes each time.")

@@ -37,6 +37,7 @@ from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.memory_pressure import MemoryPressure, OtherProcesses
 from food.daemon.net.dropped_frames import DroppedFrames
+from food.daemon.net.interfaces import check_addresses
 from food.daemon.net.transport import BATCH_MAX, Transport
 from food.daemon.net.wire import LENIENT, decode, encode
 from food.daemon.read_rounds import ReadRounds
@@ -56,6 +57,7 @@ REMIND_MS = 3_000  # how often to tell a snapshot's sender that it is still load
 MIB = 1024 * 1024
 SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after this time or this many written bytes
 SPACE_CHECK_IDLE_MS = 1_000  # if nothing was written
+NETWORK_CHECK_MS = 2_000  # how often this node's interfaces are checked while no peer replies
 # Writing more between two space checks ends idle mode, so that ticks keep the quota current.
 IDLE_WRITE_BYTES_MAX = 64 * 1024
 
@@ -78,6 +80,7 @@ class Daemon:
         self._handled = 0  # client requests and replies since the last watchdog heartbeat
         self._dropped = DroppedFrames()
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
+        self._network_checked_ms = -NETWORK_CHECK_MS
         self._data_dir = Path(self._settings["data_dir"])
         self._limits, self._memory_pressure = memory.limits(), MemoryPressure()
         self._other_processes = OtherProcesses()
@@ -205,6 +208,7 @@ class Daemon:
             if ticking:
                 replica.tick(now_ms)
                 transport.reconnect_failed(now_ms)
+                self._check_network(now_ms)
                 if stalled := transport.disconnect_stalled():
                     self._logger.warning(f"disconnected {stalled} local clients that do not read their replies")
             self._finish_iteration(now_ms)
@@ -410,6 +414,14 @@ class Daemon:
 
     def _connect_to_peers(self) -> None:
         self._transport.set_peers({node: address for node, address in self._addresses.items() if node != self._node})
+
+    def _check_network(self, now_ms: int) -> None:
+        """Report it if none of this node's addresses works. A reply from any peer shows that one does."""
+        if self.replica.peers.recent(now_ms, self.replica.environment.isolation_ms):
+            self._guardian.network = None
+        elif now_ms - self._network_checked_ms >= NETWORK_CHECK_MS:
+            self._network_checked_ms = now_ms
+            self._guardian.network = check_addresses(self._transport.addresses)
 
     # --- Free space and memory ---
 

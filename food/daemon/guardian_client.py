@@ -53,6 +53,7 @@ class GuardianClient:
         self.low_memory = False  # memory is low, or was recently
         self.misconfigured: Condition | None = None  # what the agent says is wrong with the resource
         self.links: list[Condition] = []  # links that were added, and that the daemon cannot listen on
+        self.network: Condition | None = None  # set if none of this node's addresses works
         self.inodes: Condition | None = None
         self.enabled = not external  # whether a resource owns the daemon
         self.role = ""  # as last sent to the guardian
@@ -217,6 +218,7 @@ class GuardianClient:
             self.misconfigured,
             replica.environment.agent_fault,
             *self.links,
+            self.network,
             self.inodes,
             Code.LOW_MEMORY() if self.low_memory else None,
             replica.environment.cib_update_error,

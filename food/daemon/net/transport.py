@@ -299,6 +299,11 @@ class Transport:
             self._client_addresses.discard(link)
         return errors
 
+    @property
+    def addresses(self) -> list[str]:
+        """All addresses on which this node listens for peers or clients."""
+        return [*self._links, *sorted(self._client_addresses)]
+
     def set_client_addresses(self, addresses: Sequence[str]) -> list[str]:
         """Replace the additional addresses on which clients are served. Return an error message for each failure.
 

@@ -1,0 +1,109 @@
+"""Find out whether this node's own network keeps every other machine from reaching it.
+
+A primary whose interface has failed may still reach the fence device, and fence its healthy peer. It then looks like
+any other survivor, although it serves no remote client.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import socket
+from collections.abc import Iterable, Iterator, Mapping
+from struct import Struct
+from typing import NamedTuple
+
+from food.conditions.catalog import Code, Condition
+from food.shared.addresses import is_loopback, parse_address
+
+DUMP_PART_BYTES, DUMP_PARTS_MAX, DUMP_TIMEOUT_S = 64 * 1024, 64, 0.1
+ROUTES_BYTES_MAX = 64 * 1024  # enough for hundreds of routes
+# From Linux's rtnetlink.h, if_addr.h, sockios.h, if.h and route.h.
+RTM_NEWADDR, RTM_GETADDR, NLMSG_DONE, NLM_F_DUMP_REQUEST, IFA_ADDRESS, IFA_LOCAL = 20, 22, 3, 0x301, 1, 2
+SIOCGIFFLAGS, IFF_UP, IFF_RUNNING, RTF_GATEWAY = 0x8913, 0x1, 0x40, 0x2
+_NLMSGHDR, _IFADDRMSG, _RTATTR, _IFREQ = Struct("IHHII"), Struct("4xI"), Struct("HH"), Struct("16sH22x")
+ROUTE_TABLES = (("/proc/net/route", 0, 3), ("/proc/net/ipv6_route", 9, 8))  # path, and columns of interface and flags
+
+
+class Interface(NamedTuple):
+    name: str
+    is_up: bool
+    has_carrier: bool
+    has_router: bool  # so it is no direct cable to the peer
+
+
+def check_addresses(addresses: Iterable[str]) -> Condition | None:
+    """Return a condition if none of the addresses that food listens on works, and None if one does or may."""
+    remote = [address for address in addresses if not is_loopback(address)]
+    if not remote or not all(any(parse_address(address)) for address in remote):  # such as the wildcard address
+        return None
+    try:
+        return evaluate(read_interfaces(remote))
+    except OSError:
+        return None
+
+
+def evaluate(interfaces: Mapping[str, list[Interface]]) -> Condition | None:
+    """Return a condition unless one of the addresses, given with the interfaces that have it, works.
+
+    A direct cable also loses its carrier when the peer is switched off. That alone is therefore not critical.
+    """
+    causes, may_be_cable = [], False
+    for address, found in interfaces.items():
+        if any(one.has_carrier for one in found):
+            return None
+        may_be_cable = may_be_cable or any(one.is_up and not one.has_router for one in found)
+        states = [f"{one.name} ({address}) {'has no carrier' if one.is_up else 'is down'}" for one in found]
+        causes += states or [f"no interface has the address {address}"]
+    return (Code.NO_CARRIER if may_be_cable else Code.NETWORK_DOWN)(cause=", ".join(causes))
+
+
+def read_interfaces(addresses: Iterable[str]) -> dict[str, list[Interface]]:
+    """Return the interfaces that have each address. Raises OSError."""
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as netlink:
+        assigned, routed = list(_read_addresses(netlink)), set(_read_routed_interfaces())
+
+        def interface(index: int) -> Interface:
+            name = socket.if_indextoname(index)
+            _, flags = _IFREQ.unpack(fcntl.ioctl(netlink, SIOCGIFFLAGS, _IFREQ.pack(name.encode(), 0)))
+            return Interface(name, bool(flags & IFF_UP), bool(flags & IFF_RUNNING), name in routed)
+
+        return {
+            address: [interface(index) for packed, index in assigned if packed == parse_address(address)]
+            for address in addresses
+        }
+
+
+def _read_addresses(netlink: socket.socket) -> Iterator[tuple[bytes, int]]:
+    """Yield each of this machine's packed addresses with the index of its interface. Raises OSError."""
+    netlink.settimeout(DUMP_TIMEOUT_S)
+    request = _NLMSGHDR.pack(_NLMSGHDR.size + _IFADDRMSG.size, RTM_GETADDR, NLM_F_DUMP_REQUEST, 0, 0)
+    netlink.send(request + _IFADDRMSG.pack(0))
+    for _ in range(DUMP_PARTS_MAX):
+        for kind, message in _records(netlink.recv(DUMP_PART_BYTES), _NLMSGHDR):
+            if kind == NLMSG_DONE:
+                return
+            if kind != RTM_NEWADDR:
+                raise OSError("the kernel did not list the addresses")
+            fields = dict(_records(message[_IFADDRMSG.size :], _RTATTR))
+            yield fields.get(IFA_LOCAL) or fields.get(IFA_ADDRESS, b""), _IFADDRMSG.unpack_from(message)[0]
+    raise OSError("too many addresses")
+
+
+def _records(data: bytes, header: Struct) -> Iterator[tuple[int, bytes]]:
+    """Yield the type and payload of each netlink message or attribute. Both are aligned to 4 bytes."""
+    offset = 0
+    while offset + header.size <= len(data):
+        length, kind, *_ = header.unpack_from(data, offset)
+        yield kind, data[offset + header.size : offset + length]
+        offset += (max(length, header.size) + 3) & ~3
+
+
+def _read_routed_interfaces() -> Iterator[str]:
+    """Yield the names of the interfaces that have a route through a gateway."""
+    for path, name, flags in ROUTE_TABLES:
+        try:
+            with open(path, errors="replace") as file:
+                rows = [line.split() for line in file.readlines(ROUTES_BYTES_MAX)]
+        except FileNotFoundError:  # IPv6 is disabled
+            continue
+        yield from (row[name] for row in rows if row[flags] != "Flags" and int(row[flags], 16) & RTF_GATEWAY)
