@@ -1,14 +1,10 @@
 """Read Pacemaker's cluster options as Pacemaker does, and build the commands that change them.
 
-The guardian and the doctor both use this module. It imports nothing at run time, so that the guardian starts fast.
+The guardian and the doctor both use this module. It imports nothing, so that the guardian starts fast.
 Callers name an option by its `stonith-*` name, which every version of Pacemaker knows.
 """
 
 from __future__ import annotations
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 INFINITY = 1_000_000
 FIRST_SET = "cib-bootstrap-options"  # takes precedence over the other sets, whatever their scores
@@ -58,17 +54,21 @@ class NvSet:
             self.values.setdefault(fields.get("name", ""), fields["value"])
 
 
+def by_precedence(sets: list[NvSet]) -> list[NvSet]:
+    """Sort sets that are in document order: the highest score comes first, and among equals the last set."""
+    return sorted(sets, key=lambda one: one.score)[::-1]
+
+
 class ClusterOptions:
     """The cluster options of one CIB. Rules are not evaluated, so a set with a rule may or may not apply."""
 
     __slots__ = ("_first_in_document", "_sets", "feature_set")
 
-    def __init__(self, feature_set: str, sets: Iterable[NvSet]) -> None:
+    def __init__(self, feature_set: str, sets: list[NvSet]) -> None:
         """Take the CIB's attribute crm_feature_set, and its cluster_property_sets in document order."""
         self.feature_set = tuple(map(score, feature_set.split(".")))
-        self._sets = list(sets)
-        self._first_in_document = self._sets[0] if self._sets else None
-        self._sets.sort(key=lambda one: (one.id != FIRST_SET, -one.score))
+        self._first_in_document = sets[0] if sets else None
+        self._sets = sorted(by_precedence(sets), key=lambda one: one.id != FIRST_SET)
 
     def get(self, name: str) -> str | None:
         """Return the option's value while no rule applies, or None if it is not set."""

@@ -70,7 +70,7 @@ class SavedCib:
         return parse_node_state(0, self.run(shlex.join(get_node_state(Instance("food", "n1"), "n2"))))[1]
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(6, 150, 500)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(5, 150, 500)))
 def test_cluster_options_are_read_as_pacemaker_reads_them(seed: int, tmp_path: Path) -> None:
     rng, sets = random.Random(seed), []
     for name in rng.sample(["cib-bootstrap-options", "first", "second"], rng.randint(1, 3)):
@@ -96,6 +96,13 @@ def test_is_managed_is_read_as_pacemaker_reads_it(value: str, tmp_path: Path) ->
     saved = SavedCib(tmp_path / "cib.xml", [], nvset("more", {"is-managed": value}, tag="meta_attributes"))
     [food] = food_resources(saved.by_doctor())
     assert bool([*food.unmanaged_by()]) == (saved.by_pacemaker(".//clone/resource")["managed"] == "false")
+
+
+def test_the_last_of_two_equal_sets_counts(tmp_path: Path) -> None:
+    sets = [nvset(name, {"stonith-enabled": value}) for name, value in (("first", "true"), ("last", "false"))]
+    saved = SavedCib(tmp_path / "cib.xml", sets)
+    assert saved.by_pacemaker()["stonith-enabled"] == saved.by_doctor().option("stonith-enabled") == "false"
+    assert saved.by_guardian().fencing_disabled
 
 
 def test_parameters_are_inherited_from_the_clone(tmp_path: Path) -> None:

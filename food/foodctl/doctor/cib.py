@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from xml.etree.ElementTree import Element
 
 from food.shared.cluster_options import INFINITY as INFINITY
-from food.shared.cluster_options import PACEMAKER_3_0_0, ClusterOptions, NvSet
+from food.shared.cluster_options import PACEMAKER_3_0_0, ClusterOptions, NvSet, by_precedence
 from food.shared.cluster_options import is_false as is_false
 from food.shared.cluster_options import is_true as is_true
 from food.shared.cluster_options import score as score
@@ -98,7 +98,7 @@ class Cib:
         self._schema = tuple(map(int, schema.groups())) if schema else ()
         self._by_id = {element.get("id"): element for element in root.iterfind("configuration//*[@id]")}
         sets = root.findall("configuration/crm_config/cluster_property_set")
-        self.options = ClusterOptions(root.get("crm_feature_set", ""), map(self._nvset, sets))
+        self.options = ClusterOptions(root.get("crm_feature_set", ""), [*map(self._nvset, sets)])
         self.resources = list(self._resources(root.iterfind("configuration/resources/*"), []))
         self._referenced_ids = {
             tag.get("id", ""): [one.get("id", "") for one in tag] for tag in root.iterfind("configuration/tags/tag")
@@ -170,9 +170,9 @@ class Cib:
         return found
 
     def _merge_nvpairs(self, sets: Iterable[Element]) -> dict[str, str]:
-        """Merge nvpair sets into one dictionary, skipping sets that have a rule. The highest score takes precedence."""
+        """Merge nvpair sets into one dictionary, skipping sets that have a rule."""
         found: dict[str, str] = {}
-        for one in sorted(map(self._nvset, sets), key=lambda one: -one.score):
+        for one in by_precedence([*map(self._nvset, sets)]):
             if not one.has_rule:
                 found = one.values | found
         return found
@@ -197,7 +197,7 @@ class Cib:
         parameters: dict[str, str] = {}
         for source in reversed([*own, *ancestors, *self.root.findall("configuration/rsc_defaults")]):
             parameters |= self._merge_nvpairs(source.findall("instance_attributes"))
-        for_operations = self.root.findall("configuration/op_defaults/meta_attributes")
+        for_operations = self._merge_nvpairs(self.root.findall("configuration/op_defaults/meta_attributes"))
         clone = next((one for one in ancestors if one.tag != "group"), Element("none"))
         return Resource(
             family=tuple(one.get("id", "") for one in (element, *ancestors)),
@@ -207,7 +207,7 @@ class Cib:
             parameters={name: value for name, value in parameters.items() if value},
             meta=meta,
             operations=[
-                self._merge_nvpairs([*op.findall("meta_attributes"), *for_operations]) | op.attrib
+                for_operations | self._merge_nvpairs(op.findall("meta_attributes")) | op.attrib
                 for source in own
                 for op in source.iterfind("operations/op")
             ],
