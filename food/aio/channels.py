@@ -174,8 +174,10 @@ class _Release:
 
 
 def _resolve(future: asyncio.Future[Outcome], outcome: Outcome) -> None:
-    if not future.done():
+    try:
         future.set_result(outcome)
+    except asyncio.InvalidStateError:  # a check beforehand would not do: Ctrl-C cancels tasks from a signal handler
+        return
 
 
 def _closed_error(_: Request | None) -> FoodError:

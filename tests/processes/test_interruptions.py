@@ -22,7 +22,7 @@ import tempfile
 import threading
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
@@ -306,13 +306,14 @@ class Trial:
         completed = []
 
         async def catching() -> None:
+            tracing.enter_context(self.tracer.running())  # only now, so that the step is not cancelled before it begins
             try:
                 completed.append(await do(step()))
             except self._disturbance.errors as error:
                 assert self.tracer.has_acted, repr(error)
                 self._error, self._was_raised = error, self._was_raised or isinstance(error, KeyboardInterrupt)
 
-        with self.tracer.running():
+        with ExitStack() as tracing:
             self.step = asyncio.create_task(catching())
             await asyncio.wait([self.step])
         if not self.step.cancelled():

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
+from support.interruption_points import bystander
 from support.waiting import HOUR_S
 
 from food import Client, CompareFailed, Get, LeaseLost, Put, Refused, Taken, absent
@@ -80,7 +81,7 @@ class Program:
 
     def watched(self, term: Any) -> Any:
         """Record a term, and let a thread or task wait for its end."""
-        waiting = term.wait() if inspect.iscoroutinefunction(term.wait) else asyncio.to_thread(term.wait)
+        waiting = bystander(term.wait) if inspect.iscoroutinefunction(term.wait) else asyncio.to_thread(term.wait)
         self.waiters.append((term, asyncio.ensure_future(waiting)))
         return self.given(term)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import dis
 import linecache
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
@@ -33,6 +33,11 @@ class Point(NamedTuple):
         return f"{self.event} at {' < '.join(places)}"
 
 
+async def bystander(work: Callable[[], Awaitable[object]]) -> None:
+    """Await `work()`, which runs in the traced thread but has no points."""
+    await work()
+
+
 def _point(frame: FrameType, event: str) -> Point | None:
     """Return the point for a trace event, or None if it is not in food's code or in what that calls."""
     code = frame.f_code
@@ -50,6 +55,8 @@ def _point(frame: FrameType, event: str) -> Point | None:
         if outer is frame or outer.f_code.co_filename.startswith(FOOD):
             stack.append((outer.f_code, outer.f_lineno, outer.f_lasti))
         outer = outer.f_back
+    if outer and outer.f_code.co_name == bystander.__name__:
+        return None
     return Point(event, tuple(stack)) if stack and stack[-1][0].co_filename.startswith(FOOD) else None
 
 
