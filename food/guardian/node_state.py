@@ -229,6 +229,8 @@ def parse_node_state(status: int, output: str) -> tuple[bool, NodeState | None]:
 
 # Corosync
 
+MEMBERS, COROSYNC_2_MEMBERS = "runtime.members.", "runtime.totem.pg.mrp.srp.members."
+
 
 class Membership:
     """Corosync's runtime membership. Unlike the copy in the CIB, it cannot be replaced by an older version."""
@@ -240,11 +242,11 @@ class Membership:
 
     def has_lost(self, state: NodeState) -> bool:
         """Return whether Corosync has lost the node. Use the CIB's view if Corosync has not seen it since starting."""
-        status = self._values.get(f"runtime.members.{state.id}.status")
+        status = self._values.get(f"{MEMBERS}{state.id}.status")
         return state.lost if status is None else status == "left"
 
     def joins(self, state: NodeState) -> int | None:
-        return self._number(f"runtime.members.{state.id}.join_count")
+        return self._number(f"{MEMBERS}{state.id}.join_count")
 
     def pause_threshold_s(self) -> float | None:
         """Return how many seconds this machine can be paused without the risk of having been fenced meanwhile.
@@ -261,12 +263,13 @@ class Membership:
 
 
 def get_membership(instance: Instance, node: str) -> Argv:
-    return ["corosync-cmapctl", "runtime.members.", *CMAP_PREFIXES]
+    return ["corosync-cmapctl", MEMBERS, COROSYNC_2_MEMBERS, *CMAP_PREFIXES]
 
 
 def parse_membership(status: int, output: str) -> tuple[bool, Membership]:
     """Parse lines such as `runtime.members.2.join_count (u32) = 1`. A failed query yields an empty membership."""
-    lines = [line.split() for line in output.splitlines()] if status == EXIT_OK else []
+    text = output.replace(COROSYNC_2_MEMBERS, MEMBERS) if status == EXIT_OK else ""
+    lines = [line.split() for line in text.splitlines()]
     return True, Membership({fields[0]: fields[3] for fields in lines if len(fields) == 4})
 
 

@@ -14,9 +14,6 @@ from food.shared.ip_version import FAMILIES, family_of, preferred_address
 READ_AGAIN_S = 5.0
 RESOLVE_INTERVAL_S = 60.0  # host names are resolved periodically, because their addresses may change
 LINKS = [f"ring{number}_addr" for number in range(8)]  # as many as Corosync allows
-# Only Corosync 2 has these keys. Peer checks could not read its membership, which they need to verify a fencing.
-COROSYNC_2_MEMBERS = "runtime.totem.pg.mrp.srp.members."
-COROSYNC_2_REFUSAL = "this node runs Corosync 2, and food needs Corosync 3 or newer: upgrade the cluster"
 NAMES_UNKNOWN = "Corosync's node list lacks names, and Pacemaker's cannot be read"
 
 
@@ -36,16 +33,14 @@ class Node:
 
 
 def list_nodes(instance: Instance) -> Argv:
-    return ["corosync-cmapctl", "nodelist", "totem.ip_version", "totem.transport", COROSYNC_2_MEMBERS]
+    return ["corosync-cmapctl", "nodelist", "totem.ip_version", "totem.transport"]
 
 
-def parse_nodes(status: int, output: str) -> tuple[bool, list[Node] | str]:
-    """Parse corosync-cmapctl's output into (success, nodes), or (False, the reason) if food cannot use this Corosync.
+def parse_nodes(status: int, output: str) -> tuple[bool, list[Node]]:
+    """Parse corosync-cmapctl's output into (success, nodes).
 
     The relevant lines look like `nodelist.node.0.ring0_addr (str) = 10.0.0.1`.
     """
-    if COROSYNC_2_MEMBERS in output:
-        return False, COROSYNC_2_REFUSAL
     found: dict[str, dict[str, str]] = {}
     totem: dict[str, str] = {}
     local_position = ""
@@ -169,8 +164,6 @@ class NodeListController(Controller):
             error = ""
             if not self.addresses and not self._unresolved() and not self._awaits_names():
                 error = f"no usable node list from Corosync for node {self._instance.node or 'unknown'}"
-        elif isinstance(result.value, str):
-            error = self.refusal = result.value
         self.error = error
         if error:
             self._backoff.on_failure(now, error)

@@ -5,11 +5,9 @@ from __future__ import annotations
 import pytest
 
 from food.guardian.controllers.corosync import (
-    COROSYNC_2_REFUSAL,
     READ_AGAIN_S,
     RESOLVE_INTERVAL_S,
     check_addresses,
-    list_nodes,
     parse_nodes,
 )
 from food.guardian.pacemaker import Instance
@@ -192,13 +190,3 @@ def test_names_are_awaited_then_kept_and_updated() -> None:
 def test_an_external_daemon_does_not_wait_for_pacemakers_names() -> None:
     reconciler = Reconciler(0.0, 1500, Instance("", "a"), external=True)
     assert run(reconciler, 1.0, NAMELESS, {}) == ["list_nodes"] and reconciler.must_kill(1.0)
-
-
-def test_corosync_2_is_refused() -> None:
-    reconciler = Reconciler(0.0, 1500, Instance("food", "n0"))
-    key = "runtime.totem.pg.mrp.srp.members.1.status"
-    assert any(map(key.startswith, list_nodes(Instance("food"))))
-    run(reconciler, 1.0, f"{node_list('10.0.0.1', '10.0.0.2')}\n{key} (str) = joined", {})
-    assert reconciler.must_kill(1.0) and not reconciler.nodes.addresses
-    reconciler.daemon_died("killed by signal 9", 1.1)
-    assert reconciler.reason == COROSYNC_2_REFUSAL

@@ -154,6 +154,8 @@ def test_a_peer_check_says_whether_corosync_has_lost_the_node() -> None:
     assert (found["off"], found["absent"], found["lost"], found["joins"]) == (True, True, False, 3)
     assert not look(new(), printed("fenced"), corosync=COROSYNC)["lost"], "the CIB may be an old one that was pushed"
     assert look(new(), back, corosync=COROSYNC.replace("joined", "left"))["lost"]
+    corosync_2 = COROSYNC.replace("runtime.members.", "runtime.totem.pg.mrp.srp.members.")
+    assert look(new(), back, corosync=corosync_2) == found
     unseen = look(new(), printed("fenced"))
     assert (unseen["lost"], unseen["joins"]) == (True, None)
 
