@@ -44,10 +44,10 @@ def now_s() -> float:
 async def wait_while(is_held: Callable[[], bool], ended: Flag, seconds: float) -> bool:
     """Wait up to `seconds` for `ended` to be set or `is_held` to become false. Return whether neither has happened."""
     while not ended.is_set() and is_held():
-        if seconds <= 0:
-            return True
-        await ended.wait(min(seconds, RECHECK_S))
+        await ended.wait(max(0.0, min(seconds, RECHECK_S)))  # even for 0 s, so that a polling caller lets others run
         seconds -= RECHECK_S
+        if seconds <= 0:
+            return not ended.is_set() and is_held()
     return False
 
 

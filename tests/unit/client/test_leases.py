@@ -145,6 +145,17 @@ def test_a_cancelled_task_leaves_no_lock_behind(cluster: FakeCluster, monkeypatc
     asyncio.run(main())
 
 
+def test_polling_a_term_lets_other_tasks_run(cluster: FakeCluster) -> None:
+    async def main() -> None:
+        async with aio.Client(cluster.endpoints) as food, food.lease(HOUR_S) as lease, food.lock("a", lease) as term:
+            other = asyncio.create_task(asyncio.sleep(0))
+            for _ in range(10):
+                assert await term.wait(0)
+            assert other.done()
+
+    asyncio.run(main())
+
+
 def test_lock_held_by_another_thread_under_same_lease_is_not_freed(client: Client) -> None:
     with client.lease(ttl_s=60) as lease, client.lock("backup", lease) as term:
         lease._free(b"backup", 0, lease.number, lease._ended)
