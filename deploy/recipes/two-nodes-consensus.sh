@@ -134,9 +134,9 @@ replace_file() { # the arguments of `edited`
     cp -a "$target" "$draft"
     edited "$@" >"$draft" ||
         fail "$CONF has other knet timers than a short consensus needs ($KNET): remove yours, or keep the default consensus"
-    complaint=$(corosync -t -c "$draft" 2>&1) ||
-        fail "$CONF is unchanged, because Corosync rejects the result. Correct the file, or keep it as it is:
-$complaint"
+    hint="Its log has the reason. For example, 'join' must not exceed the consensus timeout."
+    complaint=$(corosync -t -c "$draft" 2>&1) || # it prints nothing with `to_stderr: no`
+        fail "$CONF is unchanged, because Corosync rejects the result. ${complaint:-$hint}"
     if ! cmp -s "$draft" "$target"; then
         sync "$draft"
         mv "$draft" "$target"
