@@ -37,7 +37,7 @@ from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.memory_pressure import MemoryPressure, OtherProcesses
 from food.daemon.net.dropped_frames import DroppedFrames
-from food.daemon.net.interfaces import check_addresses
+from food.daemon.net.interfaces import NetworkCheck
 from food.daemon.net.transport import BATCH_MAX, Transport
 from food.daemon.net.wire import LENIENT, decode, encode
 from food.daemon.read_rounds import ReadRounds
@@ -57,7 +57,6 @@ REMIND_MS = 3_000  # how often to tell a snapshot's sender that it is still load
 MIB = 1024 * 1024
 SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after this time or this many written bytes
 SPACE_CHECK_IDLE_MS = 1_000  # if nothing was written
-NETWORK_CHECK_MS = 2_000  # how often this node's interfaces are checked while no peer replies
 # Writing more between two space checks ends idle mode, so that ticks keep the quota current.
 IDLE_WRITE_BYTES_MAX = 64 * 1024
 
@@ -80,7 +79,7 @@ class Daemon:
         self._handled = 0  # client requests and replies since the last watchdog heartbeat
         self._dropped = DroppedFrames()
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
-        self._network_checked_ms = -NETWORK_CHECK_MS
+        self._network_check = NetworkCheck()
         self._data_dir = Path(self._settings["data_dir"])
         self._limits, self._memory_pressure = memory.limits(), MemoryPressure()
         self._other_processes = OtherProcesses()
@@ -416,12 +415,8 @@ class Daemon:
         self._transport.set_peers({node: address for node, address in self._addresses.items() if node != self._node})
 
     def _check_network(self, now_ms: int) -> None:
-        """Report it if none of this node's addresses works. A reply from any peer shows that one does."""
-        if self.replica.peers.recent(now_ms, self.replica.environment.isolation_ms):
-            self._guardian.network = None
-        elif now_ms - self._network_checked_ms >= NETWORK_CHECK_MS:
-            self._network_checked_ms = now_ms
-            self._guardian.network = check_addresses(self._transport.addresses)
+        has_reply = bool(self.replica.peers.recent(now_ms, self.replica.environment.isolation_ms))
+        self._guardian.network = self._network_check.poll(self._transport.addresses, now_ms, has_reply=has_reply)
 
     # --- Free space and memory ---
 

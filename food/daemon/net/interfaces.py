@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import fcntl
 import socket
+import threading
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from struct import Struct
 from typing import NamedTuple
 
 from food.conditions.catalog import Code, Condition
 from food.shared.addresses import is_loopback, parse_address
 
+CHECK_EVERY_MS = 2_000  # while no peer replies
 DUMP_PART_BYTES, DUMP_PARTS_MAX, DUMP_TIMEOUT_S = 64 * 1024, 64, 0.1
 ROUTES_BYTES_MAX = 64 * 1024  # enough for hundreds of routes
 # From Linux's rtnetlink.h, if_addr.h, sockios.h, if.h and route.h.
@@ -31,15 +34,55 @@ class Interface(NamedTuple):
     has_router: bool  # so it is no direct cable to the peer
 
 
-def check_addresses(addresses: Iterable[str]) -> Condition | None:
-    """Return a condition if none of the addresses that food listens on works, and None if one does or may."""
-    remote = [address for address in addresses if not is_loopback(address)]
-    if not remote or not all(any(parse_address(address)) for address in remote):  # such as the wildcard address
-        return None
-    try:
-        return evaluate(read_interfaces(remote))
-    except OSError:
-        return None
+class NetworkCheck:
+    """Checks this node's interfaces once at the start, and then while no peer replies.
+
+    The check runs in a thread, because the kernel can block it for seconds while a driver resets its device.
+    """
+
+    def __init__(self) -> None:
+        self._condition: Condition | None = None
+        self._thread: threading.Thread | None = None
+        self._checked_ms = 0
+        self._last_seen: dict[str, list[Interface]] = {}  # by address
+
+    def poll(self, addresses: Iterable[str], now_ms: int, *, has_reply: bool) -> Condition | None:
+        """Start a check if one is due, and return the last result. A reply from a peer shows that an address works."""
+        if has_reply:
+            self._condition = None
+        is_due = not has_reply and now_ms - self._checked_ms >= CHECK_EVERY_MS
+        if self._thread is None or (is_due and not self._thread.is_alive()):
+            self._checked_ms = now_ms
+            self._thread = threading.Thread(target=self._run, args=(list(addresses),), name="network", daemon=True)
+            with suppress(RuntimeError):  # too little memory for a thread; the next check tries again
+                self._thread.start()
+        return None if has_reply else self._condition
+
+    def _run(self, addresses: list[str]) -> None:
+        self._condition = self.check(addresses)
+
+    def check(self, addresses: Iterable[str]) -> Condition | None:
+        """Return a condition if none of the addresses that food listens on works, and None if one does or may."""
+        remote = [address for address in addresses if not is_loopback(address)]
+        if not remote or not all(any(parse_address(address)) for address in remote):  # such as the wildcard address
+            return None
+        try:
+            interfaces = read_interfaces(remote)
+            self._last_seen |= {address: found for address, found in interfaces.items() if found}
+            return evaluate({address: found or self._unplugged(address) for address, found in interfaces.items()})
+        except OSError:
+            return None
+
+    def _unplugged(self, address: str) -> list[Interface]:
+        """Return the interfaces that last had the address and now lack a carrier.
+
+        systemd-networkd and NetworkManager can remove an interface's addresses and routes when it loses its carrier.
+        """
+        found = []
+        for former in self._last_seen.get(address, ()):
+            with suppress(OSError):  # the interface is gone
+                found.append(_read_interface(former.name, has_router=former.has_router))
+        return [interface for interface in found if not interface.has_carrier]
 
 
 def evaluate(interfaces: Mapping[str, list[Interface]]) -> Condition | None:
@@ -61,16 +104,21 @@ def read_interfaces(addresses: Iterable[str]) -> dict[str, list[Interface]]:
     """Return the interfaces that have each address. Raises OSError."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as netlink:
         assigned, routed = list(_read_addresses(netlink)), set(_read_routed_interfaces())
+    named = [(packed, socket.if_indextoname(index)) for packed, index in assigned]
+    return {
+        address: [
+            _read_interface(name, has_router=name in routed)
+            for packed, name in named
+            if packed == parse_address(address)
+        ]
+        for address in addresses
+    }
 
-        def interface(index: int) -> Interface:
-            name = socket.if_indextoname(index)
-            _, flags = _IFREQ.unpack(fcntl.ioctl(netlink, SIOCGIFFLAGS, _IFREQ.pack(name.encode(), 0)))
-            return Interface(name, bool(flags & IFF_UP), bool(flags & IFF_RUNNING), name in routed)
 
-        return {
-            address: [interface(index) for packed, index in assigned if packed == parse_address(address)]
-            for address in addresses
-        }
+def _read_interface(name: str, *, has_router: bool) -> Interface:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as netlink:
+        _, flags = _IFREQ.unpack(fcntl.ioctl(netlink, SIOCGIFFLAGS, _IFREQ.pack(name.encode(), 0)))
+    return Interface(name, bool(flags & IFF_UP), bool(flags & IFF_RUNNING), has_router)
 
 
 def _read_addresses(netlink: socket.socket) -> Iterator[tuple[bytes, int]]:
