@@ -42,7 +42,7 @@ if TYPE_CHECKING:
         at_revision,
     )
 
-__version__ = "0.4.0"
+__version__ = "0.4.1"
 __all__ = [
     "BadRequest",
     "Client",

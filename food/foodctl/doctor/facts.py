@@ -38,9 +38,7 @@ class FoodResource(NamedTuple):
     unreachable: bool = False  # this node lacks the address or the key to query the daemons
     had_data: bool = False  # some node is known to hold its data, or to have held it
     with_data: Sequence[str] = ()  # the nodes that answer with a store that is not empty
-    outdated: Sequence[
-        str
-    ] = ()  # the nodes that run food 0.3.0 or older, whose pause detection (T9) ignores `consensus`
+    outdated: Sequence[str] = ()  # the nodes that run food 0.4.0 or older, which can miss a short pause (T9)
 
 
 class Location(NamedTuple):

@@ -27,6 +27,7 @@ from food.foodctl.parameters import in_effect, on_command_line
 from food.shared import x509
 from food.shared.pause_threshold import CMAP_PREFIXES
 from food.shared.pem import CERTIFICATE, read_pem
+from food.shared.status import NodeStatus
 from food.shared.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
 
 DAEMONS_S = 3.0
@@ -199,8 +200,13 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
         unreachable=bool(status.failed) and not status.nodes,
         had_data=any(node.member_list or node.had_store for node in status.nodes.values()),
         with_data=nodes_with_data(status),
-        outdated=sorted(one.node for one in status.nodes.values() if one.node and predates_codes(one)),
+        outdated=sorted(one.node for one in status.nodes.values() if one.node and _has_old_pause_threshold(one)),
     )
+
+
+def _has_old_pause_threshold(status: NodeStatus) -> bool:
+    """Return whether the node runs food 0.4.0 or older, whose pause threshold (T9) ignores knet's timers."""
+    return predates_codes(status) or (status.version or "").partition("+")[0] == "0.4.0"
 
 
 def parameters_of(resource: Resource) -> dict[str, str]:
