@@ -21,6 +21,7 @@ AT_THE_START = {
     "gateway/__main__.py": {"main", "check"},
     "foodctl/__main__.py": {"main"},
     "foodctl/command_line.py": {"_do_doctor", "_do_switchover"},
+    "foodctl/coordination.py": {"_run_under_lock"},
     "foodctl/collect.py": {"collect"},
     "foodctl/commands.py": {"_diagnosis", "_warn_of_short_consensus"},
     "foodctl/backups/commands.py": {"do_backup", "do_check_backup", "do_restore"},
