@@ -54,7 +54,8 @@
         that: food_nodes | length == 2 or food_consensus_ms | int >= food_token_ms | int
         fail_msg: >-
           Corosync's consensus timeout of {{ food_consensus_ms }} ms is below its token timeout of {{ food_token_ms }} ms,
-          which is only safe on two nodes. Run recipes/two-nodes-consensus.sh unset on every node, then corosync-cfgtool -R.
+          which is only safe on two nodes. Remove consensus from corosync.conf on every node, as
+          recipes/two-nodes-consensus.sh unset does, and run corosync-cfgtool -R.
         quiet: true
 
     - name: Require a cluster that suits food_short_consensus

@@ -85,7 +85,7 @@ class Code(Enum):
         doc=f"The peer never left Corosync, or answered after it was reported as fenced. {_TWO_NODES}")
     PEER_SILENT_PACEMAKER_STOPPED = Entry(Kind.ROLE, WARNING,
         f"{_SILENT}; Pacemaker does not run there, and will not fence it",
-        "with sbd, turn it off first, or writes can be lost; pcs stonith fence {node}",
+        "with sbd, power {node} off first, or writes can be lost; pcs stonith fence {node}",
         doc="The cluster was stopped on the peer while food kept running. sbd has stopped with it, so fence_sbd would"
             " report success without resetting the peer.")
     PAIRING_LOST = Entry(Kind.ROLE, WARNING,

@@ -128,7 +128,7 @@ class NodeState:
     def fencing_remedy(self) -> str:
         """The command that turns fencing on, or that shows the rule which turns it off."""
         if any(map(is_false, self.options.overrides_by_rule(FENCING_ENABLED).values())):
-            return "see the rule in cibadmin --query --scope crm_config"
+            return "remove the rule that disables it, which cibadmin --query --scope crm_config shows"
         return self.options.command(FENCING_ENABLED, "true")
 
     @property
