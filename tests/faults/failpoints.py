@@ -150,7 +150,7 @@ POINTS = [
         "guardian",
         ("run-directory", "food.guardian.guardian:make_owned_directory", "start"),
         ("key", "food.shared.encryption_keys:read_secret", "start"),
-        ("reload-key", "food.shared.encryption_keys:read_secret", "reload"),
+        ("apply-reload", GUARDIAN + "apply_reload", "reload"),
         ("lock", "food.guardian.locks:acquire", "start", "guardian.lock"),
         ("sign", "food.guardian.locks:write_holder", "start"),
         ("daemon-lock", "food.guardian.locks:acquire", "start", "daemon.lock"),
@@ -182,6 +182,7 @@ POINTS = [
         "guardian", "exec", "os:execve", "start", expected_text="killed by signal 9"
     ),  # the child that becomes the daemon
     Point("guardian", "forked", "signal:set_wakeup_fd", "start", where=r"^\(-1,", mode="parent"),
+    Point("guardian", "reload-key", "food.shared.encryption_keys:read_secret", "reload", mode="both"),  # in a child
     # --- The agent, and an operator's command ---
     *_sides(
         "agent",

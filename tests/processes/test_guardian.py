@@ -451,6 +451,19 @@ def test_key_file_on_a_hung_disk_delays_only_the_reload(guarded: Guarded) -> Non
 
 
 @only_long
+def test_a_reload_whose_child_dies_is_repeated(guarded: Guarded) -> None:
+    died = guarded.directory / "died"
+    guarded.prelude = (
+        "import os; from food.guardian.reload import Reload; resolve = Reload._resolve\n"
+        f"Reload._resolve = lambda *a: resolve(*a) if os.path.exists('{died}') else os._exit(os.mkdir('{died}') or 1)"
+    )
+    guarded.up()
+    guarded.send_from_daemon({"reload": {"key_file": str(guarded.secret), "isolation_ms": "2500"}})
+    told = eventually("settings", lambda: [p["settings"] for p in guarded.heard() if "settings" in p])
+    assert died.exists() and told[0]["isolation_ms"] == 2500
+
+
+@only_long
 def test_log_that_nobody_reads_does_not_keep_a_dead_primarys_score(guarded: Guarded) -> None:
     guarded.up("primary", 1000, "--foreground")
     assert guarded.process and guarded.process.stderr
