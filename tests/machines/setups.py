@@ -17,6 +17,11 @@ TOKEN_MS, WATCHDOG_S = 5_000, 15
 # Three emulators share two processors, so a daemon may wait for the CPU longer than the default of 1.5 s.
 # While two of them boot, a start can exceed its default of 60 s, and Pacemaker does not retry a failed start.
 RELAXED_TIMEOUTS = "isolation_ms=10000 watchdog_ms=30000 op start timeout=180s"
+# For a cluster of two that any failed action can reset, because its sbd has no disk.
+SLOW_OPERATIONS = (
+    "op stop timeout=180s op promote timeout=180s op demote timeout=180s"
+    " op monitor interval=10s role=Promoted timeout=120s op monitor interval=11s role=Unpromoted timeout=120s"
+)
 
 
 def start_cluster(lab: VmLab, *services: str) -> None:
@@ -48,6 +53,10 @@ def with_food(lab: VmLab, *commands: str) -> Machines:
     return cluster
 
 
+def clone_with(options: str) -> list[str]:
+    return [line.replace(" promotable", f" {options} promotable") for line in recipes.shell("food.pcs.sh")]
+
+
 def recipe_for_two() -> list[str]:
     return [*recipes.shell("food.pcs.sh"), *recipes.shell("two-nodes.pcs.sh")]
 
@@ -71,12 +80,24 @@ def two_with_a_shared_disk(directory: Path) -> Iterator[Machines]:
 
 
 @contextlib.contextmanager
+def two_with_only_watchdogs(directory: Path) -> Iterator[Machines]:
+    """Yield a cluster that the handbook advises against. A quorum server runs on the client host, but is not used."""
+    with VmLab(directory, 2) as lab:
+        files = f"lock_file={directory}/qnetd.pid,local_socket_file={directory}/qnetd.sock"
+        with lab.popen_client(["corosync-qnetd", "-f", "-s", "off", "-S", files]) as server:
+            try:
+                configure_sbd(lab)
+                start_cluster(lab, "sbd")
+                timeout = f"crm_attribute --name stonith-watchdog-timeout --update {2 * WATCHDOG_S}s"
+                yield with_food(lab, timeout, *clone_with(f"{RELAXED_TIMEOUTS} {SLOW_OPERATIONS}"))
+            finally:
+                server.kill()
+
+
+@contextlib.contextmanager
 def two_and_a_small_third(directory: Path) -> Iterator[Machines]:
     with VmLab(directory, 3) as lab:
         configure_sbd(lab)
         start_cluster(lab, "sbd")
         third = (line.replace("=10s", f"={2 * WATCHDOG_S}s") for line in recipes.shell("third-machine.pcs.sh"))
-        clone = (
-            line.replace(" promotable", f" {RELAXED_TIMEOUTS} promotable") for line in recipes.shell("food.pcs.sh")
-        )
-        yield with_food(lab, *clone, *third)
+        yield with_food(lab, *clone_with(RELAXED_TIMEOUTS), *third)
