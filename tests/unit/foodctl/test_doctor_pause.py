@@ -295,7 +295,7 @@ def test_the_file_must_match_the_runtime(line: str, runtime_ms: int, differs: bo
 def test_a_released_daemon_is_recognized_by_its_status() -> None:
     def status(node: str, version: str = "", **row: str) -> NodeStatus:
         members = [{"node": node, "state": "in sync", **row}]
-        return from_wire(NodeStatus, {"node": node, "version": version, "members": members})
+        return from_wire(NodeStatus, {"node": node, "self": {"version": version}, "members": members})
 
     assert (predates_codes(status("n1")), predates_codes(status("n1", state_code="in_sync"))) == (True, False)
     for version, is_old in (("0.4.0", True), ("0.4.0+20260101.120000", True), ("0.4.1", False)):
