@@ -91,10 +91,13 @@ class Commands(NamedTuple):
 
         pcs cannot end a mode that was set to last until the node's reboot.
         """
-        plain = shlex.join(["crm_attribute", "--node", node, "--name", mode, "--delete"])
+        attribute = shlex.join(["crm_attribute", "--node", node, "--name", mode])
         if mode in self.cib.transient.get(node, {}):
-            return f"{plain} --lifetime reboot"
-        return self._pcs_or_plain(("node", f"un{mode}", node), plain)
+            # crmsh writes it straight into the CIB, and attrd deletes only a value that it knows.
+            return join_commands(
+                *(f"{attribute} --lifetime reboot {change}" for change in ("--update off", "--delete"))
+            )
+        return self._pcs_or_plain(("node", f"un{mode}", node), f"{attribute} --delete")
 
     def confirm_fencing(self, node: str) -> str:
         return self._pcs_or_plain(("stonith", "confirm", node), shlex.join(["stonith_admin", "--confirm", node]))

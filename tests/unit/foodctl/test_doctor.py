@@ -165,7 +165,8 @@ def test_a_failed_start_keeps_food_off_a_node() -> None:
 def test_a_standby_until_the_reboot_is_found() -> None:
     facts = with_attribute(TWO, "standby", n2="on")
     assert names(facts) == "danger standby"
-    assert commands(facts) == ["crm_attribute --node n2 --name standby --delete --lifetime reboot"]
+    attribute = "crm_attribute --node n2 --name standby --lifetime reboot"
+    assert commands(facts) == [f"{attribute} --update off && {attribute} --delete"]
 
 
 @pytest.mark.parametrize(("primary", "urgent"), [("n1", False), ("", True)])
