@@ -51,7 +51,7 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     resource = food.resource
     if not resource.promotable:
         text = f"{resource.top} is not a promotable clone, so no node becomes the primary"
-        if any(one.top == resource.top and one is not resource for one in facts.cib.resources):
+        if any(one.top == resource.top and one.id != resource.id for one in facts.cib.resources):
             # Cloning the group would start its other members, such as an address or a file system, on every node.
             remedy, command = f"Take {resource.id} out of its group, and make it a promotable clone of its own", ""
         else:

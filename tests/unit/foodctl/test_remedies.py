@@ -101,6 +101,11 @@ def test_no_command_is_printed_if_it_would(harm: str) -> None:
     assert not any(commands(make(), finding))
 
 
+def test_a_plain_clone_of_food_alone_is_made_promotable() -> None:
+    reread = dataclasses.replace(facts("a plain clone"), cib=facts("a plain clone").cib)  # as during an outage
+    assert all(commands(reread, "not-promotable"))
+
+
 def test_quorum_stays_ignored_while_there_is_none() -> None:
     found = facts("quorum is ignored")
     assert all(commands(found, "quorum-ignored"))
