@@ -242,6 +242,8 @@ def test_different_versions(by_recipes: Cluster) -> None:
     cluster = by_recipes
     cluster.operator("sed", "-i.installed", 's/^__version__ = .*/__version__ = "0.0.9"/', VERSION_FILE, node="n2")
     cluster.operator("pcs", "resource", "restart", CLONE, "n2")
+    cluster.settle()
+    cluster.wait(lambda: the_finding(cluster, "warning versions-differ").command, "the conditions to clear")
     finding = the_finding(cluster, "warning versions-differ")
     cluster.operator("mv", f"{VERSION_FILE}.installed", VERSION_FILE, node="n2")
     cluster.operator("sh", "-ec", finding.command)
