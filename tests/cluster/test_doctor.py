@@ -132,7 +132,7 @@ def test_a_short_consensus_without_knet_settings(by_recipes: Cluster, remedy: st
     try:
         for node in cluster.hosts:
             run(node, rf"sed -i 's/^totem {{/&\n    consensus: 600/' {layout.COROSYNC_CONF}")
-        run("n1", the_finding(cluster, "warning consensus-differs").command)
+        run("n1", the_finding(cluster, "warning consensus-differs").remedy.split("`")[1])
         assert {one.name for one in doctor.findings(cluster)} == {"short-consensus", "pause-unnoticed"}
         recipes.change_consensus(run, cluster.hosts, remedy)
         assert_mended(cluster)

@@ -16,6 +16,10 @@
     # An older daemon, of any clone, could miss a pause that now gets its node fenced.
     - name: Require the installed version and a safe configuration on both nodes
       ansible.builtin.shell: |
+        if food --version | grep -E '^food 0[.]([0-3][.]|4[.]0($|[+]))' >&2; then
+          echo "food_short_consensus needs food 0.4.1 or newer: upgrade first, or remove the variable" >&2
+          exit 1
+        fi
         for lock in /run/food/*/daemon.lock; do
           flock --nonblock --shared "$lock" true || [ "$lock" -nt /usr/local/lib/food/food/__init__.py ] && continue
           echo "another version of food holds $lock: upgrade and restart it first" >&2

@@ -99,8 +99,7 @@ def _not_loaded(facts: Facts, totem: Totem) -> Iterator[Finding]:
             "consensus-differs",
             f"Corosync on {facts.local} runs with a consensus of {totem.consensus_ms} ms, but its corosync.conf gives "
             f"{in_file_ms} ms. If the nodes end up with different values, the wrong node can win a fence race",
-            "Give corosync.conf the same value on every node, and then reload",
-            "corosync-cfgtool -R",
+            "Give corosync.conf the same value on every node, and then reload once with `corosync-cfgtool -R`",
         )
 
 
