@@ -14,6 +14,7 @@ may fetch. Four rules keep a reader from starving:
 from __future__ import annotations
 
 from food.core.messages import Fetch, FetchChunk, FetchReply, Member
+from food.core.peers import Peers
 from food.core.replica_state import ReplicaState
 from food.core.snapshot import ITEM_BYTES, SnapshotProgress, SnapshotSender
 from food.core.throttle import BURST_BYTES, CatchUpThrottle, ReaderLink
@@ -32,8 +33,8 @@ NOBODY = ("", -READER_TIMEOUT_MS)
 
 
 class Donor:
-    def __init__(self, local: ReplicaState):
-        self._local = local
+    def __init__(self, local: ReplicaState, peers: Peers):
+        self._local, self._peers = local, peers
         self._source: SnapshotSender | None = None  # the snapshot being sent
         self._reader = ""  # the store that it is for
         self._opened_ms = self._read_ms = 0
@@ -64,13 +65,15 @@ class Donor:
             if not self._may_send(sender, fetch, now_ms):
                 return
             link = self._links[sender.store]
-            entries = log.after(fetch.after, RANGE_BYTES_MAX)
+            bytes_max = link.chunk_bytes(now_ms, gentle=False)
+            entries = log.after(fetch.after, min(RANGE_BYTES_MAX, bytes_max))
             if 0 < len(entries) < LARGE_RANGE_ENTRIES and any(len(e.data) > LARGE_ENTRY_BYTES for e in entries):
-                bytes_max = min(local.budget.read_bytes_per_iteration, link.chunk_bytes(now_ms, gentle=False))
+                bytes_max = min(local.budget.read_bytes_per_iteration, bytes_max)
                 entries = log.after(fetch.after, bytes_max)[:LARGE_RANGE_ENTRIES]
-            size = sum(len(entry.data) + ITEM_BYTES for entry in entries)
+            data_bytes = sum(len(entry.data) for entry in entries)
+            size = data_bytes + len(entries) * ITEM_BYTES
             self.throttle.spend(size)
-            link.sent(fetch, size, now_ms)
+            link.sent(fetch, data_bytes, self._peers.round, now_ms)
             if sender.store == self._reader:
                 self._sent_bytes = size
             local.outbox.log(
@@ -79,6 +82,8 @@ class Donor:
             local.outbox.send(sender.node, FetchReply(fetch.epoch, log.position(fetch.after), entries, local.commit))
 
     def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
+        if sender.store in self._positions:
+            self._keep_log_for(sender.store, fetch.at.index, now_ms)
         if self._needs_snapshot(0):
             self._send_chunk(sender, fetch, fetch, now_ms)
 
@@ -122,8 +127,11 @@ class Donor:
         Send nothing if another node is receiving a snapshot or the rate limit defers the request. Sending also keeps
         the log after the snapshot from being compacted, and enables backpressure on large writes.
         """
-        if not self._acquire_snapshot(sender.store, now_ms) or not self._may_send(sender, fetch, now_ms):
-            return  # the reader retries, or its request was deferred
+        if not self._acquire_snapshot(sender.store, now_ms):
+            return  # the reader retries
+        self._read_ms = now_ms  # a reader that waits for a chunk is not silent
+        if not self._may_send(sender, fetch, now_ms):
+            return
         source, chunk, link = self._source, None, self._links[sender.store]
         if source and wanted and wanted.at == source.at:
             gentle = self.throttle.has_clients(now_ms) and not self._is_urgent(sender, fetch)
@@ -136,11 +144,11 @@ class Donor:
                 "debug", f"catch-up: sending a snapshot at log index {source.at.index} to {sender.node}"
             )
         assert chunk is not None, "chunk 0 is always available"
-        self._read_ms, self._backpressure, self._allowed_bytes = now_ms, True, None
+        self._backpressure, self._allowed_bytes = True, None
         self._installing = chunk.at.index if chunk.final else None
         self._record_progress((chunk.at, chunk.number), now_ms)
         self.throttle.spend(source.cost)
-        link.sent(fetch, source.cost, now_ms)
+        link.sent(fetch, source.cost, self._peers.round, now_ms)
         self._keep_log_for(sender.store, chunk.at.index, now_ms)
         self._local.outbox.send(sender.node, chunk)
 
@@ -237,7 +245,7 @@ class Donor:
     def tick(self, now_ms: int) -> None:
         self._now_ms = now_ms
         self.throttle.tick(now_ms)
-        for store in [s for s, link in self._links.items() if now_ms - link.sent_ms > SOURCE_IDLE_MS]:
+        for store in [s for s, link in self._links.items() if now_ms - link.requested_ms > SOURCE_IDLE_MS]:
             del self._links[store]
         if self._source and now_ms - self._read_ms > SOURCE_IDLE_MS:
             self._close()
@@ -252,11 +260,13 @@ class Donor:
     def _may_send(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> bool:
         """Return whether a fetch request may be served now.
 
-        A request that exceeds the catch-up rate limit is queued for the next tick. A retry whose reply is probably
-        still in flight is dropped.
+        A request that exceeds the catch-up rate limit is queued for the next tick. A retry whose reply may
+        still be in flight is dropped.
         """
         self._waiting.pop(sender.store, None)
-        if self._links.setdefault(sender.store, ReaderLink(self._local, now_ms)).is_in_flight(fetch, now_ms):
+        link = self._links.setdefault(sender.store, ReaderLink(self._local, now_ms))
+        peer = self._peers.known.get(sender.store)
+        if link.is_in_flight(fetch, peer.reply.round if peer else 0, now_ms):
             return False
         if self._is_urgent(sender, fetch) or self.throttle.allows(now_ms):
             return True

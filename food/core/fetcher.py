@@ -11,6 +11,8 @@ from food.core.snapshot import SnapshotProgress, SnapshotReceiver
 from food.core.state import growth
 from food.shared.plurals import pluralize
 
+# A repeated request also tells the donor that this node is alive, so there is no backoff. The donor does not answer it
+# while the first reply is in flight (throttle.py).
 FETCH_RETRY_MS = 300
 OVERLAP_BYTES = 32 * 1024  # from this chunk size on, request the next chunk while the current one is being saved
 

@@ -97,7 +97,7 @@ class Replica:
         self.pair = Pair(local, self.peers)
         self.divergence = Divergence(local, now_ms)
         self.quota = Quota(local)
-        self.donor = Donor(local)
+        self.donor = Donor(local, self.peers)
         self.commit_stall = CommitStall(local, self.peers, self.donor)
         self.watches = Watches(local)
         self.former_primary = FormerPrimary(local.member, self.peers, self.pair)

@@ -3,7 +3,7 @@
 - The rate adapts to write latency. It rises while latency is near its baseline and falls otherwise, but never below
   a minimum: until a node has caught up, the cluster has one copy less.
 - Clients wait while a chunk is built, so a chunk takes about as long as their own requests did since the last one.
-- Heartbeats and Acks queue behind a chunk on the network, so a chunk holds what the link carries in ROUND_MS.
+- Heartbeats and Acks queue behind a chunk on the network, so a chunk holds what the link carries in about ROUND_MS.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ EVALUATION_MS = 100  # how often write latency is evaluated
 # Mean latency is degraded if it exceeds the baseline times this factor, plus this time.
 SLOWDOWN_FACTOR, SLOWDOWN_MS = 1.3, 0.5
 
-ROUND_MS = 100  # the target time from sending a chunk to the request for the next
-WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 256 * KIB, 4096 * KIB
-IN_FLIGHT_MS = 128  # per quarter of the window: at the smallest window, that is a link of 4 Mbit/s
-SMALL_CHUNK_BYTES = 64 * KIB  # the minimum chunk size: about a third of a millisecond of work
+ROUND_MS = 100  # the target time from sending a chunk to the request for the next, on a link without latency
+WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 16 * KIB, 4096 * KIB
+GROWTH_MAX = 4  # by this factor, clients' writes can make a chunk larger than the last one
+IN_FLIGHT_MS_MAX = 60_000  # then a reply is sent again even if the reader answers no poll
+SMALL_CHUNK_BYTES = 64 * KIB  # clients never make a chunk smaller: about a third of a millisecond of work
 BYTES_PER_WRITE, BYTES_PER_WAITED_MS = 8 * KIB, 4 * KIB  # added per write and millisecond since the last chunk
 CLIENTS_MS = 2_000  # after their last request, clients count as present
 
@@ -91,45 +92,62 @@ class CatchUpThrottle:
 
 
 class ReaderLink:
-    """Flow control for one catching-up node, which requests one chunk at a time and retries after a timeout."""
+    """Flow control for one catching-up node, which requests one chunk at a time and repeats its request meanwhile.
+
+    Invariant: a reply is not sent again while it is in flight, however slow the link is. A timeout cannot tell a slow
+    link from a lost reply, but a poll can: it follows the reply on the same connection. A reader that has answered a
+    later poll and still repeats its request has lost the reply.
+    """
 
     def __init__(self, local: ReplicaState, now_ms: int):
         self._local = local
         self.requested_ms = self.sent_ms = now_ms
         self._window_bytes = WINDOW_BYTES_MIN
+        self._latency_ms = 0  # the time from a small reply to the next request, which includes the reader's disk write
         self._request: object = None  # the request whose reply may be in flight
         self._sent_bytes = 0
+        self._poll_round = 0  # of the last poll before that reply
         self._log = local.log.last.index, local.log.appended_bytes  # when the last reply was sent
 
-    def is_in_flight(self, request: object, now_ms: int) -> bool:
-        """Record a fetch request, and return whether it is a retry whose reply is probably still in flight.
+    def is_in_flight(self, request: object, answered_round: int, now_ms: int) -> bool:
+        """Record a fetch request, and return whether it is a retry whose reply may still be in flight.
 
-        Such a retry should be dropped: on a slow link, sending the reply again would only delay the next chunk. A
-        request that is no retry adjusts the window size.
+        `answered_round` is the latest poll that the reader has answered. A request that is no retry adjusts the window
+        size.
         """
         self.requested_ms, passed_ms = now_ms, now_ms - self.sent_ms
         if request == self._request:
-            return passed_ms < 4 * self._sent_bytes // self._window_bytes * IN_FLIGHT_MS
+            return answered_round <= self._poll_round and passed_ms < IN_FLIGHT_MS_MAX
         if self._request is not None:
-            carried = self._sent_bytes * ROUND_MS // max(1, passed_ms)
-            self._window_bytes = max(WINDOW_BYTES_MIN, min(carried, 2 * self._window_bytes, WINDOW_BYTES_MAX))
+            self._resize_window(passed_ms)
             self._request = None
         return False
+
+    def _resize_window(self, passed_ms: int) -> None:
+        """Adapt the window to the link, given that the last reply was confirmed after `passed_ms`.
+
+        Latency lengthens the target time for a chunk. Otherwise, a distant reader or one with a slow disk would get
+        only the smallest chunks, and its link would mostly be idle.
+        """
+        is_small = self._sent_bytes < 2 * WINDOW_BYTES_MIN
+        self._latency_ms = passed_ms if is_small else min(self._latency_ms, passed_ms)
+        carried = self._sent_bytes * (ROUND_MS + 2 * self._latency_ms) // max(1, passed_ms)
+        self._window_bytes = max(WINDOW_BYTES_MIN, min(carried, 2 * self._window_bytes, WINDOW_BYTES_MAX))
 
     def chunk_bytes(self, now_ms: int, gentle: bool) -> int:
         """Return the next chunk's size limit, which is smaller if `gentle` is set to protect client latency.
 
         The limit is at least twice what clients have written since the last chunk, so that the lag of the node that is
-        catching up keeps shrinking.
+        catching up keeps shrinking. It reaches that size in steps, because the link may not carry a sudden burst.
         """
         log, (index, appended_bytes) = self._local.log, self._log
         size = self._window_bytes
         if gentle:
             writes, waited_ms = max(0, log.last.index - index), now_ms - self.sent_ms
             size = min(size, SMALL_CHUNK_BYTES + writes * BYTES_PER_WRITE + waited_ms * BYTES_PER_WAITED_MS)
-        return max(size, 2 * (log.appended_bytes - appended_bytes))
+        return max(size, min(2 * (log.appended_bytes - appended_bytes), GROWTH_MAX * self._sent_bytes))
 
-    def sent(self, request: object, size: int, now_ms: int) -> None:
+    def sent(self, request: object, size: int, poll_round: int, now_ms: int) -> None:
         log = self._local.log
-        self._request, self._sent_bytes, self.sent_ms = request, size, now_ms
+        self._request, self._sent_bytes, self._poll_round, self.sent_ms = request, size, poll_round, now_ms
         self._log = log.last.index, log.appended_bytes

@@ -390,7 +390,7 @@ def test_chunk_that_conflicts_with_matched_entries_is_not_adopted() -> None:
         sim.run_iteration("n3")
         assert sim.values("n3") == ["list", b"a"]
         assert sim.role("n3") == "candidate"
-        sim.flow("n2", "n3")
+        sim.run(DONOR_TIMEOUT_MS, "n2", "n3")
     assert sim.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
 
 

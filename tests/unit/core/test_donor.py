@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import msgpack
@@ -15,6 +16,7 @@ from food.core.donor import BACKPRESSURE_TIMEOUT_MS, CAUGHT_UP_MS, READER_TIMEOU
 from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import Chunk, Entry, Epoch, Fetch, FetchChunk, FetchReply, Kind, Member, MemberList, Position
+from food.core.peers import Peer, Peers
 from food.core.replica_state import ReplicaState
 
 ME, B, C, D = (Member(f"n{number}", store) for number, store in enumerate("abcd", 1))
@@ -40,11 +42,16 @@ def local(monkeypatch: pytest.MonkeyPatch) -> ReplicaState:
 
 @pytest.fixture
 def donor(local: ReplicaState) -> Donor:
-    return Donor(local)
+    return Donor(local, Peers(local))
 
 
 def given(local: ReplicaState) -> list[tuple[str, Any]]:
     return local.take_ready(0).send
+
+
+def repeats_mean_loss(donor: Donor) -> None:
+    """Let B answer every poll, so that the donor serves its repeated requests."""
+    donor._peers.known["b"] = Peer(B, SimpleNamespace(round=1), 0)
 
 
 def chunk_for(local: ReplicaState, node: str) -> Chunk | None:
@@ -78,12 +85,15 @@ def test_chunks_of_the_log_are_bounded(local: ReplicaState, donor: Donor, monkey
 def test_large_entries_are_sent_several_at_a_time(local: ReplicaState, donor: Donor, size: int, sent: int) -> None:
     """Otherwise a few clients could write faster than a backup can fetch."""
     data = bytes(size)
-    donor.on_fetch(B, Fetch(EPOCH, 21), 0)
-    given(local)
-    local.append([Entry(index, EPOCH, Kind.COMMAND, data) for index in range(23, 123)])
-    donor.on_fetch(B, Fetch(EPOCH, 22), 0)
-    ((_, piece),) = given(local)
-    assert len(piece.entries) == sent
+    after, counts = 22, []
+    for now_ms in range(0, 6_000, 1_000):
+        first = local.log.last.index + 1
+        local.append([Entry(index, EPOCH, Kind.COMMAND, data) for index in range(first, first + sent)])
+        donor.on_fetch(B, Fetch(EPOCH, after), now_ms)
+        ((_, piece),) = given(local)
+        after = piece.entries[-1].index
+        counts.append(len(piece.entries))
+    assert counts[0] == 1 and counts[-1] == sent
 
 
 def test_what_is_beyond_the_log_is_not_answered(local: ReplicaState, donor: Donor) -> None:
@@ -121,6 +131,7 @@ def read_to_the_end(local: ReplicaState, donor: Donor, reader: Member, now_ms: i
 
 
 def test_first_rejected_reader_is_served_next(local: ReplicaState, donor: Donor) -> None:
+    repeats_mean_loss(donor)
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     given(local)
     donor.on_fetch(C, Fetch(EPOCH, 0), 1)
@@ -144,6 +155,7 @@ def test_silent_reader_is_replaced_and_the_next_gets_a_longer_timeout(local: Rep
 
 
 def test_a_reader_that_lost_the_last_chunk_gets_it_again(local: ReplicaState, donor: Donor) -> None:
+    repeats_mean_loss(donor)
     read_to_the_end(local, donor, B, 0)
     number = 1
     while True:
@@ -213,7 +225,7 @@ def served(local: ReplicaState, donor: Donor, now_ms: int) -> list[str]:
 
 def test_entries_are_sent_within_the_budget(local: ReplicaState, slow: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 1)
-    donor = Donor(local)
+    donor = Donor(local, Peers(local))
     donor.on_fetch(B, Fetch(EPOCH, 12), 0)
     assert [node for node, _ in given(local)] == ["n2"]
     donor.on_fetch(B, Fetch(EPOCH, 13), 1)  # about 110 bytes were sent, of 100
@@ -226,7 +238,7 @@ def test_entries_are_sent_within_the_budget(local: ReplicaState, slow: None, mon
 
 
 def test_chunks_of_a_snapshot_are_sent_within_the_budget(local: ReplicaState, slow: None) -> None:
-    donor = Donor(local)
+    donor = Donor(local, Peers(local))
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 0)
     assert len(given(local)) == 2
@@ -238,7 +250,7 @@ def test_chunks_of_a_snapshot_are_sent_within_the_budget(local: ReplicaState, sl
 
 
 def test_an_unused_budget_is_bounded(local: ReplicaState, slow: None) -> None:
-    donor = Donor(local)
+    donor = Donor(local, Peers(local))
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     given(local)
     for number in (1, 2):
@@ -251,7 +263,7 @@ def test_bytes_appended_meanwhile_are_added_to_the_budget(
 ) -> None:
     """Otherwise a backup would never catch up with a fast writer."""
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 1)
-    donor = Donor(local)
+    donor = Donor(local, Peers(local))
     donor.on_fetch(B, Fetch(EPOCH, 12), 0)
     given(local)
     donor.on_fetch(B, Fetch(EPOCH, 13), 0)
@@ -265,7 +277,7 @@ def test_a_reader_that_would_have_to_begin_again_is_exempt_from_the_budget(
 ) -> None:
     monkeypatch.setattr(replica_state, "KEEP_BYTES", 0)
     monkeypatch.setattr(replica_state, "KEEP_FOR_READER_BYTES", 10 * local.log.size)
-    donor = Donor(local)
+    donor = Donor(local, Peers(local))
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     for number in (1, 2, 3):
         donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, number), 0)
@@ -328,6 +340,7 @@ def test_timeout_of_an_earlier_reader_keeps_backpressure_for_the_current_one(loc
 
 @pytest.mark.parametrize("end", ["has all", "asks no more", "gets no answer", "dies"])
 def test_backpressure_lets_a_reader_catch_up_after_its_snapshot(local, donor, holds_at, end) -> None:
+    repeats_mean_loss(donor)
     send_all(local, donor, 0)
     donor.on_fetch(B, Fetch(EPOCH, 20), 0)
     donor.on_ack("b", 20, 0)
@@ -361,17 +374,37 @@ def test_a_reader_that_fetches_beyond_its_snapshot_has_installed_it(local, donor
     assert not holds_at(80)
 
 
-def test_a_large_chunk_is_not_sent_again_while_it_may_be_in_flight(local: ReplicaState, donor: Donor) -> None:
-    local.append([Entry(23, EPOCH, Kind.COMMAND, bytes(1024 * 1024))])
-    for now_ms, copies in ((0, 1), (300, 0), (1_800, 0), (2_100, 1)):
-        donor.on_fetch(B, Fetch(EPOCH, 22), now_ms)
-        assert len(given(local)) == copies
+def test_a_reply_is_sent_again_only_after_the_reader_has_answered_a_later_poll(local: ReplicaState) -> None:
+    def copies(answered_round: int, now_ms: int) -> int:
+        peers.known["b"] = Peer(B, SimpleNamespace(round=answered_round), now_ms)
+        donor.tick(now_ms)
+        donor.on_fetch(B, Fetch(EPOCH, 12), now_ms)
         assert (donor.last_fetch_ms("b"), donor.last_fetch_ms("c")) == (now_ms, None)
+        return len(given(local))
+
+    peers = Peers(local)
+    donor, peers.round = Donor(local, peers), 7
+    assert [copies(6, 0), copies(7, 300)] == [1, 0]
+    peers.round = 9
+    assert [copies(8, 600), copies(9, 900)] == [1, 0]
+    assert not any(copies(9, now_ms) for now_ms in range(1_000, 600 + throttle.IN_FLIGHT_MS_MAX, 1_000))
+    assert copies(9, 600 + throttle.IN_FLIGHT_MS_MAX) == 1
+
+
+def test_a_reader_keeps_its_snapshot_and_its_log_while_a_chunk_is_in_flight(local: ReplicaState, donor: Donor) -> None:
+    donor.on_fetch(B, Fetch(EPOCH, 0), 0)
+    for now_ms in range(0, 2 * SOURCE_IDLE_MS, 300):
+        donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), now_ms)
+        donor.on_fetch(C, Fetch(EPOCH, 0), now_ms)
+        donor.tick(now_ms)
+    assert [(node, chunk.number) for node, chunk in given(local)] == [("n2", 0), ("n2", 1)]
+    assert local.state.views and local.keep_after == AT.index
 
 
 def test_the_debt_is_bounded(local: ReplicaState, slow: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 1)
-    donor = Donor(local)
+    donor = Donor(local, Peers(local))
+    repeats_mean_loss(donor)
     for _ in range(1_000):
         donor.on_fetch(B, Fetch(Epoch(2, B.store), 12), 0)
     given(local)
@@ -381,7 +414,7 @@ def test_the_debt_is_bounded(local: ReplicaState, slow: None, monkeypatch: pytes
 
 
 def test_a_candidate_is_exempt_from_the_budget(local: ReplicaState, slow: None) -> None:
-    donor = Donor(local)
+    donor = Donor(local, Peers(local))
     epoch = Epoch(2, B.store)
     donor.on_fetch(B, Fetch(epoch, 0), 0)
     for number in range(1, 6):
@@ -417,6 +450,6 @@ def test_an_abandoned_snapshot_is_closed(local: ReplicaState, donor: Donor) -> N
 
 def test_a_store_that_compacted_nothing_has_no_snapshot() -> None:
     own = ReplicaState(blank(ME), "incarnation", Environment(("n1",), 1_000))
-    donor = Donor(own)
+    donor = Donor(own, Peers(own))
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 0)
     assert not given(own)

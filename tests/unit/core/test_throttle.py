@@ -83,23 +83,30 @@ def carried(link, bytes_per_ms, round_ms):
     """Send ten chunks over a simulated link, and return their sizes in KiB."""
     sizes, now_ms = [], link.sent_ms
     for number in range(10):
-        assert not link.is_in_flight(number, now_ms)
+        assert not link.is_in_flight(number, 0, now_ms)
         sizes.append(link.chunk_bytes(now_ms, gentle=False))
-        link.sent(number, sizes[-1], now_ms)
+        link.sent(number, sizes[-1], 0, now_ms)
         now_ms += round_ms + sizes[-1] // bytes_per_ms
     return [size // KIB for size in sizes]
 
 
 def test_chunks_grow_on_a_fast_link_and_shrink_on_a_slow_one(primary):
     link = ReaderLink(primary.local, 0)
-    assert carried(link, 125_000, 1) == [256, 512, 1024, 2048] + [4096] * 6
-    assert carried(link, 1_250, 100)[1:] == [256] * 9
+    assert carried(link, 125_000, 1) == [16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 4096]
+    assert max(carried(link, 250, 1)[2:]) <= 96
+
+
+@pytest.mark.parametrize("latency_ms", [100, 600])
+def test_latency_does_not_leave_the_link_idle(primary, latency_ms):
+    transfer_ms = carried(ReaderLink(primary.local, 0), 1_250, latency_ms)[-1] * KIB / 1_250
+    assert latency_ms * 0.9 < transfer_ms < latency_ms + 2 * module.ROUND_MS
 
 
 def test_a_chunk_is_small_beside_clients_but_outruns_their_writes(primary):
     link = ReaderLink(primary.local, 0)
-    assert link.chunk_bytes(0, gentle=True) == SMALL_CHUNK_BYTES
+    carried(link, 125_000, 1)
+    assert link.chunk_bytes(link.sent_ms, gentle=True) == SMALL_CHUNK_BYTES
     primary.append()
-    assert link.chunk_bytes(2, gentle=True) == SMALL_CHUNK_BYTES + 16 * KIB
+    assert link.chunk_bytes(link.sent_ms + 2, gentle=True) == SMALL_CHUNK_BYTES + 16 * KIB
     primary.append(1024 * KIB)
-    assert link.chunk_bytes(2, gentle=True) > 2048 * KIB
+    assert link.chunk_bytes(link.sent_ms + 2, gentle=True) > 2048 * KIB
