@@ -35,5 +35,6 @@ def commit_seed() -> int:
     return int(done.stdout[:6], 16)
 
 
-# The plain run uses a fixed seed, so that failures come from the change at hand. Deeper runs vary it by commit.
-SEED = int(os.environ.get("FOOD_SEED") or (commit_seed() if LONG else 0))
+# The plain run and --long use a fixed seed, so that they run the same cases every time, and a failure comes from the
+# change at hand. --release varies it by commit.
+SEED = int(os.environ.get("FOOD_SEED") or (commit_seed() if RELEASE else 0))
