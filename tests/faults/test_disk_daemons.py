@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 from pathlib import Path
 
@@ -114,10 +115,12 @@ def test_a_damaged_store_is_quarantined_and_replaced_from_the_others(cluster: Cl
         for number in range(20):
             writer.put(b"%d" % number, b"a value to be found" * 50)
         wait_for_same_state(cluster)
-        # The header, the schema's page, a row.
+        # The header, the schema's page, the rows. Unused parts of a page can hold old copies of a value, so damage all.
         for stores, (place, data) in enumerate(((18, b"\x42"), (100, b"\x00"), (None, b"A")), 1):
             n3.kill(signal.SIGTERM)  # then everything is in the database, and nothing in its write-ahead log
-            overwrite(database, place or database.read_bytes().index(b"a value to be found"), data)
+            values = re.finditer(b"a value to be found", database.read_bytes())
+            for at in [place] if place else [value.start() for value in values]:
+                overwrite(database, at, data)
             n3.start()
             wait_until_replaced(cluster, n3, stores)
         # A start does not see a damaged list of free pages. The first save that needs a page does.
