@@ -310,6 +310,7 @@ class Channels:
                 await self._close_sessions()
             self._shut_down_in_own_loop()
         except BaseException:
+            self._closed = True  # or later requests would wait on closed sockets
             self._shut_down_in_own_loop()
             raise
 

@@ -546,11 +546,12 @@ class Job:
             raise
         kept = self._lease.held and self._lease.number == self.term.lease_number
         self.term.over()
-        self._maybe_done = False
         if not removed and not (done_before and kept and removed.answers == [None]):
+            self._maybe_done = False
             raise LeaseLost(
                 f"job {self.id} cannot be marked done: its reservation was lost, so another worker may have it"
             )
+        self._maybe_done = False  # last, so that the call can be repeated after any interruption
 
     async def give_back(self) -> None:
         """Return the job to the queue, so that any worker can reserve it."""

@@ -4,7 +4,7 @@ After an exception at any point, a `close()` from any thread, or a `fork()`, no 
 nobody believes that they hold a lost lock, no waiter hangs, and the client still works or says that it is closed. A
 fork never affects the parent. `check_invariant` asserts this.
 
-The plain run tries a sample of the points, and --long tries all.
+The plain run tries a sample of the points. --long tries all points of some scenarios, and --release those of all.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from support.client_scenarios import DEEP, KEY, LOCK, SCENARIOS, Program, do, en
 from support.daemons import Cluster
 from support.interruption_points import FOOD, Point, Tracer
 from support.long import SEED
-from support.marks import only_long
+from support.marks import only_long, only_release
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
@@ -41,6 +41,7 @@ from food import Client, FoodError, OutcomeUnknown, Unavailable, aio, client
 
 PORT = 21_880
 SAMPLE_POINTS = 12  # for each client and disturbance
+LONG_SCENARIOS = ("put", "close", "elect", "finish_job")  # all scenarios together take over an hour
 POLL_S = 0.001
 API_FILES = ("keys.py", "leases.py", "client.py", "waiting.py")
 
@@ -360,8 +361,9 @@ def test_invariant_holds_at_a_sample_of_points(store: Store, disturbance: Distur
     sweep(store, disturbance, dice.sample(targets, SAMPLE_POINTS))
 
 
-@only_long
-@pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.parametrize(
+    "scenario", [pytest.param(name, marks=only_long if name in LONG_SCENARIOS else only_release) for name in SCENARIOS]
+)
 @pytest.mark.parametrize("disturbance", DISTURBANCES, ids=str)
 def test_invariant_holds_at_every_point(store: Store, disturbance: Disturbance, scenario: str) -> None:
     sweep(store, disturbance, [(scenario, point) for point in points_of(store, disturbance, scenario)])
