@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import hypothesis
 import pytest
+from support.branches import Recorder
 from support.long import LONG, RELEASE, SEED
 from support.paths import ROOT
 from support.processor_time import ProcessorTime, limited
@@ -57,6 +58,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    if directory := os.environ.get("FOOD_BRANCHES"):
+        config.pluginmanager.register(Recorder(Path(directory)))
     if path := config.getoption("--passed"):
         config.pluginmanager.register(
             Resume(path, writes=not hasattr(config, "workerinput"))

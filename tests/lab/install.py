@@ -6,10 +6,13 @@ The scratch namespace has overlays over /usr and /etc, whose upper directories b
 
 from __future__ import annotations
 
+import os
 import shlex
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
+
+from support.branches import compile_with_probes
 
 from lab import layout
 from lab.errors import LabError
@@ -54,3 +57,5 @@ def run(lab: Path, print_progress: Callable[[str], object]) -> None:
     )
     if done.returncode != 0:
         raise LabError(f"deploy/install failed with exit code {done.returncode}: {done.stdout.strip()}")
+    if branch_map := os.environ.get("FOOD_BRANCH_MAP"):
+        compile_with_probes(lab / "install/usr/local/lib/food", branch_map)
