@@ -236,8 +236,9 @@ class _Supervisor:
         _send(signal.SIGCONT, family)  # a stopped process cannot handle SIGTERM
         while self._status is None and now_s() < (halfway_s := (began_s + kill_at_s()) / 2):
             self._wait(halfway_s)
-        others = self._family() - {self._command}
-        _send(signal.SIGTERM, others & family if self._status is None else others)
+        # Parents come first: a shell that saw its child die would skip its trap, or start its next command.
+        others = [pid for pid in self._family() if pid != self._command]
+        _send(signal.SIGTERM, [pid for pid in others if pid in family] if self._status is None else others)
         while self._reap() and now_s() < kill_at_s():
             self._wait(kill_at_s())
         self._kill()
@@ -253,8 +254,9 @@ class _Supervisor:
                 self._report(f"stuck {', '.join(map(str, sorted(family)[:STUCK_SHOWN_MAX]))}")
             self._wait(now_s() + poll_s)
 
-    def _family(self) -> set[int]:
-        return _descendants() | ({self._command} if self._status is None else set())
+    def _family(self) -> Collection[int]:
+        """Return the command, if it still runs, and all other descendants, with parents before their children."""
+        return dict.fromkeys([*([self._command] if self._status is None else []), *_descendants()])
 
     def _wait(self, until_s: float) -> bool:
         """Sleep until `until_s` at most, and handle what has happened. Return whether any descendant is left."""
@@ -325,10 +327,10 @@ def _close_descriptors(but: Collection[int]) -> None:
                 os.close(descriptor)
 
 
-def _descendants(spared: Collection[int] = ()) -> set[int]:
-    """Return the PIDs of this process's descendants, without `spared` and their descendants."""
+def _descendants(spared: Collection[int] = ()) -> list[int]:
+    """Return the PIDs of this process's descendants, parents first, without `spared` and their descendants."""
     if os.readlink("/proc/self") != str(os.getpid()):  # /proc shows another PID namespace, whose numbers differ
-        return set()
+        return []
     children = defaultdict[int, list[int]](list)
     for name in filter(str.isdecimal, os.listdir("/proc")):
         with suppress(OSError, IndexError):  # it has just exited
@@ -336,7 +338,7 @@ def _descendants(spared: Collection[int] = ()) -> set[int]:
     found = [os.getpid()]
     for pid in found:  # the list grows during iteration
         found += [child for child in children.pop(pid, ()) if child not in spared]
-    return {*found[1:]}
+    return found[1:]
 
 
 def _stat(process: str) -> list[bytes]:
