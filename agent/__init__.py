@@ -16,7 +16,7 @@ restart         the restart for changed parameters that Pacemaker omits
 workarounds     the other workarounds for Pacemaker's behavior
 
 A failed stop fences the node, so the installed agent is one file: food/install/agent_bundle.py pastes each module in
-place of its first import. That sets the rules here, and tests/unit/test_install.py checks them:
+place of its first import. That sets the rules here, and tests/unit/install/test_install.py checks them:
 
 - Import with `from agent.MODULE import NAME`, at the top level and without `as`. Import nothing from `food`.
 - All modules share one namespace, so top-level names must be unique.

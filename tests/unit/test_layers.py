@@ -10,10 +10,10 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+from support.paths import ROOT
 
 pytestmark = pytest.mark.quick
 
-ROOT = Path(__file__).resolve().parents[2]
 FOOD = sorted((ROOT / "food").rglob("*.py"))
 TESTS = sorted((ROOT / "tests").rglob("*.py"))
 RUNS_TESTS = "faults/test_store_defects.py"  # it runs tests of the store, each with a defect, and they must fail

@@ -16,13 +16,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.paths import ROOT
 
 from food.conditions.catalog import Code
 from food.foodctl.command_line import parser as foodctl_parser
 from food.guardian.parameters import usage as food_usage
 from food.install.command import parser as install_parser
 
-ROOT = Path(__file__).resolve().parents[2]
 FRONT = ROOT / "README.md"
 HANDBOOK = ROOT / "deploy" / "handbook"
 MESSAGES = HANDBOOK / "reference" / "messages.md"

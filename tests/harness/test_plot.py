@@ -6,7 +6,6 @@ import math
 import xml.etree.ElementTree as ElementTree
 
 import pytest
-
 from lab import plot
 from lab.plot import Bar, Group, Mark, Panel
 

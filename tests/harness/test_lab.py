@@ -16,7 +16,6 @@ from types import ModuleType
 from typing import Any
 
 import pytest
-
 from lab import LabError, baselines, faults, initial_files, install, layout, ownership, packages, supervisor
 from lab.faults import Cut
 from lab.layout import Settings

@@ -227,7 +227,6 @@ def test_a_short_run_never_writes_into_the_checkout(run):
 
 
 @only_long
-@pytest.mark.processes
 def test_food_goes_through_every_step_that_the_table_has(tmp_path, monkeypatch):
     monkeypatch.setattr(large, "SETTLE_S", 0.1)
     found = dict(large.steps(MaintainedFood, large.Plan(1_000, 20, 100, 1), tmp_path))

@@ -123,7 +123,6 @@ def test_food_error_stops_the_load_and_is_printed(refused: str, capsys: pytest.C
 
 
 @only_long
-@pytest.mark.processes
 @pytest.mark.parametrize("name", ["food", "plaintext"])
 def test_food_is_measured(name: str, tmp_path: Path) -> None:
     plan = throughput.Plan(1, 0.3, (1, 8), (name,), ("writes", "reads"), tmp_path)

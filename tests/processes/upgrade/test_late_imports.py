@@ -1,0 +1,47 @@
+"""Tests that a running gateway survives an upgrade, which replaces its files."""
+
+import os
+import shutil
+import socket
+import subprocess
+
+from support.daemons import Cluster
+from support.gateways import ETCDCTL_ENVIRONMENT, Gateway
+from support.older_versions import install, source_tree
+from support.paths import ROOT
+from support.waiting import HANG_TIMEOUT_S, eventually
+
+PORT = 19_290
+PREFACE_AND_SETTINGS = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
+SETTINGS = 4
+
+
+def test_a_gateway_takes_its_first_grpc_connection_after_its_files_are_gone(cluster, tmp_path):
+    shutil.copytree(ROOT / "food", tmp_path / "food")
+    gateway = Gateway.beside(cluster["n1"], tree=tmp_path)
+    try:
+        eventually("a healthy gateway", gateway.ready)
+        shutil.rmtree(tmp_path / "food")
+        with socket.create_connection(tuple(gateway.endpoint.split(":")), HANG_TIMEOUT_S) as connection:
+            connection.sendall(PREFACE_AND_SETTINGS)
+            assert connection.recv(4, socket.MSG_PEEK)[3:] == bytes([SETTINGS])
+        assert gateway.get("/metrics")[0] == 200
+    finally:
+        gateway.close()
+
+
+def test_the_released_gateway_that_imports_late_serves_after_its_files_are_replaced(tmp_path):
+    cluster = Cluster(1, PORT)
+    install(cluster["n1"], source_tree("5bac40c", tmp_path))
+    with cluster:
+        cluster.promote("n1")
+        gateway = Gateway.beside(cluster["n1"], tree=tmp_path)
+        try:
+            eventually("a healthy gateway", gateway.ready)
+            shutil.rmtree(tmp_path / "food")
+            shutil.copytree(ROOT / "food", tmp_path / "food")
+            argv = ["etcdctl", f"--endpoints={gateway.endpoint}", "put", "lamp", "on"]
+            assert subprocess.check_output(argv, env=os.environ | ETCDCTL_ENVIRONMENT) == b"OK\n"
+            assert gateway.process.poll() is None and gateway.call("kv/range", key=b"lamp")["count"] == "1"
+        finally:
+            gateway.close()
