@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import io
 import json
 import os
@@ -11,6 +12,7 @@ from collections.abc import Iterable
 from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import dataclass
 from typing import Any
+from unittest.mock import patch
 
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S
@@ -34,12 +36,13 @@ class Foodctl:
 
     def __call__(self, *words: object, code: int | None = None) -> Result:
         """Run foodctl in this process, which saves the start of an interpreter."""
-        from food.foodctl.command_line import main  # tests/unit/mutants.py must be the first to import food
+        from food.foodctl import command_line  # tests/unit/mutants.py must be the first to import food
 
+        parser = _cached(command_line.parser)  # building it takes longer than most commands
         out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", write_through=True) for _ in range(2))
-        with redirect_stdout(out), redirect_stderr(err):
+        with redirect_stdout(out), redirect_stderr(err), patch.object(command_line, "parser", parser):
             try:
-                status = main(self.arguments(*words))
+                status = command_line.main(self.arguments(*words))
             except SystemExit as error:
                 status = error.code
         return _result(status, out.buffer.getvalue(), err.buffer.getvalue(), code)
@@ -60,6 +63,11 @@ class Foodctl:
         named = {word.partition("=")[0] for word in given}
         defaults = {"--endpoints": self.endpoints, "--timeout": str(HANG_TIMEOUT_S)}
         return [word for pair in defaults.items() if pair[1] and pair[0] not in named for word in pair] + given
+
+
+@functools.cache
+def _cached(function: Any) -> Any:
+    return functools.cache(function)
 
 
 def _result(status: int, out: bytes, err: bytes, code: int | None) -> Result:
