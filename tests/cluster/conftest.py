@@ -13,12 +13,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster.operations import RESOURCE, Cluster
+from cluster.operations import RESOURCE, Cluster, new_cluster
 from lab import Lab, LabError
-from support.long import RELEASE, SEED, size
 
 MEASUREMENTS: list[str] = []
-SAMPLE_ONE_IN = 3  # --long runs one in this many of a test's long cases
 
 
 @pytest.fixture(scope="session")
@@ -38,23 +36,15 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             attached.create()
         yield attached
         return
-    with Lab("cluster-tests", 3, install=True) as lab:
-        found = Cluster(lab)
-        found.directory = directory
+    with new_cluster("three-nodes", 3, directory) as found:
         found.create()
         yield found
 
 
 @pytest.fixture(scope="session")
 def two_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Provide two nodes with fencing, food and two links between them.
-
-    A guardian that does not run for a token's time considers its node paused, so a busy machine needs a longer token
-    than the one with which --release measures Patroni's failover times.
-    """
-    with Lab("two-nodes-tests", 2, token_ms=size(1000, 1000, 500), install=True, links=2) as lab:
-        found = Cluster(lab)
-        found.directory = tmp_path_factory.mktemp("two-nodes")
+    """Provide two nodes with fencing, food and two links between them."""
+    with new_cluster("two-nodes", 2, tmp_path_factory.mktemp("two-nodes"), links=2) as found:
         found.create()
         yield found
 
@@ -77,6 +67,17 @@ def settled(cluster: Cluster) -> Iterator[Cluster]:
     cluster.repair()
 
 
+@pytest.fixture
+def settled_pair(two_nodes: Cluster) -> Iterator[Cluster]:
+    """Provide the two nodes, each able to continue without the other. Repair the cluster after the test."""
+    if two_nodes.on() != two_nodes.hosts:
+        two_nodes.repair()
+    two_nodes.settle()
+    two_nodes.wait_failover_ready()
+    yield two_nodes
+    two_nodes.repair()
+
+
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     outcome: Any = yield
@@ -87,27 +88,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
             report.sections.append(("cluster state at the failure", "\n".join(cluster.diagnostics())))
 
 
-def cases_skipped_by_seed(items: list[pytest.Item]) -> Iterator[pytest.Item]:
-    """Yield the long cases that this seed skips.
-
-    The cases of one test repeat a kind of fault, and each takes half a minute, so the seed selects a share of them.
-    """
-    cases: dict[str, list[pytest.Item]] = {}
-    for item in items:
-        marks = {mark.name for mark in item.iter_markers()}
-        if {"cluster", "long"} <= marks and "release" not in marks:
-            cases.setdefault(item.nodeid.partition("[")[0], []).append(item)
-    for same in cases.values():
-        step = min(SAMPLE_ONE_IN, len(same))
-        yield from (item for number, item in enumerate(same) if (number + SEED) % step)
-
-
 @pytest.hookimpl(tryfirst=True)  # before -m looks at the markers
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not RELEASE and config.getoption("--passed"):  # a stage of tests/run; a test selected by name runs all its cases
-        later = set(cases_skipped_by_seed(items))
-        items[:] = [item for item in items if item not in later]
-        config.hook.pytest_deselected(items=list(later))
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("cluster"):
             for fixture, marker in (("cluster", "three_nodes"), ("two_nodes", "two_nodes")):

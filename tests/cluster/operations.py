@@ -11,18 +11,25 @@ import json
 import math
 import os
 import re
+import string
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from lab import LabError, layout, packages
-from lab.clone import CLONE, RESOURCE, Operator
+from lab import Lab, LabError, layout, packages
+from lab.clone import RESOURCE, Operator
 from support import load
+from support.foodctl import Result
 
+from food.conditions.catalog import Code
+
+CLONE = f"{RESOURCE}-clone"
 AGENT = "/usr/lib/ocf/resource.d/food/food"
 PACEMAKER_LOG = "/var/log/pacemaker/pacemaker.log"
 FOOD_LOG = f"/var/log/food/{RESOURCE}.log"
+DATA = f"/var/lib/food/{RESOURCE}"
+PACEMAKER = "^(pacemakerd|/usr/lib(exec)?/pacemaker/)"  # matches all of its daemons
 FIRST_ACKS = 20
 RATE = 10  # requests per client and second; at 50, a cluster takes half a core
 WAIT_S = 120.0  # Pacemaker itself may wait for an action's timeout and a cluster-delay of 60 s
@@ -111,9 +118,99 @@ def check_loads(*loads: Load, skipped_revisions: int = 0) -> Verdict:
     return Verdict(found["acknowledged"], found["unknown"], *wrong, found["reads"], found["problems"])
 
 
+def pattern_of(code: Code, **values: object) -> str:
+    """Return a regular expression for a condition's message, without its remedy. Omitted values match anything.
+
+    food-state and the log hold no codes. This leaves their wording to the catalog.
+    """
+    parts = []
+    for literal, name, _, _ in string.Formatter().parse(code.value.message):
+        parts += [re.escape(literal), re.escape(str(values[name])) if name in values else ".*" * bool(name)]
+    return "".join(parts)
+
+
+@contextlib.contextmanager
+def new_cluster(name: str, nodes: int, directory: Path, **options: Any) -> Iterator[Cluster]:
+    """Start a lab with food installed, but without a clone. `options` are Lab's, and histories go to `directory`."""
+    with Lab(f"{name}-{os.getpid()}", nodes, install=True, **options) as lab:
+        cluster = Cluster(lab)
+        cluster.directory = directory
+        yield cluster
+
+
 class Cluster(Operator):
     loads = 0
     directory: Path
+
+    # --- Commands ---
+
+    def foodctl(self, *words: object, node: str | None = None, code: int | None = None, **options: Any) -> Result:
+        """Run foodctl on a node, and assert its exit code unless `code` is None. `options` are those of Lab.run."""
+        done = self.lab.run(node or self.on()[0], ["foodctl", *map(str, words)], check=False, **options)
+        result = Result(done.returncode, done.stdout, done.stderr)
+        assert code is None or result.code == code, result
+        return result
+
+    def sh(self, node: str, script: str, **options: Any) -> str:
+        """Run a shell script on a node, and return its output. `options` are those of Lab.run."""
+        return self.lab.run(node, ["sh", "-ec", script], **options).stdout
+
+    def set_property(self, name: str, value: str | None, node: str | None = None) -> None:
+        """Set a cluster property, or delete it if `value` is None. This costs a tenth of `pcs property set`."""
+        change = "--delete" if value is None else f"--update={value}"
+        self.operator("crm_attribute", "--type=crm_config", f"--name={name}", change, node=node)
+
+    @contextlib.contextmanager
+    def with_property(self, name: str, value: str, afterwards: str | None = None) -> Iterator[None]:
+        """Set a cluster property during the body."""
+        self.set_property(name, value)
+        try:
+            yield
+        finally:
+            self.set_property(name, afterwards)
+
+    @contextlib.contextmanager
+    def with_meta(self, name: str, value: str) -> Iterator[None]:
+        """Set a meta attribute of the clone, such as is-managed, during the body."""
+        command = ["crm_resource", "--resource", self.clone, "--meta", "--force"]
+        self.operator(*command, f"--set-parameter={name}", f"--parameter-value={value}")
+        try:
+            yield
+        finally:
+            self.operator(*command, f"--delete-parameter={name}")
+
+    @contextlib.contextmanager
+    def with_parameters(self, **parameters: object) -> Iterator[None]:
+        """Set parameters of the resource during the body. The cluster is healthy when the body begins."""
+        update = "pcs", "resource", "update", self.resource
+        self.operator(*update, *(f"{name}={value}" for name, value in parameters.items()))
+        try:
+            self.settle()
+            yield
+        finally:
+            self.operator(*update, *(f"{name}=" for name in parameters))
+
+    def standby(self, node: str, on: bool = True) -> None:
+        change = "--update=on" if on else "--delete"
+        self.operator("crm_attribute", f"--node={node}", "--lifetime=forever", "--name=standby", change)
+
+    # --- Faults ---
+
+    def kill(self, node: str, part: str = "daemon", signal: str = "KILL") -> int:
+        """Signal the node's daemon or guardian, and return the daemon's process ID, for `wait_restarted`."""
+        daemon = self.daemon(node)
+        self.operator("kill", f"-{signal}", str(daemon if part == "daemon" else self.guardian(node)), node=node)
+        return daemon
+
+    def boot(self, *nodes: str) -> None:
+        """Start nodes that are off as soon as they have been fenced, and wait until they are online."""
+        for node in nodes:
+            self.lab.wait_fenced(node)
+        self.lab.start(*nodes)
+        self.lab.wait_online()
+
+    def start_pacemaker(self, node: str) -> None:
+        self.sh(node, "PCMK_logfacility=none setsid pacemakerd </dev/null >/dev/null 2>&1 &")
 
     # --- Loads ---
 
@@ -165,15 +262,9 @@ class Cluster(Operator):
             for node in self.lab.nodes:
                 self.lab.run(node, [AGENT, "stop"], env=env)
 
-    @contextlib.contextmanager
-    def one_action_at_a_time(self) -> Iterator[None]:
+    def one_action_at_a_time(self) -> contextlib.AbstractContextManager[None]:
         """Limit Pacemaker to one action at a time, as in a cluster of two or three while any node is busy."""
-        option = ["crm_attribute", "--type", "crm_config", "--name", "batch-limit"]
-        self.operator(*option, "--update", "1")
-        try:
-            yield
-        finally:
-            self.operator(*option, "--delete")
+        return self.with_property("batch-limit", "1")
 
     @contextlib.contextmanager
     def rarely_monitored(self) -> Iterator[None]:
@@ -202,10 +293,21 @@ class Cluster(Operator):
         text = self.lab.run(self.on()[0], argv, check=False).stdout.strip()
         return int(text) if re.fullmatch(r"-?\d+", text) else None
 
+    def instances(self) -> dict[str, str]:
+        """Return the role of every running instance, by node."""
+        tree = self.lab.crm_mon()
+        found = tree.iterfind(f"resources//resource[@id='{self.resource}']") if tree is not None else ()
+        return {node.attrib["name"]: one.attrib["role"] for one in found for node in one.iterfind("node")}
+
+    def shows(self, node: str, expected: str | Code, /, from_node: str | None = None, **values: object) -> bool:
+        """Return whether the node's food-state has this text, or the condition with this code and these values."""
+        pattern = re.escape(expected) if isinstance(expected, str) else pattern_of(expected, **values)
+        return bool(re.search(pattern, self.states(from_node).get(node, "")))
+
     def status(self, node: str) -> dict[str, Any]:
         """Return the status that the node's daemon reports, or {} if it does not respond."""
-        done = self.lab.run(node, ["foodctl", "--id", self.resource, "--output", "json", "status"], check=False)
-        answers = json.loads(done.stdout or "{}").get("answers", {})
+        done = self.foodctl("--id", self.resource, "--output", "json", "status", node=node)
+        answers = json.loads(done.out or "{}").get("answers", {})
         found: dict[str, Any] = next((a for a in answers.values() if a and a["node"] == node), {})
         return found
 
@@ -229,7 +331,7 @@ class Cluster(Operator):
         """Remove the keys and leases that earlier tests on this cluster have left."""
         self.operator("foodctl", "del", "", "--prefix")
         for lease in self.operator("foodctl", "lease", "list").split():
-            self.lab.run(self.on()[0], ["foodctl", "lease", "revoke", lease], check=False)  # it may have just expired
+            self.foodctl("lease", "revoke", lease)  # it may have just expired
         assert not self.operator("foodctl", "lease", "list")
 
     def assert_converged(self) -> str:
@@ -270,13 +372,22 @@ class Cluster(Operator):
     def wait(self, predicate: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> None:
         self.lab.wait(predicate, timeout_s, what)
 
-    def wait_state(self, node: str, text: str) -> None:
-        """Wait until the node's food-state contains `text`."""
-        self.wait(lambda: text in self.states().get(node, ""), f"{text!r} in the state of {node}")
+    def wait_state(self, node: str, expected: str | Code, /, from_node: str | None = None, **values: object) -> None:
+        """Wait until the node's food-state shows a text or a condition: see `shows`."""
+        what = f"{str(expected)!r} {values or ''} in the state of {node}"
+        self.wait(lambda: self.shows(node, expected, from_node, **values), what)
+
+    def wait_failover_ready(self) -> None:
+        """Wait until food reports that it would survive the loss of any node. That comes a moment after `settle`."""
+
+        def ready() -> bool:
+            return bool(self.foodctl("--id", self.resource, "--output", "json", "status").json()["failover"]["ready"])
+
+        self.wait(ready, "Failover: ready")
 
     def wait_alone(self, node: str) -> None:
         """Wait until `node` continues alone, without its peer."""
-        self.wait_state(node, " on one disk only")
+        self.wait_state(node, "ALONE")
 
     def wait_primary_not(self, *nodes: str) -> str:
         """Wait until a node other than `nodes` is promoted, and return it."""
@@ -378,6 +489,3 @@ def assert_clean(*loads: Load) -> Verdict:
     assert verdict.acknowledged > FIRST_ACKS
     assert verdict.reads > 0
     return verdict
-
-
-__all__ = ["AGENT", "CLONE", "RESOURCE", "Action", "Cluster", "Load", "Verdict", "assert_clean", "check_loads"]
