@@ -1,4 +1,4 @@
-"""Shared pytest setup: stage and depth selection, fixtures, a CPU time limit, and machine load in failure reports.
+"""Shared pytest setup: depth selection, fixtures, a CPU time limit, and machine load in failure reports.
 
 Fixtures import food when they are used, not before: tests/unit/mutants.py has to replace a module before its first
 import.
@@ -17,21 +17,13 @@ from support.branches import Recorder
 from support.long import LONG, RELEASE, SEED
 from support.paths import ROOT
 from support.processor_time import ProcessorTime, limited
-from support.resume import Resume
+from support.records import StageRecords
 
 if TYPE_CHECKING:
     from support.daemons import Cluster
 
 PROCESSOR_TIME = pytest.StashKey[ProcessorTime]()
 REPORT_LOAD_AFTER_S = 1.0  # a test that fails faster than this did not fail because the machine was busy
-STAGES = {"core", "simulator", "modules", "processes", "cluster", "machines"}
-STAGE_OF_FOLDER = {
-    "unit/core": "core",
-    "simulator": "simulator",
-    "processes": "processes",
-    "faults": "processes",
-    "machines": "machines",
-}  # tests in any other folder belong to the stage "modules"
 QUICK_FOLDERS = ("unit/core", "unit/guardian")
 
 hypothesis.settings.register_profile(
@@ -53,17 +45,15 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
 def pytest_addoption(parser: pytest.Parser) -> None:
     text = "CPU time limit for a test and for each process that it starts; independent of the machine's load"
     parser.addoption("--processor-time", type=int, metavar="SECONDS", help=text)
-    text = "skip the tests listed in FILE, and append those that pass"
-    parser.addoption("--passed", type=Path, metavar="FILE", help=text)
+    text = "skip the tests that DIR lists as passed and the files that another process has taken; record the results"
+    parser.addoption("--records", type=Path, metavar="DIR", help=text)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if directory := os.environ.get("FOOD_BRANCHES"):
         config.pluginmanager.register(Recorder(Path(directory)))
-    if path := config.getoption("--passed"):
-        config.pluginmanager.register(
-            Resume(path, writes=not hasattr(config, "workerinput"))
-        )  # xdist workers only read
+    if directory := config.getoption("--records"):
+        config.pluginmanager.register(StageRecords(directory))
 
 
 def pytest_report_header() -> str:
@@ -76,14 +66,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         folder = "/".join(os.path.relpath(item.path.parent, ROOT / "tests").split("/")[:2])
         marks = {mark.name for mark in item.iter_markers()}
-        if not marks & STAGES:
-            item.add_marker(STAGE_OF_FOLDER.get(folder, "modules"))
         if folder in QUICK_FOLDERS:
             item.add_marker("quick")
         is_deselected = ("long" in marks and not LONG) or ("release" in marks and not RELEASE)
-        is_deselected |= (
-            folder == "machines" and config.getoption("markexpr") != "machines"
-        )  # they need the whole machine
+        if folder == "machines":  # they need the whole machine, so they run only on request
+            item.add_marker("machines")
+            is_deselected |= config.getoption("markexpr") != "machines"
         (deselected if is_deselected else kept).append(item)
     items[:] = kept
     config.hook.pytest_deselected(items=deselected)

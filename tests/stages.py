@@ -1,7 +1,7 @@
 """The stages of tests/run: what each one runs, which run in parallel, and the final result.
 
-A run has a few parallel lanes. Each runs its stages in order, and all have the same priority, so none starves. Cluster
-and process tests mostly wait, so the CPU-bound stages can share a lane.
+A run has a few parallel lanes, each of which runs its stages in order. If several lanes list a stage, they share its
+files, so that no lane stays idle while another has a backlog.
 """
 
 from __future__ import annotations
@@ -20,65 +20,70 @@ from pathlib import Path
 
 from support.paths import ROOT
 from support.process_tree import descendants
+from support.records import StageRecords
 
 RECORDS = ROOT / ".pytest_cache" / "runs"
 PYTHON_IN_NAMESPACE = ROOT / "tests" / "support" / "python-apart"
 PYTHON = sys.executable
-POLL_S, PROGRESS_S, STOP_TIMEOUT_S = 1.0, 300.0, 20.0
+POLL_S, PROGRESS_S, STOP_TIMEOUT_S = 0.5, 300.0, 20.0
 # Per-test timeout by depth: a test that takes longer is considered hung.
-TEST_TIMEOUT_S = {"quick": 600, "plain": 900, "long": 1800, "release": 14_400, "kubernetes": 1800, "machines": 2400}
+TEST_TIMEOUT_S = {"quick": 300, "plain": 300, "long": 900, "release": 14_400, "kubernetes": 1800, "machines": 2400}
 FOOD_LONG = {"long": "yes", "release": "release"}
-NO_TESTS = 5  # pytest's exit code
 
 
 @dataclass(frozen=True)
 class Stage:
-    """A group of tests selected by `markers`, followed by `commands`.
-
-    `folders` only speeds up collection. A stage without markers runs only its commands.
-    """
+    """The tests that pytest selects with `arguments`, followed by `commands`."""
 
     name: str
-    markers: str = ""
-    folders: tuple[str, ...] = ()
-    commands: tuple[str, ...] = ()  # Python modules with their arguments, to run after the tests
-    covered: bool = False
-    workers: int = 0  # xdist workers, each in its own network namespace; needs root
+    arguments: str = ""
+    commands: tuple[str, ...] = ()  # Python modules with their arguments
+    is_covered: bool = False
+    has_own_network: bool = False  # so that lanes can use the same ports; needs root
+    needs_root: bool = False
 
 
 def cluster(name: str, markers: str) -> Stage:
-    return Stage(name, markers, ("tests/cluster",))
+    return Stage(name, f"tests/cluster -m '{markers}'", needs_root=True)
 
 
 STYLE = Stage("style", commands=("ruff check .", "ruff format --check .", "mypy"))
-QUICK = Stage("quick", "quick and not not_quick", ("tests/unit", "tests/simulator", "tests/compatibility"))
-CORE = Stage("core", "core", ("tests/unit/core", "tests/simulator"), ("coverage report",), covered=True)
-MODULES = Stage("modules", "modules")
-SIMULATOR = Stage("simulator", "simulator")
-PROCESSES = Stage("processes", "processes", workers=3)
+QUICK = Stage("quick", "tests/unit tests/simulator tests/manual tests/compatibility -m 'quick and not not_quick'")
+CORE = Stage("core", "tests/unit/core", ("coverage report",), is_covered=True)
+UNIT = Stage("unit", "tests/unit --ignore=tests/unit/core tests/manual tests/harness tests/compatibility")
+SIMULATOR = Stage("simulator", "tests/simulator tests/scores")
+PROCESSES = Stage("processes", "tests/faults tests/processes --ignore=tests/processes/install", has_own_network=True)
+INSTALL = Stage("install", "tests/processes/install")  # pip needs the machine's network
 THREE_NODES = cluster("three-nodes", "three_nodes")
 TWO_NODES = cluster("two-nodes", "two_nodes")
-OWN_CLUSTERS = cluster("own-clusters", "cluster and not (three_nodes or two_nodes or kubernetes)")
-DOCTOR = cluster("doctor", f"{OWN_CLUSTERS.markers} and doctor")
-OTHER_CLUSTERS = cluster("own-clusters", f"{OWN_CLUSTERS.markers} and not doctor")
+OWN_CLUSTERS = cluster("own-clusters", "not (three_nodes or two_nodes or kubernetes)")
 KUBERNETES = cluster("kubernetes", "kubernetes")
-MACHINES = Stage("machines", "machines", ("tests/machines",))
+MACHINES = Stage("machines", "tests/machines -m machines", needs_root=True)
 
-CPU_BOUND = [STYLE, CORE, MODULES, SIMULATOR]
 LANES = {
     "quick": [[STYLE], [QUICK]],
-    "plain": [[STYLE, MODULES], [PROCESSES], [THREE_NODES, OWN_CLUSTERS, SIMULATOR], [TWO_NODES, CORE]],
-    "long": [CPU_BOUND, [THREE_NODES, DOCTOR], [PROCESSES, TWO_NODES], [OTHER_CLUSTERS]],
+    "plain": [
+        [THREE_NODES, OWN_CLUSTERS, PROCESSES, SIMULATOR],
+        [TWO_NODES, PROCESSES, SIMULATOR],
+        [INSTALL, PROCESSES, SIMULATOR],
+        [STYLE, CORE, UNIT, SIMULATOR, PROCESSES],
+    ],
+    "long": [
+        [THREE_NODES, OWN_CLUSTERS, PROCESSES],
+        [TWO_NODES, OWN_CLUSTERS, PROCESSES],
+        [INSTALL, PROCESSES],
+        [STYLE, CORE, UNIT, SIMULATOR, PROCESSES],
+    ],
     "kubernetes": [[KUBERNETES]],
     "machines": [[MACHINES]],
 }
 LANES["release"] = LANES["long"]
 
 
-def commands(stage: Stage, depth: str, passed: Path) -> list[list[str]]:
-    """Return a stage's command lines. The file `passed` lists the tests that need not run again."""
+def commands(stage: Stage, depth: str, records: Path) -> list[list[str]]:
+    """Return a stage's command lines."""
     found = [[PYTHON, "-m", *command.split()] for command in stage.commands]
-    if not stage.markers:
+    if not stage.arguments:
         return found
     pytest = [
         "-m",
@@ -86,34 +91,24 @@ def commands(stage: Stage, depth: str, passed: Path) -> list[list[str]]:
         "-q",
         "--durations=5",
         f"--timeout={TEST_TIMEOUT_S[depth]}",
-        "-m",
-        stage.markers,
-        *stage.folders,
+        *shlex.split(stage.arguments),
     ]
-    if stage.covered:  # coverage needs all its tests in one run
+    if stage.is_covered:  # coverage needs all its tests in one run
         return [[PYTHON, "-m", "coverage", "run", *pytest], *found]
-    if stage.workers and os.geteuid() == 0:
-        pytest += [
-            "--dist=loadfile",
-            "--max-worker-restart=0",
-            f"--tx={stage.workers}*popen//python={PYTHON_IN_NAMESPACE}",
-        ]
-    return [[PYTHON, *pytest, f"--passed={passed}"], *found]
+    python = str(PYTHON_IN_NAMESPACE) if stage.has_own_network and os.geteuid() == 0 else PYTHON
+    return [[python, *pytest, f"--records={records / stage.name}"], *found]
 
 
 class StageRun:
-    """A stage that is running or has finished."""
+    """One lane's share of a stage, running or finished."""
 
-    def __init__(self, stage: Stage, depth: str, records: Path) -> None:
-        self.name = stage.name
-        self.log, self.done = records / f"{stage.name}.log", records / f"{stage.name}.done"
-        self.passed, self.failed = records / f"{stage.name}.passed", records / f"{stage.name}.failed"
-        self.failed.unlink(missing_ok=True)
+    def __init__(self, stage: Stage, depth: str, records: Path, lane: int) -> None:
+        self.name, self.log = stage.name, records / f"{stage.name}.{lane}.log"
+        self.records = StageRecords(records / stage.name)
         self.status: int | None = None
         self.elapsed_s = self.cpu_s = 0.0
         self._began_s = time.monotonic()
-        self._resumed = self.passed.exists()
-        self._commands = commands(stage, depth, self.passed)
+        self._commands = commands(stage, depth, records)
         self.log.write_text("")
         self._start()
 
@@ -138,19 +133,16 @@ class StageRun:
         if not exited:
             return
         status = self.process.wait()
-        if status == NO_TESTS and self._resumed:
-            status = 0
         if self._commands and not status:
             self._start()
             return
         self.status = status
-        if not status:
-            self.done.touch()
 
     def progress(self) -> str:
-        if self.failed.exists():
-            return f"{self.name}: FAILING, see {os.path.relpath(self.failed)}"
-        return f"{self.name}: {len(self.passed.read_text().splitlines())} passed" if self.passed.exists() else self.name
+        if self.records.failed.exists():
+            return f"{self.name}: FAILING, see {os.path.relpath(self.records.failed)}"
+        passed = self.records.passed_tests()
+        return f"{self.name}: {len(passed)} passed" if passed else self.name
 
     def stop(self) -> None:
         """Stop the stage: first with SIGINT, which lets pytest tear down its clusters, then with SIGKILL."""
@@ -159,9 +151,12 @@ class StageRun:
                 os.killpg(self.process.pid, number)
                 self.process.wait(STOP_TIMEOUT_S)
 
-    def __str__(self) -> str:
-        verdict = "FAILED" if self.status else "passed"
-        return f"{self.name:<13} {verdict}  {self.elapsed_s:5.0f} s, {self.cpu_s:5.0f} s of CPU time"
+
+def summary(shares: list[StageRun]) -> str:
+    """Return the result of a stage, with the summed times of the lanes that shared it."""
+    verdict = "FAILED" if any(share.status for share in shares) else "passed"
+    elapsed_s, cpu_s = sum(share.elapsed_s for share in shares), sum(share.cpu_s for share in shares)
+    return f"{shares[0].name:<13} {verdict}  {elapsed_s:5.0f} s, {cpu_s:5.0f} s of CPU time"
 
 
 def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[StageRun]:
@@ -172,20 +167,24 @@ def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[StageRun]:
     try:
         while running or any(lanes):
             for number, lane in enumerate(lanes):
-                if lane and number not in running:
-                    running[number] = StageRun(lane.pop(0), depth, records)
+                while lane and number not in running:
+                    stage = lane.pop(0)
+                    if all(share.name != stage.name for share in finished):  # otherwise its files are all taken
+                        running[number] = StageRun(stage, depth, records, number)
             time.sleep(POLL_S)
-            for number, stage in list(running.items()):
-                stage.poll()
-                if stage.status is not None:
-                    print(f"\n== {stage}\n{stage.log.read_text(errors='replace')}", end="", flush=True)
+            for number, share in list(running.items()):
+                share.poll()
+                if share.status is not None:
+                    print(f"\n== {summary([share])}\n{share.log.read_text(errors='replace')}", end="", flush=True)
                     finished.append(running.pop(number))
             if running and time.monotonic() - last_progress_s > PROGRESS_S:
                 last_progress_s = time.monotonic()
-                print(f"\n== running: {', '.join(stage.progress() for stage in running.values())}", flush=True)
+                print(
+                    f"\n== running: {', '.join(sorted({share.progress() for share in running.values()}))}", flush=True
+                )
     finally:
-        for stage in running.values():
-            stage.stop()
+        for share in running.values():
+            share.stop()
     return finished
 
 
@@ -227,23 +226,23 @@ def main() -> int:
     records, lanes = prepare_run(args.depth, args.resume), LANES[args.depth]
     if args.case:
         os.environ["PYTEST_ADDOPTS"] = shlex.join(["-k", args.case])
-    stages = [stage for lane in lanes for stage in lane]
-    clusters = [stage for stage in stages if stage == MACHINES or "tests/cluster" in stage.folders]
-    skipped = clusters if args.fast or os.geteuid() != 0 else []
-    always_run = (STYLE, MACHINES)  # the last run may have had only one --case
-    earlier = [stage for stage in stages if stage not in always_run and (records / f"{stage.name}.done").exists()]
-    lanes = [[stage for stage in lane if stage not in (*skipped, *earlier)] for lane in lanes]
-    if os.geteuid() != 0 and args.depth != "quick":  # without network namespaces, stages would share ports
-        lanes = [[stage for lane in lanes for stage in lane]]
+    stages = dict.fromkeys(stage for lane in lanes for stage in lane)
+    for stage in stages:
+        StageRecords(records / stage.name).start_run()
+    skipped = [stage for stage in stages if stage.needs_root and (args.fast or os.geteuid() != 0)]
+    if os.geteuid() != 0 and args.depth != "quick":  # without network namespaces, lanes would share ports
+        lanes = [list(stages)]
+    lanes = [[stage for stage in lane if stage not in skipped] for lane in lanes]
     resume_command = " ".join(["tests/run", *(arg for arg in sys.argv[1:] if arg != "--resume"), "--resume"])
     try:
         finished = run(lanes, args.depth, records)
     except KeyboardInterrupt:
         print(f"\n!! INTERRUPTED. To resume: {resume_command}")
         return 130
-    print("\n== all stages", *(f"{stage.name:<13} passed earlier" for stage in earlier), *finished, sep="\n")
-    took = f"{time.monotonic() - began_s:.0f} s, {sum(stage.cpu_s for stage in finished):.0f} s of CPU time"
-    if failed := [stage.name for stage in finished if stage.status]:
+    by_stage = ([share for share in finished if share.name == stage.name] for stage in stages if stage not in skipped)
+    print("\n== all stages", *map(summary, by_stage), sep="\n")
+    took = f"{time.monotonic() - began_s:.0f} s, {sum(share.cpu_s for share in finished):.0f} s of CPU time"
+    if failed := sorted({share.name for share in finished if share.status}):
         print(f"\n!! FAILED: {', '.join(failed)} ({took}). To repeat only what failed: {resume_command}")
     elif skipped and not args.fast:
         print("\n!! The real-cluster tests DID NOT RUN: they need root. Nothing shows that food works under Pacemaker.")

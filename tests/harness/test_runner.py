@@ -1,13 +1,11 @@
-"""Tests for the runner behind tests/run: a failure is never lost, and a rerun resumes where it failed."""
+"""Tests for the runner behind tests/run: no test or failure is lost, and a rerun resumes where it failed."""
 
-import os
-import subprocess
-import sys
-
+import pytest
 import stages
 from support.paths import ROOT
+from support.records import StageRecords
 
-TESTS = """
+SOME_FAIL = """
 import os, pytest
 
 @pytest.fixture
@@ -19,29 +17,73 @@ def test_good(): print("good", file=open("ran", "a"), flush=True)
 def test_bad(): assert os.path.exists("mended")
 def test_bad_at_its_end(torn): pass
 """
+SHARED_FIXTURE = """
+import pytest
+
+@pytest.fixture(scope="session", autouse=True)
+def shared():
+    print("up", file=open("fixture", "a"), flush=True)
+    yield
+    raise RuntimeError("torn down")
+"""
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    """Return a function that runs the tests in tmp_path as a stage, and returns the exit code of each lane."""
+    monkeypatch.setattr(stages, "POLL_S", 0.01)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests"))
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "some").mkdir()
+
+    def run(lanes=1):
+        StageRecords(tmp_path / "stage").start_run()
+        stage = stages.Stage("stage", "-p conftest some --import-mode=importlib")
+        return [share.status for share in stages.run([[stage] for _ in range(lanes)], "plain", tmp_path)]
+
+    return run
 
 
 def test_stage_stops_at_first_failing_command_and_lane_continues(tmp_path, monkeypatch):
     monkeypatch.setattr(stages, "POLL_S", 0.01)
     lane = [stages.Stage("bad", commands=("this", "no_such_module", "this")), stages.Stage("good", commands=("this",))]
     ended = stages.run([lane], "plain", tmp_path)
-    assert [(stage.name, stage.status, stage.done.exists()) for stage in ended] == [
-        ("bad", 1, False),
-        ("good", 0, True),
-    ]
+    assert [(stage.name, stage.status) for stage in ended] == [("bad", 1), ("good", 0)]
     assert ended[0].log.read_text().count("The Zen of Python") == 1
 
 
-def test_rerun_skips_tests_that_passed(tmp_path):
-    (tmp_path / "test_some.py").write_text(TESTS)
-    argv = [sys.executable, "-m", "pytest", "-q", "-p", "conftest", "--passed=passed"]
-    environment = {**os.environ, "PYTHONPATH": str(ROOT / "tests")}
-
-    def run():
-        return subprocess.run(argv, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False).stdout
-
-    assert "1 failed, 2 passed" in run()
-    assert (tmp_path / "passed.failed").read_text().count("== test_some.py::test_bad") == 2
+def test_rerun_skips_tests_that_passed(run, tmp_path):
+    (tmp_path / "some/test_some.py").write_text(SOME_FAIL)
+    assert run() == [1]
+    assert (tmp_path / "stage/failed").read_text().count("== some/test_some.py::test_bad") == 2
     (tmp_path / "mended").touch()
-    assert "2 passed, 1 deselected" in run()
+    assert run() == [0]
     assert (tmp_path / "ran").read_text() == "good\n"
+
+
+def test_lanes_that_share_a_stage_run_each_test_once(run, tmp_path):
+    for number in range(10):
+        (tmp_path / f"some/test_{number}.py").write_text(
+            f"def test(): print({number}, file=open('ran', 'a'), flush=True)"
+        )
+    assert run(lanes=2) == [0, 0]
+    assert sorted((tmp_path / "ran").read_text().split()) == [*map(str, range(10))]
+
+
+def test_files_share_a_session_fixture_whose_teardown_can_fail_the_stage(run, tmp_path):
+    (tmp_path / "some/conftest.py").write_text(SHARED_FIXTURE)
+    for number in range(2):
+        (tmp_path / f"some/test_{number}.py").write_text("def test(): pass")
+    assert run() == [1]
+    assert (tmp_path / "fixture").read_text() == "up\n"
+
+
+def test_a_file_that_cannot_be_imported_fails_the_stage(run, tmp_path):
+    (tmp_path / "some/test_some.py").write_text("import no_such_module")
+    assert run() == [pytest.ExitCode.INTERRUPTED]
+
+
+def test_every_test_file_is_in_a_stage():
+    folders = [word for lane in stages.LANES["plain"] for stage in lane for word in stage.arguments.split()]
+    files = [str(path.relative_to(ROOT)) for path in (ROOT / "tests").rglob("test_*.py")]
+    assert [file for file in files if not file.startswith((*folders, "tests/machines"))] == []

@@ -102,14 +102,14 @@ class Recorder:
     """A pytest plugin that records the branches of each test, one line per test."""
 
     def __init__(self, directory: Path) -> None:
-        name = f"{os.getpid()}-{os.urandom(4).hex()}"  # workers in PID namespaces have the same PID
+        name = f"{os.getpid()}-{os.urandom(4).hex()}"  # processes in PID namespaces have the same PID
         self.records, path = directory / f"{name}.tests", new_map(directory / f"{name}.map")
         os.environ["FOOD_BRANCH_MAP"] = str(path)
         with path.open("r+b") as file:
             self.map = sys.food_branches = mmap.mmap(file.fileno(), 0)
 
     def pytest_runtest_logreport(self, report):
-        if report.when == "teardown" and not hasattr(report, "node"):  # an xdist worker has recorded it
+        if report.when == "teardown":
             taken = [found.start() for found in re.finditer(b"\1", self.map)]
             for index in taken:
                 self.map[index] = 0

@@ -1,0 +1,58 @@
+"""A stage's records, through which pytest processes share its files, and a later run resumes it."""
+
+from __future__ import annotations
+
+import shutil
+from itertools import chain, pairwise
+from pathlib import Path
+from typing import Any
+
+
+class StageRecords:
+    """A pytest plugin that skips the tests which have passed, and the files which another process has taken.
+
+    Failures are written to `failed` immediately, because pytest shows them only at the end, up to an hour later.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.passed, self.failed, self._taken = directory / "passed", directory / "failed", directory / "taken"
+        self._not_passed: set[str] = set()
+
+    def start_run(self) -> None:
+        """Forget the last run's failures, and make all files available again."""
+        self.failed.unlink(missing_ok=True)
+        shutil.rmtree(self._taken, ignore_errors=True)
+        self._taken.mkdir(parents=True)
+
+    def passed_tests(self) -> set[str]:
+        return set(self.passed.read_text().splitlines()) if self.passed.exists() else set()
+
+    def take(self, file: str) -> bool:
+        """Reserve a test file for this process. Return False if another one was first."""
+        try:
+            (self._taken / file.replace("/", ".")).touch(exist_ok=False)
+        except FileExistsError:
+            return False
+        return True
+
+    def pytest_runtestloop(self, session: Any) -> bool | None:
+        if session.testsfailed:  # pytest's own loop reports the errors of the collection
+            return None
+        passed, files = self.passed_tests(), {}
+        for item in session.items:
+            if item.nodeid not in passed:
+                files.setdefault(item.nodeid.partition("::")[0], []).append(item)
+        own = (item for file, items in files.items() if self.take(file) for item in items)
+        for item, following in pairwise(chain(own, [None])):  # pytest keeps the fixtures that the next test needs
+            item.config.hook.pytest_runtest_protocol(item=item, nextitem=following)
+        return True
+
+    def pytest_runtest_logreport(self, report: Any) -> None:
+        if not report.passed:
+            self._not_passed.add(report.nodeid)
+        if report.failed:
+            with self.failed.open("a") as file:
+                print(f"== {report.nodeid}", report.longreprtext, *map("\n".join, report.sections), sep="\n", file=file)
+        if report.when == "teardown" and report.nodeid not in self._not_passed:
+            with self.passed.open("a") as file:
+                print(report.nodeid, file=file)
