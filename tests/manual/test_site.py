@@ -12,6 +12,8 @@ import pytest
 from support.marks import only_long
 from support.paths import ROOT
 
+pytestmark = only_long  # test_pages.py checks the links in the plain run
+
 HANDBOOK = ROOT / "deploy" / "handbook"
 PAGES = {str(page.relative_to(HANDBOOK).with_suffix("")) for page in HANDBOOK.glob("*/*.md")} | {"README", "tutorial"}
 # What a browser loads by itself, as opposed to a link that the reader follows.
@@ -49,7 +51,6 @@ def test_the_site_loads_only_its_own_files(site: Path) -> None:
     assert [path for path in paths if not path.exists()] == []
 
 
-@only_long
 def test_a_broken_link_fails_the_build(tmp_path: Path) -> None:
     shutil.copytree(ROOT / "deploy", tmp_path / "deploy")
     for name in (".venv", "food"):
