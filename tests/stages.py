@@ -25,7 +25,8 @@ from support.records import StageRecords
 RECORDS = ROOT / ".pytest_cache" / "runs"
 PYTHON_IN_NAMESPACE = ROOT / "tests" / "support" / "python-apart"
 PYTHON = sys.executable
-POLL_S, PROGRESS_S, STOP_TIMEOUT_S = 0.5, 300.0, 20.0
+POLL_S, PROGRESS_S, STOP_TIMEOUT_S = 0.2, 120.0, 20.0
+SAMPLE_S = 4.0  # a sample of the CPU time reads all of /proc
 # Per-test timeout by depth: a test that takes longer is considered hung.
 TEST_TIMEOUT_S = {"quick": 300, "plain": 300, "long": 900, "release": 14_400, "kubernetes": 1800, "machines": 2400}
 FOOD_LONG = {"long": "yes", "release": "release"}
@@ -127,6 +128,8 @@ class StageRun:
         CPU time is sampled before reaping, because the processes of a powered-off node are never reaped.
         """
         exited = os.waitid(os.P_PID, self.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        if not exited and time.monotonic() - self._began_s < self.elapsed_s + SAMPLE_S:
+            return
         seen_s = sum(descendants(self.process.pid).values())
         self.cpu_s += max(0.0, seen_s - self._seen_s)
         self._seen_s, self.elapsed_s = seen_s, time.monotonic() - self._began_s
