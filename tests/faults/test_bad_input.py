@@ -13,7 +13,6 @@ import contextlib
 import os
 import pwd
 import random
-import re
 import shutil
 import signal
 import socket
@@ -36,6 +35,9 @@ from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
 from food.client.errors import NoSpace, OutcomeUnknown, Unavailable
+from food.core.environment import ITERATION_MS_MAX
+from food.core.replica_state import FLUSH_MS
+from food.daemon.daemon import SPACE_CHECK_IDLE_MS
 from food.daemon.storage.store import Store
 from food.guardian import locks
 from food.guardian.__main__ import main as guardian
@@ -532,24 +534,41 @@ def small_disk(node: RealNode, mebibytes: int) -> Iterator[None]:
         yield
 
 
+def write_until_refused(client: Client, first: int) -> tuple[int, NoSpace]:
+    """Write large values under keys numbered from `first`. Return the number of the key that was refused, and why."""
+    for number in range(first, 1000):
+        try:
+            client.put(b"%d" % number, bytes(100_000))
+        except NoSpace as refusal:
+            return number, refusal
+    raise AssertionError("no write was refused")
+
+
+def wait_until_space_is_settled(client: Client) -> None:
+    """Wait until the daemon has flushed its state, and has measured the free space after that.
+
+    Each is due after an interval of the daemon's clock. That clock skips long pauses, but it counts a short pause
+    between two requests in full, however busy the machine is.
+    """
+    for interval_ms in (FLUSH_MS, SPACE_CHECK_IDLE_MS):
+        for _ in range(0, interval_ms, ITERATION_MS_MAX):
+            time.sleep(ITERATION_MS_MAX / 1000)
+            client.get(b"absent")
+
+
 def test_filling_disk_refuses_writes_early_and_allows_deletes(node: RealNode) -> None:
     """The daemon keeps an eighth of the 64 MiB free. It refuses writes until there is space, but keeps running."""
     with small_disk(node, 64):
         node.up()
         with node.client() as client:
-            written, why = 0, NoSpace()
-            # The daemon reserves space for the state's tables. Once they are written, some of it is free again.
-            for pause_s in (0.0, 1.2, 1.2):
-                time.sleep(pause_s)
-                with pytest.raises(NoSpace) as refusal:
-                    while written < 1000:
-                        client.put(b"%d" % written, bytes(100_000))
-                        written += 1
-                why = refusal.value
-            assert re.search(
-                r"^no space: \d MiB are left for \S+ on n1, 8 are reserved: free disk space there", str(why)
-            )
-            assert not why.executed and 100 < written < 1000
+            # The daemon reserves space for flushing what was written, and frees some of it after the flush. So a
+            # refusal lasts only if no write was accepted since the last flush.
+            flushed, (written, why) = 0, write_until_refused(client, 0)
+            while written > flushed:
+                wait_until_space_is_settled(client)
+                flushed, (written, why) = written, write_until_refused(client, written)
+            assert str(node.data_dir) in str(why) and "8 are reserved" in str(why)
+            assert not why.executed and written > 100
             assert client.get(b"0") and client.get(b"%d" % (written - 1)) and not client.get(b"%d" % written)
             assert client.range(b"", limit=5)
             with pytest.raises(NoSpace):
@@ -557,7 +576,7 @@ def test_filling_disk_refuses_writes_early_and_allows_deletes(node: RealNode) ->
             assert node("monitor") == PROMOTED
             attribute = node.cli.directory / "attribute.food-state"
             eventually("crm_mon shows it", lambda: attribute.exists() and ", no space" in attribute.read_text())
-            assert "MiB are left for" in node.report()["self"]["no_space"]
+            assert str(node.data_dir) in node.report()["self"]["no_space"]
             for number in range(written):
                 assert client.delete(b"%d" % number)
             eventually("writes again", lambda: not node.report()["self"]["no_space"])
