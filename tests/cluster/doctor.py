@@ -1,45 +1,85 @@
-"""Runs `foodctl doctor` on a lab node and parses its output."""
+"""Runs `foodctl doctor` on a lab node and parses its output.
+
+One run takes over a second of processor time, so wait for Pacemaker first instead of polling the doctor.
+"""
 
 from __future__ import annotations
 
-import json
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from cluster.operations import Cluster
 
 from food.foodctl.doctor.finding import DANGER, Finding
 
 DOCTOR_S = 120.0
+HEALTH_CONDITION = "trouble"  # the name of a finding that repeats a condition from food-state
 
 
-def findings(cluster: Cluster, *options: str, node: str = "n1") -> list[Finding]:
-    done = cluster.lab.run(node, ["foodctl", "doctor", "--output", "json", *options], check=False, timeout_s=DOCTOR_S)
-    document = json.loads(done.stdout)
+class Report(NamedTuple):
+    findings: list[Finding]
+    pause: dict[str, Any]
+
+    def pause_terms(self) -> dict[str, dict[str, float]]:
+        """Return the terms of the estimates for the loss of the "primary" and of a "backup"."""
+        by_role = {}
+        for one in self.pause["estimates"]:
+            terms = {term["name"]: term["seconds"] for term in one["terms"]}
+            assert one["seconds"] == round(sum(terms.values()), 1), one
+            by_role["primary" if one["primary"] else "backup"] = terms
+        return by_role
+
+
+def report(cluster: Cluster, *options: str, node: str = "n1") -> Report:
+    done = cluster.foodctl("doctor", "--output=json", *options, node=node, timeout_s=DOCTOR_S)
+    assert done.out, done.err
+    document = done.json()
     found = [Finding(**fields) for fields in document["findings"]]
+    for finding in found:
+        print(f"{node}: {finding.line()}")
     safe = all(finding.level != DANGER for finding in found)
-    assert (done.returncode, document["safe"]) == (0 if safe else 1, safe)
-    return found
+    assert (done.code, document["safe"]) == (0 if safe else 1, safe)
+    return Report(found, document["pause"])
 
 
-def pause_terms(cluster: Cluster) -> dict[str, dict[str, float]]:
-    """Return the terms of the estimates for the loss of the "primary" and of a "backup"."""
-    done = cluster.lab.run("n1", ["foodctl", "doctor", "--output", "json"], check=False, timeout_s=DOCTOR_S)
-    by_role = {}
-    for one in json.loads(done.stdout)["pause"]["estimates"]:
-        terms = {term["name"]: term["seconds"] for term in one["terms"]}
-        assert one["seconds"] == round(sum(terms.values()), 1), one
-        by_role["primary" if one["primary"] else "backup"] = terms
-    return by_role
+def _wait(cluster: Cluster, is_expected: Callable[[list[Finding]], bool], what: str, node: str) -> Report:
+    reports: list[Report] = []
+
+    def poll() -> bool:
+        reports.append(report(cluster, "--timeout=3", node=node))
+        return is_expected(reports[-1].findings)
+
+    cluster.wait(poll, f"{what} from the doctor on {node}")
+    return reports[-1]
 
 
-def assert_silent(cluster: Cluster) -> None:
-    """Assert that the doctor reports nothing on any running node.
+def wait_finding(cluster: Cluster, name: str, node: str = "n1") -> Finding:
+    """Wait until the doctor has a finding of this name, possibly among others, and return it."""
+    found = _wait(cluster, lambda findings: any(one.name == name for one in findings), name, node).findings
+    return next(one for one in found if one.name == name)
 
-    Wait for old health conditions to clear first, because food-state is updated with a delay.
+
+def wait_only_finding(cluster: Cluster, expected: str, node: str = "n1") -> Finding:
+    """Wait until `expected`, a level and a name, is the doctor's only finding, and return it.
+
+    Health conditions are ignored, because they may follow from the same fault.
     """
-    for node in cluster.on():
-        cluster.wait(
-            lambda node=node: all(one.name != "trouble" for one in findings(cluster, node=node)),
-            "health conditions to clear",
-        )
-        done = cluster.lab.run(node, ["foodctl", "doctor"], check=False, timeout_s=DOCTOR_S)
-        assert (done.returncode, done.stdout + done.stderr) == (0, ""), f"{node}: {done.stdout}{done.stderr}"
+
+    def own(findings: list[Finding]) -> list[Finding]:
+        return [one for one in findings if one.name != HEALTH_CONDITION]
+
+    def is_alone(findings: list[Finding]) -> bool:
+        return [f"{one.level} {one.name}" for one in own(findings)] == [expected]
+
+    return own(_wait(cluster, is_alone, expected, node).findings)[0]
+
+
+def wait_silent(cluster: Cluster, node: str = "n1") -> Report:
+    return _wait(cluster, lambda findings: not findings, "no finding", node)
+
+
+def assert_silent(cluster: Cluster, node: str = "n1") -> Report:
+    """Assert that the doctor finds nothing once old health conditions have cleared, which they do with a delay."""
+    found = _wait(cluster, lambda findings: all(one.name != HEALTH_CONDITION for one in findings), "no condition", node)
+    assert found.findings == []
+    return found

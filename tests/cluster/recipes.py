@@ -54,6 +54,13 @@ def shell_runner(lab: Lab) -> Callable[[str, str], object]:
     return lambda node, command: lab.run(node, ["sh", "-ec", command])
 
 
+def create_pair(cluster: Cluster) -> None:
+    """Create the clone on two nodes with the recipes for pcs, and wait until it is healthy."""
+    for line in shell("food.pcs.sh") + shell("two-nodes.pcs.sh"):
+        cluster.operator("sh", "-ec", line)
+    cluster.settle()
+
+
 def apply_recommended(lab: Lab, setup: str = "two-nodes", *, tuned: bool = True) -> None:
     """Apply all recipes that the handbook recommends for one of SETUPS, once the resource `food` exists.
 

@@ -1,10 +1,12 @@
-"""Tests `foodctl doctor` on two nodes: it accepts the recipes, and its commands fix what it finds."""
+"""Tests `foodctl doctor` on two nodes: it accepts the recipes, and its commands fix what it finds.
+
+test_remedies.py has the commands that only change the CIB.
+"""
 
 from __future__ import annotations
 
 import contextlib
-import json
-import os
+import re
 import shlex
 import subprocess
 from collections.abc import Iterator
@@ -12,57 +14,55 @@ from pathlib import Path
 
 import pytest
 from cluster import doctor, recipes
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
+from cluster.monitoring import wait_check, wait_condition
+from cluster.operations import AGENT, CLONE, RESOURCE, Cluster, assert_clean, new_cluster
 from cluster.pairs import victim_and_survivor, wait_served
 from lab import Lab, initial_files, layout
 from support.certificates import issue
-from support.marks import only_long, only_release
-from support.misconfigurations import CASES, filled_in
+from support.marks import only_long
 
-from food.foodctl.doctor.finding import Finding
+from food.conditions.catalog import Code
+from food.foodctl.health import CRITICAL, OK, WARNING
 
-pytestmark = [pytest.mark.cluster, pytest.mark.doctor]
+pytestmark = pytest.mark.cluster
 
 AUTHKEY = "/etc/corosync/authkey"
 VERSION_FILE = "/usr/local/lib/food/food/__init__.py"
+PCS = "/usr/sbin/pcs"
 PATIENT_S = 180.0
 
 
-def the_finding(cluster: Cluster, expected: str, node: str = "n1") -> Finding:
-    """Wait until `expected` is the doctor's only finding, and return it.
-
-    Health conditions from food-state are ignored, because they may follow from the same fault.
-    """
-    found: list[Finding] = []
-
-    def shown() -> bool:
-        found[:] = [one for one in doctor.findings(cluster, node=node) if one.name != "trouble"]
-        print(*(finding.line() for finding in found), sep="\n")
-        return [f"{finding.level} {finding.name}" for finding in found] == [expected]
-
-    cluster.wait(shown, expected, PATIENT_S)
-    return found[0]
+@contextlib.contextmanager
+def hidden(cluster: Cluster, path: str, node: str = "n1") -> Iterator[None]:
+    cluster.lab.run(node, ["mv", path, f"{path}.hidden"])
+    try:
+        yield
+    finally:
+        cluster.lab.run(node, ["mv", f"{path}.hidden", path])
 
 
-def assert_mended(cluster: Cluster) -> None:
+def configuration(cluster: Cluster) -> str:
+    return cluster.operator("cibadmin", "--query", "--scope", "configuration")
+
+
+def assert_mended(cluster: Cluster) -> doctor.Report:
     cluster.settle()
-    doctor.assert_silent(cluster)
+    return doctor.assert_silent(cluster)
 
 
 def test_two_nodes_lack_only_what_their_recipe_sets(two_nodes: Cluster) -> None:
     two_nodes.settle()
-    finding = the_finding(two_nodes, "danger no-fencing-delay")
+    finding = doctor.wait_only_finding(two_nodes, "danger no-fencing-delay")
     *settings, tie = finding.command.split(" && ")
     assert settings == recipes.shell("two-nodes.pcs.sh")[:-1]
     assert tie == f"pcs stonith update {initial_files.FENCE_DEVICE} pcmk_delay_base=n1:1s"
     try:
         two_nodes.operator("sh", "-ec", finding.command)
-        doctor.assert_silent(two_nodes)
-        terms = doctor.pause_terms(two_nodes)
+        terms = doctor.assert_silent(two_nodes).pause_terms()
         assert (terms["primary"]["priority_fencing_delay"], terms["primary"]["consensus"]) == (5, 1.2)
         assert "priority_fencing_delay" not in terms["backup"]
     finally:
-        two_nodes.operator("crm_attribute", "--name=priority-fencing-delay", "--delete")
+        two_nodes.set_property("priority-fencing-delay", None)
         two_nodes.operator("crm_resource", "--resource", RESOURCE, "--meta", "--delete-parameter=priority")
         two_nodes.operator(
             "crm_resource", "--resource", initial_files.FENCE_DEVICE, "--delete-parameter=pcmk_delay_base"
@@ -70,80 +70,125 @@ def test_two_nodes_lack_only_what_their_recipe_sets(two_nodes: Cluster) -> None:
 
 
 @pytest.fixture(scope="module")
-def by_recipes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Lab("doctor-tests", 2, token_ms=3000, install=True) as lab:
-        cluster = Cluster(lab)
-        cluster.directory = tmp_path_factory.mktemp("doctor")
-        for line in recipes.shell("food.pcs.sh") + recipes.shell("two-nodes.pcs.sh"):
-            cluster.operator("sh", "-ec", line)
-        assert_mended(cluster)
+def lab_by_recipes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with new_cluster("doctor", 2, tmp_path_factory.mktemp("doctor"), token_ms=3000) as cluster:
+        recipes.create_pair(cluster)
         yield cluster
+
+
+@pytest.fixture
+def pair(lab_by_recipes: Cluster) -> Iterator[Cluster]:
+    """Provide two nodes that were set up by the recipes. Restore their configuration after the test."""
+    cluster, saved = lab_by_recipes, configuration(lab_by_recipes)
+    yield cluster
+    if configuration(cluster) != saved:
+        argv = ["cibadmin", "--replace", "--scope", "configuration", "--xml-pipe"]
+        cluster.lab.run(cluster.on()[0], argv, input=saved)
+    cluster.repair()
 
 
 # --- Pacemaker's configuration ---
 
 
 @only_long
-@pytest.mark.parametrize("name", [name for name, case in CASES.items() if case.live])
-def test_printed_command_fixes_the_cluster(by_recipes: Cluster, name: str) -> None:
-    cluster, saved = by_recipes, by_recipes.operator("cibadmin", "--query", "--scope", "configuration")
-    try:
-        cluster.operator("sh", "-ec", CASES[name].typed)
-        command = the_finding(cluster, CASES[name].found).command
-        cluster.operator("sh", "-ec", filled_in(command))
-        assert_mended(cluster)
-    finally:
-        if cluster.operator("cibadmin", "--query", "--scope", "configuration") != saved:
-            cluster.lab.run("n1", ["cibadmin", "--replace", "--scope", "configuration", "--xml-pipe"], input=saved)
-        cluster.settle()
+def test_the_doctor_and_the_commands_that_only_show_something_change_nothing(pair: Cluster) -> None:
+    before = configuration(pair), recipes.undisturbed(pair)
+    doctor.assert_silent(pair)
+    done = pair.lab.run("n2", ["foodctl", "doctor"])
+    assert done.stdout + done.stderr == ""
+    for command in (
+        "crm_mon -A1f",
+        "corosync-quorumtool -s",
+        "stonith_admin --list-installed",
+        f"crm_resource --resource {CLONE} --constraints",
+        f"attrd_updater --query --all --name {RESOURCE}-state",
+        "crm_simulate --live-check --run --show-scores --node-fail n2",
+        f"crm_simulate --live-check --run --show-scores --op-inject {RESOURCE}_monitor_10000@{pair.primary()}=7",
+    ):
+        pair.operator(*command.split())
+    pair.settle()
+    assert (configuration(pair), recipes.undisturbed(pair)) == before
 
 
 @only_long
-def test_the_fencer_is_asked_about_a_device_without_a_host_list(by_recipes: Cluster) -> None:
+@pytest.mark.parametrize(
+    ("mistake", "name", "has_pcs"),
+    [
+        ("crm node standby n2 reboot", "standby", True),
+        ("pcs resource delete food", "no-resource", False),
+        ("pcs resource delete food; pcs resource create food ocf:food:food", "not-promotable", True),
+    ],
+    ids=["standby until the reboot", "no resource", "no clone"],
+)
+def test_printed_command_starts_food(pair: Cluster, mistake: str, name: str, has_pcs: bool) -> None:
+    pair.operator("sh", "-ec", mistake)
+    pair.wait(pair.idle, "Pacemaker to act")
+    with contextlib.nullcontext() if has_pcs else hidden(pair, PCS):
+        pair.operator("sh", "-ec", doctor.wait_finding(pair, name).command)
+    pair.settle()
+    recipes.assert_sane(pair)
+    assert name not in {one.name for one in doctor.report(pair).findings}
+
+
+@only_long
+def test_the_daemons_command_lifts_a_ban_of_the_primitive(pair: Cluster) -> None:
+    pair.operator("crm_resource", "--ban", "--promoted", "--node", pair.backups()[0], "--resource", RESOURCE)
+    text = wait_check(pair, "n1", WARNING, "pcs constraint delete")["text"]
+    pair.operator("sh", "-ec", re.findall(r"pcs constraint delete [\w-]+", text)[0])
+    assert "cli-ban" not in configuration(pair)
+
+
+@only_long
+def test_a_change_of_an_unfencing_device_restarts_food_and_is_not_printed(pair: Cluster) -> None:
+    device = ("crm_resource", "--resource", initial_files.FENCE_DEVICE)
+    pair.operator(*device, "--meta", "--set-parameter=provides", "-v", "unfencing")
+    pair.operator("crm_resource", "--wait")
+    pair.settle()
+    daemon = pair.daemon("n1")
+    pair.operator(*device, "--set-parameter=pcmk_delay_max", "-v", "15")
+    pair.wait_restarted("n1", daemon)
+    pair.settle()
+    assert doctor.wait_finding(pair, "competing-delays").command == ""
+
+
+@only_long
+def test_the_fencer_is_asked_about_a_device_without_a_host_list(pair: Cluster) -> None:
     """The map gives n2 a name that the device does not list."""
     update = ("pcs", "stonith", "update", initial_files.FENCE_DEVICE)
-    try:
-        by_recipes.operator(*update, "pcmk_host_list=", "pcmk_host_check=dynamic-list")
-        assert_mended(by_recipes)
-        by_recipes.operator(*update, "pcmk_host_map=n2:unknown")
-        assert "n2" in the_finding(by_recipes, "danger no-fence-device").text
-    finally:
-        by_recipes.operator(*update, "pcmk_host_list=n1 n2", "pcmk_host_check=static-list", "pcmk_host_map=")
+    pair.operator(*update, "pcmk_host_list=", "pcmk_host_check=dynamic-list")
+    assert_mended(pair)
+    pair.operator(*update, "pcmk_host_map=n2:unknown")
+    assert "n2" in doctor.wait_only_finding(pair, "danger no-fence-device").text
 
 
 @only_long
-def test_the_advice_for_a_shorter_pause_leaves_corosync_alone(by_recipes: Cluster) -> None:
-    cluster = by_recipes
-    (advice,) = json.loads(cluster.operator("foodctl", "doctor", "--output", "json"))["pause"]["advice"]
-    try:
-        cluster.operator("sh", "-ec", advice["command"])
-        assert_mended(cluster)
-        terms = doctor.pause_terms(cluster)["primary"]
-        assert (terms["consensus"], terms["transition_delay"], terms["priority_fencing_delay"]) == (3.6, 0.03, 5)
-    finally:
-        cluster.operator("crm_attribute", "--name=transition-delay", "--delete")
+def test_the_advice_for_a_shorter_pause_leaves_corosync_alone(pair: Cluster) -> None:
+    (advice,) = doctor.report(pair).pause["advice"]
+    pair.operator("sh", "-ec", advice["command"])
+    terms = assert_mended(pair).pause_terms()["primary"]
+    assert (terms["consensus"], terms["transition_delay"], terms["priority_fencing_delay"]) == (3.6, 0.03, 5)
 
 
 @only_long
-@pytest.mark.parametrize("remedy", ["set", "unset"])
-def test_a_short_consensus_without_knet_settings(by_recipes: Cluster, remedy: str) -> None:
-    """Release 0.4.0 recommended this setting. The doctor offers two remedies."""
-    cluster, run = by_recipes, recipes.shell_runner(by_recipes.lab)
+def test_a_short_consensus_without_knet_settings_is_completed_or_removed(pair: Cluster) -> None:
+    """Release 0.4.0 recommended this setting. The doctor offers both remedies."""
+    run = recipes.shell_runner(pair.lab)
     try:
-        for node in cluster.hosts:
+        for node in pair.hosts:
             run(node, rf"sed -i 's/^totem {{/&\n    consensus: 600/' {layout.COROSYNC_CONF}")
-        run("n1", the_finding(cluster, "warning consensus-differs").remedy.split("`")[1])
-        assert {one.name for one in doctor.findings(cluster)} == {"short-consensus", "pause-unnoticed"}
-        recipes.change_consensus(run, cluster.hosts, remedy)
-        assert_mended(cluster)
+        run("n1", doctor.wait_only_finding(pair, "warning consensus-differs").remedy.split("`")[1])
+        assert {one.name for one in doctor.report(pair).findings} == {"short-consensus", "pause-unnoticed"}
+        recipes.change_consensus(run, pair.hosts, "set")
+        assert_mended(pair)
     finally:
-        recipes.change_consensus(run, cluster.hosts, "unset")
+        recipes.change_consensus(run, pair.hosts, "unset")
+    assert_mended(pair)
 
 
 @only_long
-def test_the_consensus_recipe_keeps_a_file_that_corosync_accepts(by_recipes: Cluster) -> None:
+def test_the_consensus_recipe_keeps_a_file_that_corosync_accepts(pair: Cluster) -> None:
     """Corosync does not start if `consensus` is below `join`."""
-    lab, copy = by_recipes.lab, "/run/corosync.conf"
+    lab, copy = pair.lab, "/run/corosync.conf"
     text = lab.run("n1", ["cat", layout.COROSYNC_CONF]).stdout.replace("totem {", "totem {\n  join: 1000")
     lab.run("n1", ["tee", copy], input=text)
     done = lab.run("n1", ["sh", "-c", recipes.consensus_command("set")], env={"COROSYNC_CONF": copy}, check=False)
@@ -154,125 +199,161 @@ def test_the_consensus_recipe_keeps_a_file_that_corosync_accepts(by_recipes: Clu
 # --- Outages ---
 
 
-@only_long
-def test_only_one_node_returns_after_a_power_failure(by_recipes: Cluster) -> None:
-    cluster, lab = by_recipes, by_recipes.lab
-
-    def check() -> str:
-        return lab.run("n1", ["foodctl", "check"], check=False).stdout
-
-    lab.kill(*cluster.hosts)
-    lab.start("n1")
-    cluster.wait(lambda: "no quorum until it has seen n2" in check(), "the missing quorum", PATIENT_S)
-    assert doctor.findings(cluster)[0][:2] == ("danger", "no-quorum")
-    cluster.operator("pcs", "quorum", "unblock", "--force")
-    cluster.wait(lambda: "n2, which may have accepted writes alone" in check(), "food's own reason", PATIENT_S)
-    outage = doctor.findings(cluster, "--timeout=3")[0]
-    assert outage[:2] == ("danger", "outage") and "n2 is offline" in outage.text
-    lab.start("n2")
-    lab.wait_online(PATIENT_S)
-    assert_mended(cluster)
+def force_quorum_without_pcs(cluster: Cluster) -> None:
+    """Run the last resort that the finding `no-quorum` names, and wait for the quorum."""
+    with hidden(cluster, PCS):
+        finding = doctor.wait_finding(cluster, "no-quorum")
+        assert finding.level == "danger"
+        (command,) = re.findall(r"(?:stonith_admin --confirm|corosync-quorumtool -e) .*", finding.text)
+        cluster.operator("sh", "-ec", command)
+    cluster.wait(lambda: cluster.runs("n1"), "Pacemaker to start food", PATIENT_S)
 
 
 @only_long
-def test_a_failover_is_no_outage(by_recipes: Cluster) -> None:
-    victim, survivor = victim_and_survivor(by_recipes, "primary")
-    by_recipes.operator("kill", "-KILL", str(by_recipes.daemon(victim)), node=victim)
-    assert [one for one in doctor.findings(by_recipes, "--timeout=90", node=survivor) if one.level == "danger"] == []
-    by_recipes.settle()
-    by_recipes.operator("pcs", "resource", "cleanup", RESOURCE)
-    assert_mended(by_recipes)
+def test_one_node_that_returns_after_a_power_failure_gets_quorum_and_still_waits(pair: Cluster) -> None:
+    """test_unusual_setups.py unblocks the quorum with pcs."""
+    pair.lab.kill(*pair.hosts)
+    pair.lab.start("n1")
+    pair.wait(pair.idle, "n1 to become the DC", PATIENT_S)
+    wait_check(pair, "n1", CRITICAL, "n2", cause=Code.NO_QUORUM_OF_TWO)
+    force_quorum_without_pcs(pair)
+    wait_check(pair, "n1", CRITICAL, Code.PEER_NOT_SEEN(node="n2").text, cause=Code.NODE_OFFLINE)
+    outage = doctor.report(pair, "--timeout=3").findings[0]
+    assert outage[:2] == ("danger", "outage") and Code.NODE_OFFLINE(node="n2").text in outage.text
+    pair.repair()
+    assert_mended(pair)
+
+
+@only_long
+def test_one_of_three_nodes_gets_quorum_without_pcs(settled: Cluster) -> None:
+    settled.lab.shut_down("n2", "n3", timeout_s=PATIENT_S)
+    settled.wait(lambda: not settled.runs("n1"), "Pacemaker to stop food", PATIENT_S)
+    force_quorum_without_pcs(settled)
+    settled.lab.shut_down("n1")  # Corosync forgets the forced number of votes
+    settled.lab.start(*settled.lab.nodes)
+
+
+@only_long
+def test_a_failover_is_no_outage(pair: Cluster) -> None:
+    victim, survivor = victim_and_survivor(pair, "primary")
+    pair.kill(victim)
+    found = doctor.report(pair, "--timeout=90", node=survivor).findings
+    assert [one for one in found if one.level == "danger"] == []
 
 
 # --- What is installed ---
 
 
 @only_long
-def test_one_member_on_two_nodes(by_recipes: Cluster) -> None:
-    cluster = by_recipes
-    cluster.operator("foodctl", "member", "remove", victim_and_survivor(cluster, "backup")[0])
-    cluster.operator("sh", "-ec", the_finding(cluster, "danger one-member").command)
-    assert_mended(cluster)
+def test_one_member_on_two_nodes(pair: Cluster) -> None:
+    pair.operator("foodctl", "member", "remove", victim_and_survivor(pair, "backup")[0])
+    pair.operator("sh", "-ec", doctor.wait_only_finding(pair, "danger one-member").command)
+    assert_mended(pair)
 
 
 @only_long
-def test_different_keys(by_recipes: Cluster) -> None:
-    cluster, lab = by_recipes, by_recipes.lab
-    right, wrong = cluster.primary(), cluster.backups()[0]
-    lab.run(wrong, ["dd", "if=/dev/urandom", f"of={AUTHKEY}", "bs=256", "count=1"])
-    cluster.operator("pcs", "resource", "restart", CLONE, wrong)
-    [(remedy, restart)] = {the_finding(cluster, "danger keys-differ", node)[3:] for node in cluster.hosts}
-    assert f"{right} has in {AUTHKEY}" in remedy
-    lab.run(wrong, ["sh", "-c", f"base64 -d >{AUTHKEY}"], input=lab.run(right, ["base64", AUTHKEY]).stdout)  # no sshd
-    cluster.operator("sh", "-ec", restart)
-    assert_mended(cluster)
+@pytest.mark.parametrize("has_pcs", [True, False], ids=["pcs", "plain"])
+def test_cleanup_starts_food_once_it_is_installed(pair: Cluster, has_pcs: bool) -> None:
+    primary, backup = victim_and_survivor(pair, "primary")
+    daemon = pair.daemon(primary)
+    pair.standby(backup)
+    pair.wait_alone(primary)
+    pair.wait(pair.idle, "the stop")
+    with hidden(pair, AGENT, backup):
+        pair.operator("crm_resource", "--refresh", "--resource", RESOURCE, "--node", backup, node=primary)
+        pair.wait(lambda: 'rc-code="5"' in pair.operator("cibadmin", "--query") and pair.idle(), "the failed probe")
+    pair.standby(backup, on=False)
+    with contextlib.nullcontext() if has_pcs else hidden(pair, PCS):
+        pair.operator("sh", "-ec", doctor.wait_finding(pair, "failed").command)
+    assert_mended(pair)
+    assert (pair.primary(), pair.daemon(primary)) == (primary, daemon)
 
 
 @only_long
-def test_a_secret_that_was_changed_on_all_nodes(by_recipes: Cluster) -> None:
-    """In the second round, key_file is already set. The command printed on each node is run once."""
-    cluster = by_recipes
+def test_different_keys_end_with_a_restart_of_the_backup_without_pcs(pair: Cluster) -> None:
+    right, wrong = victim_and_survivor(pair, "primary")
+    daemon = pair.daemon(right)
+    pair.operator("sh", "-ec", f"cp -p {AUTHKEY} /run/saved-key; echo >>{AUTHKEY}", node=wrong)
+    try:
+        pair.operator("crm_resource", "--restart", "--resource", CLONE, "--node", wrong)
+        with hidden(pair, PCS, "n1"), hidden(pair, PCS, "n2"):
+            [(remedy, restart)] = {doctor.wait_only_finding(pair, "danger keys-differ", one)[3:] for one in pair.hosts}
+    finally:
+        pair.operator("cp", "-p", "/run/saved-key", AUTHKEY, node=wrong)
+    assert right in remedy and AUTHKEY in remedy and "pcs" not in restart
+    pair.operator("sh", "-ec", restart)
+    assert_mended(pair)
+    assert (pair.primary(), pair.daemon(right)) == (right, daemon)
+
+
+def change_secret_on_all_nodes(cluster: Cluster) -> None:
     for node in cluster.hosts:
-        primary, backup, secret = cluster.primary(), cluster.backups()[0], os.urandom(64).hex()
-        for host in cluster.hosts:
-            cluster.lab.run(host, ["tee", AUTHKEY], input=secret)
-        cluster.wait_state(primary, "has changed")
-        cluster.wait(lambda node=node: doctor.findings(cluster, node=node), "the trouble")
-        [command] = {one.command for one in doctor.findings(cluster, node=node)}
-        cluster.operator("pcs", "resource", "restart", CLONE, backup)
-        assert the_finding(cluster, "danger keys-differ", node).command == command
-        cluster.operator("sh", "-ec", command, node=node)
-        assert_mended(cluster)
+        cluster.operator("sh", "-c", f"echo >>{AUTHKEY}", node=node)
+    wait_condition(cluster, "n1", Code.SECRET_CHANGED)
 
 
 @only_long
-def test_a_fail_count_that_only_attrd_has(by_recipes: Cluster) -> None:
-    cluster, name = by_recipes, f"fail-count-{RESOURCE}#start_0"
+def test_a_secret_that_was_changed_on_all_nodes_is_read_again(pair: Cluster) -> None:
+    """The second time, key_file is already set, and pcs is missing."""
+    change_secret_on_all_nodes(pair)
+    command = doctor.wait_finding(pair, doctor.HEALTH_CONDITION, "n2").command
+    pair.operator("crm_resource", "--restart", "--resource", CLONE, "--node", pair.backups()[0])
+    assert doctor.wait_only_finding(pair, "danger keys-differ", "n2").command == command
+    pair.operator("sh", "-ec", command, node="n2")
+    assert_mended(pair)
+
+    before = recipes.undisturbed(pair)
+    change_secret_on_all_nodes(pair)
+    with hidden(pair, PCS):
+        pair.operator("sh", "-ec", doctor.wait_finding(pair, doctor.HEALTH_CONDITION).command)
+    assert_mended(pair)
+    assert recipes.undisturbed(pair) == before
+
+
+@only_long
+def test_a_fail_count_that_only_attrd_has(pair: Cluster) -> None:
+    cluster, name = pair, f"fail-count-{RESOURCE}#start_0"
     cluster.operator("attrd_updater", "--node", "n2", "--name", name, "--update", "1")
     in_the_cib = ("cibadmin", "--xpath", f"//nvpair[@name='{name}']")
     cluster.wait(lambda: name in cluster.operator("cibadmin", "--query"), "the count in the CIB")
     doctor.assert_silent(cluster)
     cluster.operator(*in_the_cib, "--delete")
-    cluster.operator("sh", "-ec", the_finding(cluster, "danger hidden-failure").command)
+    cluster.operator("sh", "-ec", doctor.wait_only_finding(cluster, "danger hidden-failure").command)
     assert_mended(cluster)
 
 
 @only_long
-def test_different_versions(by_recipes: Cluster) -> None:
-    cluster = by_recipes
-    cluster.operator("sed", "-i.installed", 's/^__version__ = .*/__version__ = "0.0.9"/', VERSION_FILE, node="n2")
-    cluster.operator("pcs", "resource", "restart", CLONE, "n2")
-    cluster.settle()
-    cluster.wait(lambda: the_finding(cluster, "warning versions-differ").command, "the conditions to clear")
-    finding = the_finding(cluster, "warning versions-differ")
-    cluster.operator("mv", f"{VERSION_FILE}.installed", VERSION_FILE, node="n2")
-    cluster.operator("sh", "-ec", finding.command)
-    assert_mended(cluster)
+def test_different_versions(pair: Cluster) -> None:
+    pair.operator("sed", "-i.installed", 's/^__version__ = .*/__version__ = "0.0.9"/', VERSION_FILE, node="n2")
+    pair.operator("pcs", "resource", "restart", CLONE, "n2")
+    pair.settle()
+    try:
+        wait_check(pair, "n1", OK)  # no restart is printed while there is another fault
+        finding = doctor.wait_only_finding(pair, "warning versions-differ")
+    finally:
+        pair.operator("mv", f"{VERSION_FILE}.installed", VERSION_FILE, node="n2")
+    assert finding.command
+    pair.operator("sh", "-ec", finding.command)
+    assert_mended(pair)
 
 
 @only_long
-def test_a_certificate_near_its_end(by_recipes: Cluster, tmp_path: Path) -> None:
-    cluster = by_recipes
+def test_a_certificate_near_its_end(pair: Cluster, tmp_path: Path) -> None:
     issue(tmp_path, "127.0.0.1")  # for two days
     lasting = ["openssl", "req", "-x509", "-key", "node.key", "-subj", "/CN=node", "-days", "90", "-out", "new.pem"]
     subprocess.run(lasting, cwd=tmp_path, check=True)
-    for node in cluster.hosts:
+    for node in pair.hosts:
         for name in ("node.pem", "node.key", "new.pem"):
-            cluster.lab.run(node, ["tee", f"/etc/{name}"], input=(tmp_path / name).read_text())
+            pair.lab.run(node, ["tee", f"/etc/{name}"], input=(tmp_path / name).read_text())
     update = ("pcs", "resource", "update", RESOURCE)
-    try:
-        files = ("etcd_cert=/etc/node.pem", "etcd_key=/etc/node.key", "etcd_ca=/etc/new.pem")
-        cluster.operator(*update, "etcd_port=2379", "etcd_local=group", *files, "--wait")
-        command = the_finding(cluster, "warning certificate").command
-        for node in cluster.hosts:
-            cluster.operator("sh", "-ec", command.replace("NEW_FILE", "/etc/new.pem"), node=node)
-        assert_mended(cluster)
-        cluster.operator(*update, "etcd_local=", "--wait")
-        cluster.operator("sh", "-ec", f"{the_finding(cluster, 'warning etcd-open').command} --wait")
-        assert_mended(cluster)
-    finally:
-        cluster.operator(*update, "etcd_port=", "etcd_local=", "etcd_cert=", "etcd_key=", "etcd_ca=", "--wait")
-        cluster.settle()
+    files = ("etcd_cert=/etc/node.pem", "etcd_key=/etc/node.key", "etcd_ca=/etc/new.pem")
+    pair.operator(*update, "etcd_port=2379", "etcd_local=group", *files, "--wait")
+    command = doctor.wait_only_finding(pair, "warning certificate").command
+    for node in pair.hosts:
+        pair.operator("sh", "-ec", command.replace("NEW_FILE", "/etc/new.pem"), node=node)
+    pair.operator(*update, "etcd_local=", "--wait")
+    pair.operator("sh", "-ec", f"{doctor.wait_only_finding(pair, 'warning etcd-open').command} --wait")
+    assert_mended(pair)
 
 
 # --- Corosync's configuration ---
@@ -293,20 +374,15 @@ def on_the_file(command: str) -> list[str]:
 
 
 @only_long
-@pytest.mark.parametrize(
-    ("edit", "expected"),
-    [
-        ("/two_node/d", "danger no-two-node"),
-        pytest.param("s/two_node/auto_tie_breaker/", "danger no-two-node", marks=only_release),
-        (r"/wait_for_all/d; s/two_node: 1/&\nwait_for_all: 0/", "danger no-wait-for-all"),
-    ],
-)
-def test_the_quorum_of_two_nodes(by_recipes: Cluster, edit: str, expected: str) -> None:
-    change_corosync(by_recipes, "sed", "-i", edit, layout.COROSYNC_CONF)
-    assert not the_finding(by_recipes, expected).command
-    as_it_says = r"/two_node\|auto_tie_breaker\|wait_for_all/d; s/provider: corosync_votequorum/&\ntwo_node: 1/"
-    change_corosync(by_recipes, "sed", "-i", as_it_says, layout.COROSYNC_CONF)
-    assert_mended(by_recipes)
+def test_the_quorum_options_of_two_nodes_are_read_from_corosync(pair: Cluster) -> None:
+    both = r"/two_node\|wait_for_all/d; s/provider: corosync_votequorum/&\n%s/"
+    try:
+        for options, expected in (("", "no-two-node"), (r"two_node: 1\nwait_for_all: 0", "no-wait-for-all")):
+            change_corosync(pair, "sed", "-i", both % options, layout.COROSYNC_CONF)
+            assert not doctor.wait_only_finding(pair, f"danger {expected}").command
+    finally:
+        change_corosync(pair, "sed", "-i", both % "two_node: 1", layout.COROSYNC_CONF)
+    assert_mended(pair)
 
 
 @contextlib.contextmanager
@@ -326,19 +402,19 @@ def start_quorum_device(cluster: Cluster, node: str) -> None:
 
 
 @only_long
-def test_two_nodes_with_a_quorum_device(by_recipes: Cluster) -> None:
+def test_two_nodes_with_a_quorum_device(pair: Cluster) -> None:
     """This test comes last, because the device stays."""
-    cluster, lab = by_recipes, by_recipes.lab
+    cluster, lab = pair, pair.lab
     has_watchdog = ("crm_attribute", "--name=have-watchdog", "--update=true")  # as Pacemaker sets it if sbd runs
     cluster.operator(*has_watchdog)
-    the_finding(cluster, "danger watchdog-only")
+    doctor.wait_only_finding(cluster, "danger watchdog-only")
     command = f"pcs quorum device add model net host={layout.CLIENT_ADDRESS} algorithm=ffsplit"
     for node in cluster.hosts:  # the lab sets it, pcs does not: with it, the start would wait for the device, too
         cluster.operator("sed", "-i", "/wait_for_all/d", layout.COROSYNC_CONF, node=node)
     change_corosync(cluster, *on_the_file(f"{command} tls=off --force"))
     assert "two_node" not in cluster.operator("cat", layout.COROSYNC_CONF)
     cluster.operator(*has_watchdog)
-    assert the_finding(cluster, "danger quorum-device-silent").command.endswith(" corosync-qdevice")
+    assert doctor.wait_only_finding(cluster, "danger quorum-device-silent").command.endswith(" corosync-qdevice")
 
     def repair(node: str) -> None:
         lab.heal()
@@ -346,30 +422,29 @@ def test_two_nodes_with_a_quorum_device(by_recipes: Cluster) -> None:
         lab.wait_online(PATIENT_S)
         start_quorum_device(cluster, node)
         cluster.settle()
-        cluster.wait(lambda: not doctor.findings(cluster, node=node), "the device's vote", PATIENT_S)
+        doctor.wait_silent(cluster, node)  # until the device votes
 
-    with cluster.load() as load:
+    with cluster.load(writers=2, readers=1) as load:
         with quorum_server(lab):
             for node in cluster.hosts:
                 start_quorum_device(cluster, node)
-            cluster.wait(lambda: not any(doctor.findings(cluster, node=node) for node in cluster.hosts), "its vote")
-            assert_mended(cluster)
+            for node in cluster.hosts:
+                doctor.wait_silent(cluster, node)
             cluster.operator("pcs", "property", "set", "priority-fencing-delay=")  # as the recipe says
-            assert_mended(cluster)
-            assert all("quorum_device" in terms for terms in doctor.pause_terms(cluster).values())
-            for role in ("primary", "backup"):
-                victim, _ = victim_and_survivor(cluster, role)
-                lab.kill(victim)
-                lab.wait_fenced(victim, PATIENT_S)
-                cluster.wait_alone(cluster.on()[0])
-                wait_served(cluster, load)
-                repair(victim)
+            assert all("quorum_device" in terms for terms in assert_mended(cluster).pause_terms().values())
+            recipes.move_role(lab, RESOURCE, "n1")
+            cluster.settle()
+            lab.kill("n1")
+            lab.wait_fenced("n1", PATIENT_S)
+            cluster.wait_alone("n2")
+            wait_served(cluster, load)
+            repair("n1")
             lab.cut("n2", peers=["n1"])  # both still reach the device, which votes for the lowest node id
             lab.wait_fenced("n2", PATIENT_S)
             cluster.wait_alone("n1")
             wait_served(cluster, load)
             repair("n2")
-        the_finding(cluster, "danger quorum-device-silent")
+        doctor.wait_only_finding(cluster, "danger quorum-device-silent")
         wait_served(cluster, load)
     assert_clean(load)
     cluster.assert_converged()

@@ -1,13 +1,10 @@
 """Checks with real pcs the configurations that the doctor's unit tests read, and the commands that fix them.
 
-Both the commands for pcs and those for a node without it are covered.
-
-pcs works on a file here, so no fence agent is run for more than its metadata.
+It needs Debian's fence agents. test_remedies.py has the cases that --long runs, with the lab's agent alone.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import os
 import re
 import subprocess
@@ -16,27 +13,18 @@ from xml.etree import ElementTree
 
 import pytest
 from cluster import recipes
-from lab import initial_files, layout, packages
+from cluster.cib_files import CibFiles, examine, findings
+from lab import packages
 from support.marks import only_release
 from support.misconfigurations import CASES, RECORDED, facts_of, filled_in, recorded
-from support.paths import AGENT
-from support.scratch import in_scratch
 
 from food.foodctl.doctor import fence_agents
 from food.foodctl.doctor.checks import run_checks
-from food.foodctl.doctor.finding import NOTE, Finding
+from food.foodctl.doctor.finding import NOTE
 
-pytestmark = [pytest.mark.cluster, pytest.mark.doctor, only_release]
+pytestmark = [pytest.mark.cluster, only_release]
 
 ROUNDS_MAX = 3
-# pcs wants the agents' metadata. Pacemaker's own tools work on the file that CIB_file names.
-ON_A_FILE = f"""
-mkdir -p /usr/lib/ocf/resource.d/food && ln -sf {AGENT} /usr/lib/ocf/resource.d/food/food
-install {layout.PACKAGE}/guest/fence_lab /usr/sbin
-export CIB_file=/run/cib.xml
-pcs() {{ command pcs -f $CIB_file "$@"; }}
-crm_node() {{ echo n1; }}
-"""
 REVERSED = "pcs constraint colocation add other with Promoted food-clone"
 # What an operator types where the doctor has only words.
 BY_HAND = {
@@ -54,42 +42,12 @@ BY_HAND = {
 }
 
 
-class Files:
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.after_recipes: dict[int, str] = {}
-
-    def run(self, cib: str, commands: str) -> str:
-        """Run the commands on a CIB, and return the resulting CIB."""
-        path = self.directory / "cib.xml"
-        path.write_text(cib)
-        steps = [f"cp {path} $CIB_file", *filter(None, re.split(r"; (?!do)", commands)), f"cp $CIB_file {path}"]
-        done = in_scratch(self.directory, ON_A_FILE + " && ".join(steps))
-        assert done.returncode == 0, f"{commands}: {done.stdout}{done.stderr}"
-        return path.read_text()
-
-    def make(self, name: str) -> str:
-        nodes = CASES[name].nodes
-        if nodes not in self.after_recipes:
-            lines = recipes.shell("food.pcs.sh") + (recipes.shell("two-nodes.pcs.sh") if nodes == 2 else [])
-            # Without a feature set, pcs makes patches of an old format, and cannot apply them.
-            empty = initial_files.cib_xml(layout.Settings("lab", nodes)).replace(
-                "<cib ", '<cib crm_feature_set="3.16.1" '
-            )
-            self.after_recipes[nodes] = self.run(empty, " && ".join(lines))
-        return self.run(self.after_recipes[nodes], CASES[name].typed)
-
-
 @pytest.fixture(scope="module")
-def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
+def files(tmp_path_factory: pytest.TempPathFactory) -> CibFiles:
     packages.ensure(("fence-agents",))
     if not Path("/usr/sbin/fence_sbd").exists():  # Debian 13 has it in a package of its own
         packages.ensure(("fence-agents-sbd",))
-    return Files(tmp_path_factory.mktemp("pcs"))
-
-
-def examined(cib: str, nodes: int, has_pcs: bool = True) -> list[Finding]:
-    return run_checks(dataclasses.replace(facts_of(ElementTree.fromstring(cib), nodes, forecast=True), has_pcs=has_pcs))
+    return CibFiles(tmp_path_factory.mktemp("pcs"))
 
 
 def record(name: str, cib: str) -> None:
@@ -104,9 +62,10 @@ def record(name: str, cib: str) -> None:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_printed_commands_fix_configurations_made_by_pcs(files: Files, name: str) -> None:
-    cib, case = files.make(name), CASES[name]
-    found = examined(cib, case.nodes)
+def test_printed_commands_fix_configurations_made_by_pcs(files: CibFiles, name: str) -> None:
+    case = CASES[name]
+    cib = files.run(files.after_recipes(case.nodes), case.typed)
+    found = findings(examine(cib, case.nodes))
     assert ", ".join(f"{one.level} {one.name}" for one in found) == case.found
     if os.environ.get("FOOD_RECORD") == "yes":
         record(name, cib)
@@ -116,8 +75,8 @@ def test_printed_commands_fix_configurations_made_by_pcs(files: Files, name: str
         assert_mended(files, cib, case.nodes, has_pcs, BY_HAND.get(name, ""))
 
 
-def assert_mended(files: Files, cib: str, nodes: int, has_pcs: bool, by_hand: str) -> None:
-    found = examined(cib, nodes, has_pcs)
+def assert_mended(files: CibFiles, cib: str, nodes: int, has_pcs: bool, by_hand: str) -> None:
+    found = findings(examine(cib, nodes), has_pcs)
     for _ in range(ROUNDS_MAX):
         assert has_pcs or not [one for one in found if "pcs " in one.line()]
         # The fix for the watchdog needs sbd: see tests/machines/test_diskless_sbd.py.
@@ -126,26 +85,26 @@ def assert_mended(files: Files, cib: str, nodes: int, has_pcs: bool, by_hand: st
             return
         assert left[0].command or by_hand, left[0].line()
         cib = files.run(cib, filled_in(left[0].command) or by_hand)
-        found = examined(cib, nodes, has_pcs)
+        found = findings(examine(cib, nodes), has_pcs)
         assert left[0] not in found
     assert [one for one in found if one.level != NOTE] == []
 
 
-def test_the_rule_keeps_food_off_remote_and_guest_nodes(files: Files) -> None:
+def test_the_rule_keeps_food_off_remote_and_guest_nodes(files: CibFiles) -> None:
     def started_on(cib: str) -> set[str]:
         simulate = "crm_simulate --run --xml-file $CIB_file --node-up n1 --node-up n2 --quorum true"
         files.run(cib, f"{simulate} >{files.directory}/plan")
         return set(re.findall(r"Start +food:\d +\( *(\w+)", (files.directory / "plan").read_text()))
 
-    cib = files.make("a remote and a guest node")
+    cib = files.run(files.after_recipes(2), CASES["a remote and a guest node"].typed)
     assert started_on(cib) == {"n1", "n2", "r1", "g1"}
-    [finding] = examined(cib, 2)
+    [finding] = findings(examine(cib))
     assert started_on(files.run(cib, finding.command)) == {"n1", "n2"}
     assert f"#   {finding.command}\n" in (recipes.RECIPES / "food.pcs.sh").read_text()
     [line] = re.findall(r"^#   (location .*)$", (recipes.RECIPES / "food.crm").read_text(), re.M)
     load = "crm --force configure load update /run/rule"
-    by_crmsh = files.run(cib, f"mkdir /var/log/crmsh; echo '{line}' >/run/rule; {load}")
-    assert started_on(by_crmsh) == {"n1", "n2"} and examined(by_crmsh, 2) == []
+    by_crmsh = files.run(cib, f"echo '{line}' >/run/rule; {load}")
+    assert started_on(by_crmsh) == {"n1", "n2"} and findings(examine(by_crmsh)) == []
 
 
 @pytest.mark.usefixtures("files")

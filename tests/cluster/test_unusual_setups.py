@@ -7,11 +7,13 @@ from collections.abc import Iterator
 
 import pytest
 from cluster import doctor, recipes
-from cluster.operations import Cluster, assert_clean
+from cluster.monitoring import conditions, wait_check
+from cluster.operations import Cluster, assert_clean, new_cluster
 from cluster.pairs import victim_and_survivor, wait_served
-from lab import Lab, initial_files, layout
+from lab import initial_files, layout
 from support.marks import only_long
 
+from food.conditions.catalog import Code
 from food.foodctl.health import CRITICAL, OK, WARNING
 
 pytestmark = [pytest.mark.cluster, only_long]
@@ -20,17 +22,11 @@ PATIENT_S = 180.0
 DEVICE = initial_files.FENCE_DEVICE
 
 
-def create(lab: Lab) -> Cluster:
-    cluster = Cluster(lab)
-    for line in recipes.shell("food.pcs.sh") + recipes.shell("two-nodes.pcs.sh"):
-        cluster.operator("sh", "-ec", line)
-    return cluster
-
-
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Provide two nodes without `name:` in Corosync's node list, as crmsh 4.6 writes it."""
-    with Lab("unusual-setups", 2, token_ms=2000, install=True) as lab:
+    with new_cluster("unusual-setups", 2, tmp_path_factory.mktemp("unusual"), token_ms=2000) as cluster:
+        lab = cluster.lab
         lab.shut_down(*lab.nodes)
         conf = re.sub(r"(?m)^ *name: n\d\n", "", initial_files.corosync_conf(lab.settings, lab.nodes))
         for node in lab.nodes:
@@ -38,60 +34,38 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         lab.start(*lab.nodes)
         lab.wait_online()
         assert ".name" not in lab.run("n1", ["corosync-cmapctl", "nodelist."]).stdout
-        cluster = create(lab)
-        cluster.directory = tmp_path_factory.mktemp("unusual")
-        cluster.settle()
+        recipes.create_pair(cluster)
         yield cluster
-
-
-def wait_check(cluster: Cluster, node: str, level: int, text: str = "") -> str:
-    """Wait until `foodctl check` has this level and contains `text`, and return its output."""
-    said = [""]
-
-    def matches() -> bool:
-        done = cluster.lab.run(node, ["foodctl", "check", "--timeout=2"], check=False)
-        if said.pop() != done.stdout:
-            print(done.stdout, end="")
-        said.append(done.stdout)
-        return done.returncode == level and text in done.stdout
-
-    cluster.wait(matches, f"level {level} and {text!r} from foodctl check", PATIENT_S)
-    return said[0]
-
-
-def remedy(cluster: Cluster, name: str) -> str:
-    [finding] = [one for one in doctor.findings(cluster) if one.name == name]
-    print(finding.line())
-    return finding.command
 
 
 def test_fencing_is_off_by_the_name_that_pacemaker_reads(pair: Cluster) -> None:
     for old, new in (("false", "true"), ("true", "false")):
-        pair.operator("crm_attribute", "--name=stonith-enabled", f"--update={old}")
-        pair.operator("crm_attribute", "--name=fencing-enabled", f"--update={new}")
+        pair.set_property("stonith-enabled", old)
+        pair.set_property("fencing-enabled", new)
         if pair.lab.crm_mon().find("summary/cluster_options").get("stonith-enabled") == "false":
-            command = remedy(pair, "fencing-off")
+            command = doctor.wait_finding(pair, "fencing-off").command
             wait_check(pair, "n1", WARNING, command)
             pair.operator("sh", "-ec", command)
             assert pair.lab.crm_mon().find("summary/cluster_options").get("stonith-enabled") == "true"
         wait_check(pair, "n1", OK)
         doctor.assert_silent(pair)
-    pair.operator("crm_attribute", "--name=fencing-enabled", "--delete")
+    pair.set_property("fencing-enabled", None)
 
 
 def test_the_primary_wins_a_fence_race_after_long_delays_were_shortened(pair: Cluster) -> None:
-    pair.operator("crm_attribute", "--name=priority-fencing-delay", "--update=60")
+    pair.set_property("priority-fencing-delay", "60")
     pair.operator("pcs", "stonith", "update", DEVICE, "pcmk_delay_base=", "pcmk_delay_max=30")
-    pair.operator("sh", "-ec", remedy(pair, "long-fencing-delay"))
+    pair.operator("sh", "-ec", doctor.wait_finding(pair, "long-fencing-delay").command)
     doctor.assert_silent(pair)
     primary, backup = victim_and_survivor(pair, "primary")
-    with pair.load() as load:
+    with pair.load(writers=2, readers=1) as load:
         pair.lab.cut(backup)
         pair.wait_alone(primary)
         assert pair.on() == [primary]
         wait_served(pair, load)
         # The survivor's own network works, so it is not reported.
-        assert "no other machine" not in wait_check(pair, primary, WARNING, "ALONE")
+        wait_check(pair, primary, WARNING, "ALONE")
+        assert not conditions(pair, primary, Code.NETWORK_DOWN) + conditions(pair, primary, Code.NO_CARRIER)
         pair.repair()
     assert_clean(load)
 
@@ -99,13 +73,12 @@ def test_the_primary_wins_a_fence_race_after_long_delays_were_shortened(pair: Cl
 def test_a_primary_without_its_address_is_critical_until_the_repair(pair: Cluster) -> None:
     primary, backup = victim_and_survivor(pair, "primary")
     address = pair.lab.address(primary)
-    with pair.load() as load:
+    with pair.load(writers=2, readers=1) as load:
         pair.operator("sh", "-ec", "ip address flush dev eth0; ip link set eth0 down", node=primary)
         pair.wait_alone(primary)
         assert not pair.lab.on(backup)
         wait_check(pair, primary, CRITICAL, address)
-        found = doctor.findings(pair, node=primary)
-        print(*(one.line() for one in found), sep="\n")
+        found = doctor.report(pair, node=primary).findings
         assert found[0].level == "danger" and address in found[0].text
         repair = f"ip address add {address}/{layout.PREFIX_LENGTH} dev eth0; ip link set eth0 up"
         pair.operator("sh", "-ec", repair, node=primary)
@@ -116,10 +89,10 @@ def test_a_primary_without_its_address_is_critical_until_the_repair(pair: Cluste
 
 
 def test_nodes_without_names_fail_over(pair: Cluster) -> None:
-    pair.operator("crm_attribute", "--name=priority-fencing-delay", "--update=5s")
+    pair.set_property("priority-fencing-delay", "5s")
     primary, backup = victim_and_survivor(pair, "primary")
     wait_check(pair, backup, OK)
-    with pair.load() as load:
+    with pair.load(writers=2, readers=1) as load:
         pair.lab.kill(primary)
         pair.wait_alone(backup)
         wait_served(pair, load)
@@ -138,7 +111,7 @@ def test_a_renamed_node_that_was_alone_serves_after_quorum_is_unblocked(pair: Cl
     lab.start("n1")
     wait_check(pair, "n1", CRITICAL, "quorum unblock")
     pair.operator("pcs", "quorum", "unblock", "--force")
-    wait_check(pair, "n1", WARNING, "db is primary")
+    wait_check(pair, "n1", WARNING, "ALONE")
     assert pair.operator("foodctl", "get", "kept").strip() == "yes"
 
     # Before Pacemaker 3.0.2, a delay for db would also apply to db2.

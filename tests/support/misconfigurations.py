@@ -29,7 +29,6 @@ class Case(NamedTuple):
     typed: str
     found: str  # "level name, level name"
     nodes: int = 2
-    live: bool = False  # it does no harm in a running cluster: its only fence agent is the lab's
     forecast: bool = False  # only the scheduler's forecast leads to what is found
 
 
@@ -59,14 +58,14 @@ CASES = {
     "the recipes for two nodes": Case("", ""),
     "the recipe for three nodes": Case("", "", nodes=3),
     # Can every node be fenced?
-    "fencing off": Case("pcs property set stonith-enabled=false", "danger fencing-off", live=True),
+    "fencing off": Case("pcs property set stonith-enabled=false", "danger fencing-off"),
     "fencing off, three nodes": Case("pcs property set stonith-enabled=false", "danger fencing-off", nodes=3),
     "a name that Pacemaker ignores before 3.0.2": Case("pcs property set fencing-enabled=false --force", ""),
-    "a node without a device": Case(ONLY_N2, "danger no-fence-device", live=True),
+    "a node without a device": Case(ONLY_N2, "danger no-fence-device"),
     "a host map, in other capitals": Case("pcs stonith update fencing pcmk_host_list= 'pcmk_host_map=N1:4;n2:5'", ""),
     "a disabled device": Case("pcs stonith disable fencing", "danger no-fence-device, danger no-fence-device"),
     "a device that only its target may use": Case(
-        "pcs constraint location fencing avoids n2", "danger no-fence-device", live=True
+        "pcs constraint location fencing avoids n2", "danger no-fence-device"
     ),
     "a device that avoids its target": Case(f"{ONLY_N2}; {IPMI}; pcs constraint location ipmi avoids n1", ""),
     "only kdump": Case(f"{ONLY_N2}; {KDUMP}", "danger no-fence-device"),
@@ -92,15 +91,11 @@ CASES = {
         f"{SCSI}; pcs node attribute n1 rack=a; pcs stonith level add 1 attrib%rack=a fencing", ""
     ),
     "an action that turns nothing off": Case(
-        "pcs stonith create weak fence_lab pcmk_host_list=n1 pcmk_reboot_action=status",
-        "danger node-left-running",
-        live=True,
+        "pcs stonith create weak fence_lab pcmk_host_list=n1 pcmk_reboot_action=status", "danger node-left-running"
     ),
     "method=cycle": Case(f"{IPMI} method=cycle", "danger method-cycle"),
     "method=cycle, but only off is ordered": Case(f"{IPMI} method=cycle; pcs property set stonith-action=off", ""),
-    "method=cycle at the lab's device": Case(
-        "pcs stonith update fencing method=cycle --force", "danger method-cycle", live=True
-    ),
+    "method=cycle at the lab's device": Case("pcs stonith update fencing method=cycle --force", "danger method-cycle"),
     "method=cycle by default": Case(
         "pcs stonith create gce fence_gce pcmk_host_list=n1 --force", "danger method-cycle, note virtual-machines"
     ),
@@ -120,7 +115,7 @@ CASES = {
     "external with sbd": Case(f"{SBD}; pcs resource update food external=true", "danger external"),
     "external, three nodes": Case("pcs resource update food external=true", "", nodes=3),
     # The fence race
-    "no delay": Case(f"{NO_DELAY}; pcs resource meta food priority=", "danger no-fencing-delay", live=True),
+    "no delay": Case(f"{NO_DELAY}; pcs resource meta food priority=", "danger no-fencing-delay"),
     "a delay without a priority": Case(f"{NO_TIE_DELAY}; pcs resource meta food priority=", "danger no-fencing-delay"),
     "only the priority's delay": Case(NO_TIE_DELAY, ""),
     "only a plain clone has a priority": Case(
@@ -144,14 +139,14 @@ CASES = {
     "a delay for one": Case(f"{NO_DELAY}; pcs stonith update fencing 'pcmk_delay_base=n1:0s;n2:5s' --force", ""),
     "a random delay": Case(f"{NO_DELAY}; pcs stonith update fencing pcmk_delay_max=15", ""),
     "a random delay beside the priority": Case(
-        "pcs stonith update fencing pcmk_delay_max=15", "warning competing-delays", live=True
+        "pcs stonith update fencing pcmk_delay_max=15", "warning competing-delays"
     ),
-    "quorum is ignored": Case("pcs property set no-quorum-policy=ignore", "danger quorum-ignored", live=True),
+    "quorum is ignored": Case("pcs property set no-quorum-policy=ignore", "danger quorum-ignored"),
     # Constraints
-    "a ban": Case("pcs resource ban food-clone n2 --promoted", "danger left-by-move", live=True),
+    "a ban": Case("pcs resource ban food-clone n2 --promoted", "danger left-by-move"),
     "a ban of the whole clone": Case("pcs resource ban food-clone n2", "danger left-by-move", nodes=3),
     "a move": Case("pcs resource move-with-constraint food-clone n2 --promoted", "danger left-by-move"),
-    "a preference": Case("pcs constraint location food-clone prefers n1", "danger preference", live=True),
+    "a preference": Case("pcs constraint location food-clone prefers n1", "danger preference"),
     "a small preference by a pattern": Case("pcs constraint location regexp%^food prefers n1=50", "warning preference"),
     "the handbook's preferred primary": Case(f"{RULE} role=Promoted score=-5 '#uname' ne n1", ""),
     "a rule about the promotion score": Case(f"{RULE} role=Promoted score=-INFINITY not_defined master-food", ""),
@@ -186,13 +181,13 @@ CASES = {
         f"{IN_A_GROUP}; pcs resource ban store n2 --promoted", "danger left-by-move"
     ),
     # Does Pacemaker look after food?
-    "maintenance mode": Case("pcs property set maintenance-mode=true", "danger maintenance", live=True),
-    "a node in maintenance": Case("pcs node maintenance n2", "danger maintenance", live=True),
+    "maintenance mode": Case("pcs property set maintenance-mode=true", "danger maintenance"),
+    "a node in maintenance": Case("pcs node maintenance n2", "danger maintenance"),
     "unmanaged, without monitors": Case(
         "pcs resource unmanage food-clone --monitor", "danger maintenance, danger no-monitor, danger no-monitor"
     ),
     "maintenance by default": Case("pcs resource defaults update maintenance=true", "danger maintenance"),
-    "standby": Case("pcs node standby n2", "danger standby", live=True),
+    "standby": Case("pcs node standby n2", "danger standby"),
     "standby, five nodes": Case("pcs node standby n2", "warning standby", nodes=5, forecast=True),
     "disabled": Case("pcs resource disable food-clone", "danger disabled"),
     "a low migration-threshold": Case("pcs resource meta food migration-threshold=1", "warning migration-threshold"),
@@ -206,7 +201,6 @@ CASES = {
     "a red node": Case(
         "pcs property set node-health-strategy=migrate-on-red; pcs node attribute n2 '#health-disk=red'",
         "danger no-failover",
-        live=True,
         forecast=True,
     ),
     "nobody may be promoted": Case("pcs resource meta food-clone promoted-max=0", "danger no-failover", forecast=True),

@@ -3,7 +3,7 @@
 They use pcs if it is installed, and otherwise Pacemaker's own tools, which also work alongside crmsh. Each command has
 the same effect on whichever node it is run.
 
-Invariant: a finding has a command only if a test runs it on a real cluster, and if it makes nothing worse when an
+Invariant: a finding has a command only if a test runs it with the real tools, and if it makes nothing worse when an
 operator pastes it now. Otherwise the command is "", and the finding's words say what to do.
 """
 
