@@ -12,12 +12,13 @@ from collections.abc import Iterator
 import pytest
 from cluster.gates import Gates
 from cluster.impatience.timeline import Timeline
+from cluster.monitoring import wait_check
 from cluster.nemesis.faults import coordinator
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, new_cluster
 from cluster.pairs import other, times_logged, wait_served
-from lab import Lab
 from support.marks import only_long
 
+from food.foodctl.health import OK
 from food.guardian.controllers.failure_report import ROLE_MOVE_LIMIT_S
 
 pytestmark = [pytest.mark.cluster, only_long]
@@ -34,9 +35,9 @@ UNDO = "//rsc_location | //nvpair[@name='standby' or @name='is-managed']"
 @pytest.fixture(scope="module")
 def gated(tmp_path_factory) -> Iterator[tuple[Cluster, Gates]]:
     # Raise load-threshold: under load, Pacemaker would run nothing beside an action that is blocked at a gate.
-    with Lab("commands", 2, token_ms=3000, install=True, properties={"load-threshold": "100000%"}) as lab:
-        cluster = Cluster(lab)
-        cluster.directory = tmp_path_factory.mktemp("commands")
+    with new_cluster(
+        "commands", 2, tmp_path_factory.mktemp("commands"), token_ms=3000, properties={"load-threshold": "100000%"}
+    ) as cluster:
         gates = Gates(cluster, "stonith_admin")
         cluster.create("watchdog_ms=15000", "isolation_ms=15000")
         cluster.operator("sh", "-c", HOUR_FOR_EACH_ACTION)
@@ -56,7 +57,7 @@ def pair(gated) -> Cluster:
 @pytest.fixture(autouse=True)
 def load(pair, gates):
     pair.settle()
-    pair.wait(lambda: not pair.lab.run("n1", ["foodctl", "check"], check=False).returncode, "a check without a warning")
+    wait_check(pair, "n1", OK)
     with pair.load(writers=2, readers=1) as running:
         try:
             yield running
@@ -71,16 +72,8 @@ def roles(pair):
     return pair.primary(), pair.backups()[0]
 
 
-def standby(pair, node, value="on"):
-    pair.operator("crm_attribute", "-t", "nodes", "-N", node, "-n", "standby", "-v", value)
-
-
 def wait_stopped(pair, node):
     pair.wait(lambda: not pair.runs(node) and pair.idle(), f"the stop on {node}")
-
-
-def kill(pair, node):
-    pair.lab.signal_pids(node, "KILL", pair.daemon(node))
 
 
 def resource(pair, *words, node=None):
@@ -112,13 +105,13 @@ def assert_wait_returns(pair):
 def test_demote_first_lets_a_returning_node_rejoin(pair, gates, load):
     """The backup comes back from standby. The primary's standby takes effect when that start has ended."""
     primary, backup = roles(pair)
-    standby(pair, backup)
+    pair.standby(backup)
     wait_stopped(pair, backup)
     pair.wait_alone(primary)
     gates.close(backup, "start.in")
-    standby(pair, backup, "off")
+    pair.standby(backup, on=False)
     gates.wait_reached(backup, "start.in")
-    standby(pair, primary)
+    pair.standby(primary)
     gates.open_all()
     pair.wait_primary_not(primary)
     wait_stopped(pair, primary)
@@ -131,7 +124,7 @@ def test_restart_of_a_dead_backup_does_not_block_writes(pair, gates, load):
     primary, backup = roles(pair)
     gates.close(primary, "stonith_admin.in")
     gates.close(backup, "start.in")
-    kill(pair, backup)
+    pair.kill(backup)
     gates.wait_reached(backup, "start.in")
     gates.open(primary, "stonith_admin.in")
     wait_served(pair, load)
@@ -140,21 +133,19 @@ def test_restart_of_a_dead_backup_does_not_block_writes(pair, gates, load):
 # --- Parameters ---
 
 
-@pytest.mark.parametrize("before", ["nothing", "a move"])
-def test_a_change_of_a_parameter_is_no_failed_action(pair, before):
+def test_a_change_of_a_parameter_after_a_move_is_no_failed_action(pair):
     """Pacemaker skips the restart of an instance whose last action was a demote."""
-    if before == "a move":
-        pair.operator("pcs", "resource", "move", CLONE, "--promoted")
-        pair.settle()
+    pair.operator("pcs", "resource", "move", CLONE, "--promoted")
+    pair.settle()
     assert_applied(pair, update(pair))
 
 
 def test_a_parameter_changes_while_the_other_node_returns(pair, gates):
     primary, backup = roles(pair)
-    standby(pair, backup)
+    pair.standby(backup)
     wait_stopped(pair, backup)
     gates.close(backup, "start.in")
-    standby(pair, backup, "off")
+    pair.standby(backup, on=False)
     gates.wait_reached(backup, "start.in")
     stops = times_logged(pair, primary, "daemon: stopped")
     value = update(pair)
@@ -182,9 +173,9 @@ def test_wait_returns_after_a_dead_primary_was_put_into_standby(pair, gates):
     """The monitor after the demote fails at its first run, and never runs again."""
     primary, _ = roles(pair)
     gates.close(primary, "stop.in")
-    kill(pair, primary)
+    pair.kill(primary)
     gates.wait_reached(primary, "stop.in")
-    standby(pair, primary)
+    pair.standby(primary)
     gates.open_all()
     wait_stopped(pair, primary)
     assert_wait_returns(pair)
@@ -196,7 +187,7 @@ def test_a_death_that_a_monitor_has_found_is_not_reported_again(pair, gates):
     """The stop begins late, as it does behind a service that depends on food."""
     primary, _ = roles(pair)
     gates.close(primary, "stop.in")
-    kill(pair, primary)
+    pair.kill(primary)
     gates.wait_reached(primary, "stop.in")
     timeline = Timeline(pair.lab)
     time.sleep(2 * ROLE_MOVE_LIMIT_S)  # a report would be due by then

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 from cluster import recipes
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
-from lab import Lab, initial_files
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, new_cluster
+from lab import initial_files
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
@@ -17,9 +17,7 @@ pytestmark = pytest.mark.cluster
 @pytest.fixture
 def by_crmsh(tmp_path: Path) -> Iterator[Cluster]:
     """Provide a separate cluster that was set up without pcs."""
-    with Lab("crmsh-tests", 3, install=True) as lab:
-        cluster = Cluster(lab)
-        cluster.directory = tmp_path
+    with new_cluster("crmsh", 2, tmp_path) as cluster:
         yield cluster
 
 
@@ -55,5 +53,4 @@ def test_crmsh_alone(by_crmsh: Cluster, tmp_path: Path) -> None:
         cluster.settle()
         cluster.operator("crm", "resource", "clear", CLONE)
         cluster.settle()
-    print(cluster.operator("crm", "status"))
     assert_clean(load)

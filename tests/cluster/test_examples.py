@@ -6,7 +6,7 @@ import ast
 import re
 
 import pytest
-from cluster.operations import CLONE, Cluster
+from cluster.operations import Cluster
 from lab import packages
 from support.marks import only_long
 from support.paths import ROOT
@@ -41,7 +41,7 @@ def example(guide: str, heading: str) -> str:
 def test_the_callers_see_no_error(settled: Cluster) -> None:
     leading = example("locks.md", "Elect a leader in Python")
     assert "term.wait(60)" in leading
-    leading = ITS_FUNCTIONS + leading.replace("term.wait(60)", "term.wait(0.05)")
+    leading = ITS_FUNCTIONS + leading.replace("term.wait(60)", "term.wait(0.1)")
     following = example("python.md", "Watch for changes")
     endpoints = ",".join(f"{settled.lab.address(node)}:{settled.client_port}" for node in settled.hosts)
     env = {**settled.client_env(settled.directory), "FOOD_ENDPOINTS": endpoints, "PYTHONPATH": str(ROOT)}
@@ -64,12 +64,11 @@ def test_the_callers_see_no_error(settled: Cluster) -> None:
         try:
             go_on("the start")
             first = settled.primary()
-            settled.operator("pcs", "resource", "move", CLONE, "--promoted")
+            settled.operator("foodctl", "switchover")
             second = settled.wait_primary_not(first)
             go_on("a move")
             settled.settle()
-            pid = settled.daemon(second)
-            settled.operator("kill", "-KILL", str(pid), node=second)
+            pid = settled.kill(second)
             third = settled.wait_primary_not(second)
             go_on("the death of the daemon")
             settled.wait_restarted(second, pid)  # until then, its attributes may show a healthy cluster
@@ -77,21 +76,15 @@ def test_the_callers_see_no_error(settled: Cluster) -> None:
             settled.lab.kill(third)
             settled.wait_primary_not(third)
             go_on("a power loss")
-            settled.lab.wait_fenced(third)
-            settled.lab.start(third)
-            settled.lab.wait_online()
-            settled.settle()
+            settled.repair()
             go_on("all that")
         finally:
             for program in running:
                 program.kill()
                 program.wait()
 
-    def leads() -> bool:
-        return "cron/leader" in settled.operator("foodctl", "list", "cron/")
-
+    assert "cron/leader" in settled.operator("foodctl", "list", "cron/")
     # The lease's expiry takes a revision. During the next test's load, that would look like a duplicated write.
-    assert leads()
-    settled.wait(lambda: not leads(), "the end of the killed program's lease")
+    settled.empty_store()
     found = numbers()
     assert found == list(range(found[0], found[0] + len(found))), "a change is missing, doubled or out of order"

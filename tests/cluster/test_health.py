@@ -3,22 +3,23 @@
 import contextlib
 
 import pytest
-from cluster.operations import Cluster, assert_clean
+from cluster import doctor
+from cluster.monitoring import wait_check, wait_condition
+from cluster.operations import assert_clean, new_cluster
 from cluster.pairs import victim_and_survivor, wait_served
-from lab import Lab
 from support.marks import only_long
+
+from food.conditions.catalog import Code
+from food.foodctl.health import CRITICAL, OK, WARNING
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-WARNING, CRITICAL = 1, 2
 METRICS = "http://127.0.0.1:2381"
 
 
 @pytest.fixture(scope="module")
 def lab_of_two(tmp_path_factory):
-    with Lab("health", 2, token_ms=3000, install=True, disk_mib=128) as lab:
-        cluster = Cluster(lab)
-        cluster.directory = tmp_path_factory.mktemp("health")
+    with new_cluster("health", 2, tmp_path_factory.mktemp("health"), token_ms=3000, disk_mib=128) as cluster:
         cluster.create("metrics_port=2381")
         yield cluster
 
@@ -27,26 +28,20 @@ def lab_of_two(tmp_path_factory):
 def two(lab_of_two):
     lab_of_two.repair()
     yield lab_of_two
-    wait_checked(lab_of_two, "n1", 0, "2 of 2 in sync")
+    wait_check(lab_of_two, "n1", OK, "2 of 2 in sync")
 
 
-def shell(cluster, node, script):
-    return cluster.lab.run(node, ["sh", "-c", script], check=False).stdout
+def wait_output(cluster, node, script, text):
+    cluster.wait(lambda: text in cluster.sh(node, script, check=False), f"{text!r} from {script}")
 
 
-def wait_checked(cluster, node, level, words):
-    def told():
-        done = cluster.lab.run(node, ["foodctl", "check"], check=False)
-        return done.returncode == level and words in done.stdout
-
-    cluster.wait(told, f"exit code {level} and {words!r} of the check on {node}")
-
-
-def wait_told(cluster, node, level, words):
-    """Wait until check, status, the doctor, the metrics and crm_mon all show these words."""
-    wait_checked(cluster, node, level, words)
-    for script in "foodctl status", "foodctl doctor", f"curl -s {METRICS}/metrics | grep ^food_trouble", "crm_mon -A1":
-        cluster.wait(lambda script=script: words in shell(cluster, node, script), f"{words!r} from {script}")
+def wait_told(cluster, node, level, code):
+    """Wait until status, check, the doctor, the metrics and crm_mon all show a condition."""
+    text = wait_condition(cluster, node, code)
+    wait_check(cluster, node, level, text)
+    assert any(text in finding.line() for finding in doctor.report(cluster, "--timeout=3", node=node).findings)
+    wait_output(cluster, node, f"curl -s {METRICS}/metrics", f'code="{code}"')
+    wait_output(cluster, node, "crm_mon -A1", text)
 
 
 @contextlib.contextmanager
@@ -60,7 +55,7 @@ def large_packets_lost(cluster, source):
         lab.run(node, ["nft", table])
     try:
         # This put's condition fails only once it is in the log, so it takes no revision that would confuse the load.
-        shell(cluster, source, f"foodctl --timeout 1 put --if-revision 1 large {'x' * 6000}")
+        cluster.sh(source, f"foodctl --timeout 1 put --if-revision 1 large {'x' * 6000}", check=False)
         yield
     finally:
         for node in lab.nodes:
@@ -69,12 +64,12 @@ def large_packets_lost(cluster, source):
 
 
 def test_a_wrong_mtu_between_two_is_critical(two):
-    primary, backup = victim_and_survivor(two, "primary")
+    primary = two.primary()
     with two.load() as load:
         with large_packets_lost(two, primary):
-            wait_told(two, primary, CRITICAL, f"entries do not reach {backup}")
-            two.wait(lambda: "MTU" in shell(two, primary, f"curl -s {METRICS}/health"), "the cause at /health")
-            assert "Failover: ready" not in shell(two, primary, "foodctl status")
+            wait_told(two, primary, CRITICAL, Code.ENTRIES_NOT_DELIVERED)
+            wait_output(two, primary, f"curl -s {METRICS}/health", "MTU")
+            assert "Failover: ready" not in two.sh(primary, "foodctl status", check=False)
         wait_served(two, load)
     assert_clean(load)
     assert two.primary() == primary and not two.failures()
@@ -90,26 +85,26 @@ def test_two_of_three_continue_without_a_primary_whose_large_packets_are_lost(se
 
 
 @pytest.mark.parametrize(
-    ("harm", "mend", "words"),
+    ("harm", "mend", "code"),
     [
         (
             "mv /etc/corosync/authkey /run/away",
             "mv /run/away /etc/corosync/authkey",
-            "food would fail at its next start",
+            Code.START_WOULD_FAIL,
         ),
         (
             "mount -o remount,nr_inodes=$(($(df --output=iused /var/lib/food | tail -1) + 20)) /var/lib/food",
             "mount -o remount,nr_inodes=100000 /var/lib/food",
-            "hardly any inodes",
+            Code.FEW_INODES,
         ),
     ],
     ids=["the secret is gone", "inodes"],
 )
-def test_health_condition_of_a_backup_is_reported_at_the_primary(two, harm, mend, words):
+def test_health_condition_of_a_backup_is_reported_at_the_primary(two, harm, mend, code):
     backup, primary = victim_and_survivor(two, "backup")
     two.operator("sh", "-c", harm, node=backup)
     try:
-        wait_told(two, primary, WARNING, words)
+        wait_told(two, primary, WARNING, code)
     finally:
         two.operator("sh", "-c", mend, node=backup)
 
@@ -124,9 +119,11 @@ def test_a_link_that_is_added_is_used(two):
         two.operator("sed", "-i", "-E", add, "/etc/corosync/corosync.conf", node=node)
     two.operator("corosync-cfgtool", "-R")
     for node in lab.nodes:
-        two.wait(lambda node=node: "10.78.0." in shell(two, node, "ss -Htn state established dport 10000"), "the link")
-    two.wait(lambda: shell(two, primary, "corosync-cfgtool -s").count("\tconnected") == 2, "Corosync's second link")
+        wait_output(two, node, "ss -Htn state established dport 10000", "10.78.0.")
+    two.wait(
+        lambda: two.sh(primary, "corosync-cfgtool -s", check=False).count("\tconnected") == 2, "Corosync's second link"
+    )
     lab.cut(backup)
-    two.wait(lambda: "revision" in shell(two, primary, "foodctl put after cut"), "a write over the new link")
-    wait_checked(two, primary, 0, "2 of 2 in sync")
+    two.wait(lambda: two.sh(primary, "foodctl put after cut", check=False), "a write over the new link")
+    wait_check(two, primary, OK, "2 of 2 in sync")
     assert [two.daemon(node) for node in lab.nodes] == daemons

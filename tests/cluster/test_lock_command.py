@@ -25,10 +25,9 @@ def resume(process: subprocess.Popen) -> None:
 
 
 @only_long
-def test_commands_under_locks_through_a_failover(two_nodes: Cluster, readable_path: Path) -> None:
+def test_commands_under_locks_through_a_failover(settled_pair: Cluster, readable_path: Path) -> None:
     """Fencing fails at first, so the pause lasts until the test has seen what it needs to."""
-    cluster, lab, here = two_nodes, two_nodes.lab, readable_path
-    cluster.settle()
+    cluster, lab, here = settled_pair, settled_pair.lab, readable_path
     endpoints = ",".join(f"{lab.address(node)}:{cluster.client_port}" for node in cluster.hosts)
     env = cluster.client_env(here) | {"FOOD_ENDPOINTS": endpoints}
     with ExitStack() as stack:

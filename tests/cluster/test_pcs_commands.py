@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from xml.etree import ElementTree
 
 import pytest
-from cluster.operations import Cluster
-from lab import Lab, layout
+from cluster.operations import Cluster, new_cluster
+from lab import layout
 from lab.clone import COMMAND_S
 from support.marks import only_long
 from support.pcs_extraction import all_commands, sources
@@ -44,13 +44,12 @@ SAMPLE_OPTIONS = {"no-quorum-policy": "stop", "stop-all-resources": "false", "st
 
 
 @pytest.fixture(scope="module")
-def pair() -> Iterator[Cluster]:
-    with Lab("pcs-commands", 2, install=True) as lab:
-        cluster = Cluster(lab)
+def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with new_cluster("pcs-commands", 2, tmp_path_factory.mktemp("pcs")) as cluster:
         cluster.create()
         agent = (layout.PACKAGE / "guest" / "fence_lab").read_text()
         agent = agent.replace("<parameters>", f"<parameters>{IPMI_PARAMETERS}")
-        lab.run("n1", ["install", "/dev/stdin", "/usr/sbin/fence_ipmilan"], input=agent)
+        cluster.lab.run("n1", ["install", "/dev/stdin", "/usr/sbin/fence_ipmilan"], input=agent)
         yield cluster
 
 

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 from collections.abc import Iterator
 
 import pytest
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, pattern_of
 from cluster.pairs import victim_and_survivor, wait_served
 from lab import packages
 from support.marks import only_long
+
+from food.conditions.catalog import Code
 
 pytestmark = [pytest.mark.cluster, only_long]
 
@@ -22,19 +25,16 @@ mkdir -p /usr/local/other/bin /usr/local/other/lib
 cp --remove-destination {REAL_PYTHON} /usr/local/other/bin/python3
 ln -sf /usr/lib/{os.path.basename(REAL_PYTHON)} /usr/local/other/lib/
 ln -sf /usr/local/other/bin/python3 {packages.PYTHON}"""
-FAULT = "cannot use pyzmq and msgpack"
 
 
 @pytest.fixture
-def pair(two_nodes: Cluster) -> Iterator[Cluster]:
-    """Two healthy nodes. Python is switched back after the test."""
-    two_nodes.settle()
-    yield two_nodes
-    switch_back(two_nodes, *two_nodes.on())
-    two_nodes.operator("crm_resource", "--clear", "--resource", CLONE)
-    if two_nodes.failures():
-        two_nodes.operator("crm_resource", "--cleanup", "--resource", RESOURCE)
-    two_nodes.repair()
+def pair(settled_pair: Cluster) -> Iterator[Cluster]:
+    """Provide two healthy nodes. Python is switched back after the test."""
+    yield settled_pair
+    switch_back(settled_pair, *settled_pair.on())
+    settled_pair.operator("crm_resource", "--clear", "--resource", CLONE)
+    if settled_pair.failures():  # a failed start keeps the cluster from settling
+        settled_pair.operator("crm_resource", "--cleanup", "--resource", RESOURCE)
 
 
 def switch(cluster: Cluster) -> None:
@@ -42,7 +42,7 @@ def switch(cluster: Cluster) -> None:
     for node in cluster.hosts:
         cluster.lab.run(node, ["sh", "-c", SWITCH])
     for node in cluster.hosts:
-        cluster.wait_state(node, FAULT)
+        cluster.wait_state(node, Code.AGENT_BROKEN)
     cluster.wait(lambda: cluster.score(cluster.backups()[0]) is None and cluster.idle(), "a backup without a score")
     assert [cluster.daemon(node) for node in cluster.hosts] == daemons and not cluster.failures()
 
@@ -52,7 +52,8 @@ def switch_back(cluster: Cluster, *nodes: str) -> None:
         cluster.lab.run(node, ["ln", "-sf", os.path.basename(REAL_PYTHON), packages.PYTHON])
 
 
-def foodctl(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
+def with_real_python(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run foodctl with the interpreter that still has its libraries."""
     return cluster.lab.run(cluster.on()[0], [REAL_PYTHON, "/usr/local/bin/foodctl", *arguments], check=False)
 
 
@@ -60,7 +61,7 @@ def assert_only_backup_survives(cluster: Cluster, primary: str, backup: str) -> 
     """The primary is stopped without fencing and cannot start. The backup is left alone until Python is repaired."""
     pid = cluster.daemon(backup)
     cluster.wait(
-        lambda: any("switch back" in one.reason and "start" in one.operation for one in cluster.failures()),
+        lambda: any("switch back" in one.reason and "_start_" in one.operation for one in cluster.failures()),
         "a failed start",
     )
     cluster.wait(cluster.idle, "Pacemaker's last transition")
@@ -72,18 +73,19 @@ def assert_only_backup_survives(cluster: Cluster, primary: str, backup: str) -> 
 
 def test_the_daemons_keep_serving_and_a_move_is_refused_or_fails_safely(pair: Cluster) -> None:
     primary, backup = victim_and_survivor(pair, "primary")
-    with pair.load() as load:
+    with pair.load(writers=2, readers=1) as load:
         switch(pair)
         wait_served(pair, load)
 
         def is_blocked() -> bool:
-            blockers = json.loads(foodctl(pair, "status", "--output", "json").stdout)["failover"]["obstacles"]
+            blockers = json.loads(with_real_python(pair, "status", "--output", "json").stdout)["failover"]["obstacles"]
             return [(one["lost"], one["code"]) for one in blockers] == [(primary, "blocked_agent_broken")]
 
         pair.wait(is_blocked, "a blocker for the failover to the backup")
-        check, switchover = foodctl(pair, "check"), foodctl(pair, "switchover")
-        assert check.returncode == 1 and FAULT in check.stdout and "failover_ready=0" in check.stdout
-        assert switchover.returncode and "the demote would fail" in switchover.stderr
+        check, switchover = with_real_python(pair, "check"), with_real_python(pair, "switchover")
+        assert check.returncode == 1 and "failover_ready=0" in check.stdout
+        assert re.search(pattern_of(Code.AGENT_BROKEN), check.stdout)
+        assert switchover.returncode and "demote" in switchover.stderr
         assert pair.primary() == primary
 
         pair.operator("crm_resource", "--ban", "--promoted", "--resource", CLONE, "--node", primary)
@@ -94,9 +96,9 @@ def test_the_daemons_keep_serving_and_a_move_is_refused_or_fails_safely(pair: Cl
 
 def test_a_hung_primary_is_still_noticed_and_stopped(pair: Cluster) -> None:
     primary, backup = victim_and_survivor(pair, "primary")
-    with pair.load() as load:
+    with pair.load(writers=2, readers=1) as load:
         switch(pair)
-        pair.operator("kill", "-STOP", str(pair.daemon(primary)), node=primary)
+        pair.kill(primary, signal="STOP")
         assert_only_backup_survives(pair, primary, backup)
         wait_served(pair, load)
     assert_clean(load)
@@ -107,13 +109,13 @@ def test_the_survivor_of_a_node_loss_keeps_running(pair: Cluster, role: str) -> 
     """A primary continues alone. A backup is promoted once Python is repaired, without a cleanup."""
     victim, survivor = victim_and_survivor(pair, role)
     pid = pair.daemon(survivor)
-    with pair.load() as load:
+    with pair.load(writers=2, readers=1) as load:
         switch(pair)
         switch_back(pair, victim)  # so that it can start after the test
         pair.lab.kill(victim)
         pair.lab.wait_fenced(victim)
         pair.wait(pair.idle, "the transition after the fencing")
-        assert FAULT in pair.states()[survivor]
+        assert pair.shows(survivor, Code.AGENT_BROKEN)
         if role == "primary":
             switch_back(pair, survivor)
         pair.wait_alone(survivor)

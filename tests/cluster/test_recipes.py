@@ -28,7 +28,7 @@ def without_vip(settled: Cluster) -> Iterator[Cluster]:
 def test_a_virtual_ip_follows_the_primary(without_vip: Cluster) -> None:
     cluster = without_vip
     before = recipes.undisturbed(cluster)
-    with cluster.load() as load:
+    with cluster.load(writers=2, readers=1) as load:
         for line in recipes.shell("vip.pcs.sh"):
             cluster.operator("sh", "-ec", line)
         recipes.wait_vip(cluster)
@@ -45,7 +45,7 @@ def test_a_virtual_ip_follows_the_primary(without_vip: Cluster) -> None:
         recipes.wait_vip(cluster)
         wait_served(cluster, load)
         old = cluster.primary()
-        cluster.operator("kill", "-KILL", str(cluster.daemon(old)), node=old)
+        cluster.kill(old)
         cluster.wait_primary_not(old)
         recipes.wait_vip(cluster)
         wait_served(cluster, load)

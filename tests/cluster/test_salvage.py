@@ -1,4 +1,7 @@
-"""The recovery page's steps for a store that no longer fits into memory, typed as they are printed."""
+"""The recovery page's steps for a store that no longer fits into memory, typed as they are printed.
+
+tests/processes/test_short_of_memory.py salvages a store that really is too large.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +12,16 @@ from cluster.operations import RESOURCE, Cluster
 from support.marks import only_long
 from support.paths import ROOT
 
+from food.conditions.catalog import Code
+
 pytestmark = [pytest.mark.cluster, only_long]
 
 PAGE = ROOT / "deploy" / "handbook" / "guides" / "recovery.md"
-# A daemon that runs under a limit on its data, for the parameter `daemon`.
-LIMITED = """\
-import resource, sys
-resource.setrlimit(resource.RLIMIT_DATA, (150 << 20, 150 << 20))
+# For the parameter `daemon`: it fails to start until the old data directory has been moved away.
+FAILING = """\
+import os, sys
+if not os.path.exists("/var/lib/food/food.full"):
+    sys.exit("out of memory")
 sys.path.insert(0, "/usr/local/lib/food")
 from food.daemon.__main__ import main
 sys.exit(main())
@@ -35,37 +41,35 @@ def steps() -> list[tuple[bool, str]]:
 
 
 def test_the_cluster_is_rebuilt_without_a_prefix(settled: Cluster) -> None:
-    cluster, nodes, limited = settled, settled.lab.nodes, "/var/lib/food/limited.py"
-    cluster.empty_store()  # what earlier tests have written may not fit under the limit
+    cluster, nodes, failing = settled, settled.lab.nodes, "/var/lib/food/failing.py"
+    cluster.empty_store()
     cluster.operator("foodctl", "put", "/dear/lamp", "on")
-    fill = "for n in $(seq 130); do head -c 1048576 /dev/zero | tr '\\0' x | foodctl put /registry/events/$n -; done"
-    cluster.lab.run(nodes[0], ["sh", "-c", fill], timeout_s=600)
+    cluster.operator("foodctl", "put", "/registry/events/1", "junk")
     cluster.operator("pcs", "resource", "disable", RESOURCE, "--wait")
     for node in nodes:
-        cluster.lab.run(node, ["sh", "-c", f"cat > {limited}; chmod 644 {limited}"], input=LIMITED)
-    cluster.operator("pcs", "resource", "update", RESOURCE, f"daemon={limited}")
+        cluster.lab.run(node, ["sh", "-c", f"cat > {failing}; chmod 644 {failing}"], input=FAILING)
+    cluster.operator("pcs", "resource", "update", RESOURCE, f"daemon={failing}")
     try:
         cluster.operator("pcs", "resource", "enable", RESOURCE)
-        status = ["crm_mon", "-1"]
-        cluster.wait(
-            lambda: cluster.lab.run(nodes[0], status).stdout.count("out of memory") >= 3, "three failed starts"
-        )
+        cluster.wait(lambda: {one.node for one in cluster.failures()} == {*nodes}, "three failed starts")
         chosen, positions = nodes[0], {}
         for everywhere, command in steps():
             if "member bootstrap" in command:
                 for node in nodes:
-                    cluster.wait_state(node, "no node has data")
+                    cluster.wait_state(node, Code.ALL_STORES_LOST)
             for node in nodes if everywhere else [chosen]:
                 said = cluster.lab.run(node, ["sh", "-c", command], timeout_s=300).stdout
                 if found := re.search(r"EPOCH (\d+), POSITION (\d+)", said):
-                    assert "130.0 MiB  /registry/events/" in said
+                    assert "/registry/events/" in said
                     positions[node] = int(found[1]), int(found[2])
             chosen = max(positions, key=positions.__getitem__, default=chosen)
-        assert len(positions) == len(nodes) and "130 left out" in said
+        assert len(positions) == len(nodes)
+        assert cluster.operator("foodctl", "list", "--count") == "1\n"
         assert cluster.operator("foodctl", "get", "/dear/lamp") == "on"
     finally:
         cluster.operator("pcs", "resource", "update", RESOURCE, "daemon=")
+        cluster.wait(lambda: all(cluster.runs_with(node, "daemon") != failing for node in nodes), "the restarts")
         for node in nodes:
-            cluster.lab.run(node, ["rm", "-rf", limited, "/var/lib/food/food.full", "/var/lib/food/food.backup"])
+            cluster.lab.run(node, ["rm", "-rf", failing, "/var/lib/food/food.full", "/var/lib/food/food.backup"])
     cluster.repair()
     cluster.assert_converged()

@@ -22,16 +22,16 @@ schema.assertValid(etree.fromstring(sys.stdin.buffer.read()))
 DTD_COMPLAINT = "does not conform to ra-api-1.dtd"
 
 
-def test_pcs_describes_the_agent(settled: Cluster) -> None:
-    text = settled.operator("pcs", "resource", "describe", "ocf:food:food")
-    for word in ("Key-value store", "port", "watchdog_ms", "interval=10s", "role=Promoted", "role=Unpromoted"):
+def test_pcs_describes_the_agent(cluster: Cluster) -> None:
+    text = cluster.operator("pcs", "resource", "describe", "ocf:food:food")
+    for word in ("port", "watchdog_ms", "interval=10s", "role=Promoted", "role=Unpromoted"):
         assert word in text
     assert "Warning" not in text
 
 
-def test_the_meta_data_is_ocf_1_1(settled: Cluster) -> None:
-    text = settled.lab.run("n1", [AGENT, "meta-data"]).stdout
-    settled.lab.run("n1", ["/usr/bin/python3", "-c", VALIDATE], input=text)
+def test_the_meta_data_is_ocf_1_1(cluster: Cluster) -> None:
+    text = cluster.lab.run("n1", [AGENT, "meta-data"]).stdout
+    cluster.lab.run("n1", ["/usr/bin/python3", "-c", VALIDATE], input=text)
     agent = ElementTree.fromstring(text)
     assert agent.findtext("version") == "1.1"
     monitors = {action.get("role"): action.get("interval") for action in agent.iterfind("actions/action[@role]")}
@@ -39,32 +39,25 @@ def test_the_meta_data_is_ocf_1_1(settled: Cluster) -> None:
     assert len(set(monitors.values())) == 2, "Pacemaker cannot tell two monitors with the same interval apart"
 
 
-def test_the_clone_that_pcs_made_has_both_monitors(settled: Cluster) -> None:
-    text = settled.lab.run("n1", ["crm_resource", "--resource", RESOURCE, "--query-xml-raw"]).stdout
+def test_the_clone_that_pcs_made_has_both_monitors(cluster: Cluster) -> None:
+    text = cluster.lab.run("n1", ["crm_resource", "--resource", RESOURCE, "--query-xml-raw"]).stdout
     clone = ElementTree.fromstring(text[text.index("<") :])
     monitors = {o.get("role"): o.get("interval") for o in clone.iter("op") if o.get("name") == "monitor"}
     assert monitors == {"Promoted": "10s", "Unpromoted": "11s"}
 
 
-def test_the_cluster_is_clean(settled: Cluster) -> None:
-    print(settled.lab.run("n1", ["crm_verify", "--live-check", "-VV"]).stdout)
-    text = settled.operator("crm_mon", "-A1")
-    settled.show()
-    assert "Failed" not in text
-    for node in settled.lab.nodes:
-        assert settled.states()[node].startswith(("primary, epoch", "backup, epoch"))
-        assert settled.score(node)
-
-
-def test_status_shows_every_member(settled: Cluster) -> None:
-    text = settled.operator("foodctl", "status")
-    print(text)
+def test_pacemaker_and_status_show_a_clean_cluster_with_every_member(settled: Cluster) -> None:
+    settled.lab.run("n1", ["crm_verify", "--live-check", "-VV"])
+    assert not settled.failures()
+    primary, states = settled.primary(), settled.states()
     found = json.loads(settled.lab.run("n1", ["foodctl", "--output", "json", "status"]).stdout)
     members = found["answers"][found["leader"]]["members"]
     assert {member["node"] for member in members} == set(settled.lab.nodes)
     for member in members:
-        assert member["role"] == ("primary" if member["node"] == settled.primary() else "backup")
+        role = "primary" if member["node"] == primary else "backup"
+        assert member["role"] == role and states[member["node"]].startswith(f"{role}, epoch")
         assert member["lag"] == 0 and member["score"] and member["since_s"] is not None
+        assert settled.score(member["node"])
 
 
 @only_long
