@@ -16,7 +16,7 @@ from support.paths import ROOT
 
 PLAYBOOKS = ROOT / "deploy/ansible"
 OLDEST = ("ansible-core==2.14.*",)  # RHEL 9 and Debian 12
-NEWEST = ("ansible-core", "ansible-lint==26.11.0")  # pinned like ruff, because other versions find other faults
+NEWEST = ("ansible-core==2.19.*", "ansible-lint==26.11.0")  # pinned like ruff: other versions find other faults
 PLAYBOOK_S = 1200.0
 SUDO_PATH = "/sbin:/bin:/usr/sbin:/usr/bin"  # RHEL's, without food's commands
 

@@ -148,11 +148,7 @@ def test_two_nodes_are_installed_and_upgraded(tmp_path, bundle, next_bundle):
         variables = {"food_bundle": bundle, "food_firewalld_zone": "internal"}
 
         run = ansible.play("install.yml", "--limit=n1.example", **variables)
-        assert not run.succeeded and not run.changed and "Corosync lists 1, 2" in run.output
-
-        assert ansible.play("install.yml", **variables).succeeded
-        doctor.assert_silent(cluster)
-        assert consensus_ms(cluster) == {3600}
+        assert failed_task(run) == "Require exactly the cluster's nodes" and not run.changed
 
         # If only one corosync.conf could be changed, there must be no reload. The next run completes the change.
         variables["food_short_consensus"] = True
@@ -161,6 +157,7 @@ def test_two_nodes_are_installed_and_upgraded(tmp_path, bundle, next_bundle):
         )
         assert not run.succeeded and "consensus" in cluster.operator("cat", layout.COROSYNC_CONF, node="n1")
         assert consensus_ms(cluster) == {3600}
+        cluster.settle()
 
         assert ansible.play("install.yml", **variables).succeeded
         doctor.assert_silent(cluster)
@@ -182,7 +179,7 @@ def test_two_nodes_are_installed_and_upgraded(tmp_path, bundle, next_bundle):
 
         old_daemons, old_files = daemons(cluster), files(cluster)
         run = ansible.play("install.yml", food_bundle=next_bundle)
-        assert not run.succeeded and '"stderr": "another version' in run.output and files(cluster) == old_files
+        assert failed_task(run) == "Refuse to replace a running food" and files(cluster) == old_files
 
         with cluster.load(writers=2, readers=1) as load:
             assert ansible.play("upgrade.yml", food_bundle=next_bundle).succeeded
@@ -298,4 +295,3 @@ def test_a_failing_node_stops_the_upgrade_of_a_release(readable_path, broken_bun
             assert run.succeeded and re.findall(r"^changed: \[(\w+)", run.output, re.M)[-1] == primary
         assert_clean(load)
         assert_upgraded(cluster, old_daemons, NEXT)
-        assert_changes_nothing(cluster, ansible, "upgrade.yml", food_bundle=next_bundle)

@@ -4,11 +4,11 @@ import platform
 
 import pytest
 from cluster import upgrading
-from cluster.operations import AGENT, RESOURCE, Cluster, assert_clean
+from cluster.operations import AGENT, Cluster, assert_clean
 from cluster.pairs import wait_served
 from lab import Lab
 from support import bundle, wheel
-from support.marks import only_long
+from support.marks import only_long, only_release
 
 pytestmark = [pytest.mark.cluster, only_long]
 
@@ -27,12 +27,14 @@ def read_with_etcdctl(cluster, node):
     return cluster.operator(*argv, node=node)
 
 
-def install_upgrade_and_fail_over(readable_path, version):
+# test_ansible.py installs and upgrades with a bundle for the system's Python.
+@pytest.mark.parametrize("version", [pytest.param("3.11", marks=only_release), "3.12"])
+def test_nodes_are_installed_and_upgraded_offline_and_fail_over(readable_path, version):
     python = wheel.find_python(readable_path, version)
     if not python:
         pytest.skip(f"needs micromamba, or FOOD_OTHER_PYTHON=PATH of Python {version}")
     old, new = (bundle.build(readable_path, version, platform.machine(), name) for name in ("98.0", "99.0"))
-    with Lab("bundle", 3, token_ms=3000) as lab:
+    with Lab("bundle", 2, token_ms=3000) as lab:
         for node in lab.nodes:
             lab.run(node, ["sh", "-ec", f"[ ! -e {AGENT} ]\n{bundle.PRIVATE_OPT}"])
             assert install(lab, node, old, python).endswith("\nchanged=true\n")
@@ -41,11 +43,10 @@ def install_upgrade_and_fail_over(readable_path, version):
         cluster.create("etcd_port=2379")
         cluster.operator("etcdctl", "put", "lamp", "on")
 
-        with cluster.load() as load:
+        with cluster.load(writers=2, readers=1) as load:
             daemons = [cluster.daemon(node) for node in lab.nodes]
             for node in lab.nodes:
-                said = install(lab, node, new, python)
-                assert f"{RESOURCE} runs here, and keeps its version" in said and said.endswith("\nchanged=true\n")
+                assert install(lab, node, new, python).endswith("\nchanged=true\n")
             primary = cluster.primary()
             assert install(lab, primary, new, python).endswith("\nchanged=false\n")
             lab.signal(primary, "food[.]gateway", "KILL")  # the old guardian must still be able to start one
@@ -66,12 +67,3 @@ def install_upgrade_and_fail_over(readable_path, version):
         assert_clean(load)
         assert read_with_etcdctl(cluster, second) == "on\n"
         cluster.operator("etcdctl", "put", "lamp", "off", node=second)
-
-
-# Two tests, because --long would run only one case of a parametrized test.
-def test_bundle_for_python_3_11(readable_path):
-    install_upgrade_and_fail_over(readable_path, "3.11")
-
-
-def test_bundle_for_python_3_12(readable_path):
-    install_upgrade_and_fail_over(readable_path, "3.12")

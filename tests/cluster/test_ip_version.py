@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from pathlib import Path
 
 import pytest
 from cluster.operations import FOOD_LOG, Cluster
 from lab import Lab, layout
 from support.marks import only_long, only_release
+from support.older_versions import checkout
 from support.paths import ROOT
 
 pytestmark = [pytest.mark.cluster, only_long]
@@ -61,8 +61,7 @@ def addresses_of_food(lab: Lab, node: str) -> list[str]:
     ids=["ipv4", "default"],
 )
 def test_upgrade_adopts_corosyncs_ip_version_without_a_split(totem: str, first: str, tmp_path: Path) -> None:
-    archive = ["git", "-c", f"safe.directory={ROOT}", "archive", RELEASE]
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=subprocess.check_output(archive, cwd=ROOT), check=True)
+    checkout(RELEASE, tmp_path)
     with Lab("ip-version", 2, token_ms=3000, install=True) as lab:
         boot_with_names(lab, totem, first)
         cluster = Cluster(lab)

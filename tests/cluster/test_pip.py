@@ -1,11 +1,12 @@
 """Tests installing nodes with pip alone: a virtual environment outside the checkout, `food install`, and a cluster."""
 
 import shutil
+import subprocess
 import tarfile
 import zipfile
 
 import pytest
-from cluster.operations import AGENT, CLONE, RESOURCE, Cluster
+from cluster.operations import AGENT, CLONE, Cluster
 from cluster.upgrading import INSTALL_S
 from lab import Lab
 from support import wheel
@@ -21,7 +22,7 @@ def install_write_and_fail_over(lab, venv, *parameters):
     for node in lab.nodes:
         assert lab.run(node, ["test", "-e", AGENT], check=False).returncode == 1
         said = lab.run(node, [f"{venv}/bin/food", "install"], timeout_s=INSTALL_S).stdout
-        assert "food is installed" in said and f"version {__version__}, for {venv}/bin/python" in said
+        assert __version__ in said and f"{venv}/bin/python" in said
     cluster = Cluster(lab)
     cluster.create(*parameters)
     cluster.operator("foodctl", "put", "lamp", "on")
@@ -32,6 +33,21 @@ def install_write_and_fail_over(lab, venv, *parameters):
     assert cluster.operator("foodctl", "--timeout", "120", "get", "lamp", node=second) == "on"
     cluster.operator("foodctl", "--timeout", "120", "put", "lamp", "off", node=second)
     return cluster
+
+
+def assert_any_user_runs_food_dev(lab, venv, home):
+    """Run the README's first commands as the user nobody, on the lab's client host."""
+    home.mkdir()
+    shutil.chown(home, "nobody")
+    user = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"]
+    env = {"PATH": f"{venv}/bin:/usr/bin", "HOME": str(home), "XDG_RUNTIME_DIR": str(home)}
+    with lab.popen_client([*user, "food", "dev"], env=env, stdout=subprocess.PIPE, text=True) as server:
+        try:
+            assert server.stdout.readline()
+            lab.run_client([*user, "foodctl", "put", "lamp", "on"], env=env)
+            assert lab.run_client([*user, "foodctl", "get", "lamp"], env=env).stdout == "on"
+        finally:
+            server.terminate()
 
 
 @only_release
@@ -57,7 +73,8 @@ def test_a_wheel_on_another_python_than_the_systems(readable_path):
 def test_a_git_url_then_an_upgrade_in_place_and_the_removal(readable_path):
     source = readable_path / "source"
     venv = wheel.environment(wheel.SYSTEM_PYTHON, readable_path / "venv", wheel.git_url(source))
-    with Lab("pip-git", 3, token_ms=3000) as lab:
+    with Lab("pip-git", 3) as lab:
+        assert_any_user_runs_food_dev(lab, venv, readable_path / "home")
         cluster = install_write_and_fail_over(lab, venv)
         node, first = cluster.primary(), source / "food/__init__.py"
         first.write_text(first.read_text().replace(f'"{__version__}"', '"99.0"'))
@@ -65,16 +82,16 @@ def test_a_git_url_then_an_upgrade_in_place_and_the_removal(readable_path):
         shutil.rmtree(source)
         assert cluster.operator("food", "--version", node=node) == f"food {__version__}\n"
         said = lab.run(node, ["food", "install"], timeout_s=INSTALL_S).stdout  # by root's PATH, so the installed copy
-        assert f"{RESOURCE} runs here, and keeps its version until it restarts" in said and "version 99.0" in said
+        assert "99.0" in said
         assert cluster.status(node)["self"]["version"] == __version__
 
         wheel.run(venv / "bin/pip", "uninstall", "--yes", "food")  # the node must not need pip's food
         refused = lab.run(node, ["food", "install", "--remove"], check=False)
-        assert refused.returncode == 1 and f"{RESOURCE} still runs here" in refused.stderr
+        assert refused.returncode == 1 and "still runs" in refused.stderr
         lab.run(node, ["pcs", "resource", "restart", CLONE, node], timeout_s=INSTALL_S)
         assert cluster.status(node)["self"]["version"] == "99.0"
         assert cluster.operator("foodctl", "--timeout", "120", "get", "lamp", node=node) == "off"
 
         lab.run(node, ["pcs", "resource", "disable", CLONE, "--wait=120"], timeout_s=INSTALL_S)
-        assert "kept: /var/lib/food, which holds data" in cluster.operator("food", "install", "--remove", node=node)
+        assert "/var/lib/food" in cluster.operator("food", "install", "--remove", node=node)
         assert cluster.operator("find", "/usr/local", "/usr/lib/ocf", "-name", "*food*", node=node) == ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 import shlex
 import subprocess
@@ -53,20 +54,21 @@ def type_on_this_machine(heading: str, stdin: str = "") -> str:
 
 @only_long
 def test_the_tutorial_leads_through_two_failovers() -> None:
-    sections = ["Create the clone", "Write and read", "Move the primary", "Inject a failure"]
     page = (ROOT / PAGE).read_text()
-    checked = "\n".join(code for heading in sections for _, _, code in code_blocks(page, heading))
-    assert checked.count(PROMPT) == page.count(f"\n{PROMPT}"), "the page has commands outside of these sections"
+    headings = re.findall(r"^## (.*)$", page, re.M)
+    code = {heading: "".join(block[2] for block in code_blocks(page, heading)) for heading in headings}
+    start, clean_up = (heading for heading in headings if code[heading].startswith("deploy/lab"))
+    sections = headings[headings.index(start) + 1 : headings.index(clean_up)]
+    checked = sum(code[heading].count(PROMPT) for heading in sections)
+    assert checked == page.count(f"\n{PROMPT}"), "the page has commands for a node while there is no cluster"
     try:
-        assert type_on_this_machine("Start a cluster", stdin="uname -n\n") == "n1\n"
+        assert type_on_this_machine(start, stdin="uname -n\n") == "n1\n"
         cluster = Cluster(Lab.attach(LAB))
-        reader = TutorialReader(cluster, ROOT)
-        for heading in sections[:2]:
+        reader, primaries = TutorialReader(cluster, ROOT), []
+        for heading in sections:
             reader.follow(PAGE, heading)
-        for heading in sections[2:]:
-            before = cluster.primary()
-            reader.follow(PAGE, heading)
-            assert cluster.primary() != before, f"no failover in {heading}"
+            primaries.append(cluster.primary())
+        assert sum(before != after for before, after in itertools.pairwise(primaries)) == 2
         assert not cluster.failures()
     finally:
-        type_on_this_machine("Clean up")
+        type_on_this_machine(clean_up)

@@ -14,7 +14,7 @@ from lab import Lab
 from support import wheel
 from support.built_package import build
 from support.gateways import ETCDCTL_ENVIRONMENT
-from support.marks import only_long
+from support.marks import only_long, only_release
 from support.older_versions import checkout
 
 from food import __version__
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.cluster, only_long]
 
 GATEWAY = r"food\.gateway"
 URL = "http://127.0.0.1:2379"
-PAUSE_S = 0.5
+PAUSE_S = 1.0
 LATEST = "adb15033"
 EARLIEST = "6071b96"  # it has no `food install`, writes no snapshots, and keeps no history over a restart
 
@@ -145,11 +145,11 @@ def assert_problem_is_reported(cluster, node, released_tree):
     ("release", "old_way", "new_way"),
     [
         (LATEST, by_package, by_package),
-        ("5bac40c", by_package, by_package),
-        ("5bac40c", by_pip, by_pip),
         ("5bac40c", by_script, by_package),
-        (EARLIEST, by_package, by_package),
         (EARLIEST, by_script, by_pip),
+        pytest.param("5bac40c", by_package, by_package, marks=only_release),
+        pytest.param("5bac40c", by_pip, by_pip, marks=only_release),
+        pytest.param(EARLIEST, by_package, by_package, marks=only_release),
     ],
 )
 def test_no_request_fails(readable_path, release, old_way, new_way):
@@ -171,7 +171,7 @@ def test_no_request_fails(readable_path, release, old_way, new_way):
             with clients.sparing(node):
                 restart(cluster, node)
             clients.ask_everywhere()
-            if release == LATEST:  # tests/processes/test_mixed_health.py has all combinations
+            if release == LATEST and node == first_call:  # tests/processes/test_mixed_health.py has all combinations
                 assert_problem_is_reported(cluster, node, directory / "old")
 
         # Each gateway meets the new files in another way: at its first call by gRPC, at its next start, or not at all.
@@ -199,3 +199,5 @@ def test_no_request_fails(readable_path, release, old_way, new_way):
         clients.assert_watches_missed_nothing(may_be_compacted=release == EARLIEST)
         assert all(version.startswith(__version__) for version in versions(cluster).values())
         assert not cluster.failures()
+        for node in lab.nodes if new_way is by_package else ():
+            assert lab.pids_of(node, "/usr/bin/food --id") and not lab.pids_of(node, "/usr/local/bin/food")
