@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
-import contextlib
-import subprocess
 import time
-from collections.abc import Iterator
 
-from cluster import on_node
 from cluster.operations import FOOD_LOG, Cluster, Load
-from lab import packages
+
+from food.conditions.catalog import Code
 
 BLOCKED_WRITES_S = 4.0  # long enough for many peer checks
 LEADS = "role: candidate -> primary"  # in food's log
+# With /run/fence-answer, the agent exits with that status and fences nothing. It blocks while /run/fence-hold exists.
+FENCE_AGENT = """#!/bin/sh
+[ $# = 0 ] || exec /run/fence_real "$@"
+given=$(cat)
+case $given in *action=reboot*) ;; *) echo "$given" | /run/fence_real; exit ;; esac
+echo called >>{calls}; sleep {takes_s}
+if [ -e /run/fence-answer ]; then status=$(cat /run/fence-answer); else echo "$given" | /run/fence_real; status=$?; fi
+touch /run/fence-called
+while [ -e /run/fence-hold ]; do sleep 0.02; done
+exit $status
+"""
+FENCE_CALLS = "/var/log/fence-calls"  # survives a power loss
 
 
 def times_logged(cluster: Cluster, node: str, text: str) -> int:
@@ -35,21 +44,18 @@ def wait_served(cluster: Cluster, load: Load) -> None:
     cluster.wait(lambda: load.acknowledged(since), "an acknowledged write")
 
 
-def assert_writes_wait(cluster: Cluster, load: Load, why: str = "") -> None:
-    """Assert that no write is acknowledged and, if `why` is given, that a node's state contains it."""
+def assert_writes_wait(cluster: Cluster, load: Load, why: str | Code = "", **values: object) -> None:
+    """Assert that no write is acknowledged and, if `why` is given, that a node's state shows it."""
     since = time.monotonic()
     time.sleep(BLOCKED_WRITES_S)
     if why:
-        cluster.wait(lambda: why in " ".join(cluster.states().values()), f"{why!r} in a node's state")
+        cluster.wait(lambda: any(cluster.shows(node, why, **values) for node in cluster.on()), f"{why} in a state")
     assert not load.acknowledged(since), "a node acknowledged a write alone, although its peer may also continue alone"
 
 
-@contextlib.contextmanager
-def right_after(cluster: Cluster, node: str, *arguments: str) -> Iterator[None]:
-    """Start an on_node.py command that connects before the body, and sends its requests right after it."""
-    argv = [packages.PYTHON, on_node.__file__, *arguments]
-    with cluster.lab.popen(node, argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as command:
-        assert command.stdout and command.stdout.readline() == "ready\n"
-        yield
-        command.communicate("\n")
-    assert command.returncode == 0
+def wrap_fence_agent(cluster: Cluster, *nodes: str, takes_s: int = 0) -> None:
+    """Give the nodes FENCE_AGENT, which is slow or reports falsely on request, until they lose power."""
+    install = "cat >/run/fence_wrapper; chmod 755 /run/fence_wrapper; cp /usr/sbin/fence_lab /run/fence_real"
+    for node in nodes:
+        cluster.sh(node, install, input=FENCE_AGENT.format(calls=FENCE_CALLS, takes_s=takes_s))
+        cluster.sh(node, "mount --bind /run/fence_wrapper /usr/sbin/fence_lab")

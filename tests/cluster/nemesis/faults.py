@@ -18,8 +18,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cluster.nemesis import plan, strike
-from cluster.operations import CLONE, FOOD_LOG, RESOURCE, Cluster
+from cluster.operations import CLONE, DATA, PACEMAKER, RESOURCE, Cluster
+from cluster.pairs import LEADS, times_logged
 from lab import LabError, packages
+
+from food.conditions.catalog import Code
 
 MOVE_S_MAX = 40.0  # pcs may wait in vain while other faults last
 COMMAND_S = 60.0
@@ -33,8 +36,6 @@ SELF_RECOVERY_S = 6.0  # by then, most faults have ended by themselves
 CLEANUP_EVERY_S = 15.0  # a failed start bans a node until a cleanup
 STUCK_S = 40.0  # a node that is on but not online for this long is power-cycled, as an operator would do
 CLEANED_UP, POWER_CYCLED = "cleaned up", "stayed offline: power-cycled"
-PACEMAKER = "pacemaker(d|-based|-fenced|-execd|-attrd|-schedulerd|-controld)( |$)"
-PACEMAKER_START = "PCMK_logfacility=none setsid pacemakerd </dev/null >/dev/null 2>&1 &"
 FALSE_SCORE = "5000"  # higher than a primary's score
 DISK, FILLER, RESERVED_PART = "/var/lib/food", "/var/lib/food/filler", 8
 AS_DAEMON = ("setpriv", "--reuid=food", "--regid=food", "--clear-groups")  # root may lack CAP_SYS_RESOURCE
@@ -52,11 +53,11 @@ class Command(NamedTuple):
 
 
 class Faults:
-    def __init__(self, cluster: Cluster):
+    def __init__(self, cluster: Cluster, operator_helps: bool = True):
         self.cluster = cluster
         self.lab = cluster.lab
         self.notes: list[str] = []  # text about this round for the report
-        self.operator_helps = True  # if the cluster does not recover by itself
+        self.operator_helps = operator_helps  # if the cluster does not recover by itself
         self._undo_commands: list[Command] = []
         self._cleaned = 0.0
         self._offline_since: dict[str, float] = {}
@@ -209,13 +210,12 @@ class Faults:
         """
         self.lab.kill(node)
         self.lab.wait_fenced(node)
-        shutil.rmtree(self.lab.path(node, f"/var/lib/food/{RESOURCE}"))
+        shutil.rmtree(self.lab.path(node, DATA))
         self.lab.start(node)
         yield
         if len(self.lab.nodes) == 2:
             return  # the peer continued alone, and lets the new store rejoin by itself
-        wanted = f"foodctl member replace {node}"
-        self.cluster.wait(lambda: wanted in self.cluster.states().get(node, ""), f"{wanted!r} in its state", 90)
+        self.cluster.wait_state(node, f"foodctl member replace {node}")
         self._command("foodctl", "--id", RESOURCE, "member", "replace", node)
 
     # --- Two nodes, one of which continues alone ---
@@ -240,7 +240,7 @@ class Faults:
         time.sleep(rng.uniform(0.0, ALONE_S_MAX))
         self.lab.kill(node)
         self.start_without_quorum(stale)
-        self.cluster.wait_state(stale, f"no answer from {node}, which may have accepted writes alone")
+        self.cluster.wait_state(stale, Code.PEER_NOT_SEEN, node=node)
         yield
 
     def shut_down(self, node: str, rng: random.Random) -> Fault:
@@ -256,7 +256,7 @@ class Faults:
         if back == last:
             self.cluster.wait_alone(last)
         else:
-            self.cluster.wait_state(node, f"no answer from {last}, which may have accepted writes alone")
+            self.cluster.wait_state(node, Code.PEER_NOT_SEEN, node=last)
         yield
 
     def dies_at_return(self, node: str, rng: random.Random) -> Fault:
@@ -265,9 +265,11 @@ class Faults:
         self.lab.kill(returning)
         self.cluster.wait_alone(node)
         self.lab.wait_fenced(returning)
-        starts = self._times(returning, "food daemon: up: ")
+        starts = times_logged(self.cluster, returning, "food daemon: up: ")
         self.lab.start(returning)
-        self.cluster.wait(lambda: self._times(returning, "food daemon: up: ") > starts, f"food on {returning}")
+        self.cluster.wait(
+            lambda: times_logged(self.cluster, returning, "food daemon: up: ") > starts, f"food on {returning}"
+        )
         delay_s = rng.uniform(0.0, ALONE_S_MAX)
         time.sleep(delay_s)
         self.lab.kill(node)
@@ -276,11 +278,7 @@ class Faults:
 
     def _times_led(self, node: str) -> int:
         """Return how often food on this node has started to acknowledge writes, after a promotion or alone."""
-        return self._times(node, "role: candidate -> primary") + self._times(node, "continuing ALONE")
-
-    def _times(self, node: str, event: str) -> int:
-        """Return how often `event` occurs in food's log on this node."""
-        return self.lab.path(node, FOOD_LOG).read_text().count(event)
+        return times_logged(self.cluster, node, LEADS) + times_logged(self.cluster, node, "continuing ALONE")
 
     def start_without_quorum(self, node: str) -> None:
         """Start one of two powered-off nodes, and tell its Pacemaker that the peer is off."""
@@ -452,7 +450,7 @@ class Faults:
 
         self.cluster.wait(has_exited, f"Pacemaker on {node} to exit", PACEMAKER_EXIT_S)
         if self.lab.on(node):
-            self.lab.run(node, ["sh", "-c", PACEMAKER_START])
+            self.cluster.start_pacemaker(node)
 
 
 def coordinator(view: ElementTree.Element | None) -> ElementTree.Element | None:
