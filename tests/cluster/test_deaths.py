@@ -8,11 +8,10 @@ from collections.abc import Iterator
 import pytest
 from cluster.operations import FOOD_LOG, RESOURCE, Cluster, assert_clean
 from cluster.pairs import wait_served
-from support.marks import only_long
+from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
 
-PACEMAKER_WAITS_S = 180.0
 SETTLED_FOR_S = 3.0
 REPORTED, REPORTED_AGAIN_S = "failure reported to Pacemaker", 12.0
 
@@ -29,9 +28,9 @@ PARTS = {"daemon": "killed by signal 9", "guardian": "its guardian was killed"}
 @pytest.mark.parametrize("part", ["daemon", pytest.param("guardian", marks=only_long)])
 def test_the_primary_is_killed(settled: Cluster, part: str) -> None:
     """Pacemaker moves the role without a monitor's help."""
-    old, pid = settled.primary(), settled.daemon(settled.primary())
+    old = settled.primary()
     with settled.rarely_monitored(), settled.load() as load:
-        settled.operator("kill", "-KILL", str(getattr(settled, part)(old)), node=old)
+        pid = settled.kill(old, part)
         new = settled.wait_primary_not(old)
         wait_served(settled, load)
         settled.wait_restarted(old, pid)
@@ -41,17 +40,28 @@ def test_the_primary_is_killed(settled: Cluster, part: str) -> None:
     assert_clean(load)
 
 
+def test_a_primary_that_an_operator_reports_as_failed_is_restarted(settled: Cluster) -> None:
+    old = settled.primary()
+    pid = settled.daemon(old)
+    with settled.load() as load:
+        settled.operator("crm_resource", "--fail", "--resource", RESOURCE, "--node", old)
+        settled.wait_restarted(old, pid)
+        wait_served(settled, load)
+        settled.settle()
+    settled.assert_died(old)
+    assert_clean(load)
+
+
 @only_long
-@pytest.mark.parametrize("part", PARTS)
+@pytest.mark.parametrize("part", ["daemon", pytest.param("guardian", marks=only_release)])
 def test_a_throttled_pacemaker_promotes_before_it_restarts_the_dead_primary(settled: Cluster, part: str) -> None:
     """Pacemaker may run the demoted node's monitor before the promote, depending on node order, so try each node."""
     with settled.one_action_at_a_time(), settled.load() as load:
         for old in settled.hosts:
             settled.operator("foodctl", "switchover", old)
             settled.settle()
-            pid, mark = settled.daemon(old), settled.mark()
-            settled.operator("kill", "-KILL", str(getattr(settled, part)(old)), node=old)
-            settled.wait_restarted(old, pid)
+            mark = settled.mark()
+            settled.wait_restarted(old, settled.kill(old, part))
             settled.settle()
             assert [action.name for action in settled.actions(mark, "promote", "stop")] == ["promote", "stop"]
             assert settled.primary() != old
@@ -62,26 +72,26 @@ def test_a_throttled_pacemaker_promotes_before_it_restarts_the_dead_primary(sett
 
 
 @only_long
-@pytest.mark.parametrize(("part", "signal"), [("daemon", "KILL"), ("guardian", "KILL"), ("daemon", "STOP")])
-def test_killed_or_stalled_backup_is_restarted(settled: Cluster, part: str, signal: str) -> None:
+def test_killed_or_stalled_backup_is_restarted(settled: Cluster) -> None:
     """Pacemaker restarts it without a monitor's help, and the primary is not affected."""
     primary, backup = settled.primary(), settled.backups()[0]
-    before, pid = undisturbed(settled, primary), settled.daemon(backup)
-    mark = settled.mark()
+    before = undisturbed(settled, primary)
     with settled.rarely_monitored(), settled.load() as load:
-        settled.operator("kill", f"-{signal}", str(getattr(settled, part)(backup)), node=backup)
-        settled.wait_restarted(backup, pid)
-        settled.settle()
-        assert undisturbed(settled, primary) == before
-        assert settled.reasons(), "the failure is not in crm_mon"
-    assert [stop.node for stop in settled.actions(mark, "stop")] == [backup]
+        for part, signal in (("daemon", "KILL"), ("guardian", "KILL"), ("daemon", "STOP")):
+            mark = settled.mark()
+            settled.wait_restarted(backup, settled.kill(backup, part, signal))
+            settled.settle()
+            assert undisturbed(settled, primary) == before
+            assert settled.reasons(), "the failure is not in crm_mon"
+            assert [stop.node for stop in settled.actions(mark, "stop")] == [backup]
+            settled.repair()
     assert_clean(load)
 
 
 def test_stalled_primary_is_replaced(settled: Cluster) -> None:
-    old, pid = settled.primary(), settled.daemon(settled.primary())
+    old = settled.primary()
     with settled.load() as load:
-        settled.operator("kill", "-STOP", str(pid), node=old)
+        pid = settled.kill(old, signal="STOP")
         new = settled.wait_primary_not(old)
         settled.wait_restarted(old, pid)
         settled.settle()
@@ -108,10 +118,9 @@ def often_monitored(settled: Cluster) -> Iterator[Cluster]:
 def test_a_monitor_hangs_with_the_primary(often_monitored: Cluster) -> None:
     """Its result must not make Pacemaker restart the primary before it promotes another node."""
     cluster = often_monitored
-    old, pid = cluster.primary(), cluster.daemon(cluster.primary())
-    mark = cluster.mark()
+    old, mark = cluster.primary(), cluster.mark()
     with cluster.load() as load:
-        cluster.operator("kill", "-STOP", str(pid), node=old)
+        pid = cluster.kill(old, signal="STOP")
         new = cluster.wait_primary_not(old)
         cluster.wait_restarted(old, pid)
         cluster.settle()
@@ -132,7 +141,7 @@ def test_pacemaker_forgets_a_failure_before_it_acts_on_it(settled: Cluster) -> N
         settled.lab.signal(node, schedulers, "STOP")
     try:
         reports = log.read_text().count(REPORTED)
-        settled.operator("kill", "-KILL", str(pid), node=backup)
+        settled.kill(backup)
         settled.wait(lambda: log.read_text().count(REPORTED) > reports, "the failure's report")
         settled.operator("crm_resource", "--cleanup", "--resource", RESOURCE, "--node", backup)
         time.sleep(REPORTED_AGAIN_S)
@@ -150,14 +159,13 @@ def back_to_health(cluster: Cluster, node: str) -> None:
     """Wait for a healthy cluster after a Pacemaker daemon died, and start the node again if it was fenced.
 
     Pacemaker fences the node if it plans before the new controller has joined ("peer process is no longer available").
-    If it has sent the old one an action, it waits for the action's timeout plus cluster-delay: 70 s.
+    If it has sent the old one an action, it waits for the action's timeout plus cluster-delay.
     """
     what = "a healthy cluster, or a fenced node"
-    cluster.wait(lambda: not cluster.lab.on(node) or cluster.healthy(), what, PACEMAKER_WAITS_S)
+    cluster.wait(lambda: not cluster.lab.on(node) or cluster.healthy(), what)
     if not cluster.lab.on(node):
         cluster.log(f"Pacemaker fenced {node}")
-        cluster.lab.wait_fenced(node)
-        cluster.lab.start(node)
+        cluster.boot(node)
         cluster.settle()
 
 
@@ -166,7 +174,7 @@ def back_to_health(cluster: Cluster, node: str) -> None:
 def test_scores_are_restored_after_a_pacemaker_daemon_is_killed(settled: Cluster, of_pacemaker: str) -> None:
     """The scores are lost with it. food's guardian sets them again, and the role does not stay away."""
     primary, pid = settled.primary(), settled.lab.pid_of(settled.primary(), of_pacemaker)
-    with settled.load() as load:
+    with settled.with_property("cluster-delay", "10s"), settled.load() as load:
         settled.operator("kill", "-KILL", str(pid), node=primary)
         settled.wait(lambda: pid not in settled.lab.pids_of(primary, of_pacemaker), f"the end of {of_pacemaker}")
         back_to_health(settled, primary)

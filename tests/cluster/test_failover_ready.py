@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import contextlib
-import json
+import re
 import time
 from collections.abc import Iterator
 
 import pytest
-from cluster.operations import CLONE, Cluster, assert_clean
+from cluster.operations import CLONE, Cluster, assert_clean, pattern_of
 from cluster.pairs import times_logged, wait_served
-from lab import Lab
 from lab.demo import broken_fencing
 from support.marks import only_long
 
+from food.conditions.catalog import Code
 from food.daemon.cluster_status import INTERVAL_MS
 
-NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
+NOBODY_PROMOTED = Code.UNPROMOTED.value.message.partition(":")[0]  # begins several conditions
 
 pytestmark = pytest.mark.cluster
 
@@ -24,52 +24,31 @@ SEVERAL_SURVEYS_S = 6 * INTERVAL_MS / 1000
 
 
 @pytest.fixture
-def pair(two_nodes: Cluster) -> Iterator[Cluster]:
-    two_nodes.settle()
-    wait_ready(two_nodes)
-    yield two_nodes
-    two_nodes.repair()
-    wait_ready(two_nodes)
+def pair(settled_pair: Cluster) -> Iterator[Cluster]:
+    """Provide the two nodes. After the test, `foodctl check` must not warn any more."""
+    yield settled_pair
+    settled_pair.repair()
+    wait_no_warning(settled_pair)
 
 
-def check(cluster: Cluster, node: str = "") -> tuple[int, str]:
-    done = cluster.lab.run(node or cluster.on()[0], ["foodctl", "check"], check=False)
-    return done.returncode, done.stdout
+def wait_no_warning(cluster: Cluster) -> None:
+    cluster.wait_failover_ready()
+    cluster.wait(lambda: " failover_ready=1 " in (done := cluster.foodctl("check")).out and done.code == 0, "an OK")
 
 
-def status(cluster: Cluster, *more: str) -> str:
-    return cluster.lab.run(cluster.on()[0], ["foodctl", "status", *more], check=False).stdout
-
-
-def wait_ready(cluster: Cluster) -> None:
-    def ready() -> bool:
-        code, line = check(cluster)
-        return code == 0 and " failover_ready=1 " in line
-
-    cluster.wait(ready, "foodctl check without a warning")
-
-
-def wait_warned(cluster: Cluster, lost: list[str], why: str) -> None:
-    """Wait until exactly the nodes in `lost` have a failover blocker, with `why` in its reason."""
+def wait_warned(cluster: Cluster, lost: list[str], code: Code) -> str:
+    """Wait until exactly the nodes in `lost` have a failover blocker with this code. Return the line of `check`."""
+    obstacles = []
 
     def warned() -> bool:
-        obstacles = json.loads(status(cluster, "--output", "json"))["failover"]["obstacles"]
-        return [(one["lost"], why in one["why"]) for one in obstacles] == [(node, True) for node in lost]
+        obstacles[:] = cluster.foodctl("status", "--output=json").json()["failover"]["obstacles"]
+        return [(one["lost"], one["code"]) for one in obstacles] == [(node, str(code)) for node in lost]
 
-    cluster.wait(warned, f"{why!r} as the obstacle for {lost}")
-    code, line = check(cluster)
-    cluster.log(line)
-    assert code == 1 and f"in sync; losing {lost[0]}" in line and why in line and "failover_ready=0" in line
-    assert f"\nFailover: losing {lost[0]}" in status(cluster)
-
-
-@contextlib.contextmanager
-def option(cluster: Cluster, name: str, value: str, usual: str) -> Iterator[None]:
-    cluster.operator("crm_attribute", "--type=crm_config", f"--name={name}", f"--update={value}")
-    try:
-        yield
-    finally:
-        cluster.operator("crm_attribute", "--type=crm_config", f"--name={name}", f"--update={usual}")
+    cluster.wait(warned, f"{code} as the obstacle for {lost}")
+    line = cluster.foodctl("check", code=1).out
+    assert obstacles[0]["why"] in line and "failover_ready=0" in line
+    assert obstacles[0]["why"] in cluster.foodctl("status").out
+    return line
 
 
 @contextlib.contextmanager
@@ -96,19 +75,15 @@ def assert_nothing_is_said(cluster: Cluster, *nodes: str) -> None:
 def test_a_ban_on_the_backup_is_a_warning_until_it_is_lifted(pair: Cluster) -> None:
     (backup,) = pair.backups()
     with banned(pair, backup):
-        wait_warned(pair, [pair.primary()], f"cli-ban-{CLONE}-on-{backup}")
+        assert f"cli-ban-{CLONE}-on-{backup}" in wait_warned(pair, [pair.primary()], Code.BLOCKED_BANNED)
 
 
 @only_long
-@pytest.mark.parametrize(
-    ("name", "value", "usual", "why"),
-    [("stonith-enabled", "false", "true", "fencing is disabled"), ("maintenance-mode", "true", "false", "maintenance")],
-)
-def test_a_cluster_option_is_a_warning_until_it_is_set_back(
-    pair: Cluster, name: str, value: str, usual: str, why: str
-) -> None:
-    with option(pair, name, value, usual):
-        wait_warned(pair, pair.hosts, why)
+def test_a_cluster_option_is_a_warning_until_it_is_set_back(pair: Cluster) -> None:
+    with pair.with_property("stonith-enabled", "false", afterwards="true"):
+        wait_warned(pair, pair.hosts, Code.BLOCKED_FENCING_DISABLED)
+    with pair.with_property("maintenance-mode", "true"):
+        wait_warned(pair, pair.hosts, Code.BLOCKED_MAINTENANCE)
 
 
 @only_long
@@ -118,15 +93,11 @@ def test_a_process_that_pacemaker_never_showed_is_a_warning_until_it_is_shown(pa
     tool = pair.lab.run(backup, ["sh", "-c", "command -v attrd_updater"]).stdout.strip()
     pair.lab.run(backup, ["mount", "--bind", "/bin/false", tool])
     try:
-        pid = pair.daemon(backup)
-        pair.operator("kill", "-KILL", str(pid), node=backup)
-        pair.wait_restarted(backup, pid)
-        words = f"losing {backup} would stop writes: Pacemaker does not show food on {backup}"
-        pair.wait(lambda: words in check(pair)[1], words)
-        pair.log(check(pair)[1])
-        assert check(pair)[0] == 1
+        pair.wait_restarted(backup, pair.kill(backup))
+        words = pattern_of(Code.BLOCKED_PEER_NOT_SHOWN, peer=backup)
+        pair.wait(lambda: re.search(words, (done := pair.foodctl("check")).out) and done.code == 1, "the warning")
     finally:
-        pair.lab.run(backup, ["umount", tool])
+        pair.lab.run(backup, ["umount", "--lazy", tool])
 
 
 # --- Afterwards ---
@@ -142,11 +113,10 @@ def test_survivor_reports_missing_promotion_once_its_peer_is_fenced(pair: Cluste
                 assert_nothing_is_said(pair, backup)
                 pair.operator("stonith_admin", "--confirm", primary)
             pair.wait_state(backup, NOBODY_PROMOTED)
-            shown, (code, line) = status(pair), check(pair)
-            pair.log(f"\n{shown}{line}")
+            shown, line = pair.foodctl("status").out, pair.foodctl("check", code=2).out
             for text in (pair.states()[backup], shown, line):
                 assert f"pcs constraint delete cli-ban-{CLONE}-on-{backup}" in text
-            assert code == 2 and shown.startswith("Nobody is primary")
+            assert pair.foodctl("status", "--output=json").json()["primary"] is None
             (row,) = (row.split() for row in shown.splitlines() if row.startswith(f"{primary} "))
             assert "primary" not in row and row[5] == "none" and row[-1] == "fenced"
         pair.wait_alone(backup)
@@ -156,27 +126,20 @@ def test_survivor_reports_missing_promotion_once_its_peer_is_fenced(pair: Cluste
 
 
 @only_long
-def test_three_nodes_report_a_blocked_failover_except_while_fencing_is_pending() -> None:
-    with Lab("failover-ready", 3, install=True) as lab:
-        cluster = Cluster(lab)
-        cluster.create()
-        first = cluster.primary()
-        cluster.operator("kill", "-KILL", str(cluster.daemon(first)), node=first)
-        primary = cluster.wait_primary_not(first)
-        cluster.repair()
-        wait_ready(cluster)
-        assert not any(times_logged(cluster, node, NOBODY_PROMOTED) for node in lab.nodes), "an ordinary failover"
-        with option(cluster, "maintenance-mode", "true", "false"):
-            wait_warned(cluster, [primary], "in maintenance")
-        wait_ready(cluster)
-        backups = cluster.backups()
-        with banned(cluster, *backups):
-            wait_warned(cluster, [primary], "see pcs constraint")
-            with broken_fencing(lab, backups[0]), broken_fencing(lab, backups[1]):
-                lab.kill(primary)
-                assert_nothing_is_said(cluster, *backups)
-                cluster.operator("stonith_admin", "--confirm", primary)
-            for node in backups:
-                cluster.wait_state(node, f"{NOBODY_PROMOTED}: cli-ban-{CLONE}-on-{node} bans {node}")
-        cluster.wait_primary_not(primary)
-        cluster.wait(lambda: NOBODY_PROMOTED not in " ".join(cluster.states().values()), "no more word of it")
+def test_three_nodes_report_a_blocked_failover_except_while_fencing_is_pending(settled: Cluster) -> None:
+    lab, first = settled.lab, settled.primary()
+    before = [times_logged(settled, node, NOBODY_PROMOTED) for node in lab.nodes]
+    settled.wait_restarted(first, settled.kill(first))
+    settled.repair()
+    assert [times_logged(settled, node, NOBODY_PROMOTED) for node in lab.nodes] == before, "an ordinary failover"
+    primary, backups = settled.primary(), settled.backups()
+    with banned(settled, *backups):
+        wait_warned(settled, [primary], Code.BLOCKED_BANNED)
+        with broken_fencing(lab, backups[0]), broken_fencing(lab, backups[1]):
+            lab.kill(primary)
+            assert_nothing_is_said(settled, *backups)
+            settled.operator("stonith_admin", "--confirm", primary)
+        for node in backups:
+            settled.wait_state(node, Code.UNPROMOTED_BLOCKED, cause=f"cli-ban-{CLONE}-on-{node}")
+    settled.wait_primary_not(primary)
+    settled.wait(lambda: NOBODY_PROMOTED not in " ".join(settled.states().values()), "no more word of it")

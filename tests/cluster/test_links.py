@@ -7,12 +7,13 @@ import time
 import pytest
 from cluster.operations import Cluster, assert_clean
 from cluster.pairs import wait_served
+from support.long import size
 from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
 
 CUT_S = 4.0  # more than twice the isolation limit of 1.5 s
-CALM_S = 5.0  # by then, a flapping role would have moved again
+CALM_S = size(0.0, 5.0, 5.0)  # by then, a flapping role would have moved again
 
 
 @pytest.mark.parametrize(
@@ -24,12 +25,11 @@ def test_the_primary_is_cut_from_the_others(settled: Cluster, direction: str) ->
     mark = settled.mark()
     with settled.load() as load:
         settled.lab.cut(old, links="food", direction=direction)
-        settled.log(f"food's links of {old} are cut ({direction}), Corosync's are not")
+        cut = time.monotonic()
         new = settled.wait_primary_not(old)
         wait_served(settled, load)
-        time.sleep(CUT_S)
-        assert settled.score(old) is None, "the isolated node can be promoted"
-        settled.log(f"{old}: {settled.states()[old]}")
+        time.sleep(max(0.0, cut + CUT_S - time.monotonic()))
+        settled.wait(lambda: settled.score(old) is None, "the isolated node without a score")
         settled.lab.heal(old)
         settled.settle()
         settled.wait(lambda: settled.score(old), "a score for the node whose connections work again")
@@ -50,10 +50,8 @@ def test_a_backup_is_cut_from_the_others(settled: Cluster) -> None:
     before, pid = (primary, settled.daemon(primary), settled.epoch(primary)), settled.daemon(backup)
     with settled.load() as load:
         settled.lab.cut(backup, links="food")
-        settled.log(f"food's links of {backup} are cut, Corosync's are not")
         settled.wait(lambda: settled.score(backup) is None, "the isolated backup without a score")
         settled.wait(lambda: "in sync" not in settled.states().get(backup, "in sync"), "its attribute")
-        settled.log(f"{backup}: {settled.states()[backup]}; {primary}: {settled.states()[primary]}")
         wait_served(settled, load)
         settled.lab.heal(backup)
         settled.settle()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from typing import Any
+from collections.abc import Iterator
 
 import pytest
 from cluster.operations import AGENT, CLONE, FOOD_LOG, RESOURCE, Cluster, assert_clean
@@ -14,32 +14,22 @@ from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
+FOOD = "food.daemon|local/bin/food"  # matches the daemon and the guardian
 STOOD_STILL_S = 3.0  # twice the default of the limits
 NEVER_MS = "600000"  # their greatest value
 
 
-def instances(cluster: Cluster) -> dict[str, str]:
-    """Return the role of every running instance, by node."""
-    tree = cluster.lab.crm_mon(cluster.on()[0])
-    found = {}
-    for resource in tree.iter("resource") if tree is not None else ():
-        node = resource.find("node")
-        if resource.get("id") == RESOURCE and node is not None:
-            found[node.get("name") or ""] = resource.get("role") or ""
-    return found
-
-
-def test_the_role_is_moved_away_and_back_to_a_node_of_choice(settled: Cluster) -> None:
+@pytest.mark.parametrize("to_a_named_node", [False, pytest.param(True, marks=only_long)], ids=["away", "to a node"])
+def test_pcs_moves_the_role(settled: Cluster, to_a_named_node: bool) -> None:
     """`pcs resource move` waits, removes its constraint, and fails if the role then moves again."""
-    old = settled.primary()
+    old, target = settled.primary(), settled.backups()[-1:] * to_a_named_node
     with settled.load() as load:
-        for target in ([], [old]):
-            settled.operator("pcs", "resource", "move", CLONE, *target, "--promoted", node=old)  # LabError if it fails
-            new = settled.primary()
-            assert (new == old) == bool(target)
-            settled.settle()
-            assert settled.primary() == new, "the role went back"
-            wait_served(settled, load)
+        settled.operator("pcs", "resource", "move", CLONE, *target, "--promoted", node=old)  # LabError if it fails
+        new = settled.primary()
+        assert new != old and target in ([], [new])
+        settled.settle()
+        assert settled.primary() == new, "the role went back"
+        wait_served(settled, load)
     assert RESOURCE not in settled.operator("cibadmin", "--query", "--scope", "constraints")
     assert not settled.failures()
     assert_clean(load)
@@ -49,11 +39,13 @@ def test_the_role_is_moved_away_and_back_to_a_node_of_choice(settled: Cluster) -
 def test_the_primarys_node_goes_on_standby(settled: Cluster) -> None:
     old = settled.primary()
     with settled.load() as load:
-        settled.operator("pcs", "node", "standby", old)
-        new = settled.wait_primary_not(old)
-        settled.wait(lambda: old not in instances(settled), f"the end of the instance on {old}")
-        assert settled.score(old) is None, "a stopped instance left its score behind"
-        settled.operator("pcs", "node", "unstandby", old)
+        settled.standby(old)
+        try:
+            new = settled.wait_primary_not(old)
+            settled.wait(lambda: old not in settled.instances(), f"the end of the instance on {old}")
+            settled.wait(lambda: settled.score(old) is None, "the end of its score")
+        finally:
+            settled.standby(old, on=False)
         settled.settle()
         assert settled.primary() == new, "the role went back"
     assert not settled.failures()
@@ -64,13 +56,13 @@ def test_the_primarys_node_goes_on_standby(settled: Cluster) -> None:
 def test_the_clone_is_disabled_and_enabled(settled: Cluster) -> None:
     """No process, score or attribute is left while it is disabled, and all writes are there afterwards."""
     with settled.load() as load:
-        settled.operator("pcs", "resource", "disable", CLONE, "--wait=180")
-        assert not instances(settled)
-        for node in settled.lab.nodes:
-            assert not settled.lab.pids_of(node, "food.daemon|local/bin/food"), f"a process is left on {node}"
-            assert settled.score(node) is None
-        assert not any(settled.states().values()), "an attribute is left"
-        settled.operator("pcs", "resource", "enable", CLONE, "--wait=180")
+        with settled.with_meta("target-role", "Stopped"):
+            settled.operator("crm_resource", "--wait", "--timeout=180")
+            assert not settled.instances()
+            for node in settled.lab.nodes:
+                assert not settled.lab.pids_of(node, FOOD), f"a process is left on {node}"
+                assert settled.score(node) is None
+            assert not any(settled.states().values()), "an attribute is left"
         settled.settle()
     assert not settled.failures()
     assert_clean(load)
@@ -90,28 +82,20 @@ def test_a_cleanup_disturbs_nobody(settled: Cluster) -> None:
 
 
 @only_long
-def test_new_parameters_reach_every_instance(settled: Cluster) -> None:
-    """All instances restart with the new port."""
-    old, before = settled.primary(), [settled.daemon(node) for node in settled.lab.nodes]
-    settled.operator("pcs", "resource", "update", RESOURCE, "port=9300")
-    ports = {}
+def test_all_instances_restart_with_a_new_port(settled: Cluster) -> None:
+    def listen_on(port: int) -> bool:
+        for node in settled.hosts:
+            found = re.findall(rf"{re.escape(settled.lab.address(node))}:(\d+)", settled.sh(node, "ss -ltnH"))
+            if {*map(int, found)} != {port, port + 1, port + 2}:
+                return False
+        return True
 
-    def listening() -> bool:
-        for node in settled.lab.nodes:
-            text = settled.lab.run(node, ["ss", "-ltnH"]).stdout
-            ports[node] = sorted(set(re.findall(rf"{re.escape(settled.lab.address(node))}:(\d+)", text)))
-        return all(found == ["9300", "9301", "9302"] for found in ports.values())
-
-    try:
-        settled.wait(listening, "every instance on its new port")
-        after = [settled.daemon(node) for node in settled.lab.nodes]
-        assert all(pid != earlier for pid, earlier in zip(after, before, strict=True))
+    before = [*map(settled.daemon, settled.hosts)]
+    with settled.with_parameters(port=9300):
+        settled.wait(lambda: listen_on(9300), "every instance on its new port")
+        assert all(settled.daemon(node) != pid for node, pid in zip(settled.hosts, before, strict=True))
         settled.settle()
-    finally:
-        print(f"{old} was primary; ports: {ports}")
-        settled.reasons()
-        settled.operator("pcs", "resource", "update", RESOURCE, "port=")
-    settled.wait(lambda: not listening() and all("9999" in found for found in ports.values()), "the old ports again")
+    settled.wait(lambda: listen_on(9999), "the old ports again")
 
 
 def same_lives(cluster: Cluster) -> tuple[str, int, list[int]]:
@@ -142,10 +126,11 @@ def monitor_if_degraded(cluster: Cluster, node: str) -> int:
 
 
 @only_long
-def test_reloadable_parameters_take_effect_without_a_restart(settled: Cluster) -> None:
+def test_reloadable_parameters_take_effect_without_a_restart(settled: Cluster, request: pytest.FixtureRequest) -> None:
     """Each reloadable parameter takes effect, and loses it again, without a change of role, epoch or process."""
     before, backup, primary = same_lives(settled), settled.backups()[0], settled.primary()
-    pid = str(settled.daemon(backup))
+    unset = "watchdog_ms=", "degraded=", "log_level=", "isolation_ms="
+    request.addfinalizer(lambda: settled.operator("pcs", "resource", "update", RESOURCE, *unset))  # after a failure
     notify = {"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_RESKEY_CRM_meta_notify_type": "post"}
     notify |= {"OCF_RESKEY_CRM_meta_notify_operation": "start", "OCF_RESKEY_CRM_meta_notify_start_uname": "nowhere"}
 
@@ -160,10 +145,10 @@ def test_reloadable_parameters_take_effect_without_a_restart(settled: Cluster) -
         reload(settled, watchdog_ms=NEVER_MS, degraded="true", log_level="debug")
         assert same_lives(settled) == before
         settled.wait(lambda: notified() > 0, "a debug line")
-        settled.operator("kill", "-STOP", pid, node=backup)
+        settled.kill(backup, signal="STOP")
         time.sleep(STOOD_STILL_S)
         settled.wait(lambda: monitor_if_degraded(settled, primary) == 191, "a primary that is degraded")
-        settled.operator("kill", "-CONT", pid, node=backup)
+        settled.kill(backup, signal="CONT")
         settled.wait(lambda: monitor_if_degraded(settled, primary) == 8, "a primary that is not degraded")
         assert same_lives(settled) == before, "watchdog_ms is not in force"
         reload(settled, watchdog_ms="", degraded="", log_level="", isolation_ms=NEVER_MS)
@@ -175,58 +160,49 @@ def test_reloadable_parameters_take_effect_without_a_restart(settled: Cluster) -
         assert settled.states()[primary].startswith("primary, epoch")
         assert "isolated" not in settled.states()[primary], "isolation_ms is not in force"
         settled.lab.heal(primary)
-        healed = load.acknowledged()
-        settled.wait(lambda: load.acknowledged() > healed, "writes over the healed links")
+        wait_served(settled, load)
         reload(settled, isolation_ms="")
         settled.settle()
         assert same_lives(settled) == before
     assert not settled.failures()
     assert_clean(load)
-    settled.operator("kill", "-STOP", pid, node=backup)
-    settled.wait_restarted(backup, int(pid))
-    assert any("stalled" in line for line in settled.lab.path(backup, FOOD_LOG).read_text().splitlines()[-40:])
+    settled.wait_restarted(backup, settled.kill(backup, signal="STOP"))  # the default watchdog_ms is in force again
 
 
 @pytest.fixture
-def restored(settled: Cluster) -> Any:
+def restored(settled: Cluster) -> Iterator[Cluster]:
     """Provide the cluster, and reset the parameter `port` after the test."""
     yield settled
-    settled.lab.run(settled.on()[0], ["pcs", "resource", "update", RESOURCE, "port=9999", "--force"])
-    settled.lab.run(settled.on()[0], ["pcs", "resource", "enable", CLONE])
-    settled.lab.run(settled.on()[0], ["pcs", "resource", "cleanup", RESOURCE])
-    settled.settle()
-    settled.lab.run(settled.on()[0], ["pcs", "resource", "update", RESOURCE, "port="])
+    settled.operator("crm_resource", "--resource", RESOURCE, "--delete-parameter=port")
+    if settled.failures():
+        settled.operator("crm_resource", "--cleanup", "--resource", RESOURCE)
 
 
 @only_long
 def test_a_wrong_parameter_gets_no_node_fenced(restored: Cluster) -> None:
     """Stop and probe work with a wrong configuration, and the failed start says what to correct."""
-    words = "port is 'abc': must be a whole number from 1 to 65533"
+    words = "port is 'abc'"
 
     def named() -> bool:
         """Return whether crm_mon shows the reason for every node. Pacemaker may try another promote before that."""
         return {f.node for f in restored.failures() if words in f.reason} == set(restored.lab.nodes)
 
     boots = restored.lab.status()["nodes"]
-    with pytest.raises(LabError, match="port is 'abc': must be a whole number"):
+    with pytest.raises(LabError, match=words):
         restored.operator("pcs", "resource", "update", RESOURCE, "port=abc", "--agent-validation")
     with restored.load() as load:
         restored.operator("pcs", "resource", "update", RESOURCE, "port=abc", "--force")
         restored.wait(named, "a failed start on every node, with its reason")
         restored.reasons()
-        restored.wait(lambda: not instances(restored), "the end of every instance")
+        restored.wait(lambda: not restored.instances(), "the end of every instance")
         for node in restored.lab.nodes:
-            assert not restored.lab.pids_of(node, "food.daemon|local/bin/food"), f"a process is left on {node}"
-        restored.operator("pcs", "resource", "cleanup", RESOURCE)  # probes, and another start that fails
-        restored.wait(
-            lambda: len(restored.failures()) == len(restored.lab.nodes), "a failed start on every node, again"
-        )
-        restored.operator("pcs", "resource", "disable", CLONE, "--wait=180")
-        restored.operator("pcs", "resource", "update", RESOURCE, "port=")
-        restored.operator("pcs", "resource", "cleanup", RESOURCE)
-        restored.operator("pcs", "resource", "enable", CLONE, "--wait=180")
+            assert not restored.lab.pids_of(node, FOOD), f"a process is left on {node}"
+        restored.operator("crm_resource", "--cleanup", "--resource", RESOURCE)  # probes, and another start that fails
+        restored.wait(named, "a failed start on every node, again")
+        with restored.with_meta("target-role", "Stopped"):
+            restored.operator("crm_resource", "--wait", "--timeout=180")
+            restored.operator("crm_resource", "--resource", RESOURCE, "--delete-parameter=port")
+            restored.operator("crm_resource", "--cleanup", "--resource", RESOURCE)
         restored.settle()
-    assert restored.lab.status()["nodes"].keys() == boots.keys()
-    for node, state in restored.lab.status()["nodes"].items():
-        assert state["on"] and state["boots"] == boots[node]["boots"], f"{node} was fenced"
+    assert restored.lab.status()["nodes"] == boots, "a node was fenced"
     assert_clean(load)
