@@ -10,10 +10,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster.operations import AGENT, RESOURCE, Cluster, assert_clean
+from cluster import recipes
+from cluster.operations import AGENT, RESOURCE, Cluster, assert_clean, new_cluster
 from cluster.pairs import times_logged, wait_served
 from cluster.stalls import SPARED, daemon_signaller
-from lab import Lab, layout
+from lab import layout
 from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
@@ -24,9 +25,9 @@ MONITOR = {"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_ROOT": "/usr/lib/ocf", "OCF_R
 OK, PROMOTED = 0, 8  # the agent's exit codes
 
 
-@pytest.fixture(params=[2, 3])
-def on_a_disk_of_its_own(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Provide two or three nodes. The first has a file system that can be frozen."""
+@pytest.fixture
+def on_a_disk_of_its_own(tmp_path: Path, nodes: int) -> Iterator[Cluster]:
+    """Provide a cluster whose first node is the primary, and has a file system that can be frozen."""
     image = tmp_path / "disk"
     image.touch()
     subprocess.run(["truncate", "--size=600M", image], check=True)
@@ -35,14 +36,14 @@ def on_a_disk_of_its_own(tmp_path: Path, request: pytest.FixtureRequest) -> Iter
         ["losetup", "--find", "--show", image], check=True, capture_output=True, text=True
     ).stdout.strip()
     try:
-        with Lab("hanging-disk", request.param, install=True) as lab:
-            node = lab.nodes[0]
-            lab.run(node, ["mknod", device, "b", str(LOOP_MAJOR), device.removeprefix("/dev/loop")])
-            lab.run(node, ["mount", device, DATA])
-            found = Cluster(lab)
-            found.directory = tmp_path
-            found.create()
-            yield found
+        with new_cluster("hanging-disk", nodes, tmp_path) as cluster:
+            node = cluster.hosts[0]
+            cluster.sh(node, f"mknod {device} b {LOOP_MAJOR} {device.removeprefix('/dev/loop')}; mount {device} {DATA}")
+            cluster.create()
+            recipes.move_role(cluster.lab, RESOURCE, node)
+            cluster.settle()
+            cluster.wait_failover_ready()
+            yield cluster
     finally:
         subprocess.run(["losetup", "--detach", device], check=True)
 
@@ -61,16 +62,13 @@ def frozen(cluster: Cluster, node: str) -> Iterator[None]:
 
 
 @only_long
+@pytest.mark.parametrize("nodes", [2, 3])
 @pytest.mark.parametrize("busy", [pytest.param(False, marks=only_release), True], ids=["idle", "busy"])
 def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluster, busy: bool) -> None:
     cluster = on_a_disk_of_its_own
     node = cluster.hosts[0]
-    cluster.settle()
-    if cluster.primary() != node:
-        cluster.operator("pcs", "resource", "move", cluster.clone, node, "--promoted")
-        cluster.settle()
     if busy:  # on a busy machine Pacemaker runs one action at a time
-        cluster.operator("pcs", "property", "set", "batch-limit=1")
+        cluster.set_property("batch-limit", "1")
     mark = cluster.mark()
     with cluster.load() as load, frozen(cluster, node):
         if busy:  # Pacemaker demotes only after a running monitor, and recovers first if that one fails
@@ -87,14 +85,12 @@ def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluste
 
 
 @only_release
+@pytest.mark.parametrize("nodes", [2, 3])
 def test_the_role_moves_if_the_guardian_is_killed_while_the_disk_hangs(on_a_disk_of_its_own: Cluster) -> None:
     cluster = on_a_disk_of_its_own
     node = cluster.hosts[0]
     cluster.operator("pcs", "resource", "update", RESOURCE, "watchdog_ms=600000")
     cluster.settle()
-    if cluster.primary() != node:
-        cluster.operator("pcs", "resource", "move", cluster.clone, node, "--promoted")
-        cluster.settle()
     guardian, state = cluster.guardian(node), ["cat", f"/proc/{cluster.daemon(node)}/status"]
     with cluster.load() as load, frozen(cluster, node):
         cluster.wait(lambda: "State:\tD" in cluster.lab.run(node, state).stdout, "a daemon that waits for its disk")
@@ -107,10 +103,10 @@ def test_the_role_moves_if_the_guardian_is_killed_while_the_disk_hangs(on_a_disk
 
 
 @only_long
+@pytest.mark.parametrize("nodes", [pytest.param(2, marks=only_release), 3])
 def test_a_daemon_whose_disk_hangs_is_spared_if_too_few_others_run(on_a_disk_of_its_own: Cluster) -> None:
     cluster = on_a_disk_of_its_own
     node, other = cluster.hosts[:2]
-    cluster.settle()
     pids = [cluster.daemon(name) for name in cluster.hosts]
     with cluster.load() as load, daemon_signaller(cluster, other) as send:
         with frozen(cluster, node):

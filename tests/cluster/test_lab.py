@@ -38,7 +38,7 @@ with Lab("test-owner", nodes=2) as lab:
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    with Lab("test-lab") as running:
+    with Lab(f"test-lab-{os.getpid()}", 3) as running:
         yield running
 
 
@@ -109,7 +109,7 @@ def test_a_power_off_is_silent(lab: Lab) -> None:
 
 def test_a_name_in_use_is_refused_and_the_owner_unharmed(lab: Lab) -> None:
     with pytest.raises(LabError, match="is up"):
-        Lab("test-lab").up()
+        Lab(lab.settings.name).up()
     lab.wait_online()
 
 

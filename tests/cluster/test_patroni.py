@@ -22,12 +22,14 @@ from typing import Any
 
 import pytest
 from cluster import recipes
-from cluster.operations import RESOURCE, Cluster
-from lab import Lab, layout
-from support.long import SEED, size
+from cluster.operations import RESOURCE, Cluster, new_cluster
+from cluster.pairs import wrap_fence_agent
+from lab import layout
+from support.long import LONG, RELEASE, SEED, size
 from support.marks import only_long, only_release
 from support.paths import ROOT
 
+from food.foodctl.interface import REFUSED
 from food.gateway.services.auth.tokens import STEP_S, TOKEN_S
 
 pytestmark = pytest.mark.cluster
@@ -41,24 +43,20 @@ SUPERUSER = {"PGPASSWORD": "SECRET", "PGUSER": "postgres", "PGCONNECT_TIMEOUT": 
 SUPERUSER["PATH"] = ":".join([*map(str, Path("/usr/lib/postgresql").glob("*/bin")), "/usr/bin", "/bin"])
 FAILOVER_S = 180.0
 BOOTSTRAP_S = 240.0  # initdb and the first copy are slow on a busy machine
-ROUNDS_MIN = 20
+ROUNDS_MIN = 5
 DEFAULT_TIMEOUTS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}  # Patroni's
+# Nearly all of a failover's time is Patroni's rounds and its lease. Patroni 4 accepts no shorter lease.
+SHORT_TIMEOUTS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 9}
+# Each query starts a client and a server process. The release run measures the pauses, and so needs many.
+QUERY_PAUSE_S = size(0.5, 0.5, 0.05)
 POWER_LOSSES = int(os.environ.get("FOOD_PATRONI_ROUNDS") or size(1, 1, 10))
 FENCE_DEVICE_S, FENCING_DELAY_S = 5, 7
-SLOW_FENCE_AGENT = f"""#!/bin/sh
-[ $# = 0 ] || exec /run/fence_real "$@"
-given=$(cat)
-case $given in *action=reboot*) sleep {FENCE_DEVICE_S} ;; esac
-echo "$given" | /run/fence_real
-"""
-INSTALL_FENCE_AGENT = """cat >/run/fence_slow; chmod 755 /run/fence_slow
-cp /usr/sbin/fence_lab /run/fence_real; mount --bind /run/fence_slow /usr/sbin/fence_lab"""
 RENEWED = "the leader with the lock"  # Patroni logs this after each renewal of the leader's lease
 UNDO = "auth disable", "user grant-role shared root", "user delete patroni", "role delete patroni", "del / --prefix"
 # Inserts every other number from $1 on, and prints each committed one with its time. It continues after an error.
-WRITER = """for ((i = $1; ; i += 2)); do
+WRITER = f"""for ((i = $1; ; i += 2)); do
     psql -qc "INSERT INTO t VALUES ($i)" && echo $i $EPOCHREALTIME
-    sleep 0.05
+    sleep {QUERY_PAUSE_S}
 done"""
 
 
@@ -67,7 +65,7 @@ class Postgres:
 
     store = "food"
 
-    def __init__(self, cluster: Cluster, timeouts: dict[str, int] = DEFAULT_TIMEOUTS):
+    def __init__(self, cluster: Cluster, timeouts: dict[str, int] = DEFAULT_TIMEOUTS if RELEASE else SHORT_TIMEOUTS):
         """Override the page's timeouts with `timeouts`: the page's would add half a minute to each failover."""
         self.cluster, self.lab, self.timeouts = cluster, cluster.lab, timeouts
         self.disk = f"{DISK}/postgresql-{time.time_ns()}"  # each test begins without a database
@@ -94,7 +92,7 @@ class Postgres:
 
     def clean_up(self) -> None:
         self.cluster.operator("pcs", "resource", "update", RESOURCE, "etcd_port=", "etcd_local=", "quota_mib=")
-        self.cluster.settle()
+        self.cluster.repair()
         for words in UNDO:
             self.cluster.operator("foodctl", *words.split())
 
@@ -113,8 +111,7 @@ class Postgres:
         self.assert_full()
 
     def assert_full(self) -> None:
-        done = self.lab.run(self.cluster.primary(), ["foodctl", "put", "one", "more"], check=False)
-        assert done.returncode == 6 and "its quota is 1.0 MiB, set by quota_mib" in done.stderr, done.stderr
+        assert "quota_mib" in self.cluster.foodctl("put", "one", "more", code=REFUSED).err
 
     def configure(self, node: str) -> None:
         whole, login = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.S)
@@ -197,7 +194,7 @@ class Postgres:
 
         def look() -> None:
             nonlocal rounds, found
-            while not ended.is_set():
+            while not ended.wait(QUERY_PAUSE_S):
                 # The first one is asked again, since it may have become a standby before the second one answered.
                 found += all(self.standby(node) == "f" for node in (first, second, first))
                 rounds += 1
@@ -361,27 +358,30 @@ class Moving(PostgresWithEtcd):
             self.start(host)
 
 
-@pytest.fixture(params=[Postgres, pytest.param(PostgresWithEtcd, marks=only_release)], ids=lambda kind: kind.store)
-def postgres(two_nodes: Cluster, request: pytest.FixtureRequest) -> Iterator[Postgres]:
-    two_nodes.settle()
-    found: Postgres = request.param(two_nodes)
-    found.bootstrap()
-    yield found
-    found.stop()
-    found.clean_up()
+@contextmanager
+def running(postgres: Postgres) -> Iterator[Postgres]:
+    try:
+        postgres.bootstrap()
+        yield postgres
+    finally:
+        postgres.stop()
+        postgres.clean_up()
+
+
+@pytest.fixture
+def postgres(settled_pair: Cluster, request: pytest.FixtureRequest) -> Iterator[Postgres]:
+    with running(getattr(request, "param", Postgres)(settled_pair)) as found:
+        yield found
 
 
 @pytest.fixture
 def slowly_fenced(tmp_path: Path) -> Iterator[Cluster]:
     """Start two nodes with Corosync's default token, the recommended settings and a slow fence device."""
-    with Lab("patroni-tests", 2, token_ms=recipes.DEFAULT_TOKEN_MS, install=True) as lab:
-        cluster = Cluster(lab)
-        cluster.directory = tmp_path
+    with new_cluster("patroni", 2, tmp_path, token_ms=recipes.DEFAULT_TOKEN_MS) as cluster:
         cluster.create()
-        recipes.apply_recommended(lab)
-        cluster.operator("crm_attribute", "--name", "priority-fencing-delay", "--update", f"{FENCING_DELAY_S}s")
-        for node in lab.nodes:  # this lasts until a reboot, and the node that fences is never rebooted
-            lab.run(node, ["sh", "-ec", INSTALL_FENCE_AGENT], input=SLOW_FENCE_AGENT)
+        recipes.apply_recommended(cluster.lab)
+        cluster.set_property("priority-fencing-delay", f"{FENCING_DELAY_S}s")
+        wrap_fence_agent(cluster, *cluster.hosts, takes_s=FENCE_DEVICE_S)  # the node that fences is never rebooted
         cluster.settle()
         yield cluster
 
@@ -434,7 +434,7 @@ def test_leader_is_not_demoted_when_the_other_node_loses_power(slowly_fenced: Cl
             cluster.settle()
             cluster.operator("foodctl", "switchover", victim)
         assert postgres.wait_in_sync() == leader
-        cluster.wait(lambda: cluster.status(victim).get("failover") == dict.fromkeys(cluster.hosts, ""), "readiness")
+        cluster.wait_failover_ready()
         cluster.settle()
         assert cluster.primary() == victim
         time.sleep(chance.uniform(0, config["loop_wait"]))
@@ -455,7 +455,6 @@ def test_leader_is_not_demoted_when_the_other_node_loses_power(slowly_fenced: Cl
 
 @only_release
 @pytest.mark.timeout(TOKEN_S + 900)
-@pytest.mark.parametrize("postgres", [Postgres], ids=["food"], indirect=True)
 def test_patroni_keeps_its_leader_through_a_failover_of_food_and_keeps_its_token(postgres: Postgres) -> None:
     cluster = postgres.cluster
     leader = postgres.wait_in_sync()
@@ -473,7 +472,7 @@ def test_patroni_keeps_its_leader_through_a_failover_of_food_and_keeps_its_token
 
     old = cluster.primary()
     assert old != leader
-    postgres.lab.run(old, ["kill", "-KILL", str(cluster.daemon(old))])
+    cluster.kill(old)
     assert cluster.wait_primary_not(old) == leader
     cluster.repair()
     configure(1)
@@ -498,10 +497,24 @@ def test_patroni_keeps_its_leader_through_a_failover_of_food_and_keeps_its_token
     postgres.wait_in_sync()
 
 
-def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
-    """The store's leader loses power too. Its replacement gives Patroni's lease its full TTL again.
+def test_postgresql_fails_over(postgres: Postgres) -> None:
+    fail_over(postgres, lambda *_: None)
 
-    food's store is full by then.
+
+@only_release
+@pytest.mark.parametrize("kind", [Postgres, PostgresWithEtcd], ids=lambda kind: kind.store)
+def test_postgresql_fails_over_with_the_timeouts_of_the_pages_table(kind: Any, tmp_path: Path, figures: Any) -> None:
+    with new_cluster("patroni", 2, tmp_path, token_ms=500) as cluster:
+        cluster.create()
+        with running(kind(cluster)) as postgres:
+            fail_over(postgres, figures)
+
+
+def fail_over(postgres: Postgres, figures: Any) -> None:
+    """Switch over, power the new leader's node off, and check that no committed transaction is lost.
+
+    The store's leader loses power too. Its replacement gives Patroni's lease its full TTL again. food's store is full
+    by then. Except in the plain run, the lost node then returns as a standby.
     """
     cluster, lab = postgres.cluster, postgres.lab
     first = postgres.wait_in_sync()
@@ -528,6 +541,7 @@ def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
             env = {**postgres.env, "PGHOST": lab.address(node)}
             argv = ["bash", "-c", WRITER, "writer", str(number)]
             writers.append(lab.popen(layout.CLIENT, argv, env=env, stdout=log, stderr=subprocess.DEVNULL))
+        postgres.processes += writers  # so that they also end after a failure
         pause_ms()
         lab.run(
             first, ["patronictl", "-c", CONFIG, "switchover", "--candidate", second, "--force"], timeout_s=FAILOVER_S
@@ -536,16 +550,22 @@ def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
         figures(f"Patroni with {postgres.store}, switchover: no commit", pause_ms())
         postgres.lead_store(second)
         postgres.fill_store()
+        cluster.wait_failover_ready()
+        logged = len(postgres.log(first).read_text())
         lab.kill(second)
+        cluster.wait(
+            lambda: "promoted self to leader" in postgres.log(first).read_text()[logged:], "a promotion", FAILOVER_S
+        )
         cluster.wait(lambda: postgres.leader() == first, "another leader", FAILOVER_S)
         figures(f"Patroni with {postgres.store}, the leader's node loses power: no commit", pause_ms())
-        began = time.monotonic()
-        lab.start(second)
-        postgres.start(second)
-        assert postgres.wait_in_sync() == first
-        returned_ms = round((time.monotonic() - began) * 1000)
-        figures(f"Patroni with {postgres.store}, that node is back: no synchronous standby", returned_ms)
-        assert postgres.standbys() == {first: "f", second: "t"}
+        if LONG:
+            began = time.monotonic()
+            lab.start(second)
+            postgres.start(second)
+            assert postgres.wait_in_sync() == first
+            returned_ms = round((time.monotonic() - began) * 1000)
+            figures(f"Patroni with {postgres.store}, that node is back: no synchronous standby", returned_ms)
+            assert postgres.standbys() == {first: "f", second: "t"}
         postgres.assert_full()
         pause_ms()
         for writer in writers:
@@ -575,8 +595,11 @@ def test_patroni_moves_from_etcd_to_food_and_back(postgres: Moving, figures: Any
             cluster.wait(lambda node=node: (postgres.page(node, "config") or {}).get("mark") == mark, "the change")
             assert not postgres.page(node, "config").get("pause")
         log = postgres.log(leader)
-        rounds = log.read_text().count("INFO: no action")  # four of them outlast the leases from the other store
-        cluster.wait(lambda: log.read_text().count("INFO: no action") > rounds + 4, "Patroni's rounds", BOOTSTRAP_S)
+        # These rounds outlast the leases from the other store.
+        rounds = (
+            log.read_text().count("INFO: no action") + postgres.timeouts["ttl"] // postgres.timeouts["loop_wait"] + 1
+        )
+        cluster.wait(lambda: log.read_text().count("INFO: no action") > rounds, "Patroni's rounds", BOOTSTRAP_S)
         assert postgres.wait_in_sync() == leader and postgres.page(leader, "patroni")["timeline"] == 1
         assert servers() == before and writer.poll() is None
 

@@ -1,9 +1,8 @@
 """Tests food with cluster CLI tools that work but take seconds longer, as on a machine that swaps."""
 
 import pytest
-from cluster.operations import CLONE, RESOURCE, WAIT_S, Cluster
+from cluster.operations import CLONE, RESOURCE, WAIT_S, new_cluster
 from cluster.pairs import victim_and_survivor
-from lab import Lab
 from support.marks import only_long, only_release
 
 pytestmark = [pytest.mark.cluster, only_long]
@@ -19,8 +18,8 @@ RAISED = "cibadmin -Q -o resources | sed -E 's/timeout=.[0-9]+s./timeout=\"120s\
 
 @pytest.mark.parametrize("slower_s", [4, pytest.param(12, marks=only_release)])
 def test_food_starts_fails_over_and_leads_alone_again(slower_s, tmp_path):
-    with Lab("slow-tools", 2, token_ms=3000, install=True) as lab:
-        cluster = Cluster(lab)
+    with new_cluster("slow-tools", 2, tmp_path, token_ms=3000) as cluster:
+        lab = cluster.lab
         for node in lab.nodes:
             install = f'cat >/run/slow; for tool in {TOOLS}; do install /run/slow "/usr/local/sbin/$tool"; done'
             lab.run(node, ["sh", "-c", install], input=WRAPPER.format(slower_s))
@@ -33,25 +32,23 @@ def test_food_starts_fails_over_and_leads_alone_again(slower_s, tmp_path):
         def wait(condition, what):
             cluster.wait(condition, what, WAIT_S + 20 * slower_s)
 
-        def foodctl(node, *words):
-            return lab.run(node, ["foodctl", "--timeout=3", *words], check=False)
-
         def write(node):
-            wait(lambda: not foodctl(node, "put", f"key{len(written)}", node).returncode, f"a write at {node}")
+            put = "--timeout=10", "put", f"key{len(written)}", node
+            wait(lambda: not cluster.foodctl(*put, node=node).code, f"a write at {node}")
             written.append(node)
 
         def exists(node, path):
             return not lab.run(node, ["test", "-e", path], check=False).returncode
 
         def whole():
-            return cluster.healthy() and not foodctl("n1", "check").returncode
+            return cluster.healthy() and not cluster.foodctl("check").code
 
         write("n1")
         wait(whole, "Failover: ready")
         assert not cluster.failures() and all(exists(node, "/run/slowed") for node in lab.nodes)
 
         victim, left = victim_and_survivor(cluster, "primary")
-        cluster.operator("kill", "-KILL", str(cluster.daemon(victim)), node=victim)
+        cluster.kill(victim)
         write(left)
         wait(whole, "the killed daemon's return")
 
@@ -64,4 +61,4 @@ def test_food_starts_fails_over_and_leads_alone_again(slower_s, tmp_path):
         assert cluster.score(left) is None and not cluster.states().get(left)
         cluster.operator("pcs", "resource", "enable", CLONE)
         write(left)
-        assert [foodctl(left, "get", f"key{number}").stdout.strip() for number in range(len(written))] == written
+        assert [cluster.foodctl("get", f"key{number}").out for number in range(len(written))] == written
