@@ -8,6 +8,7 @@ action, victim, at_ms (of the kill, after the action began), status and reason o
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import json
 import os
@@ -81,12 +82,12 @@ class Rounds:
         """
         guardians = self.guardians() if "daemon" in victim else self.guardians()[:1]
         pids = (guardians if "guardian" in victim else []) + (self.daemons() if "daemon" in victim else [])
+        killed = 0
         for pid in pids:
-            try:
+            with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-            except ProcessLookupError:
-                pids.remove(pid)
-        return len(pids)
+                killed += 1
+        return killed
 
     def held(self, lock: str) -> bool:
         try:

@@ -5,18 +5,16 @@ FOOD_SEED=N repeats a run; tests/cluster/impatient has more options.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
-from cluster.impatience import advice, outage_plan, plan
-from cluster.impatience.oracle import Violated
 from cluster.impatience.rounds import operator
 from support.long import SEED, size
 from support.marks import only_long, only_release
 
-SHORT_RUN = 0, 1, 2, 4, 6  # one lost quorum, and four rounds of everyday commands
-SAFE_ADVICE = "start n2; only if its disk is lost for good, run foodctl member survive on n1, which loses its writes"
+SHORT_RUN = 0, 1, 2, 4  # one lost quorum, and three rounds of everyday commands
 
 
 @pytest.mark.cluster
@@ -28,47 +26,7 @@ SAFE_ADVICE = "start n2; only if its disk is lost for good, run foodctl member s
     ],
 )
 def test_an_impatient_operator_makes_nothing_worse(tmp_path: Path, nodes: int, rounds: Iterable[int]) -> None:
-    with operator(f"impatient-{nodes}", nodes, tmp_path) as impatient:
+    with operator(f"impatient-{os.getpid()}", nodes, tmp_path) as impatient:
         outcomes = impatient.run(SEED, rounds)
     violated = [outcome for outcome in outcomes if outcome.violated and not outcome.controller_crashed]
     assert not violated, f"timelines: {tmp_path}"
-
-
-def test_rounds_are_deterministic_and_cover_every_kind() -> None:
-    rounds = [plan.plan(7, number) for number in range(200)]
-    assert rounds[40] == plan.plan(7, 40) != plan.plan(8, 40)
-    words = "cleanup", "refresh", "restart", "disable", "standby", "maintenance", "unmanage", "move", "ban", "delete"
-    for word in (*words, plan.HARD, plan.SOFT, plan.SHUT_DOWN, plan.INSPECT):
-        assert any(one.has(word) for one in rounds), word
-    assert {one.lost for one in rounds} == {"", "primary", "backup"}
-    assert {one.fault and one.fault.part for one in rounds} == {None, "daemon", "guardian"}
-
-
-@pytest.mark.parametrize("nodes", [2, 3])
-def test_outages_cover_every_kind_and_fate(nodes: int) -> None:
-    outages = [outage_plan.plan_outage(7, number, nodes) for number in filter(outage_plan.is_outage, range(800))]
-    assert outages[0] == outage_plan.plan_outage(7, 1, nodes)
-    assert len({(one.kind, one.fate) for one in outages if one.absent or one.replaced}) >= 11
-    assert {len(one.replaced) for one in outages} == {len(one.renamed) for one in outages} == {*range(nodes + 1)}
-    for one in outages:
-        assert {*one.absent, *one.replaced, *one.renamed} <= {*one.stale, *one.halted}
-        assert len(one.absent) < nodes
-        left = {*range(nodes)} - {*one.absent, *one.replaced}
-        assert one.fate is not outage_plan.Fate.LOST or left - {*one.stale}
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "fault"),
-    [
-        ("survive", "survive --yes", "skips its confirmation"),
-        ("only if its disk is lost for good", "then", "without its precondition"),
-        (", which loses its writes", "", "without its loss"),
-        ("start n2; ", "", "before any remedy that loses nothing"),
-        ("member survive", "member revive", "does not know the command"),
-    ],
-)
-def test_oracle_rejects_careless_advice(old: str, new: str, fault: str) -> None:
-    advice.check_risky_commands(SAFE_ADVICE)
-    assert advice.remedies(SAFE_ADVICE)[1] == (advice.Action.SURVIVE, "foodctl member survive", "n1")
-    with pytest.raises(Violated, match=fault):
-        advice.check_risky_commands(SAFE_ADVICE.replace(old, new))

@@ -58,9 +58,9 @@ def test_a_kill_at_any_instant_of_a_move(settled: Cluster) -> None:
             time.sleep(at)
             began = time.monotonic()
             pattern = "|".join(PATTERNS[victim] for victim in victims)
-            settled.operator("pkill", "-KILL", "-f", pattern, node=node)
+            settled.lab.signal(node, pattern, "KILL")
             status = move.wait(180)
-            settled.operator("pcs", "resource", "clear", CLONE)
+            settled.operator("crm_resource", "--clear", "--resource", CLONE)
             settled.settle()
             seconds = time.monotonic() - began
         settled.log(

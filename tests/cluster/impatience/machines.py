@@ -8,12 +8,11 @@ from collections.abc import Collection
 
 from cluster.impatience.oracle import Violated
 from cluster.impatience.timeline import Timeline
-from cluster.operations import RESOURCE
+from cluster.operations import DATA, RESOURCE
 from lab import Lab
 from lab.initial_files import FENCE_DEVICE
 
-DATA_DIR = f"/var/lib/food/{RESOURCE}"
-OLD_DATA_DIR = f"{DATA_DIR}.old"
+OLD_DATA_DIR = f"{DATA}.old"
 NODE_NAME = r"\b(?:n|host)\d\b"  # before and after a rename
 BOOTS_MAX = 3  # of one node, until it has joined
 
@@ -99,7 +98,7 @@ class Machines:
         self.timeline.log(f"FAULT: {node} {'is reinstalled' if reinstall else 'gets an empty disk'}")
         old = self.lab.path(node, OLD_DATA_DIR)
         shutil.rmtree(old, ignore_errors=True)  # from an earlier round
-        self.lab.path(node, DATA_DIR).rename(old)
+        self.lab.path(node, DATA).rename(old)
         for record in self.lab.path(node, "/etc/food").glob(f"{RESOURCE}.*") if reinstall else ():
             record.unlink()
         self.replaced.add(node)
@@ -110,8 +109,8 @@ class Machines:
         self.halt([node for node in nodes if node not in self.off], orderly=True)
         for node in nodes:
             self.timeline.log(f"{node} gets its old disk back")
-            shutil.rmtree(self.lab.path(node, DATA_DIR), ignore_errors=True)
-            self.lab.path(node, OLD_DATA_DIR).rename(self.lab.path(node, DATA_DIR))
+            shutil.rmtree(self.lab.path(node, DATA), ignore_errors=True)
+            self.lab.path(node, OLD_DATA_DIR).rename(self.lab.path(node, DATA))
         self.replaced.clear()
         self.boot(nodes)
 

@@ -63,9 +63,9 @@ class Oracle:
         def written_or_diagnosed() -> bool:
             if self.load is None or self.load.acknowledged(since):
                 return True
-            done = self.lab.run(self.cluster.on()[0], ["foodctl", "check"], check=False)
-            self.timeline.log(f"foodctl check -> {done.returncode} {done.stdout.strip()}")
-            return done.returncode == CRITICAL and not NO_CAUSE.search(done.stdout.partition(" | ")[0].strip())
+            done = self.cluster.foodctl("check")
+            self.timeline.log(f"foodctl check -> {done.code} {done.out.strip()}")
+            return done.code == CRITICAL and not NO_CAUSE.search(done.out.partition(" | ")[0].strip())
 
         self.wait("silent", "a write, or CRITICAL with a cause", written_or_diagnosed, DIAGNOSIS_TIMEOUT_S)
 
@@ -81,15 +81,11 @@ class Oracle:
 
         def back() -> bool:
             if self.load is None:
-                return self.cluster.idle() and self._roles() == ["Promoted", *["Unpromoted"] * len(self.lab.nodes[1:])]
+                roles = ["Promoted", *["Unpromoted"] * len(self.lab.nodes[1:])]
+                return self.cluster.idle() and sorted(self.cluster.instances().values()) == roles
             return self.cluster.healthy() and not self._outdated()
 
         self.wait("unsettled", "one primary, and all in sync with the last parameters", back)
-
-    def _roles(self) -> list[str]:
-        tree = self.lab.crm_mon()
-        instances = tree.iterfind(f"resources//resource[@id='{RESOURCE}']") if tree is not None else ()
-        return sorted(instance.get("role", "") for instance in instances)
 
     def _outdated(self) -> list[str]:
         found = self.lab.run(self.cluster.on()[0], ["crm_resource", "-r", RESOURCE, "-g", HARD], check=False)
@@ -125,7 +121,7 @@ class Oracle:
 
     def wait_failover_ready(self) -> None:
         def ready() -> bool:
-            return "Failover: ready" in self.lab.run(self.cluster.on()[0], ["foodctl", "status"], check=False).stdout
+            return "Failover: ready" in self.cluster.foodctl("status").out
 
         if self.load:
             self.wait("unready", "Failover: ready", ready)

@@ -7,7 +7,7 @@ import re
 import shlex
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -44,19 +44,17 @@ class Outcome(NamedTuple):
 
 
 @contextlib.contextmanager
-def operator(
-    name: str, nodes: int, directory: Path, *, stateful: bool = False, print_progress: Callable[[str], object] = print
-) -> Iterator[ImpatientOperator]:
+def operator(name: str, nodes: int, directory: Path, *, stateful: bool = False) -> Iterator[ImpatientOperator]:
     """Start a cluster, and yield an operator for it. Histories and timelines go to `directory`."""
     with Lab(name, nodes, token_ms=TOKEN_MS, install=not stateful, print_progress=lambda _: None) as lab:
         cluster = Cluster(lab, print_progress=lambda _: None)
         cluster.directory = directory
-        yield ImpatientOperator(cluster, stateful, print_progress)
+        yield ImpatientOperator(cluster, stateful)
 
 
 class ImpatientOperator:
-    def __init__(self, cluster: Cluster, stateful: bool, print_progress: Callable[[str], object]) -> None:
-        self.cluster, self.lab, self.stateful, self.print_progress = cluster, cluster.lab, stateful, print_progress
+    def __init__(self, cluster: Cluster, stateful: bool) -> None:
+        self.cluster, self.lab, self.stateful = cluster, cluster.lab, stateful
         self._survivals = 0
         exists = f"pcs resource config {RESOURCE} >/dev/null 2>&1"  # Ctrl-C may have come before the deletion
         create = f"pcs resource create {RESOURCE} {STATEFUL if stateful else FOOD} promotable"
@@ -74,11 +72,11 @@ class ImpatientOperator:
             for number in numbers:
                 outcomes.append(outcome := self._round(seed, number, load))
                 if outcome.violated and outcome.kind != COMMANDS:
-                    self.print_progress("aborting the run: a failed outage may leave disks and names in any state")
+                    print("aborting the run: a failed outage may leave disks and names in any state")
                     raise outcome.violated
                 self._recover()
         if load:
-            self.print_progress(f"none of {check_no_write_lost(load, self._survivals)} acknowledged writes is lost")
+            print(f"none of {check_no_write_lost(load, self._survivals)} acknowledged writes is lost")
         return outcomes
 
     def _round(self, seed: int, number: int, load: Load | None) -> Outcome:
@@ -86,7 +84,7 @@ class ImpatientOperator:
         played = (
             plan_outage(seed, number, len(self.lab.nodes)) if load and is_outage(number) else plan.plan(seed, number)
         )
-        self.print_progress(f"round {number}: {played}")
+        print(f"round {number}: {played}")
         oracle = Oracle(self.cluster, load, Timeline(self.lab))
         try:
             try:
@@ -105,7 +103,7 @@ class ImpatientOperator:
             (self.cluster.directory / f"{seed}-{number}.log").write_text(f"{played}\n{oracle.timeline}")
         own = bool(violated) and oracle.controller_crashed()
         verdict = f"VIOLATED {violated}" + " (Pacemaker's controller crashed)" * own if violated else "passed"
-        self.print_progress(f"    {verdict} ({time.monotonic() - began:.0f} s) {followed}".rstrip())
+        print(f"    {verdict} ({time.monotonic() - began:.0f} s) {followed}".rstrip())
         return Outcome(number, played.kind if isinstance(played, Outage) else COMMANDS, violated, own)
 
     def _play_outage(self, outage: Outage, oracle: Oracle) -> str:

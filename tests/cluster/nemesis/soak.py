@@ -143,11 +143,9 @@ class Report:
 
 
 class Soak:
-    """One run on a healthy cluster. `print_progress` prints progress."""
+    """One run on a healthy cluster."""
 
-    def __init__(
-        self, cluster: Cluster, seed: int, kinds: Sequence[str] = (), print_progress: Callable[[str], object] = print
-    ):
+    def __init__(self, cluster: Cluster, seed: int, kinds: Sequence[str] = ()):
         self.cluster = cluster
         self.faults = Faults(cluster)
         small_disk, nodes = cluster.lab.settings.disk_mib, len(cluster.lab.nodes)
@@ -155,7 +153,6 @@ class Soak:
         self.report = Report(seed, len(cluster.lab.nodes), time.monotonic())
         self.history: Path | None = None
         self.stop = False  # if set, the present round is the last
-        self._print_progress = print_progress
         self._logs = [Tail(cluster.lab.path(node, FOOD_LOG), end=True) for node in cluster.hosts]
 
     def run(self, failovers: int = 0, first: int = 0, rounds: int = 0) -> Report:
@@ -189,13 +186,12 @@ class Soak:
     @contextlib.contextmanager
     def _unthrottled(self) -> Iterator[None]:
         """Let Pacemaker run many actions at once. By default it runs only one on a machine as busy as this."""
-        option = ["crm_attribute", "--type", "crm_config", "--name", "load-threshold"]
-        self.cluster.lab.run(self.cluster.on()[0], [*option, "--update", "3000%"])
+        self.cluster.set_property("load-threshold", "3000%")
         try:
             yield
         finally:
-            with contextlib.suppress(LabError, IndexError):
-                self.cluster.lab.run(self.cluster.on()[0], [*option, "--delete"])
+            with contextlib.suppress(LabError, IndexError):  # all nodes may be off
+                self.cluster.set_property("load-threshold", None)
 
     @contextlib.contextmanager
     def _applications(self) -> Iterator[Path]:
@@ -220,7 +216,7 @@ class Soak:
             raise LabError(f"the applications exited with code {process.returncode}: {text}")
 
     def log(self, text: str) -> None:
-        self._print_progress(f"{time.monotonic() - self.report.began:7.1f} s  {text}")
+        print(f"{time.monotonic() - self.report.began:7.1f} s  {text}")
 
     # --- Rounds ---
 
