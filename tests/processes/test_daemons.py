@@ -21,7 +21,6 @@ from typing import Any
 import pytest
 import zmq
 from support.daemons import Cluster, client, on_disk, promote_best, query_node, recovered, report, wait_for_same_state
-from support.load_process import Load
 from support.long import SEED
 from support.marks import only_long
 from support.paths import ROOT, SUPPORT
@@ -77,7 +76,7 @@ def test_a_first_start_waits_for_every_node_by_name() -> None:
 
 
 def test_moves_under_load_lose_nothing(cluster: Cluster) -> None:
-    with Load(cluster) as load:
+    with cluster.load() as load:
         for source, target in (("n1", "n2"), ("n2", "n3"), ("n3", "n1")):
             load.wait_for_progress()
             assert cluster[source].request("demote")["rc"] == 0
@@ -88,7 +87,7 @@ def test_moves_under_load_lose_nothing(cluster: Cluster) -> None:
 def test_kills_at_random_instants_lose_nothing(cluster: Cluster) -> None:
     dice = random.Random(SEED)
     primary = cluster["n1"]
-    with Load(cluster) as load:
+    with cluster.load() as load:
         for victims in ("primary", "backup", "all", "primary", "all", "primary and backup", "primary"):
             load.wait_for_progress(dice.randrange(20, 100))
             backups = [node for node in cluster if node is not primary]
@@ -209,7 +208,7 @@ def test_a_backup_that_was_down_for_long_catches_up_by_snapshot() -> None:
             for number in range(200):
                 writer.put(b"key %d" % number, b"x" * 100)
             cluster["n3"].start()
-            with Load(cluster) as load:  # the snapshot is read out while writes go on
+            with cluster.load() as load:  # the snapshot is read out while writes go on
                 load.stop_and_check()
             wait_for_same_state(cluster)
             rows = writer.range(b"key ", 1000)

@@ -11,7 +11,6 @@ import time
 
 import pytest
 from support.daemons import Cluster, Node, query_node, report, wait_for_same_state
-from support.load_process import Load
 from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import eventually
@@ -55,7 +54,7 @@ def wiped(node: Node) -> str:
 
 def test_a_lost_disk_is_replaced_under_load(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     n1, n2, n3 = cluster
-    with Load(cluster) as load:
+    with cluster.load() as load:
         old = wiped(n3)
         eventually("the remedy is named", lambda: "foodctl member replace n3" in why(n3))
         eventually("the primary sees both stores", lambda: votes(n1, "n3") == [False, True])
@@ -85,7 +84,7 @@ def test_a_node_is_added_and_one_removed_under_load(capsys: pytest.CaptureFixtur
             if node.alive:
                 node.send(nodes=three)
         cluster.promote("n1")
-        with Load(cluster) as load:
+        with cluster.load() as load:
             for node in cluster:
                 if node.alive:
                     node.send(nodes=ALL)
@@ -204,7 +203,7 @@ def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture
     with Cluster(2, PORT) as cluster:
         n1, n2 = cluster
         cluster.promote("n2")
-        with Load(cluster) as load:
+        with cluster.load() as load:
             eventually("n1 is in sync", lambda: n1.score == 100)
             eventually("n2 has seen that n1 runs", lambda: _either_could_continue_alone(cluster))
             n1.kill(signal.SIGSTOP)

@@ -12,7 +12,6 @@ import sys
 
 import pytest
 from support.daemons import Cluster
-from support.load_process import Load
 from support.marks import only_long
 from support.older_versions import install, source_tree
 from support.paths import ROOT
@@ -77,7 +76,7 @@ def test_each_nodes_problem_is_reported_while_versions_differ(release, tmp_path)
     with cluster:
         primary = cluster["n3"]
         cluster.promote(primary.name)
-        with Load(cluster) as load:
+        with cluster.load() as load:
             for name in cluster.nodes:
                 cluster[name].kill(signal.SIGTERM)
                 install(cluster[name], ROOT)

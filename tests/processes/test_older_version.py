@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 from support.daemons import Cluster, Node, client, recovered, report, wait_for_same_state
-from support.load_process import Load
+from support.load_process import LoadProcess
 from support.marks import only_long
 from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
@@ -42,7 +42,7 @@ def versions(*commits: object) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("older", commits, indirect=True)
 
 
-def replace(node: Node, tree: Path, load: Load) -> None:
+def replace(node: Node, tree: Path, load: LoadProcess) -> None:
     """Stop the node, install another version and start it, as an operator would. Wait until it can be promoted."""
     if node.alive:
         node.kill(signal.SIGTERM)
@@ -62,7 +62,7 @@ def learn_the_member_list(cluster: Cluster) -> None:
         assert all(map(report, cluster))
 
 
-def move(cluster: Cluster, source: str, target: str, load: Load) -> None:
+def move(cluster: Cluster, source: str, target: str, load: LoadProcess) -> None:
     assert cluster[source].request("demote")["rc"] == 0
     cluster.promote(target)
     load.wait_for_progress()
@@ -76,7 +76,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(older: Path) -> None:
         install(node, older)
     with cluster:
         cluster.promote("n1")
-        with Load(cluster) as load:
+        with cluster.load() as load:
             time.sleep(FLUSH_S)
             replace(n3, ROOT, load)
             n1.kill()  # the older primary dies, and a newer one takes over what it had acknowledged
@@ -98,7 +98,7 @@ def test_node_is_downgraded_under_load(older: Path) -> None:
     install(cluster["n3"], older)  # it was not updated yet
     with cluster:
         cluster.promote("n1")
-        with Load(cluster) as load:
+        with cluster.load() as load:
             time.sleep(FLUSH_S)
             replace(cluster["n2"], older, load)
             move(cluster, "n1", "n2", load)

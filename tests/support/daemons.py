@@ -22,11 +22,14 @@ from types import TracebackType
 from typing import Any, Self
 
 import zmq
+from support.foodctl import Foodctl
+from support.load_process import LoadProcess
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
 from food.client.key_file import format_key_file
+from food.conditions.catalog import Code, Condition
 from food.core.replica_state import Recovered
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.store import Store
@@ -35,6 +38,7 @@ from food.shared.codec import pack, unpack
 from food.shared.curve import client_keys, encrypt_connection
 from food.shared.encryption_keys import ClientKeys, derive
 
+LOAD_RATE = 20  # requests per client and second
 LIVENESS_POLL_MS = 100  # how often to check that a daemon is still alive while waiting for its reply
 
 
@@ -52,6 +56,7 @@ class Node:
         self.data_dir = cluster.stores / name / "data"
         self.run_dir.mkdir(parents=True)
         self.data_dir.mkdir(parents=True)
+        self.socket_path = str(self.run_dir / "client.sock")
         self.program: Sequence[str] | None = None  # overrides the cluster's program from the next start
         self.environment: dict[str, str] = {}
         self.newer_peer_check_fields = NEWER_PEER_CHECK_FIELDS  # fewer if it runs an older version
@@ -176,6 +181,22 @@ class Node:
     def endpoint(self) -> str:
         return f"{self.address}:{self.cluster.port + 2}"
 
+    @property
+    def foodctl(self) -> Foodctl:
+        """foodctl on another machine, which is given only this node's endpoint."""
+        return Foodctl(self.endpoint)
+
+    @property
+    def local_foodctl(self) -> Foodctl:
+        """foodctl on this node. It counts as root unless it has a key file."""
+        return Foodctl(self.socket_path)
+
+    def wipe(self) -> None:
+        """Kill the daemon, and leave the node an empty disk."""
+        self.kill()
+        shutil.rmtree(self.data_dir)
+        self.data_dir.mkdir()
+
 
 def _receive(pipe: socket.socket) -> bytes:
     """Return the next packet, or b"" once the daemon or another thread has closed the pipe."""
@@ -248,11 +269,31 @@ class Cluster:
     def endpoints(self) -> list[str]:
         return [node.endpoint for node in self]
 
+    @property
+    def foodctl(self) -> Foodctl:
+        return Foodctl(self.endpoints)
+
     def promote(self, name: str, within_s: float = HANG_TIMEOUT_S) -> None:
         """Wait for the node to have a score, as Pacemaker would, then promote it."""
         eventually(f"a score for {name}", lambda: self[name].score is not None, within_s)
         reply = self[name].request("promote")
         assert reply["rc"] == 0, reply
+
+    @contextlib.contextmanager
+    def load(self) -> Iterator[LoadProcess]:
+        """Run a paced load during the body, which begins after the first writes."""
+        options = "--rate", LOAD_RATE, "--timeout", HANG_TIMEOUT_S
+        with LoadProcess(self.directory / "load.jsonl", ",".join(self.endpoints), *options) as load:
+            load.wait_for_progress(4)
+            yield load
+
+
+@contextlib.contextmanager
+def serving(*arguments: Any, **options: Any) -> Iterator[Cluster]:
+    """Start a Cluster with these arguments, and promote n1."""
+    with Cluster(*arguments, **options) as cluster:
+        cluster.promote("n1")
+        yield cluster
 
 
 @contextlib.contextmanager
@@ -266,6 +307,23 @@ def report(node: Node) -> dict[str, Any]:
     """Return the node's status, or {} if it does not reply."""
     reply = query_node(node, [1, "i", None])
     return reply[2] if reply else {}
+
+
+def why(node: Node) -> Condition:
+    """Return the reason for the node's score. Its code is UNSPECIFIED if the node does not reply."""
+    own = report(node).get("self", {})
+    return Condition(Code.parse(own.get("why_code")), own.get("why", ""))
+
+
+def seen_by(node: Node, name: str) -> dict[str, Any]:
+    """Return the first row for the node `name` in another node's status."""
+    return next(row for row in report(node)["members"] if row["node"] == name)
+
+
+def wait_for_failover_readiness(pair: Cluster) -> None:
+    """Wait until the primary reports that each of two nodes could prove its peer's termination."""
+    ready = {"n1": "", "n2": ""}
+    eventually("either node could continue alone", lambda: any(report(node).get("failover") == ready for node in pair))
 
 
 def query_node(node: Node, request: list[Any], within_ms: int = HANG_TIMEOUT_MS) -> Any:

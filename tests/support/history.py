@@ -99,31 +99,48 @@ class Final:
     span: tuple[int, int] | None = None
 
 
-def read_history(path: str | Path) -> tuple[History, Final | None]:
-    """Read what load.py has written so far. The Final is None until the run has completed.
+class HistoryReader:
+    """Reads a history while load.py writes it. Each call parses only the new lines, which makes polling cheap."""
 
-    An incomplete last line is ignored: the load may be writing it just now.
-    """
-    history, final, complete = History(), Final(), False
-    with open(path, encoding="utf-8") as lines:
-        for line in lines:
-            if not line.endswith("\n"):
-                break
-            match json.loads(line):
-                case ["w", *fields]:
-                    history.writes.append(Write(*fields))
-                    history.end = max(history.end, history.writes[-1].end)
-                case ["r", *fields]:
-                    history.reads.append(Read(*fields))
-                    history.end = max(history.end, history.reads[-1].end)
-                case ["x", *fields]:
-                    history.touches.append(Touch(*fields))
-                case ["state", str(key), str(value), int(revision)]:
-                    final.rows[key] = (value, revision)
-                case ["end", span]:
-                    complete = True
-                    final.span = (span[0], span[1]) if span else None
-    return history, final if complete else None
+    def __init__(self, path: str | Path):
+        self._path, self._read_bytes = path, 0
+        self._history, self._final, self._is_complete = History(), Final(), False
+
+    def read(self) -> tuple[History, Final | None]:
+        """Return what has been written so far. The Final is None until the run has completed.
+
+        An incomplete last line is left for the next call: the load may be writing it just now.
+        """
+        with open(self._path, "rb") as lines:
+            lines.seek(self._read_bytes)
+            for line in lines:
+                if not line.endswith(b"\n"):
+                    break
+                self._read_bytes += len(line)
+                self._add(json.loads(line))
+        return self._history, self._final if self._is_complete else None
+
+    def _add(self, record: list[Any]) -> None:
+        history = self._history
+        match record:
+            case ["w", *fields]:
+                history.writes.append(Write(*fields))
+                history.end = max(history.end, history.writes[-1].end)
+            case ["r", *fields]:
+                history.reads.append(Read(*fields))
+                history.end = max(history.end, history.reads[-1].end)
+            case ["x", *fields]:
+                history.touches.append(Touch(*fields))
+            case ["state", str(key), str(value), int(revision)]:
+                self._final.rows[key] = (value, revision)
+            case ["end", span]:
+                self._is_complete = True
+                self._final.span = (span[0], span[1]) if span else None
+
+
+def read_history(path: str | Path) -> tuple[History, Final | None]:
+    """Read what load.py has written so far. The Final is None until the run has completed."""
+    return HistoryReader(path).read()
 
 
 def merge(histories: Iterable[History]) -> History:

@@ -21,6 +21,9 @@ one revision for each change. That shows repeated writes which the keys alone wo
 After a write of unknown outcome the writer first closes its session. From then on the write has taken effect or never
 will, and the checker determines which. Every reply is written to the file at once.
 
+Clients pause between requests (--rate), because a load at full speed takes a whole core. To make sure that a fault
+hits requests in flight, send SIGUSR1 before it: writers and readers then stop pausing, until SIGUSR2.
+
 The load may start before the cluster does. SIGTERM or SIGINT ends it early, with the final checks; a second signal ends
 it at once. Exit codes: 0 all is well; 1 something was lost, repeated, late or otherwise wrong; 3 the final state could
 not be read.
@@ -30,12 +33,12 @@ from __future__ import annotations
 
 import argparse
 import json
-import random
 import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from random import Random
 from typing import Any, TextIO
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))  # for food and support, when this runs as a program
@@ -57,6 +60,7 @@ from support.history import (
     write_gap,
     write_gap_ms,
 )
+from support.long import SEED
 
 from food.client.client import Client
 from food.client.endpoints import split_endpoints
@@ -181,7 +185,7 @@ class Reader:
 
     def send_next(self, now: float) -> None:
         self.next_start = max(now, self.next_start + self.load.pause_s)
-        self.key = random.choice(self.counters)
+        self.key = self.load.dice.choice(self.counters)
         self.idle = False
         self.client.submit(Request("r", "get", (self.key.encode(),)), now, READ_TIMEOUT_S)
 
@@ -211,7 +215,7 @@ class Contender:
     def send_next(self, now: float) -> None:
         self.next_start = max(now, self.next_start + self.load.contender_pause_s)
         self.turn += 1
-        key = random.choice(self.keys)
+        key = self.load.dice.choice(self.keys)
         op = self._choose(key)
         value, expected = f"{self.name}:{self.turn}", 0
         if op == "cas":
@@ -220,7 +224,7 @@ class Contender:
                 value = f"{number_in(found) + 1} {value}"
         arguments: tuple[Any, ...] = (key.encode(),)
         if op == "txn":
-            keys = random.sample(self.plain, min(2, len(self.plain)))
+            keys = self.load.dice.sample(self.plain, min(2, len(self.plain)))
             key, arguments = " ".join(keys), ([], [["put", one.encode(), value.encode(), 0] for one in keys], [])
         elif op in ("put", "cas"):
             arguments += (value.encode(),) if op == "put" else (expected, value.encode())
@@ -234,9 +238,9 @@ class Contender:
 
     def _choose(self, key: str) -> str:
         """Choose the next operation: usually a cas after a get. Numbers are only read and incremented."""
-        if key in self.seen and random.random() < CAS_AFTER_GET:
+        if key in self.seen and self.load.dice.random() < CAS_AFTER_GET:
             return "cas"
-        return "get" if key.endswith(NUMBER) else random.choice(OPERATIONS)
+        return "get" if key.endswith(NUMBER) else self.load.dice.choice(OPERATIONS)
 
     def _done(self, client: PooledClient, outcome: Outcome, now: float) -> None:
         self.idle = True
@@ -263,7 +267,8 @@ class Load:
     def __init__(self, options: argparse.Namespace, out: TextIO):
         self.name: str = options.name
         self.timeout_s: float = options.timeout
-        self.pause_s = 1 / options.rate if options.rate else 0.0
+        self.is_paced = True
+        self.dice = Random(SEED)
         self.options = options
         self.endpoints = split_endpoints(options.endpoints)
         self.out = out
@@ -281,6 +286,11 @@ class Load:
         self.changing: list[Writer | Contender] = [*self.writers, *self.contenders]
         self.actors: list[Writer | Reader | Contender] = [*self.changing, *self.readers]
         self._flushed = 0.0
+
+    @property
+    def pause_s(self) -> float:
+        """The time between two requests of a writer or reader."""
+        return 1 / self.options.rate if self.is_paced and self.options.rate else 0.0
 
     def record(self, kind: str, item: Write | Read | Touch) -> None:
         self.out.write(json.dumps([kind, *item]) + "\n")
@@ -315,7 +325,7 @@ class Load:
         now = time.monotonic()
         for actor in self.actors:  # spread them, so that they do not all write at the same moment
             pause_s = self.contender_pause_s if isinstance(actor, Contender) else self.pause_s
-            actor.next_start = now + pause_s * random.random()
+            actor.next_start = now + pause_s * self.dice.random()
         while now < deadline and not self.stop:
             for actor in self.actors:
                 if actor.idle and now >= actor.next_start:
@@ -349,7 +359,7 @@ class Load:
     def _poll(self, wait_s: float) -> None:
         self.pool.run_once(max(0.0, wait_s))
         now = time.monotonic()
-        if now - self._flushed >= FLUSH_EVERY_S:
+        if now - self._flushed >= FLUSH_EVERY_S or not self.is_paced:
             self._flushed = now
             self.out.flush()
 
@@ -416,6 +426,8 @@ def main(argv: Sequence[str] | None = None) -> int:
 
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, stop)
+        for number in (signal.SIGUSR1, signal.SIGUSR2):
+            signal.signal(number, lambda signum, _: setattr(load, "is_paced", signum == signal.SIGUSR2))
         complete = load.run()
     return _check_files([options.out]) if complete else 3
 
@@ -442,7 +454,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--seconds", type=float, default=60.0)
     parser.add_argument("--writers", type=int, default=4)
     parser.add_argument("--readers", type=int, default=2)
-    parser.add_argument("--rate", type=float, default=200.0, help="requests per second per client; 0: no limit")
+    parser.add_argument("--rate", type=float, default=10.0, help="requests per second per client; 0: no limit")
     parser.add_argument("--contenders", type=int, default=0, help="clients that share a few keys")
     parser.add_argument("--contender-rate", type=float, default=2.0, help="requests per second per contender")
     parser.add_argument("--keys", type=int, default=32, help="how many the contenders share")

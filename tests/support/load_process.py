@@ -1,79 +1,108 @@
-"""Run tests/support/load.py as a subprocess of a test, and check its history."""
+"""Run tests/support/load.py as a process, on this machine or on a host of the lab, and follow its history."""
 
 from __future__ import annotations
 
 import json
+import math
+import operator
 import signal
 import subprocess
 import sys
-from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Self
 
-from support.daemons import Cluster
+from support.history import History, HistoryReader, Report, write_gap_ms
 from support.paths import SUPPORT
-from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
+from support.waiting import eventually
+
+SECONDS_MAX = 7 * 24 * 3600  # the test ends its load, and a soak may take many hours
+STOP_TIMEOUT_S = 240.0  # for the last replies and the final state
+PROGRESS_WRITES = 20
 
 
-class Load:
-    """A load process that writes and reads until `stop_and_check` is called."""
+class LoadProcess:
+    """A running load. Leaving its `with` block kills it, unless it has ended.
 
-    def __init__(self, cluster: Cluster):
-        self.out = cluster.directory / "load.jsonl"
-        argv = [
-            sys.executable,
-            str(SUPPORT / "load.py"),
-            "--endpoints",
-            ",".join(cluster.endpoints),
-            "--out",
-            str(self.out),
-        ]
-        argv += [
-            "--seconds",
-            str(HOUR_S),
-            "--writers",
-            "4",
-            "--readers",
-            "2",
-            "--rate",
-            "100",
-            "--timeout",
-            str(HANG_TIMEOUT_S),
-        ]
-        self.process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
-        eventually("the load begins", lambda: self.out.exists() and self.out.stat().st_size > 0)
+    The history goes to `path`, whose stem is the load's name. `options` are those of load.py. `start` works like
+    subprocess.Popen, on the machine where `python` is to run.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        endpoints: str,
+        *options: object,
+        start: Callable[..., subprocess.Popen[Any]] = subprocess.Popen,
+        python: str = sys.executable,
+    ):
+        self.path, self.name, self._log = path, path.stem, path.with_suffix(".log")
+        path.write_text("")
+        self._reader = HistoryReader(path)
+        argv = [python, SUPPORT / "load.py", "--endpoints", endpoints, "--name", self.name, "--out", path]
+        with self._log.open("w") as log:
+            self._process = start([*map(str, (*argv, "--seconds", SECONDS_MAX, *options))], stdout=log, stderr=log)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._process.kill()
+        self._process.wait()
+
+    def history(self) -> History:
+        """Return the history up to 100 ms ago. Later calls extend the same object."""
+        return self._reader.read()[0]
+
+    def acknowledged(self, since: float = 0.0, until: float = math.inf) -> int:
+        """Count the writes that began and were acknowledged between two monotonic times.
+
+        Writes in flight at `since` do not count: a busy machine may deliver an old reply at any time.
+        """
+        writes = self.history().writes
+        return sum(write.outcome == "ack" and since <= write.start and write.end < until for write in writes)
+
+    def gap_ms(self, event: float) -> int:
+        return round(write_gap_ms(self.history(), event))
+
+    def wait_for_progress(self, writes: int = PROGRESS_WRITES) -> None:
+        """Wait until this many more writes, and a quarter as many reads, are acknowledged."""
+
+        def counts() -> tuple[int, int]:
+            assert self._process.poll() is None, self._log.read_text()
+            return self.acknowledged(), 4 * sum(read.outcome == "ack" for read in self.history().reads)
+
+        before = counts()
+        eventually("the load makes progress", lambda: min(map(operator.sub, counts(), before)) >= writes)
+
+    @contextmanager
+    def at_full_speed(self, writes: int = PROGRESS_WRITES) -> Iterator[None]:
+        """Let no client pause during the body, which begins after `writes` writes.
+
+        A fault in the body then hits a request of every client. Call this only after the load has made progress.
+        """
+        self._process.send_signal(signal.SIGUSR1)
+        self.wait_for_progress(writes)
+        yield
+        self._process.send_signal(signal.SIGUSR2)
 
     @contextmanager
     def paused(self) -> Iterator[None]:
         """Suspend the load, so that the nodes' states can be compared."""
-        self.process.send_signal(signal.SIGSTOP)
+        self._process.send_signal(signal.SIGSTOP)
         yield
-        self.process.send_signal(signal.SIGCONT)
+        self._process.send_signal(signal.SIGCONT)
 
-    def _done(self) -> int:
-        """Return the number of acknowledged writes, capped at four per read."""
-        kinds = Counter(line[2] for line in self.out.read_text().splitlines() if '"ack"' in line)
-        return min(kinds["w"], 4 * kinds["r"])
-
-    def wait_for_progress(self, writes: int = 50) -> None:
-        """Wait until this many more writes, and some reads, are acknowledged."""
-        wanted = self._done() + writes
-        eventually("the load makes progress", lambda: self._done() >= wanted)
+    def end(self) -> Report:
+        """Stop the load, which then reads the final state, and return the report on its history."""
+        self._process.terminate()
+        status, log = self._process.wait(STOP_TIMEOUT_S), self._log.read_text()
+        assert status in (0, 1), f"load {self.name} exited with code {status}: {log[-500:]}"
+        return Report(**json.loads(log.splitlines()[-1]))
 
     def stop_and_check(self) -> None:
         """Wait for further progress, stop the load, and assert that its history is clean."""
         self.wait_for_progress()
-        self.process.send_signal(signal.SIGTERM)
-        output, _ = self.process.communicate(timeout=2 * HANG_TIMEOUT_S)
-        assert self.process.returncode in (0, 1), f"load.py exited with {self.process.returncode}"
-        found = json.loads(output)
-        faults = ("lost", "duplicated", "stale_reads", "phantom", "out_of_order")
-        assert not any(found[name] for name in faults), found["problems"]
-
-    def __enter__(self) -> Load:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        if self.process.poll() is None:
-            self.process.kill()
-            self.process.communicate()
+        report = self.end()
+        assert report.clean, report.problems
