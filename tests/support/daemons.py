@@ -38,7 +38,6 @@ from food.shared.codec import pack, unpack
 from food.shared.curve import client_keys, encrypt_connection
 from food.shared.encryption_keys import ClientKeys, derive
 
-LOAD_RATE = 20  # requests per client and second
 LIVENESS_POLL_MS = 100  # how often to check that a daemon is still alive while waiting for its reply
 
 
@@ -282,7 +281,7 @@ class Cluster:
     @contextlib.contextmanager
     def load(self) -> Iterator[LoadProcess]:
         """Run a paced load during the body, which begins after the first writes."""
-        options = "--rate", LOAD_RATE, "--timeout", HANG_TIMEOUT_S
+        options = "--timeout", HANG_TIMEOUT_S
         with LoadProcess(self.directory / "load.jsonl", ",".join(self.endpoints), *options) as load:
             load.wait_for_progress(4)
             yield load
@@ -303,34 +302,39 @@ def client(cluster: Cluster, *names: str, timeout_s: float = HANG_TIMEOUT_S) -> 
         yield opened
 
 
-def report(node: Node) -> dict[str, Any]:
+def report(node: Node, is_local: bool = False) -> dict[str, Any]:
     """Return the node's status, or {} if it does not reply."""
-    reply = query_node(node, [1, "i", None])
+    reply = query_node(node, [1, "i", None], is_local=is_local)
     return reply[2] if reply else {}
 
 
 def why(node: Node) -> Condition:
     """Return the reason for the node's score. Its code is UNSPECIFIED if the node does not reply."""
-    own = report(node).get("self", {})
+    own = report(node, is_local=True).get("self", {})
     return Condition(Code.parse(own.get("why_code")), own.get("why", ""))
 
 
 def seen_by(node: Node, name: str) -> dict[str, Any]:
     """Return the first row for the node `name` in another node's status."""
-    return next(row for row in report(node)["members"] if row["node"] == name)
+    return next(row for row in report(node, is_local=True)["members"] if row["node"] == name)
 
 
 def wait_for_failover_readiness(pair: Cluster) -> None:
     """Wait until the primary reports that each of two nodes could prove its peer's termination."""
     ready = {"n1": "", "n2": ""}
-    eventually("either node could continue alone", lambda: any(report(node).get("failover") == ready for node in pair))
+    eventually(
+        "either node could continue alone", lambda: ready in (report(node, True).get("failover") for node in pair)
+    )
 
 
-def query_node(node: Node, request: list[Any], within_ms: int = HANG_TIMEOUT_MS) -> Any:
-    """Send one request to this node only, and return the reply or None."""
+def query_node(node: Node, request: list[Any], within_ms: int = HANG_TIMEOUT_MS, is_local: bool = False) -> Any:
+    """Send one request to this node only, and return the reply or None.
+
+    `is_local` selects the node's socket, which suits polling: a handshake over TCP costs several milliseconds.
+    """
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.setsockopt(zmq.LINGER, 0)
-        node.cluster.connect(dealer, f"tcp://{node.endpoint}")
+        node.cluster.connect(dealer, f"ipc://{node.socket_path}" if is_local else f"tcp://{node.endpoint}")
         dealer.send(pack(request))
         return unpack(dealer.recv(), 1 << 22) if node.wait_for_reply(dealer, within_ms) else None
 
@@ -357,7 +361,7 @@ def wait_for_same_state(cluster: Cluster, *names: str, within_s: float = HANG_TI
     """Wait until these nodes (default: all) have applied the same state."""
 
     def same() -> bool:
-        found = [report(cluster[name]) for name in names or cluster.nodes]
+        found = [report(cluster[name], is_local=True) for name in names or cluster.nodes]
         states = {(one["applied"], one["self"]["state_hash"]) for one in found if one}
         return len(states) == 1 and all(found)
 
