@@ -6,13 +6,11 @@ import contextlib
 import http.client
 import json
 import os
+import shutil
 import subprocess
 import sys
-import threading
-import time
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from collections.abc import Iterator, Sequence
-from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -21,51 +19,86 @@ from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 PORT = 23_791
-RETRY_S = 0.1
 # etcdctl times out after 2 and 5 s by default. It rejects a flag that is also set here.
 ETCDCTL_ENVIRONMENT = {"ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "60s", "ETCDCTL_COMMAND_TIMEOUT": "60s"}
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+
+
+def etcd_program(name: str) -> str | None:
+    """Return the path of one of etcd's programs: in the directory FOOD_ETCD if that is set, or else in PATH."""
+    return shutil.which(name, path=os.environ.get("FOOD_ETCD"))
+
+
+def etcdctl(*words: object, fails: bool = False, typed: str = "", **options: Any) -> str:
+    """Run etcdctl with the `options` of subprocess.run. Return its output, or its errors if it `fails` as it must."""
+    argv, environment = [etcd_program("etcdctl"), *map(str, words)], os.environ | ETCDCTL_ENVIRONMENT
+    options |= {"capture_output": True, "text": True, "errors": "replace", "timeout": 3 * HANG_TIMEOUT_S}
+    done = subprocess.run(argv, env=environment, input=typed, **options)
+    assert bool(done.returncode) == fails, done.stdout + done.stderr
+    return done.stderr if fails else done.stdout
+
+
+def tls_options(directory: Path) -> list[str]:
+    """Return a gateway's options for the certificates that support.certificates has issued in `directory`."""
+    return [f"--cert={directory}/node.pem", f"--key={directory}/node.key", f"--ca={directory}/ca.pem"]
+
+
+def to_json(fields: Any) -> str:
+    """Encode a request of the JSON API, with bytes as base64."""
+    return json.dumps(fields, default=lambda data: b64encode(data).decode())
 
 
 class Endpoint:
-    """etcd's JSON API at HOST:PORT."""
+    """etcd's API at HOST:PORT. Calls to the JSON API carry `token`, if there is one."""
 
-    def __init__(self, endpoint: str):
-        self.endpoint = endpoint
+    def __init__(self, endpoint: str, token: str = ""):
+        self.endpoint, self.token = endpoint, token
 
     def ready(self) -> bool:
         with contextlib.suppress(OSError, http.client.HTTPException):
             return self.get("/health")[0] == 200
         return False
 
+    def logged_in(self, name: str, password: str = "secret") -> Endpoint:
+        return Endpoint(self.endpoint, self.ok("auth/authenticate", name=name, password=password)["token"])
+
+    def etcdctl(self, *words: object, **options: Any) -> str:
+        return etcdctl(f"--endpoints={self.endpoint}", *words, **options)
+
     def get(self, path: str) -> tuple[int, Any]:
-        return self._request("GET", path, None)
+        return self.request("GET", path)
 
     def call(self, path: str, **fields: Any) -> Any:
-        """Call the JSON API, encoding bytes as base64, and return the response even if it is an error."""
-        body = {name: b64encode(value).decode() if type(value) is bytes else value for name, value in fields.items()}
-        return self._request("POST", f"/v3/{path}", json.dumps(body))[1]
+        """Call the JSON API, and return the response even if it is an error."""
+        return self.request("POST", f"/v3/{path}", to_json(fields))[1]
 
-    def _request(self, verb: str, path: str, body: str | None) -> tuple[int, Any]:
-        connection = http.client.HTTPConnection(self.endpoint, timeout=HANG_TIMEOUT_S)
-        try:
-            connection.request(verb, path, body)
-            response = connection.getresponse()
+    def ok(self, path: str, **fields: Any) -> Any:
+        """Call the JSON API, assert that the call succeeds, and return the response."""
+        response = self.call(path, **fields)
+        assert type(response) is dict and "code" not in response, (path, response)
+        return response
+
+    def error(self, path: str, **fields: Any) -> str:
+        """Call the JSON API, and return the error's text, or "" if the call succeeds."""
+        return self.call(path, **fields).get("message", "")
+
+    def request(self, verb: str, path: str, body: str | None = None) -> tuple[int, Any]:
+        with self._response(verb, path, body) as response:
             text = response.read()
             return response.status, json.loads(text) if text.startswith(b"{") else text.decode()
-        finally:
-            connection.close()
 
     def watch(self, **fields: Any) -> Iterator[Any]:
         """Yield each response of a watch until the stream ends."""
-        body = {name: b64encode(value).decode() if type(value) is bytes else value for name, value in fields.items()}
-        connection = http.client.HTTPConnection(self.endpoint, timeout=HANG_TIMEOUT_S)
-        connection.request("POST", "/v3/watch", json.dumps({"create_request": body}))
-        response = connection.getresponse()
-        try:
+        with self._response("POST", "/v3/watch", to_json({"create_request": fields})) as response:
             while line := response.readline():
                 yield json.loads(line)
-        finally:
-            connection.close()
+
+    @contextlib.contextmanager
+    def _response(self, verb: str, path: str, body: str | None) -> Iterator[http.client.HTTPResponse]:
+        with contextlib.closing(http.client.HTTPConnection(self.endpoint, timeout=HANG_TIMEOUT_S)) as connection:
+            connection.request(verb, path, body, {"Authorization": self.token} if self.token else {})
+            with connection.getresponse() as response:
+                yield response
 
 
 class Gateway(Endpoint):
@@ -81,15 +114,17 @@ class Gateway(Endpoint):
         program: Sequence[str] = ("-m", "food.gateway"),
     ):
         super().__init__(f"{address}:{port}")
-        self.address = address
+        self.address, self.port = address, port
         argv = [sys.executable, "-P", *program, "--daemons", ",".join(daemons), "--port", str(port)]
         environment = {**os.environ, "PYTHONPATH": str(tree)}
+        if daemons[0].startswith("/"):  # it gets its keys from that socket, as under a guardian
+            environment.pop("FOOD_KEY_FILE", None)
         self.process = subprocess.Popen([*argv, "--addresses", address, *(options or ["--plaintext"])], env=environment)
 
     @classmethod
     def beside(cls, node: Node, *options: str, **how: Any) -> Gateway:
         others = [other.endpoint for other in node.cluster if other is not node]
-        return cls(node.address, [f"{node.run_dir}/client.sock", *others], *options, **how)
+        return cls(node.address, [node.socket_path, *others], *options, **how)
 
     def close(self) -> None:
         self.process.kill()
@@ -97,8 +132,16 @@ class Gateway(Endpoint):
 
 
 @contextlib.contextmanager
-def gateways(cluster: Cluster, *options: str) -> Iterator[dict[str, Gateway]]:
-    found = {node.name: Gateway.beside(node, *options) for node in cluster}
+def gateway_of(node: Node, *options: str, **how: Any) -> Iterator[Gateway]:
+    """Run a gateway beside the node during the body, which begins once it is healthy."""
+    with contextlib.closing(Gateway.beside(node, *options, **how)) as gateway:
+        eventually(f"{node.name}'s gateway is healthy", gateway.ready)
+        yield gateway
+
+
+@contextlib.contextmanager
+def gateways(cluster: Cluster, *options: str, **how: Any) -> Iterator[dict[str, Gateway]]:
+    found = {node.name: Gateway.beside(node, *options, **how) for node in cluster}
     try:
         for name, gateway in found.items():
             eventually(f"{name}'s gateway is healthy", gateway.ready)
@@ -106,38 +149,3 @@ def gateways(cluster: Cluster, *options: str) -> Iterator[dict[str, Gateway]]:
     finally:
         for gateway in found.values():
             gateway.close()
-
-
-def text(value: str) -> str:
-    """Decode a base64 value from the JSON API."""
-    return b64decode(value).decode()
-
-
-class Follower:
-    """Watches in a thread and, like an etcd client, resumes at the next gateway when the stream ends."""
-
-    def __init__(self, *gateways: Endpoint, **keys: bytes):
-        self.events: list[tuple[str, str]] = []
-        self.revisions: list[int] = []  # of the events
-        self.ended = False  # a stream has ended
-        self._gateways, self._keys = cycle(gateways), keys
-        self._after = 0
-        threading.Thread(target=self._follow, daemon=True).start()
-        eventually("the watch begins", lambda: self._after)
-
-    def _follow(self) -> None:
-        for gateway in self._gateways:
-            start = {"start_revision": self._after + 1} if self._after else {}
-            with contextlib.suppress(OSError, http.client.HTTPException):
-                for response in gateway.watch(**self._keys, **start):
-                    self._on_result(response.get("result", {}))  # or an error, after which the stream ends
-            self.ended = self.ended or self._after > 0  # a stream that never began does not count
-            time.sleep(RETRY_S)
-
-    def _on_result(self, result: Any) -> None:
-        for event in result.get("events", ()):
-            self._after = int(event["kv"]["mod_revision"])
-            self.revisions.append(self._after)
-            self.events.append((text(event["kv"]["key"]), text(event["kv"].get("value", ""))))
-        if result.get("created"):
-            self._after = self._after or int(result["header"]["revision"])

@@ -1,0 +1,112 @@
+"""`food dev` as a developer runs it: without root, Pacemaker or configuration."""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from support.gateways import Endpoint
+from support.paths import ROOT
+from support.waiting import HANG_TIMEOUT_S, eventually
+
+from food import Client, NoSpace, Unavailable
+from food.dev import main
+
+
+@pytest.fixture(autouse=True)
+def runtime_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("FOOD_ENDPOINTS", "FOOD_KEY_FILE"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+
+
+@contextmanager
+def dev(directory: Path, *options: str) -> Iterator[subprocess.Popen[str]]:
+    """Run `food dev data` in the directory. The body begins once it serves."""
+    argv = [sys.executable, "-P", "-m", "food", "dev", "data", *options]  # -P: as the installed command does
+    place = {"cwd": directory, "env": os.environ | {"PYTHONPATH": str(ROOT)}}
+    process = subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, **place)
+    try:
+        assert "foodctl put" in process.stdout.readline()
+        yield process
+    finally:
+        process.terminate()
+        process.communicate(timeout=HANG_TIMEOUT_S)
+
+
+def processor_s(pid: int) -> float:
+    """Return the CPU time used by a process and its children, in seconds."""
+    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    own_s = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    return own_s + sum(processor_s(int(child)) for child in children)
+
+
+def test_clients_find_the_dev_server_and_a_store_above_its_quota_opens_again(tmp_path: Path) -> None:
+    value = bytes(900_000)
+    for name in ("secrets", "msgpack"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('imported from the current directory')")
+    with dev(tmp_path, "--quota-mib", "2") as process:
+        assert processor_s(process.pid) < 1, "on a machine that is not busy, it must be up in a second"
+        with Client(timeout_s=HANG_TIMEOUT_S) as food:
+            assert food.put("a", value) and food.put("b", value)
+            with pytest.raises(NoSpace, match=r"2\.0 MiB.*quota_mib"):
+                food.put("c", value)
+        second = subprocess.run(
+            process.args, cwd=tmp_path, env=os.environ | {"PYTHONPATH": str(ROOT)}, capture_output=True
+        )
+        assert second.returncode == 1 and b"already running" in second.stderr
+    assert process.returncode == 0
+    with pytest.raises(Unavailable):
+        Client()
+    with dev(tmp_path, "--quota-mib", "1"), Client(timeout_s=HANG_TIMEOUT_S) as food:
+        assert food.get("a").value == value
+        with pytest.raises(NoSpace, match=r"1\.0 MiB.*quota_mib"):
+            food.put("c", value)
+        assert food.delete_all("") == 2 and food.put("c", value)
+
+
+def test_dev_server_serves_the_etcd_port_and_fails_if_it_cannot(tmp_path, monkeypatch, capsys) -> None:
+    with dev(tmp_path, "--etcd-port", "23793") as process:
+        eventually("the gateway warns", lambda: "unprotected" in process.stderr.readline())
+        Endpoint("127.0.0.1:23793").etcdctl("put", "lamp", "on")
+        with Client(timeout_s=HANG_TIMEOUT_S) as food:
+            assert food.get("lamp").text == "on"
+        monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "second"))
+        assert main([str(tmp_path / "other"), "--etcd-port", "23793"]) == 1
+        assert f"--etcd-port 23793: {os.strerror(errno.EADDRINUSE)}" in capsys.readouterr().err
+        _, gateway = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
+        os.kill(int(gateway), signal.SIGKILL)
+        assert process.wait(HANG_TIMEOUT_S) == 1 and "gateway has exited" in process.stderr.read()
+    monkeypatch.setitem(sys.modules, "hpack", None)
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "third"))
+    assert main([str(tmp_path / "data"), "--etcd-port", "23793"]) == 1
+    assert capsys.readouterr().err.endswith("-m pip install hpack\n")
+
+
+def test_a_run_directory_that_cannot_be_made_is_named_with_the_remedy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("XDG_RUNTIME_DIR", f"{tmp_path}/file")
+    assert main([str(tmp_path / "data")]) == 1
+    said = capsys.readouterr().err
+    assert f"{tmp_path}/file/food" in said and "XDG_RUNTIME_DIR" in said
+
+
+@pytest.mark.parametrize(
+    ("option", "value", "limit"),
+    [("etcd-port", "0", "65535"), ("etcd-port", "65536", "65535"), ("quota-mib", "1G", "1")],
+)
+def test_a_wrong_number_is_refused(option: str, value: str, limit: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main([f"--{option}", value])
+    assert re.search(rf"{option.replace('-', '_')} .*{value}.* {limit}", capsys.readouterr().err)

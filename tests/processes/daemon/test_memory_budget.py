@@ -1,0 +1,151 @@
+"""Three daemons and their gateways under memory limits: no client can crash one, and refusals are clear."""
+
+import os
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from random import Random
+from resource import RLIMIT_NOFILE, getrlimit, setrlimit
+
+import pytest
+from bench import grpc_client as grpc
+from bench.systems import BenchError
+from support.daemons import client, serving, wait_for_same_state
+from support.gateways import gateways as gateways_of
+from support.long import SEED, size
+from support.marks import only_long, only_release
+from support.memory import MIB, limited, mib
+from support.waiting import HANG_TIMEOUT_S
+
+from food import NoSpace, Put
+from food.client.retry import Request
+from food.foodctl.client_pool import ClientPool
+
+pytestmark = only_long  # the plain run has test_full_memory.py and test_reply_backlog.py
+
+PORT = 19_340
+WRITERS, RANGES, MIXES = size(0, 200, 500), size(0, 20, 50), size(0, 1, 20)
+VALUE = os.urandom(MIB)
+CLEAR = "too many requests", "memory for large requests and responses is in use", "lacks the memory", "space exceeded"
+CLEAR += ("changed too fast for a consistent read",)
+CLEAR += "request timed out", "no leader"  # on a busy machine
+
+
+@contextmanager
+def capped(memory_mib):
+    setrlimit(RLIMIT_NOFILE, (getrlimit(RLIMIT_NOFILE)[1],) * 2)
+    program = limited(memory_mib, "food.gateway")
+    with serving(3, PORT, limited(memory_mib)) as cluster, gateways_of(cluster, program=program) as by_node:
+        gateways = [*by_node.values()]
+        try:
+            yield cluster, gateways
+        finally:
+            assert [node.exiting for node in cluster if not node.alive] == []
+            assert [gateway.process.poll() for gateway in gateways] == [None] * 3
+        with client(cluster) as food:
+            food.delete_all("")
+            assert food.put("afterwards", VALUE)
+        for gateway in gateways:
+            gateway.ok("kv/put", key=b"k", value=VALUE)
+        wait_for_same_state(cluster)
+        peaks = [round(mib(one.process.pid, "VmHWM")) for one in (*cluster, *gateways)]
+        print(f"under {memory_mib} MiB, daemons and gateways took {peaks} MiB")
+
+
+@pytest.fixture(params=[256, pytest.param(1024, marks=only_release)])
+def memory_mib(request):
+    return request.param
+
+
+def at_once(count, call):
+    """Make `count` calls concurrently, and return how many succeeded. All others must be refused clearly."""
+    with ThreadPoolExecutor(count) as threads:
+        found = Counter(threads.map(call, range(count)))
+    assert [text for text in found if text and not any(words in text for words in CLEAR)] == []
+    print(dict(found))
+    return found[""]
+
+
+def by_grpc(gateway, path, *fields):
+    with closing(grpc.Connection(gateway.endpoint)) as connection:
+        connection.socket.settimeout(HANG_TIMEOUT_S)
+        try:
+            connection.call(path, grpc.encode(*fields))
+        except BenchError as error:
+            return str(error)
+    return ""
+
+
+def own_clients_write(cluster, count, value=VALUE):
+    """Write from `count` clients, each on its own connection. All must be served unless the store is full."""
+    outcomes = []
+    with closing(ClientPool(cluster.endpoints, count)) as pool:
+        for number in range(count):
+            writer = pool.add(lambda _, outcome, now: outcomes.append(outcome.error))
+            writer.submit(Request("w", "put", (b"k%d" % (number % 40), value)), time.monotonic(), 10 * HANG_TIMEOUT_S)
+        while len(outcomes) < count and all(node.alive for node in cluster):
+            pool.run_once(0.1)
+    assert [error for error in outcomes if error and not isinstance(error, NoSpace)] == []
+
+
+def fill(food, share):
+    for number in range(int(share * food.status().primary.usage.quota) // MIB):
+        food.put(f"k{number}", VALUE)
+
+
+def test_many_write_a_megabyte_at_once_and_many_read_the_whole_store(memory_mib):
+    with capped(memory_mib) as (cluster, gateways), client(cluster) as food:
+        fill(food, 0.5)
+        own_clients_write(cluster, WRITERS)
+        assert at_once(WRITERS, lambda n: gateways[0].error("kv/put", key=b"k%d" % (n % 40), value=VALUE))
+        assert at_once(WRITERS, lambda n: by_grpc(gateways[1], grpc.PUT, (1, b"k%d" % (n % 40)), (2, VALUE)))
+        at_once(RANGES, lambda _: gateways[0].error("kv/range", key=b"\0", range_end=b"\0"))
+        at_once(RANGES, lambda _: by_grpc(gateways[1], grpc.RANGE, (1, b"\0"), (2, b"\0")))
+        assert at_once(RANGES, lambda _: by_grpc(gateways[2], grpc.RANGE, (1, b"k1"), (2, b"k3")))
+
+
+def add_until_full(food, prefix, value, batch):
+    """Write batches until the quota is reached, and return how many fit."""
+    for number in range(10**6):
+        try:
+            food.txn(then=[Put(f"{prefix}/{number % 8}/{number}/{n}", value) for n in range(batch)])
+        except NoSpace:
+            return number
+    raise AssertionError("there is no quota")
+
+
+def overwrite(food, prefix, batches, value, times):
+    for number in range(times if batches else 0):
+        try:
+            food.put(f"{prefix}/{number % batches % 8}/{number % batches}/0", value)
+        except NoSpace:
+            time.sleep(0.01)
+
+
+def test_large_values_are_overwritten_where_small_ones_have_been():
+    with capped(256) as (cluster, _), client(cluster) as food:
+        add_until_full(food, "small", bytes(400), 128)
+        for group in range(1, 8):
+            food.delete_all(f"small/{group}/")
+        overwrite(food, "large", add_until_full(food, "large", VALUE[:100_000], 1), VALUE[:100_000], 600)
+
+
+@pytest.mark.parametrize("seed", range(SEED, SEED + MIXES))
+def test_a_mix_of_sizes_overwrites_deletions_and_ranges(seed):
+    r = Random(seed)
+    with capped(1024 if seed % 10 == 9 else 256) as (cluster, gateways), client(cluster) as food:
+        for step in range(3):
+            value = VALUE[: r.choice([1_500, 5_000, 30_000, 100_000, MIB])]
+            batches = add_until_full(food, step, value, min(128, MIB // len(value)))
+            with ThreadPoolExecutor() as threads:
+                keys = {"key": b"%d/%d" % (step, r.randrange(8)), "range_end": r.choice([b"\0", b"%d/8" % step])}
+                gateway = r.choice(gateways)
+                reads = threads.submit(
+                    at_once, 8, lambda _, gateway=gateway, keys=keys: gateway.error("kv/range", **keys)
+                )
+                overwrite(food, step, batches, value, 100)
+                reads.result()
+            for group in r.sample(range(8), r.randrange(4, 8)):
+                food.delete_all(f"{step}/{group}/")
+            own_clients_write(cluster, 50, VALUE[: r.choice([60_000, MIB])])

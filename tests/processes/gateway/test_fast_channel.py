@@ -1,0 +1,144 @@
+"""Both ends of the fast channel (gateway.sock), with real daemons."""
+
+import asyncio
+import signal
+import socket
+from contextlib import ExitStack, aclosing
+
+import pytest
+from support.daemons import serving
+from support.etcd_comparison import compare
+from support.long import SEED, size
+from support.marks import only_long
+from support.users import WITH_ALICE
+from support.waiting import HANG_TIMEOUT_S
+
+from food.client.channels import Settings
+from food.client.errors import PermissionDenied
+from food.client.retry import KEY_BYTES_MAX, Request, parse_reply
+from food.daemon.net.gateway_socket import CONNECTIONS_MAX
+from food.gateway.backend import daemons
+from food.gateway.backend.batched_gets import VALUE_BYTES_MAX
+from food.gateway.backend.caller import CALLER, Caller
+from food.gateway.backend.fast_channel import FastChannel
+from food.shared import credentials
+from food.shared.codec import PACKET_BYTES_MAX
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with serving(3, 21_900) as started:
+        yield started
+
+
+class Watched(FastChannel):
+    sent, loses, aclose = 0, False, FastChannel.close
+
+    def _send_now(self, *args):
+        self.sent += (sent := super()._send_now(*args))
+        return sent
+
+    def _receive_packet(self, connection):
+        return connection.recv(PACKET_BYTES_MAX) if self.loses else super()._receive_packet(connection)
+
+    def ask(self, kind, op, *args, credential=credentials.ROOT):
+        return self.run(Request(kind, op, args, None, credential, small=True), HANG_TIMEOUT_S)
+
+
+def connected(test):
+    def run(cluster):
+        async def play():
+            async with aclosing(Watched(Settings([cluster["n1"].socket_path], None, None))) as way:
+                await way.ask("w", "put", b"finds the primary", b"and opens a session")
+                way.sent = 0
+                await test(cluster, way)
+
+        asyncio.run(play())
+
+    return run
+
+
+@connected
+async def test_the_largest_small_request_fits_and_a_burst_goes_in_a_batch(cluster, way):
+    key, value = bytes(KEY_BYTES_MAX), bytes(VALUE_BYTES_MAX)
+    revision, *_ = await way.ask("w", "txn", [["revision", "=", 0, key]], [["put", key, value, 0]], [])
+    assert (await way.ask("r", "gets", key))[1][0][:2] == [value, revision] and way.sent == 2
+    burst = [asyncio.create_task(way.ask("r", "gets", key)) for _ in range(20)]
+    await asyncio.sleep(0)
+    assert way.sent == 3
+    await asyncio.gather(*burst)
+
+
+@connected
+async def test_write_whose_reply_is_lost_takes_effect_once(cluster, way):
+    before = await way.ask("w", "put", b"once", b"1")
+    way.loses = True
+    assert await way.ask("w", "put", b"once", b"2") == before + 1 and way.sent == 2
+    assert (await way.ask("r", "gets", b"once"))[0] == before + 1
+
+
+@connected
+async def test_reads_continue_whichever_backup_stalls(cluster, way):
+    """Read confirmation rounds initially go to only one of the two backup nodes (food/daemon/read_rounds.py)."""
+    for name in ("n2", "n3"):
+        revision = await way.ask("w", "put", b"stalls", b"")
+        for number in (signal.SIGSTOP, signal.SIGCONT):
+            assert {(await way.ask("r", "gets", b"stalls"))[0] for _ in range(20)} == {revision}
+            cluster[name].kill(number)
+
+
+@connected
+async def test_credential_is_checked_as_on_the_other_sockets(cluster, way):
+    for change, *args in WITH_ALICE:
+        await way.run(Request("w", "auth", (change, args)), HANG_TIMEOUT_S)
+    alice = credentials.for_user("alice")
+    assert await way.ask("w", "put", b"app/k", b"v", credential=alice)
+    for credential in (alice, credentials.NOBODY):
+        for request in (("w", "put", b"k", b"v"), ("r", "gets", b"k")):
+            with pytest.raises(PermissionDenied):
+                await way.ask(*request, credential=credential)
+    assert way.sent == 5
+
+
+def test_invalid_packets_are_refused_and_connections_are_bounded(cluster):
+    path = cluster["n2"].run_dir / "gateway.sock"
+    assert path.stat().st_mode & 0o777 == 0o600
+    with ExitStack() as stack:
+        made = [socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) for _ in range(CONNECTIONS_MAX + 1)]
+        for one in made:
+            stack.enter_context(one).settimeout(HANG_TIMEOUT_S)
+            one.connect(str(path))
+        assert made[-1].recv(1) == b""
+        for packet in (b"\0", b"\xffshort", b"\0\xc1", b"\0\x93\x01\xa1k\xc0", bytes(2 * PACKET_BYTES_MAX)):
+            made[0].send(packet)
+            assert parse_reply(made[0].recv(PACKET_BYTES_MAX)).code == "bad_request"
+
+
+@connected
+async def test_gateway_falls_back_to_zeromq_without_the_socket(cluster, way):
+    path = cluster["n1"].run_dir / "gateway.sock"
+    away = path.rename(path.with_name("away"))
+    way._disconnect()
+    way._connect_at = 0
+    assert await way.ask("w", "put", b"k", b"v") and not way.sent
+    away.rename(path)
+    way._connect_at = 0
+    assert await way.ask("w", "put", b"k", b"v") and way.sent
+
+
+@pytest.mark.parametrize(
+    "socket_is_there", [True, pytest.param(False, marks=only_long)], ids=["gateway.sock", "zeromq"]
+)
+def test_both_transports_match_the_etcd_model(socket_is_there, monkeypatch):
+    async def play(endpoint):
+        CALLER.set(Caller(credentials.ROOT))
+        real = daemons.Daemons([endpoint])
+        async with aclosing(real._channels) as way:
+            await compare(real, SEED, size(150, 1_500, 30_000), use_fast_path=True)
+            return way.sent
+
+    monkeypatch.setattr(daemons, "FastChannel", Watched)
+    with serving(1, 21_910) as alone:
+        if not socket_is_there:
+            (alone["n1"].run_dir / "gateway.sock").unlink()
+        assert (asyncio.run(play(alone["n1"].socket_path)) > 10) == socket_is_there

@@ -1,0 +1,141 @@
+"""Users through real gateways, by etcd's JSON: logins, tokens, and watches that lose their permission."""
+
+import asyncio
+import time
+from contextlib import closing
+from unittest import mock
+
+import pytest
+from support.daemons import report, serving
+from support.gateways import Endpoint, gateways
+from support.waiting import HANG_TIMEOUT_S, eventually
+
+from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.services.auth.logins import PENALTY_S
+from food.gateway.services.auth.tokens import Tokens
+
+PORT = 21_720
+DENIED, NO_USER = "etcdserver: permission denied", "etcdserver: user name is empty"
+OLD_LOGIN = "etcdserver: invalid auth token"
+APP = {"key": b"app/", "range_end": b"app0"}
+
+
+def results(watch):
+    """Yield the result of each response of a watch."""
+    with closing(watch):
+        yield from (response["result"] for response in watch)
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with serving(3, PORT) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def nodes(cluster):
+    """Provide the gateways, with the users root and alice. Enabling authentication ends an anonymous watch."""
+    with gateways(cluster) as found:
+        anybody = found["n2"]
+        assert anybody.error("auth/authenticate", name="root") == "etcdserver: authentication is not enabled"
+        eventually("the first role is made", lambda: not anybody.error("auth/role/add", name="app"))
+        anybody.ok("auth/role/grant", name="app", perm={"permType": "READWRITE", **APP})
+        for name, role in (("root", "root"), ("alice", "app")):
+            anybody.ok("auth/user/add", name=name, password="secret")
+            anybody.ok("auth/user/grant", user=name, role=role)
+        watch = results(anybody.watch(**APP))
+        assert next(watch)["created"]
+        anybody.ok("auth/enable")
+        found["n1"].logged_in("root").ok("kv/put", key=b"app/k", value=b"after users were turned on")
+        assert [one.get("cancel_reason") for one in watch] == [f"rpc error: code = InvalidArgument desc = {NO_USER}"]
+        yield found
+
+
+def test_only_http_endpoints_are_open_without_a_login(nodes):
+    nobody = nodes["n3"]
+    calls = ["lease/leases", "lease/grant", "lease/timetolive", "cluster/member/list"]
+    calls += ["maintenance/alarm", "maintenance/hash", "kv/txn", "kv/compaction", "auth/user/list", "auth/disable"]
+    assert {*map(nobody.error, calls)} == {NO_USER} == {nobody.error("kv/range", key=b"k", serializable=True)}
+    assert [nobody.get(path)[0] for path in ("/health", "/version", "/metrics")] == [200] * 3
+    assert nobody.ok("maintenance/status")["leader"]
+    assert Endpoint(nobody.endpoint, "made.up").error("kv/range", key=b"k") == OLD_LOGIN
+
+
+def test_user_can_access_its_keys_and_query_itself(nodes):
+    alice = nodes["n2"].logged_in("alice")
+    alice.ok("kv/put", key=b"app/k", prev_kv=True)
+    assert alice.ok("lock/lock", name=b"app/lock")["key"] and alice.ok("maintenance/status")
+    assert alice.ok("auth/user/get", name="alice")["roles"] == ["app"] and alice.ok("auth/role/get", role="app")["perm"]
+    refused = [("kv/put", {"key": b"k"}), ("lock/lock", {"name": b"lock"}), ("maintenance/hash", {})]
+    refused += [("auth/user/get", {"name": "root"}), ("auth/user/changepw", {"name": "root", "password": "mine"})]
+    assert {alice.error(path, **fields) for path, fields in refused} == {DENIED}
+
+
+def test_a_failed_login_costs_time_here_and_the_primary_nothing(cluster, nodes):
+    nobody, reads = nodes["n3"], report(cluster["n1"])["reads"][0]
+    for name in ("alice", "bob", "shared", "x" * 200):
+        began = time.monotonic()
+        assert "authentication failed" in nobody.error("auth/authenticate", name=name, password="")
+        assert time.monotonic() - began >= PENALTY_S
+    assert report(cluster["n1"])["reads"][0] == reads
+    assert 'food_etcd_refusals_total{reason="login"} 4.0' in nobody.get("/metrics")[1]
+
+
+def test_revoked_permission_ends_a_watch_before_the_next_change(nodes):
+    root, alice = nodes["n1"].logged_in("root"), nodes["n3"].logged_in("alice")
+    (refused,) = results(alice.watch(key=b"app/", range_end=b"\0"))
+    assert refused["created"] and refused["watch_id"] == "-1" and refused["cancel_reason"].endswith(DENIED)
+    watch = results(alice.watch(**APP))
+    assert next(watch)["created"]
+    root.ok("auth/role/add", name="unrelated")
+    root.ok("kv/put", key=b"app/k", value=b"before")
+    assert next(watch)["events"]
+    root.ok("auth/user/revoke", name="alice", role="app")
+    root.ok("kv/put", key=b"app/k", value=b"after")
+    (ended,) = watch
+    assert ended["canceled"] and ended["cancel_reason"].endswith(DENIED) and "events" not in ended
+    root.ok("auth/user/grant", user="alice", role="app")
+
+
+def test_setting_the_same_password_keeps_logins_valid(cluster, nodes, tmp_path, monkeypatch):
+    root, alice = nodes["n1"].logged_in("root"), nodes["n3"].logged_in("alice")
+    root.ok("auth/user/changepw", name="alice", password="secret")
+    monkeypatch.delenv("FOOD_KEY_FILE")  # so foodctl counts as root
+    (tmp_path / "password").touch(0o600)
+    (tmp_path / "password").write_text("secret")
+    cluster["n1"].local_foodctl("user", "passwd", "alice", "--password-file", tmp_path / "password", code=0)
+    alice.ok("kv/put", key=b"app/k")
+
+
+def test_token_expiry_extended_by_one_gateway_reaches_the_others(cluster, nodes, monkeypatch):
+    async def used_elsewhere():
+        daemons = Daemons([cluster["n2"].socket_path, cluster["n1"].endpoint, cluster["n3"].endpoint])
+        identity, elsewhere = Identity(daemons), Tokens()
+        await identity.wait_for_cluster()
+        elsewhere.use_secret(await daemons.secret(), identity.cluster)
+        with mock.patch("time.time", return_value=time.time() - 400):
+            idle, busy = (elsewhere.issue(name, 0) for name in ("root", "alice"))
+        with mock.patch("time.time", return_value=time.time() - 200):
+            assert elsewhere.caller(busy, None).name
+        async with asyncio.timeout(HANG_TIMEOUT_S):
+            while not await daemons.exchange_token_expiries(elsewhere.expiries.pack()):
+                pass
+        await daemons._channels.close()
+        return idle, busy
+
+    monkeypatch.delenv("FOOD_KEY_FILE")  # a gateway gets its keys from its daemon
+    idle, busy = (Endpoint(nodes["n3"].endpoint, token) for token in asyncio.run(used_elsewhere()))
+    eventually("it is known there", lambda: busy.error("kv/range", key=b"app/k") != OLD_LOGIN)
+    assert busy.ok("kv/range", key=b"app/k") and idle.error("kv/range", key=b"app/k") == OLD_LOGIN
+
+
+def test_a_token_outlives_a_failover_but_not_its_password(cluster, nodes):
+    alice = Endpoint(nodes["n3"].endpoint, nodes["n1"].logged_in("alice").token)
+    cluster["n1"].kill()
+    eventually("n2 is promoted", lambda: cluster["n2"].request("promote")["rc"] == 0)
+    alice.ok("kv/put", key=b"app/k")
+    nodes["n2"].logged_in("root").ok("auth/user/changepw", name="alice", password="another")
+    assert alice.error("kv/put", key=b"app/k") == OLD_LOGIN
+    assert "authentication failed" in alice.error("auth/authenticate", name="alice", password="secret")
+    nodes["n3"].logged_in("alice", "another").ok("kv/put", key=b"app/k")

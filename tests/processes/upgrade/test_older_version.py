@@ -1,0 +1,247 @@
+"""Rolling upgrades and downgrades: stores and peers of older versions work with the current one.
+
+The guarantee: a daemon starts on a store written by either version, and daemons of both versions form one cluster, in
+which each can be the primary and send the other its log or a snapshot. Downgrades work until the last member is
+upgraded, which raises the log version. A node's agent, guardian and daemon always have the same version, because
+deploy/install replaces them together.
+
+The older versions are extracted from this repository's history.
+"""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+from support.daemons import Cluster, Node, client, recovered, report, serving, wait_for_same_state
+from support.load_process import LoadProcess
+from support.marks import only_long
+from support.older_versions import install, source_tree
+from support.paths import ROOT, SUPPORT
+from support.waiting import eventually
+
+from food.client.errors import OlderNode, Refused
+
+PORT = 20_060
+NOVEMBER = "979db2870d008ec810da6ab1dbbac1a68d2f5c61"
+DECEMBER = "e1fada1713b51cec9b9746598f53bffc553d30ee"  # it also knows member lists of two nodes, in stores of format 4
+FLUSH_S = 1.5  # so that the state's tables hold something, too, not only the log
+
+
+@pytest.fixture(scope="module")
+def older(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Provide the older version's source tree."""
+    tree = source_tree(getattr(request, "param", NOVEMBER), tmp_path_factory.mktemp("older"))
+    # Otherwise, each of the daemons that start together would compile it.
+    subprocess.run([sys.executable, "-c", "import food.daemon.__main__"], cwd=tree, check=True)
+    return tree
+
+
+def versions(*commits: object) -> pytest.MarkDecorator:
+    """Parametrize a test with these older versions instead of the default, NOVEMBER."""
+    return pytest.mark.parametrize("older", commits, indirect=True)
+
+
+def replace(node: Node, tree: Path, load: LoadProcess) -> None:
+    """Stop the node, install another version and start it, as an operator would. Wait until it can be promoted."""
+    if node.alive:
+        node.kill(signal.SIGTERM)
+    install(node, tree)
+    node.start()
+    eventually(f"{node.name} comes back with the other version", lambda: node.score is not None)
+    load.wait_for_progress()
+
+
+def learn_the_member_list(cluster: Cluster) -> None:
+    """Give each node time to learn that its peer knows the membership.
+
+    The nodes poll four times a second, and no status field shows the result.
+    """
+    for _ in range(70):  # counted in replies, so that the wait scales with the daemons' speed
+        time.sleep(0.01)
+        assert all(map(report, cluster))
+
+
+def move(cluster: Cluster, source: str, target: str, load: LoadProcess) -> None:
+    with load.at_full_speed():
+        assert cluster[source].request("demote")["rc"] == 0
+    cluster.promote(target)
+    load.wait_for_progress()
+
+
+@versions(pytest.param(NOVEMBER, marks=only_long), DECEMBER)
+def test_a_cluster_is_upgraded_node_by_node_under_load(older: Path) -> None:
+    cluster = Cluster(3, PORT)
+    n1, n2, n3 = cluster
+    for node in cluster:
+        install(node, older)
+    with cluster:
+        cluster.promote("n1")
+        with cluster.load() as load:
+            time.sleep(FLUSH_S)
+            replace(n3, ROOT, load)
+            with load.at_full_speed():
+                n1.kill()  # the older primary dies, and a newer one takes over what it had acknowledged
+            cluster.promote("n3")
+            replace(n1, ROOT, load)
+            move(cluster, "n3", "n2", load)  # the older one leads two newer ones
+            move(cluster, "n2", "n1", load)
+            with load.paused():
+                wait_for_same_state(cluster)  # while the versions differ
+            replace(n2, ROOT, load)  # the last one, after which the log's version rises
+            load.stop_and_check()
+        wait_for_same_state(cluster)
+
+
+@only_long
+@versions(DECEMBER)
+def test_node_is_downgraded_under_load(older: Path) -> None:
+    cluster = Cluster(3, PORT)
+    install(cluster["n3"], older)  # it was not updated yet
+    with cluster:
+        cluster.promote("n1")
+        with cluster.load() as load:
+            time.sleep(FLUSH_S)
+            replace(cluster["n2"], older, load)
+            move(cluster, "n1", "n2", load)
+            load.stop_and_check()
+        wait_for_same_state(cluster)
+
+
+@only_long
+@versions(DECEMBER)
+def test_two_nodes_are_upgraded_after_one_continued_alone(older: Path) -> None:
+    cluster = Cluster(2, PORT)
+    n1, n2 = cluster
+    for node in cluster:
+        install(node, older)
+    with cluster:
+        cluster.promote("n1")
+        wait_for_same_state(cluster)
+        learn_the_member_list(cluster)
+        n2.kill(signal.SIGTERM)
+        with client(cluster) as writer:
+            writer.put(b"alone", b"x")
+            n1.kill(signal.SIGTERM)
+            members = recovered(n1).log.members
+            assert members and members.away == ("n2",)
+            for node in cluster:
+                install(node, ROOT)
+                node.start()
+            cluster.promote("n1")
+            wait_for_same_state(cluster)
+            found = writer.get(b"alone")
+            assert found and found.value == b"x"
+
+
+@only_long
+@versions(DECEMBER)
+def test_version_without_away_members_refuses_the_store_and_leaves_it_intact(older: Path, tmp_path: Path) -> None:
+    """That version cannot read the membership, and would treat the only copy of the writes made alone as damaged."""
+    cluster = Cluster(2, PORT)
+    n1, n2 = cluster
+    install(n2, older)  # so the log's version does not rise, which would raise the store's format, too
+    with cluster:
+        cluster.promote("n1")
+        wait_for_same_state(cluster)
+        learn_the_member_list(cluster)
+        n2.kill(signal.SIGTERM)
+        with client(cluster) as writer:
+            writer.put(b"alone", b"x")
+            n1.kill(signal.SIGTERM)
+            install(n1, source_tree(NOVEMBER, tmp_path))
+            n1.start()
+            eventually("its reason", lambda: n1.exiting)
+            assert "format 4" in n1.exiting
+            n1.kill()
+            assert not list(n1.data_dir.glob("set-aside-*"))
+            members = recovered(n1).log.members
+            assert members and members.away == ("n2",)
+            install(n1, ROOT)
+            for node in cluster:
+                node.start()
+            cluster.promote("n1")
+            found = writer.get(b"alone")
+            assert found and found.value == b"x"
+
+
+@only_long
+def test_downgrade_is_refused_once_the_last_member_is_upgraded(older: Path) -> None:
+    with serving(3, PORT) as cluster:
+        n3 = cluster["n3"]
+        with client(cluster) as writer:
+            eventually("a write", lambda: writer.put(b"k", b"v") > 2)
+            wait_for_same_state(cluster)
+            n3.kill(signal.SIGTERM)
+            install(n3, older)
+            n3.start()
+            eventually("its reason", lambda: n3.exiting)
+            assert "format 5" in n3.exiting
+            n3.kill()
+            install(n3, ROOT)
+            n3.start()
+            writer.put(b"k", b"w")
+            wait_for_same_state(cluster)
+
+
+@only_long
+@pytest.mark.parametrize("reader", ["newer", "older"])
+def test_each_version_sends_the_other_a_snapshot(older: Path, reader: str, tmp_path: Path) -> None:
+    """The limits of both are so small that a backup that missed 300 writes needs one."""
+    environment = {"FOOD_LOG_DIRECTORY": str(tmp_path)}
+    cluster = Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")], environment=environment)
+    n3 = cluster["n3"]
+    for node in cluster:
+        if (node is n3) == (reader == "older"):
+            install(node, older)
+            node.program = [str(next(older.rglob("small_limits.py")))]
+    with cluster:
+        cluster.promote("n1")
+        with client(cluster) as writer:
+            writer.put(b"first", b"x")
+            wait_for_same_state(cluster)
+            n3.kill()
+            before = recovered(n3).log.last.index
+            for number in range(300):
+                writer.put(b"key %d" % number, b"x" * 100)
+        n3.start()
+        wait_for_same_state(cluster)
+        n3.kill(signal.SIGTERM)  # SIGKILL could arrive between its status reply and its save
+        assert recovered(n3).log.base.index > before, "the snapshot is not on its disk"
+    assert "installed a snapshot" in (tmp_path / "food.log").read_text(), "it was sent entries, not a snapshot"
+
+
+@only_long
+def test_current_client_lists_all_keys_of_an_older_primary_or_reports_that_it_cannot(older: Path) -> None:
+    cluster = Cluster(3, PORT)
+    for node in cluster:
+        install(node, older)
+    with cluster:
+        cluster.promote("n1")
+        with client(cluster) as reader:
+            reader.put(b"a", b"v")
+            for number in range(8):
+                reader.put(b"large %d" % number, b"x" * 300_000)
+            assert [item.key for item in reader.range(b"a")] == [b"a"]
+            with pytest.raises(OlderNode):
+                reader.range(b"large")
+        listed = cluster["n1"].foodctl("--output", "json", "list", "a", code=0).json()
+        assert listed == [{"key": "a", "value": "v", "revision": 1}]
+        assert "upgrade" in cluster["n1"].foodctl("list", code=6).err, "the older primary would cut this list"
+
+
+@only_long
+def test_no_restore_begins_while_a_node_runs_an_older_version(older: Path) -> None:
+    """It would fail at the command that raises the revision, and again at each start."""
+    cluster = Cluster(3, PORT)
+    install(cluster["n3"], older)
+    with cluster:
+        cluster.promote("n1")
+        with client(cluster) as writer:
+            with pytest.raises(Refused, match="every member"):
+                writer.raise_revision(1_000)
+            assert writer.put(b"k", b"v") == 1
