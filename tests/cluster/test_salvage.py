@@ -1,6 +1,6 @@
 """The recovery page's steps for a store that no longer fits into memory, typed as they are printed.
 
-tests/processes/test_short_of_memory.py salvages a store that really is too large.
+tests/processes/daemon/test_short_of_memory.py salvages a store that really is too large.
 """
 
 from __future__ import annotations

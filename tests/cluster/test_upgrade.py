@@ -171,7 +171,7 @@ def test_no_request_fails(readable_path, release, old_way, new_way):
             with clients.sparing(node):
                 restart(cluster, node)
             clients.ask_everywhere()
-            if release == LATEST and node == first_call:  # tests/processes/test_mixed_health.py has all combinations
+            if release == LATEST and node == first_call:  # processes/upgrade/test_mixed_health.py has them all
                 assert_problem_is_reported(cluster, node, directory / "old")
 
         # Each gateway meets the new files in another way: at its first call by gRPC, at its next start, or not at all.

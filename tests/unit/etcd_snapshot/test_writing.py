@@ -1,4 +1,4 @@
-"""Tests for the etcd snapshot writer. tests/processes/test_etcd_snapshots.py loads its files into a real etcd."""
+"""Tests for the etcd snapshot writer. processes/gateway/test_etcd_snapshots.py loads its files into a real etcd."""
 
 import errno
 import os

@@ -6,8 +6,8 @@
 3.5.23  a revoked lease is not renewed                           here, and core/test_leases.py while it is being revoked
 3.5.24  a watch from a negative revision is cancelled            test_watches.py
 3.5.28  a paused leader answers no read with old data            the simulator
-        each call needs a login                                  processes/test_logins.py
-        nested transactions need rights, too                     core/test_access.py, processes/test_random_users.py
+        each call needs a login                                  test_logins.py
+        nested transactions need rights, too                     core/test_access.py, test_random_users.py
 3.5.30  so do a nested put's previous value and its lease        the same
 """
 
