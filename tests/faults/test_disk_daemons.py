@@ -8,34 +8,20 @@ import signal
 from pathlib import Path
 
 import pytest
-from faults.disk.shim import FAILING, FULL, HANG, SYNC, WRITE, build
-from support.daemons import Cluster, Node, client, promote_best, report, wait_for_same_state
+from faults.disk.shim import FAILING, FULL, HANG, SYNC, WRITE, environment, fail
+from support.daemons import Cluster, Node, client, promote_best, wait_for_same_state, why
 from support.marks import only_long
 from support.real_node import RealNode
 from support.waiting import eventually
 
 from food.client.errors import FoodError
 from food.client.listing import Row
+from food.conditions.catalog import Code
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.store import Store
 from food.guardian import locks
 
 PORT = 19_880
-
-
-@pytest.fixture(scope="module")
-def shim(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return build(tmp_path_factory.mktemp("shim"))
-
-
-def with_shim(shim: Path, root: Path, switch: Path) -> dict[str, str]:
-    """Return the environment for a daemon whose disk has the fault named in the file `switch`, while that exists."""
-    return {"LD_PRELOAD": str(shim), "SHIM_ROOT": str(root), "SHIM_SWITCH": str(switch)}
-
-
-def fail(switch: Path, kinds: int, fault: int) -> None:
-    (switch.with_suffix(".new")).write_text(f"{kinds} {fault}\n")
-    os.rename(switch.with_suffix(".new"), switch)
 
 
 @pytest.mark.parametrize(
@@ -44,7 +30,7 @@ def fail(switch: Path, kinds: int, fault: int) -> None:
 def test_failing_disk_is_named_and_other_nodes_continue(shim: Path, fault: int, remedy: str) -> None:
     cluster = Cluster(3, PORT)
     n1, switch = cluster["n1"], cluster.directory / "switch"
-    cluster.environment |= with_shim(shim, n1.data_dir, switch)  # the others' stores are elsewhere
+    cluster.environment |= environment(shim, n1.data_dir, switch)  # the others' stores are elsewhere
     with cluster:
         cluster.promote("n1")
         with client(cluster) as writer:
@@ -69,30 +55,27 @@ def test_failing_disk_is_named_and_other_nodes_continue(shim: Path, fault: int, 
             assert not list(n1.data_dir.glob("set-aside-*"))
 
 
-def test_daemon_hung_in_a_sync_exits_with_its_guardian(shim: Path, tmp_path: Path) -> None:
+def test_daemon_hung_in_a_sync_exits_with_its_guardian(shim: Path, node: RealNode) -> None:
     """Nothing acknowledged is lost, no other process can open the store meanwhile, and the next start succeeds."""
-    node, switch = RealNode(tmp_path), tmp_path / "switch"
-    try:
-        node.environment |= with_shim(shim, node.data_dir, switch) | {"OCF_RESKEY_watchdog_ms": "60000"}
-        node.up()
-        with node.client() as writer:
-            revisions = {b"%d" % number: writer.put(b"%d" % number, b"v") for number in range(20)}
-        fail(switch, SYNC, HANG)
-        with node.client(timeout_s=1.0) as writer, pytest.raises(FoodError):
-            writer.put(b"hangs", b"")
-        with pytest.raises(StoreBroken, match="another process has it open"):
-            Store(node.data_dir, "n1")
-        guardian = locks.holder(str(node.run_dir / locks.GUARDIAN_LOCK))
-        assert guardian
-        os.kill(guardian, signal.SIGKILL)
-        eventually("no orphan", lambda: locks.holder(str(node.run_dir / locks.DAEMON_LOCK)) is None)
-        switch.unlink()
-        node.up()
-        with node.client() as reader:
-            found = {row.key: row.revision for row in reader.range(b"", 1000)}
-        assert found.items() >= revisions.items() and found.keys() - revisions.keys() <= {b"hangs"}
-    finally:
-        node.close()
+    switch = node.directory / "switch"
+    node.environment |= environment(shim, node.data_dir, switch) | {"OCF_RESKEY_watchdog_ms": "60000"}
+    node.up()
+    with node.client() as writer:
+        revisions = {b"%d" % number: writer.put(b"%d" % number, b"v") for number in range(20)}
+    fail(switch, SYNC, HANG)
+    with node.client(timeout_s=1.0) as writer, pytest.raises(FoodError):
+        writer.put(b"hangs", b"")
+    with pytest.raises(StoreBroken, match="another process"):
+        Store(node.data_dir, "n1")
+    guardian = locks.holder(str(node.run_dir / locks.GUARDIAN_LOCK))
+    assert guardian
+    os.kill(guardian, signal.SIGKILL)
+    eventually("no orphan", lambda: locks.holder(str(node.run_dir / locks.DAEMON_LOCK)) is None)
+    switch.unlink()
+    node.up()
+    with node.client() as reader:
+        found = {row.key: row.revision for row in reader.range(b"", 1000)}
+    assert found.items() >= revisions.items() and found.keys() - revisions.keys() <= {b"hangs"}
 
 
 def overwrite(path: Path, at: int, data: bytes) -> None:
@@ -103,11 +86,12 @@ def overwrite(path: Path, at: int, data: bytes) -> None:
 
 def wait_until_replaced(cluster: Cluster, node: Node, stores: int) -> None:
     """Wait until the node has quarantined its store and caught up again as a learner."""
-    eventually("it is a learner", lambda: "learner" in report(node).get("self", {}).get("why", ""))
+    eventually("it is a learner", lambda: why(node).code is Code.LEARNER)
     wait_for_same_state(cluster)
     assert len(list(node.data_dir.glob("set-aside-*/food.db"))) == stores
 
 
+@only_long
 def test_a_damaged_store_is_quarantined_and_replaced_from_the_others(cluster: Cluster) -> None:
     n3 = cluster["n3"]
     database = n3.data_dir / "food.db"
@@ -116,7 +100,8 @@ def test_a_damaged_store_is_quarantined_and_replaced_from_the_others(cluster: Cl
             writer.put(b"%d" % number, b"a value to be found" * 50)
         wait_for_same_state(cluster)
         # The header, the schema's page, the rows. Unused parts of a page can hold old copies of a value, so damage all.
-        for stores, (place, data) in enumerate(((18, b"\x42"), (100, b"\x00"), (None, b"A")), 1):
+        places = ((18, b"\x42"), (100, b"\x00"), (None, b"A"))
+        for stores, (place, data) in enumerate(places, 1):
             n3.kill(signal.SIGTERM)  # then everything is in the database, and nothing in its write-ahead log
             values = re.finditer(b"a value to be found", database.read_bytes())
             for at in [place] if place else [value.start() for value in values]:
@@ -133,4 +118,4 @@ def test_a_damaged_store_is_quarantined_and_replaced_from_the_others(cluster: Cl
         assert "saving failed" in str(n3.exiting) and "malformed" in str(n3.exiting), n3.exiting
         n3.kill()
         n3.start()
-        wait_until_replaced(cluster, n3, 4)
+        wait_until_replaced(cluster, n3, len(places) + 1)

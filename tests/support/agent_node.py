@@ -1,4 +1,7 @@
-"""A test node with a real agent and guardian, a fake daemon and fake Pacemaker CLI tools."""
+"""A test node with a real agent and guardian, a fake daemon and fake Pacemaker CLI tools.
+
+The other test nodes extend it: real_node.py has the real daemon, and external_node.py starts that with systemd.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
-from support.fake_cli import FakeCli, write_secret
+from support.fake_cli import FakeCli, write_atomically, write_secret
 from support.paths import AGENT, ROOT, SUPPORT
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, HOUR_S, eventually
 
@@ -23,15 +26,21 @@ from food.guardian import locks
 
 PYTHON = [sys.executable, "-Es"]  # the agent's first line names the system's Python; tests run it with their own
 HOUR = {"OCF_RESKEY_CRM_meta_timeout": str(1000 * HOUR_S)}  # for an action that must not wait for its timeout
+RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}  # for a monitor that is not a probe
+PROMPT_ATTRIBUTES = {"controllers.attributes.QUIET_S": 0.05}  # there is no Pacemaker that a write could delay
 
 
-def override_constants(constants: Mapping[str, float]) -> str:
-    """Return a line of Python that overrides guardian constants, each named as "module.NAME"."""
-    statements = ["import food"]
+def parameters(**values: object) -> dict[str, str]:
+    """Return the environment in which Pacemaker passes these resource parameters."""
+    return {f"OCF_RESKEY_{name}": str(value) for name, value in values.items()}
+
+
+def launcher(package: str, constants: Mapping[str, float], prelude: str = "") -> str:
+    """Return a script that overrides `constants`, each named "module.NAME", runs `prelude`, and then the package."""
+    lines = [f"#!{sys.executable} -Es", "import sys", f"sys.path.insert(0, {str(ROOT)!r})"]
     for name, value in constants.items():
-        module = f"food.guardian.{name.rpartition('.')[0]}"
-        statements += [f"import {module}", f"food.guardian.{name}", f"food.guardian.{name} = {value}"]  # it must exist
-    return "; ".join(statements)
+        lines += [f"import {name.rpartition('.')[0]}", name, f"{name} = {value}"]  # it must exist
+    return "\n".join([*lines, prelude, f"from {package}.__main__ import main", "sys.exit(main())"])
 
 
 class AgentNode:
@@ -41,14 +50,17 @@ class AgentNode:
         self.directory = directory
         self.cli = FakeCli(directory / "tools")
         self.run_dir = directory / "run" / "food"
+        self.data_dir, self.log_dir = directory / "data", directory / "log"
+        self.log_dir.mkdir()
         self.set_constants({})
         self.environment = {
             **self.cli.environment(),
             "FOOD_COMMAND": str(directory / "food"),
             "FOOD_RUN_DIR": str(directory / "run"),
+            "FOOD_LOG_DIRECTORY": str(self.log_dir),
             "FAKE_DAEMON": "agent",
             "OCF_RESOURCE_INSTANCE": "food",
-            "OCF_RESKEY_data_dir": str(directory / "data"),
+            "OCF_RESKEY_data_dir": str(self.data_dir),
             "OCF_RESKEY_user": pwd.getpwuid(os.geteuid()).pw_name,
             "OCF_RESKEY_key_file": str(write_secret(directory / "secret")),
             "OCF_RESKEY_daemon": str(SUPPORT / "fake_daemon.py"),
@@ -59,16 +71,10 @@ class AgentNode:
         self.program = [*PYTHON, str(AGENT)]
         self.errors = ""
 
-    def set_constants(self, constants: Mapping[str, float]) -> None:
-        """Override constants in the guardians that start after this call."""
-        lines = [
-            f"#!{sys.executable} -Es",
-            "import sys",
-            f"sys.path.insert(0, {str(ROOT)!r})",
-            override_constants(constants),
-        ]
-        lines += ["from food.guardian.__main__ import main", "sys.exit(main())"]
-        (self.directory / "food").write_text("\n".join(lines))
+    def set_constants(self, constants: Mapping[str, float], prelude: str = "") -> None:
+        """Override constants of food.guardian in the guardians that start after this call, and run `prelude` there."""
+        named = {f"food.guardian.{name}": value for name, value in {**PROMPT_ATTRIBUTES, **constants}.items()}
+        (self.directory / "food").write_text(launcher("food.guardian", named, prelude))
         (self.directory / "food").chmod(0o755)
 
     def count_waits(self) -> None:
@@ -105,20 +111,44 @@ class AgentNode:
         found = re.findall(r"^ocf-exit-reason:(.*)$", self.errors, re.MULTILINE)
         return str(found[-1]) if found else ""
 
+    @property
+    def log(self) -> str:
+        path = self.log_dir / "food.log"
+        return path.read_text(errors="replace") if path.exists() else ""
+
     def replies(self, **by_action: dict[str, Any] | str | None) -> None:
-        (self.run_dir / "replies").write_text(json.dumps(by_action))
+        write_atomically(self.run_dir / "replies", json.dumps(by_action))
 
     def send_from_daemon(self, *packets: dict[str, Any]) -> None:
         with (self.run_dir / "say").open("a") as file:
             file.write("".join(json.dumps(packet) + "\n" for packet in packets))
 
+    def heard(self, field: str) -> list[Any]:
+        """Return this field of each of the guardian's packets to the fake daemon that has it."""
+        return [packet[field] for packet in map(json.loads, self._lines("heard")) if field in packet]
+
+    def _lines(self, name: str) -> list[str]:
+        """Return the complete lines of a file to which the fake daemon appends."""
+        path = self.run_dir / name
+        return path.read_text().split("\n")[:-1] if path.exists() else []
+
+    def take_score(self, score: int) -> None:
+        """Make the fake daemon request a promotion score, and wait until Pacemaker has it."""
+        self.send_from_daemon({"order": 1, "score": score, "why": "test"})
+        eventually(f"the score {score}", lambda: self.cli.score == str(score))
+
+    def set_attribute(self, name: str, value: str) -> None:
+        """Make the fake daemon request a node attribute, and wait until Pacemaker has it."""
+        self.send_from_daemon({"order": 2, "attributes": {name: value}})
+        eventually(name, lambda: self.cli.attribute(name) == value)
+
     def take_role(self, role: str) -> None:
         """Make the fake daemon report a role, and wait until the guardian has replied to a request sent after it."""
-        self.send_from_daemon({"role": role}, {"order": 1, "attributes": {}})
-        eventually("the guardian's reply", lambda: '"done":1,' in (self.run_dir / "heard").read_text())
+        self.send_from_daemon({"role": role}, {"order": 99, "attributes": {}})
+        eventually("the guardian's reply", lambda: 99 in self.heard("done"))
 
     def agent_requests(self, action: str) -> list[bytes]:
-        frames = [bytes.fromhex(line) for line in (self.run_dir / "asked").read_text().splitlines()]
+        frames = [bytes.fromhex(line) for line in self._lines("asked")]
         return [frame for frame in frames if msgpack.unpackb(frame)["action"] == action]
 
     def pid(self, lock: str) -> int | None:
@@ -153,7 +183,31 @@ class AgentNode:
                         found.add(int(pid))
         return found
 
+    def processes(self) -> list[int]:
+        """Return the PIDs of all of this node's processes, whether or not they hold a lock."""
+        mark = f"FOOD_RUN_DIR={self.environment['FOOD_RUN_DIR']}".encode()
+        pids = [int(name) for name in os.listdir("/proc") if name.isdigit()]
+        return [pid for pid in pids if pid != os.getpid() and mark in _read_proc(pid, "environ").split(b"\0")]
+
+    def running(self, word: object) -> list[int]:
+        """Return the PIDs of this node's processes whose command line contains `word`."""
+        return [pid for pid in self.processes() if str(word).encode() in _read_proc(pid, "cmdline")]
+
     def close(self) -> None:
-        for lock in (locks.GUARDIAN_LOCK, locks.DAEMON_LOCK):
-            if pid := self.pid(lock):
-                self._send_signal(pid, lock, signal.SIGKILL)
+        """Kill all of this node's processes, as a power failure does."""
+
+        def all_are_dead() -> bool:
+            pids = self.processes()
+            for number in (signal.SIGSTOP, signal.SIGKILL):  # stopped first, so that none reacts to another's death
+                for pid in pids:
+                    with contextlib.suppress(ProcessLookupError):
+                        os.kill(pid, number)
+            return not (pids or self.pid(locks.GUARDIAN_LOCK) or self.pid(locks.DAEMON_LOCK))
+
+        eventually("the node's processes have exited", all_are_dead)
+
+
+def _read_proc(pid: int, name: str) -> bytes:
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/{name}", "rb") as file:  # it may have exited
+        return file.read()
+    return b""

@@ -7,23 +7,20 @@ from __future__ import annotations
 
 import contextlib
 import os
-import pwd
 import re
 import signal
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
-from support.agent_node import AgentNode
 from support.paths import ROOT
+from support.real_node import RealNode
 from support.units import Manager
-from support.waiting import HANG_TIMEOUT_S, eventually
+from support.waiting import eventually
 
-from food.client.client import Client
 from food.guardian import locks
 
 UNIT = ROOT / "deploy" / "food@.service"
-ADDRESS, PORT = "127.0.1.9", 19_960
+ADDRESS = "127.0.1.9"
 
 
 class Loop:
@@ -42,21 +39,15 @@ class Loop:
         pass
 
 
-class ExternalNode(AgentNode):
+class ExternalNode(RealNode):
     """`enable` starts the unit, `disable` stops it; the agent adopts what runs."""
 
     def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
-        secret = self.environment.pop("OCF_RESKEY_key_file")
-        for name in ("OCF_RESKEY_daemon", "OCF_RESKEY_data_dir", "OCF_RESKEY_user", "FAKE_DAEMON"):
-            del self.environment[name]
+        super().__init__(directory, ADDRESS)
         self.environment["OCF_RESKEY_external"] = "true"
-        values = {"local_node_pos (u32)": 0, "node.0.name (str)": "n1", "node.0.ring0_addr (str)": ADDRESS}
-        nodes = "".join(f"nodelist.{name} = {value}\n" for name, value in values.items())
-        (self.cli.directory / "nodelist").write_text(nodes)
-        user = pwd.getpwuid(os.geteuid()).pw_name
-        self.options = f"--run-dir {self.run_dir} --data-dir {directory}/data --user {user} --port {PORT}"
-        self.options += f" --key-file {secret}"
+        self.options = f"--run-dir {self.run_dir}"
+        for name in ("data_dir", "user", "port", "key_file"):  # these belong to the unit, not to the resource
+            self.options += f" --{name.replace('_', '-')} {self.environment.pop(f'OCF_RESKEY_{name}')}"
         self.unit: Manager | Loop | None = None
 
     def enable(self) -> None:
@@ -70,9 +61,9 @@ class ExternalNode(AgentNode):
             self.unit("start", "food@food")
         else:
             self.unit = Loop(text, {**self.environment, "FOOD_OPTIONS": self.options})
-        self.up()
+        self.wait_for_daemon()
 
-    def up(self, *before: int | None) -> None:
+    def wait_for_daemon(self, *before: int | None) -> None:
         """Wait for a daemon whose PID is not in `before`."""
         socket = self.run_dir / "control.sock"
         eventually("daemon", lambda: self.pid(locks.DAEMON_LOCK) not in (None, 0, *before) and socket.exists())
@@ -114,8 +105,3 @@ class ExternalNode(AgentNode):
         eventually("a score", lambda: self.cli.score is not None)
         assert self("promote") == 0, self.errors
         eventually("the primary's score", lambda: self.cli.score == "1000")
-
-    @contextlib.contextmanager
-    def client(self) -> Iterator[Client]:
-        with Client([str(self.run_dir / "client.sock")], timeout_s=HANG_TIMEOUT_S) as client:
-            yield client

@@ -5,6 +5,7 @@ calls           one line for each call
 score           the promotion score of node n1; score.NODE is another node's
 floor           its permanent promotion score; floor.NODE is another node's
 attribute.NAME  a node attribute of n1; attribute.NAME.NODE is another node's
+nodelist        Corosync's node list
 output.TOOL     what that tool prints first
 hang.TOOL       makes that tool hang; slow.TOOL makes it take 1.2 s; fail.TOOL makes it fail with the file's text
 """
@@ -36,16 +37,16 @@ while [ $# -gt 0 ]; do
     shift
 done
 case $tool in
-    corosync-cmapctl) cat nodelist; exit 0 ;;
+    corosync-cmapctl) exec cat nodelist ;;
     crm_mon) echo "<pacemaker-result/>"; exit 0 ;;
     crm_resource | getent | cibadmin | stonith_admin) exit 0 ;;
 esac
 [ -z "$name" ] || file=attribute.$name
 [ "$node" = n1 ] || file=$file.$node
 case $action in
-    set) echo "$value" >"$file" ;;
-    delete) rm -f "$file" ;;
-    get) [ -e "$file" ] || exit 105; cat "$file" ;;
+    set) echo "$value" >.$$ && exec mv .$$ "$file" ;;  # atomically, because tests and other tools read it
+    delete) [ ! -e "$file" ] || exec rm -f "$file" ;;
+    get) [ -e "$file" ] || exit 105; exec cat "$file" ;;
 esac
 """
 TOOLS = (
@@ -59,12 +60,14 @@ TOOLS = (
     "corosync-cmapctl",
     "getent",
 )
-NODE_LIST = """nodelist.local_node_pos (u32) = 0
-nodelist.node.0.name (str) = n1
-nodelist.node.0.ring0_addr (str) = 10.0.0.1
-nodelist.node.1.name (str) = n2
-nodelist.node.1.ring0_addr (str) = 10.0.0.2
-"""
+NODES = {"n1": "127.0.2.1", "n2": "127.0.2.2"}
+
+
+def write_atomically(path: Path, text: str) -> None:
+    """Replace a file that another process may be reading."""
+    temporary = path.with_name(f".{path.name}.new")
+    temporary.write_text(text)
+    temporary.rename(path)
 
 
 def write_secret(path: Path, secret: bytes = bytes(range(64)), mode: int = 0o400) -> Path:
@@ -80,7 +83,7 @@ class FakeCli:
         self.directory = directory
         self.bin = directory / "bin"
         self.bin.mkdir(parents=True, exist_ok=True)
-        (directory / "nodelist").write_text(NODE_LIST)
+        self.list_nodes(NODES)
         (directory / "calls").touch()
         for name in TOOLS:
             (self.bin / name).write_text(SCRIPT)
@@ -89,9 +92,17 @@ class FakeCli:
     def environment(self) -> dict[str, str]:
         return {"FAKE_TOOLS": str(self.directory), "PATH": f"{self.bin}:/usr/sbin:/usr/bin:/sbin:/bin"}
 
+    def list_nodes(self, addresses: dict[str, str]) -> None:
+        """Set Corosync's node list. Its first node is the local one."""
+        lines = ["nodelist.local_node_pos (u32) = 0\n"]
+        for number, (name, address) in enumerate(addresses.items()):
+            lines += [f"nodelist.node.{number}.name (str) = {name}\n"]
+            lines += [f"nodelist.node.{number}.ring0_addr (str) = {address}\n"]
+        write_atomically(self.directory / "nodelist", "".join(lines))
+
     def make_n2_promotable(self) -> dict[str, object]:
         """Give n2 a score, and return the packet in which a daemon reports n2 as its only peer."""
-        (self.directory / "score.n2").write_text("100\n")
+        write_atomically(self.directory / "score.n2", "100\n")
         return {"voters": ["n2"], "needed": 1, "away": []}
 
     def calls(self, *substrings: str) -> list[str]:
@@ -101,7 +112,15 @@ class FakeCli:
 
     @property
     def score(self) -> str | None:
+        """The promotion score of n1."""
+        return self.read("score")
+
+    def attribute(self, name: str) -> str:
+        """Return a node attribute of n1, or "" if it is not set."""
+        return self.read(f"attribute.{name}") or ""
+
+    def read(self, file: str) -> str | None:
         try:
-            return (self.directory / "score").read_text().strip()
+            return (self.directory / file).read_text().strip()
         except FileNotFoundError:
             return None

@@ -5,20 +5,18 @@ Corosync's list names this node only, so it forms a cluster and serves writes al
 
 from __future__ import annotations
 
-import contextlib
-import os
-import signal
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from support.agent_node import AgentNode
+from support.agent_node import AgentNode, launcher
 from support.waiting import HANG_TIMEOUT_S
 
 from food.client.client import Client
+from food.conditions.catalog import Code
 
 ADDRESS = "127.0.3.1"
 PORT = 18_600
-NODES = "nodelist.local_node_pos (u32) = 0\nnodelist.node.0.name (str) = n1\nnodelist.node.0.ring0_addr (str) = {}\n"
 
 
 class RealNode(AgentNode):
@@ -26,13 +24,15 @@ class RealNode(AgentNode):
 
     def __init__(self, directory: Path, address: str = ADDRESS) -> None:
         super().__init__(directory)
-        self.data_dir = directory / "data"
-        self.log_dir = directory / "log"
-        self.log_dir.mkdir()
-        (self.cli.directory / "nodelist").write_text(NODES.format(address))
+        self.cli.list_nodes({"n1": address})
         for name in ("FAKE_DAEMON", "OCF_RESKEY_daemon"):
             del self.environment[name]
-        self.environment |= {"OCF_RESKEY_port": str(PORT), "FOOD_LOG_DIRECTORY": str(self.log_dir)}
+        self.environment["OCF_RESKEY_port"] = str(PORT)
+
+    def set_daemon_constants(self, constants: Mapping[str, float], prelude: str = "") -> None:
+        """Override constants, named with their modules, in the daemons that start after this call."""
+        (self.directory / "daemon.py").write_text(launcher("food.daemon", constants, prelude))
+        self.environment["OCF_RESKEY_daemon"] = str(self.directory / "daemon.py")
 
     def client(self, timeout_s: float = HANG_TIMEOUT_S) -> Client:
         return Client([str(self.run_dir / "client.sock")], timeout_s=timeout_s)
@@ -49,29 +49,12 @@ class RealNode(AgentNode):
         assert status
         return status
 
-    @property
-    def log(self) -> str:
-        path = self.log_dir / "food.log"
-        return path.read_text(errors="replace") if path.exists() else ""
-
-    def close(self) -> None:
-        for pid in self.processes():  # also those that hold no lock
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
-        super().close()
-
-    def processes(self) -> list[int]:
-        """Return the PIDs of all of this node's processes, whether or not they hold a lock."""
-        mark = f"FOOD_RUN_DIR={self.environment['FOOD_RUN_DIR']}".encode()
-        found = []
-        for entry in Path("/proc").iterdir():
-            if entry.name.isdigit() and int(entry.name) != os.getpid():
-                with contextlib.suppress(OSError):  # it has exited meanwhile
-                    if mark in (entry / "environ").read_bytes().split(b"\0"):
-                        found.append(int(entry.name))
-        return found
+    def conditions(self, code: Code) -> list[str]:
+        """Return the texts of the node's current warnings with this code."""
+        with self.client() as client:
+            return [one.text for one in client.status().conditions.get("n1", ()) if one.code is code]
 
     def gateway(self) -> int:
         """Return the PID of the etcd gateway."""
-        (pid,) = (pid for pid in self.processes() if b"food.gateway" in Path(f"/proc/{pid}/cmdline").read_bytes())
+        (pid,) = self.running("food.gateway")
         return pid

@@ -47,6 +47,17 @@ def build(directory: Path) -> Path:
     return library
 
 
+def environment(library: Path, root: Path, switch: Path) -> dict[str, str]:
+    """Return the environment in which calls below `root` have the fault that `fail` writes to `switch`."""
+    return {"LD_PRELOAD": str(library), "SHIM_ROOT": str(root), "SHIM_SWITCH": str(switch)}
+
+
+def fail(switch: Path, kinds: int, fault: int) -> None:
+    """Give these kinds of calls a fault, until `switch` is removed."""
+    switch.with_suffix(".new").write_text(f"{kinds} {fault}\n")
+    switch.with_suffix(".new").rename(switch)
+
+
 class Shim:
     """The shim in this process, which must have been started with LD_PRELOAD."""
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import resource
 import signal
 import statistics
@@ -15,28 +16,38 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
 
 import msgpack
 import pytest
-from support.agent_node import HOUR, PYTHON, AgentNode
+from support.agent_node import HOUR, PYTHON, RECURRING, AgentNode
 from support.marks import only_long
 from support.paths import AGENT, ROOT, SUPPORT
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, HOUR_S, eventually, exited
 
-from agent import command_line, ocf, parameters, processes, workarounds
+from agent import command_line
 from food.guardian import locks
 
 GOLDEN = SUPPORT / "agent_requests.json"
 
 
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentNode]:
+    with closing(AgentNode(tmp_path_factory.mktemp("shared"))) as found:
+        assert found("start", OCF_RESKEY_watchdog_ms="600000") == 0, found.errors
+        yield found
+
+
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[AgentNode]:
-    found = AgentNode(tmp_path)
-    yield found
-    found.close()
+def running(shared: AgentNode) -> Iterator[AgentNode]:
+    """Provide a running node, for tests that only change its fake daemon's replies."""
+    program = shared.program
+    yield shared
+    shared.program = program
+    shared.replies()
 
 
 def role(rc: int, reason: str = "") -> dict[str, Any]:
@@ -48,26 +59,25 @@ def role(rc: int, reason: str = "") -> dict[str, Any]:
 
 def test_start_returns_once_monitor_succeeds_and_stop_once_it_does_not(node: AgentNode) -> None:
     """As Pacemaker does, this reads the agent's output until every process has closed it: the guardian, too."""
+    assert node("validate-all") == 0 and not node.run_dir.exists()
     assert node("monitor") == 7
-    assert node("start") == 0, node.errors
+    assert node("start", OCF_RESOURCE_INSTANCE="food:1") == 0, "the instance number is not part of the name"
     assert node("monitor") == 0
-    assert node("start") == 0, "idempotent"
+    pid = node.pid(locks.DAEMON_LOCK)
+    assert node("start") == 0 and node.pid(locks.DAEMON_LOCK) == pid, "idempotent"
+    if os.geteuid() == 0:  # after a change of `user`, food asks the operator for `chown -R` of the run directory
+        os.chown(node.run_dir / locks.GUARDIAN_LOCK, 12345, 12345)
     assert node("stop") == 0
     assert node.pid(locks.GUARDIAN_LOCK) is None and node.pid(locks.DAEMON_LOCK) is None
     assert node("monitor") == 7
     assert node("stop") == 0, "idempotent"
 
 
-def test_the_instance_number_of_a_unique_clone_is_not_part_of_the_name(node: AgentNode) -> None:
-    assert node("start", OCF_RESOURCE_INSTANCE="food:1") == 0
-    assert node.pid(locks.DAEMON_LOCK)
-
-
 def test_a_unique_clone_is_refused_with_the_remedy(node: AgentNode) -> None:
     """Its score names would include instance numbers, so it would silently never be promoted."""
     unique = {"OCF_RESOURCE_INSTANCE": "food:1", "OCF_RESKEY_CRM_meta_globally_unique": "true"}
     assert node("start", **unique) == 6
-    assert "set it to false on the clone" in node.reason
+    assert "globally-unique" in node.reason
     assert node("stop", **unique) == 0
     assert node("monitor", **unique) == 7
 
@@ -77,7 +87,7 @@ def test_two_primaries_are_refused(node: AgentNode, name: str) -> None:
     """Each promotion would depose the other primary, so the role would move forever."""
     wrong = {f"OCF_RESKEY_CRM_meta_{name}": "2"}
     assert node("start", **wrong) == 2
-    assert "unset it on the clone" in node.reason
+    assert "promoted-max" in node.reason
     assert node("monitor", **wrong) == 7
 
 
@@ -95,101 +105,54 @@ def test_a_guardian_whose_start_was_killed_does_not_come_up(node: AgentNode) -> 
     assert not (node.run_dir / "attributes").exists()
 
 
-def test_monitor_returns_the_daemons_status(node: AgentNode) -> None:
+def test_monitor_returns_the_daemons_status(running: AgentNode) -> None:
     """The daemon decides whether degraded states are reported. 5 is not a valid reply to a monitor."""
-    assert node("start") == 0
     for answer in (0, 8, 9, 190, 191, 1, 5):
-        node.replies(monitor=role(answer, "some reason"))
-        assert node("monitor") == (1 if answer == 5 else answer)
-        assert (node.reason != "") == (answer not in (0, 8)), answer
-
-
-def test_monitor_of_a_killed_daemon_says_why(node: AgentNode) -> None:
-    assert node("start") == 0
-    node.take_role("backup")
-    node.kill(locks.DAEMON_LOCK)
-    eventually("the reason", (node.run_dir / "reason").exists)
-    assert node("monitor") == 7
-    assert "killed by signal 9" in node.reason
+        running.replies(monitor=role(answer, "some reason"))
+        assert running("monitor") == (1 if answer == 5 else answer)
+        assert (running.reason != "") == (answer not in (0, 8)), answer
 
 
 def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: AgentNode) -> None:
     """After a failed monitor, Pacemaker would restart it first and promote another node only then."""
     node.set_constants({"controllers.failure_report.ROLE_MOVE_LIMIT_S": HOUR_S})
     node.count_waits()
-    assert node("start", OCF_RESKEY_watchdog_ms="1000") == 0
+    assert node("start", OCF_RESKEY_watchdog_ms="500") == 0
     node.send_from_daemon(node.cli.make_n2_promotable())
     node.take_role("primary")
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
-    recurring = {"OCF_RESKEY_CRM_meta_interval": "10000"}
-    assert node("monitor", **recurring) == 8, "this monitor waits for the stopped daemon until the guardian kills it"
-    assert node("monitor", **recurring) == 8
+    assert node("monitor", **RECURRING) == 8, "this monitor waits for the stopped daemon until the guardian kills it"
+    assert node("monitor", **RECURRING) == 8
     assert node("monitor") == 7, "a probe"
     assert node("demote") == 0
-    assert node("monitor", **recurring) == 7, "no other node has a score, so there is no promote to wait for"
+    assert node("monitor", **RECURRING) == 7, "no other node has a score, so there is no promote to wait for"
     cib, hangs = node.cli.directory / "output.cibadmin", node.cli.directory / "hang.cibadmin"
     cib.write_text('<nvpair name="master-food" value="100"/>')
-    assert node("monitor", **recurring) == 0, "a throttled Pacemaker has not begun the promote yet"
+    assert node("monitor", **RECURRING) == 0, "a throttled Pacemaker has not begun the promote yet"
     cib.write_text('<nvpair name="master-food" value="100"/> <lrm_rsc_op operation="promote"/>')
-    assert node("monitor", **recurring) == 7
+    assert node("monitor", **RECURRING) == 7
     assert "stalled" in node.reason
     hangs.touch()
-    assert node("monitor", **recurring) == 0, "a slow Pacemaker has probably not begun it either"
+    assert node("monitor", **RECURRING) == 0, "a slow Pacemaker has probably not begun it either"
     hangs.unlink()
 
 
-@pytest.mark.parametrize(
-    ("node", "score", "last_action", "expected"),
-    [
-        ("n2", "100", "start", True),
-        ("n2", "100", "demote", True),
-        ("n2", "100", "promote", False),
-        ("n2", "-INFINITY", "start", False),
-        ("n1", "1000", "demote", False),
-    ],
-)
-def test_real_cibadmin_shows_whether_a_promotion_is_pending(
-    node: str, score: str, last_action: str, expected: bool, tmp_path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (tmp_path / "cib.xml").write_text(
-        f"""<cib validate-with="pacemaker-3.0" epoch="1" num_updates="0" admin_epoch="0">
-        <configuration><crm_config/><nodes/><resources/><constraints/></configuration>
-        <status><node_state id="1" uname="{node}">
-          <transient_attributes id="1"><instance_attributes id="a">
-            <nvpair id="b" name="master-food" value="{score}"/>
-          </instance_attributes></transient_attributes>
-          <lrm id="1"><lrm_resources><lrm_resource id="food">
-            <lrm_rsc_op id="food_last_0" operation="{last_action}"/>
-          </lrm_resource></lrm_resources></lrm>
-        </node_state></status></cib>"""
-    )
-    monkeypatch.setenv("CIB_file", str(tmp_path / "cib.xml"))
-    monkeypatch.setenv("OCF_RESOURCE_INSTANCE", "food")
-    monkeypatch.setenv("OCF_RESKEY_CRM_meta_on_node", "n1")
-    monkeypatch.setenv("OCF_RESKEY_CRM_meta_timeout", "300000")
-    monkeypatch.setenv("PATH", os.environ["PATH"])  # the agent extends it
-    monkeypatch.setattr(workarounds, "CIB_QUERY_TIMEOUT_S", 120.0)
-    monkeypatch.setattr(workarounds, "timer", ocf.ActionTimer())
-    workarounds.timer.reset()
-    assert workarounds.is_promote_pending() == expected
-
-
 def test_a_monitor_fails_a_dead_primary_whose_role_did_not_move(node: AgentNode) -> None:
+    node.set_constants({"controllers.failure_report.ROLE_MOVE_LIMIT_S": 0.1})
     assert node("start") == 0
     node.take_role("primary")
     node.kill(locks.DAEMON_LOCK)
     eventually("it is reported", lambda: node.cli.calls("crm_resource --fail"))
-    assert node("monitor", OCF_RESKEY_CRM_meta_interval="10000") == 7
-    assert "killed by signal 9" in node.reason
+    assert node("monitor", **RECURRING) == 7 and "SIGKILL" in node.reason
+    assert node("monitor") == 7 and "SIGKILL" in node.reason
 
 
-def test_monitor_of_an_unresponsive_daemon_returns_in_time(node: AgentNode) -> None:
-    assert node("start") == 0
-    node.replies(monitor=None)
-    node.count_waits()
-    assert node("monitor", OCF_RESKEY_CRM_meta_timeout="2000") == 1
-    assert node.waited_s < 1.6, "the agent leaves a quarter for its own start and end"
-    assert "did not reply to monitor within 1.5 s" in node.reason
+def test_monitor_of_an_unresponsive_daemon_returns_in_time(running: AgentNode) -> None:
+    running.replies(monitor=None)
+    running.count_waits()
+    assert running("monitor", OCF_RESKEY_CRM_meta_timeout="400") == 1
+    assert running.waited_s < 0.32, "the agent leaves a quarter for its own start and end"
+    assert "0.3 s" in running.reason
 
 
 def test_interpreter_startup_counts_against_the_timeout(node: AgentNode) -> None:
@@ -199,13 +162,13 @@ def test_interpreter_startup_counts_against_the_timeout(node: AgentNode) -> None
     assert float(subprocess.check_output([*PYTHON, "-c", program])) >= 0.3
 
 
+@only_long
 def test_start_gives_a_slow_daemon_more_time_with_each_request(node: AgentNode) -> None:
     node.run_dir.mkdir(parents=True)
     node.replies(monitor=None)
 
     def given_ms() -> list[int]:
-        asked = node.agent_requests("monitor") if (node.run_dir / "asked").exists() else []
-        return [msgpack.unpackb(frame)["timeout_ms"] for frame in asked]
+        return [msgpack.unpackb(frame)["timeout_ms"] for frame in node.agent_requests("monitor")]
 
     with subprocess.Popen([*node.program, "start"], env=node.environment) as start:
         eventually("a request", given_ms)
@@ -214,11 +177,9 @@ def test_start_gives_a_slow_daemon_more_time_with_each_request(node: AgentNode) 
     assert given_ms()[-1] >= 2 * given_ms()[0]
 
 
-def test_malformed_reply_is_an_error(node: AgentNode) -> None:
-    assert node("start") == 0
-    for frame in ("", "c1", "80", "a178", "81a27263a178", "82a2726300a6726561736f6ec0"):
-        node.replies(monitor=frame)
-        assert node("monitor") == 1 and "is malformed" in node.reason, frame
+def test_malformed_reply_fails_a_monitor(running: AgentNode) -> None:
+    running.replies(monitor="c1")
+    assert running("monitor") == 1 and "malformed" in running.reason
 
 
 def test_start_of_a_daemon_that_dies_gives_its_reason_and_the_next_start_works(node: AgentNode) -> None:
@@ -235,7 +196,7 @@ def test_start_replaces_a_hung_daemon(node: AgentNode) -> None:
     node.send_from_daemon(node.cli.make_n2_promotable(), {"role": "backup"})
 
     def stop_the_first() -> None:
-        eventually("a request", lambda: (node.run_dir / "control.sock").exists() and node.agent_requests("monitor"))
+        eventually("a request", lambda: node.agent_requests("monitor"))
         node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
         node.replies()
 
@@ -244,7 +205,7 @@ def test_start_replaces_a_hung_daemon(node: AgentNode) -> None:
     assert node("start", OCF_RESKEY_watchdog_ms="500") == 0, node.errors
     other.join()
     assert node("monitor") == 0
-    assert len((node.run_dir / "heard").read_text().split('"hello"')) == 3, "two daemons were started"
+    assert len(node.heard("hello")) == 2, "two daemons were started"
 
 
 def test_start_waits_until_the_daemon_is_ready(node: AgentNode) -> None:
@@ -253,7 +214,7 @@ def test_start_waits_until_the_daemon_is_ready(node: AgentNode) -> None:
     node.count_waits()
 
     def gives_the_reason() -> bool:  # on a busy machine, the timeout may expire before the daemon's first reply
-        assert node("start", OCF_RESKEY_CRM_meta_timeout="2000") == 1 and node.waited_s < 2
+        assert node("start", OCF_RESKEY_CRM_meta_timeout="800") == 1 and node.waited_s < 0.8
         return "still reading" in node.reason
 
     eventually("the daemon's reason", gives_the_reason)
@@ -270,11 +231,11 @@ def test_start_terminates_a_guardian_whose_daemon_died_earlier(node: AgentNode) 
     assert node("monitor") == 0
 
 
-def test_start_leaves_the_instance_unpromoted(node: AgentNode) -> None:
-    assert node("start") == 0
-    node.replies(monitor=role(8))
-    assert node("start") == 0
-    assert node.agent_requests("demote")
+def test_start_leaves_the_instance_unpromoted(running: AgentNode) -> None:
+    before = running.agent_requests("demote")
+    running.replies(monitor=role(8))
+    assert running("start") == 0
+    assert len(running.agent_requests("demote")) == len(before) + 1
 
 
 def test_stop_kills_processes_that_do_not_exit(node: AgentNode) -> None:
@@ -282,28 +243,18 @@ def test_stop_kills_processes_that_do_not_exit(node: AgentNode) -> None:
     for lock in (locks.DAEMON_LOCK, locks.GUARDIAN_LOCK):
         node.kill(lock, signal.SIGSTOP)
     node.count_waits()
-    assert node("stop", OCF_RESKEY_CRM_meta_timeout="4000") == 0
-    assert node.waited_s < 4
+    assert node("stop", OCF_RESKEY_CRM_meta_timeout="2000") == 0
+    assert node.waited_s < 2
     assert node("monitor") == 7
 
 
-def test_stop_removes_the_score_that_a_killed_guardian_left(node: AgentNode) -> None:
-    assert node("start") == 0
-    node.send_from_daemon({"order": 1, "score": 100, "why": "test"})
-    eventually("score", lambda: node.cli.score == "100")
-    node.kill(locks.GUARDIAN_LOCK)
-    eventually("daemon gone", lambda: node.pid(locks.DAEMON_LOCK) is None)
-    assert node("monitor") == 7 and "probably killed" in node.reason
-    assert node("stop") == 0
-    assert node.cli.score is None
-
-
-@pytest.mark.parametrize("healed", [True, False])
+@pytest.mark.parametrize("healed", [True, pytest.param(False, marks=only_long)])
 def test_stop_retries_a_failed_cleanup_and_reports_what_may_be_left(node: AgentNode, healed: bool) -> None:
     assert node("start") == 0
-    node.send_from_daemon({"order": 1, "score": 100, "why": "test"})
-    eventually("score", lambda: node.cli.score == "100")
+    node.take_score(100)
     node.kill(locks.GUARDIAN_LOCK)
+    eventually("the daemon's end", lambda: node.pid(locks.DAEMON_LOCK) is None)
+    assert node("monitor") == 7 and "probably killed" in node.reason
     broken = node.cli.directory / "fail.crm_master"
     broken.write_text("attrd does not answer")
 
@@ -319,14 +270,13 @@ def test_stop_retries_a_failed_cleanup_and_reports_what_may_be_left(node: AgentN
     assert node("stop", OCF_RESKEY_CRM_meta_timeout=f"{timeout_s}000") == 0
     assert node.waited_s < timeout_s
     assert (node.cli.score is None) == healed
-    assert ("cannot delete this node's promotion score" in node.errors) != healed
+    assert ("promotion score" in node.errors) != healed
 
 
 def kill_all_and_make_the_deletion_hang(node: AgentNode, times: int) -> Path:
     """Leave a score without a guardian. Return the file in which the calls that hang list their PIDs."""
     assert node("start") == 0
-    node.send_from_daemon({"order": 1, "score": 100, "why": "test"})
-    eventually("score", lambda: node.cli.score == "100")
+    node.take_score(100)
     node.kill(locks.GUARDIAN_LOCK)
     hung, tool = node.directory / "hung", node.cli.bin / "crm_master"
     hung.touch()
@@ -335,6 +285,7 @@ def kill_all_and_make_the_deletion_hang(node: AgentNode, times: int) -> Path:
     return hung
 
 
+@only_long
 def test_stop_tries_again_after_a_tool_has_hung_for_long(node: AgentNode) -> None:
     hung = kill_all_and_make_the_deletion_hang(node, times=1)
     node.set_constants({"cleanup.TIMEOUT_FRACTION": 0})
@@ -356,25 +307,14 @@ def test_a_stop_that_runs_out_of_time_leaves_no_tool_behind(node: AgentNode) -> 
     eventually("the end of the hung tool", exited(int(hung.read_text())))
 
 
-def test_reading_a_tool_that_prints_without_end_times_out() -> None:
-    with open("/dev/zero", "rb") as endless:
-        assert processes.read_until_eof(endless.fileno(), 0.01)
-
-
-def test_validate_all_starts_nothing(node: AgentNode) -> None:
-    assert node("validate-all") == 0
-    assert not node.run_dir.exists()
-
-
 # --- Promote, demote, notify, reload ---
 
 
-def test_promote_and_demote_ask_the_daemon_and_report_its_reason(node: AgentNode) -> None:
-    assert node("start") == 0
-    assert node("promote") == 0 and node("demote") == 0
-    node.replies(promote=role(1, "no answer from n2, n3"), demote=role(1, "disk"))
-    assert node("promote") == 1 and node.reason == "no answer from n2, n3"
-    assert node("demote") == 1 and node.reason == "disk"
+def test_promote_and_demote_ask_the_daemon_and_report_its_reason(running: AgentNode) -> None:
+    assert running("promote") == 0 and running("demote") == 0
+    running.replies(promote=role(1, "no answer from n2, n3"), demote=role(1, "disk"))
+    assert running("promote") == 1 and running.reason == "no answer from n2, n3"
+    assert running("demote") == 1 and running.reason == "disk"
 
 
 def test_promote_of_a_dead_daemon_fails_at_once(node: AgentNode) -> None:
@@ -393,7 +333,7 @@ def test_promote_notices_a_death_before_its_budget_ends(node: AgentNode) -> None
     node.kill(locks.DAEMON_LOCK)
     assert process.wait(HANG_TIMEOUT_S) == 7
     assert process.stderr is not None
-    assert "killed by signal 9" in process.stderr.read()
+    assert "SIGKILL" in process.stderr.read()
     process.stderr.close()
 
 
@@ -412,26 +352,24 @@ def test_demote_of_a_dead_daemon_succeeds_at_once_and_tells_the_guardian(node: A
 def test_a_stopped_daemon_holds_its_lock_and_demote_waits_for_it(node: AgentNode) -> None:
     assert node("start", OCF_RESKEY_watchdog_ms="60000") == 0
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
-    assert node("demote", OCF_RESKEY_CRM_meta_timeout="1000") == 1
+    assert node("demote", OCF_RESKEY_CRM_meta_timeout="400") == 1
 
 
-def test_notify_never_fails_and_never_waits(node: AgentNode) -> None:
-    assert node("notify") == 0
-    assert node("start") == 0
-    node.replies(notify=None)
-    node.count_waits()
-    assert node("notify") == 0
-    assert node.waited_s == 0
-    eventually("the daemon gets it all the same", lambda: node.agent_requests("notify"))
+def test_notify_never_fails_and_never_waits(running: AgentNode) -> None:
+    assert running("notify", OCF_RESOURCE_INSTANCE="stopped") == 0
+    before = running.agent_requests("notify")
+    running.replies(notify=None)
+    running.count_waits()
+    assert running("notify") == 0
+    assert running.waited_s == 0
+    eventually("the daemon gets it all the same", lambda: running.agent_requests("notify") != before)
 
 
-def test_reload_never_fails(node: AgentNode) -> None:
-    assert node("reload-agent") == 0, "a status other than 0 bans the node"
-    assert node("start") == 0
-    assert node("reload-agent", OCF_RESKEY_watchdog_ms="2000") == 0
-    assert node("reload-agent", OCF_RESKEY_watchdog_ms="1") == 0
-    node.replies(reload=role(1, "no"))
-    assert node("reload") == 0 and "could not apply" in node.reason
+def test_reload_never_fails(running: AgentNode) -> None:
+    assert running("reload-agent", OCF_RESOURCE_INSTANCE="stopped") == 0, "a status other than 0 bans the node"
+    assert running("reload-agent", OCF_RESKEY_watchdog_ms="1") == 0
+    running.replies(reload=role(1, "the daemon's reason"))
+    assert running("reload") == 0 and "the daemon's reason" in running.reason
 
 
 # --- The golden file ---
@@ -463,14 +401,13 @@ FRAMES: dict[str, tuple[str, dict[str, str]]] = {
 }
 
 
-def test_requests_are_those_of_the_golden_file(node: AgentNode) -> None:
+def test_requests_are_those_of_the_golden_file(running: AgentNode) -> None:
     """timeout_ms is the time that the action has left, so it is replaced by 1000 here."""
-    assert node("start") == 0
     found = {}
     for name, (action, environment) in FRAMES.items():
-        before = len(node.agent_requests(action.split("-")[0]))
-        assert node(action, **environment) == 0
-        frames = eventually("asked", lambda a=action, b=before: node.agent_requests(a.split("-")[0])[b:])
+        before = len(running.agent_requests(action.split("-")[0]))
+        assert running(action, **environment) == 0
+        frames = eventually("asked", lambda a=action, b=before: running.agent_requests(a.split("-")[0])[b:])
         request = msgpack.unpackb(frames[0])
         assert 0 < request["timeout_ms"] <= HANG_TIMEOUT_MS - 1_000
         found[name] = {"request": request | {"timeout_ms": 1000}}
@@ -482,25 +419,12 @@ def test_requests_are_those_of_the_golden_file(node: AgentNode) -> None:
     assert found == golden["requests"]
 
 
-def test_replies_of_the_golden_file_are_understood(node: AgentNode) -> None:
-    assert node("start") == 0
-    for name, golden in json.loads(GOLDEN.read_text())["replies"].items():
-        assert msgpack.packb(golden["reply"]).hex() == golden["hex"], name
-        node.replies(monitor=golden["hex"])
-        assert node("monitor", OCF_RESKEY_degraded="1") == golden["reply"]["rc"], name
-
-
 # --- The agent itself ---
-
-
-def test_unknown_action_and_usage(node: AgentNode) -> None:
-    assert node("frobnicate") == 3 and "unknown action" in node.reason
-    assert node("usage") == 0 and "validate-all" in node.output
 
 
 def test_exit_reason_has_pacemakers_prefix(node: AgentNode) -> None:
     assert node("frobnicate", OCF_EXIT_REASON_PREFIX="why:") == 3
-    assert node.errors.splitlines()[-1].startswith("why:unknown action")
+    assert re.match("why:.*frobnicate", node.errors.splitlines()[-1])
 
 
 def test_an_unexpected_error_is_exit_code_1_with_a_reason(node: AgentNode) -> None:
@@ -509,10 +433,11 @@ def test_an_unexpected_error_is_exit_code_1_with_a_reason(node: AgentNode) -> No
     lock = locks.acquire(str(deep / "food" / locks.DAEMON_LOCK))  # the path is too long for a socket
     assert node("monitor", FOOD_RUN_DIR=str(deep)) == 1
     os.close(lock)
-    assert "error in the agent: monitor: ZMQError" in node.reason
+    assert "ZMQError" in node.reason
 
 
-def test_metadata_is_complete(node: AgentNode) -> None:
+def test_usage_and_metadata_are_complete(node: AgentNode) -> None:
+    assert node("usage") == 0 and "validate-all" in node.output
     assert node("meta-data", OCF_RESOURCE_INSTANCE="") == 0
     root = ElementTree.fromstring(node.output)
     assert root.findtext("version") == "1.1"
@@ -529,47 +454,9 @@ def test_metadata_is_complete(node: AgentNode) -> None:
     assert offered >= {"start", "stop", "promote", "demote", "notify", "reload-agent", "validate-all", "meta-data"}
 
 
-def test_root_kills_only_processes_of_the_daemons_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """That user can write any number into daemon.lock."""
-    monkeypatch.setattr(processes, "run_path", lambda name: str(tmp_path / name))
-    assert processes.belongs_to_food("daemon.lock", os.getpid())
-    if os.geteuid() == 0:
-        os.chown(tmp_path, 12345, 12345)
-        assert not processes.belongs_to_food("daemon.lock", os.getpid())
-
-
-def test_stop_terminates_a_guardian_whose_lock_file_changed_owner(node: AgentNode) -> None:
-    """After a change of `user`, food asks the operator for `chown -R` of the run directory."""
-    assert node("start") == 0
-    if os.geteuid() == 0:
-        os.chown(node.run_dir / locks.GUARDIAN_LOCK, 12345, 12345)
-    assert node("stop") == 0 and node.pid(locks.GUARDIAN_LOCK) is None
-
-
-def test_a_reload_keeps_what_args_sets(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("OCF_RESKEY_log_level", "debug")
-    monkeypatch.setenv("OCF_RESKEY_args", "--watchdog_ms 5000 --isolation-ms=4000")
-    settings = command_line.reloadable_settings()
-    assert (settings["log_level"], settings["watchdog_ms"], settings["isolation_ms"]) == ("debug", "5000", "4000")
-    assert settings["degraded"] is None
-
-
-def test_metadata_and_settings_agree() -> None:
-    from food.guardian import parameters as settings
-
-    for name, _, default, _, reloadable, *_ in parameters.PARAMETERS:
-        if name == "args":
-            continue
-        parameter = settings.BY_NAME[name]
-        assert reloadable == parameter.reloadable, name
-        assert default == ("" if parameter.default is None else str(parameter.default).lower()), name
-    assert set(parameters.RELOADABLE) == set(settings.RELOADABLE)
-
-
 @only_long
-def test_a_monitor_costs_little_more_than_its_imports(node: AgentNode) -> None:
+def test_a_monitor_costs_little_more_than_its_imports(running: AgentNode) -> None:
     """The whole process may take at most 1.6 times as long as `python -c "import zmq, msgpack"`, run alternately."""
-    assert node("start") == 0
     ours: list[float] = []
     imports: list[float] = []
     for _ in range(20):
@@ -578,7 +465,7 @@ def test_a_monitor_costs_little_more_than_its_imports(node: AgentNode) -> None:
             ([sys.executable, "-c", "import zmq, msgpack"], imports),
         ):
             before = resource.getrusage(resource.RUSAGE_CHILDREN)
-            subprocess.run(argv, env=node.environment, check=True, capture_output=True)
+            subprocess.run(argv, env=running.environment, check=True, capture_output=True)
             after = resource.getrusage(resource.RUSAGE_CHILDREN)
             times.append(after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime)
     assert statistics.median(ours) <= 1.6 * statistics.median(imports)

@@ -10,13 +10,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.agent_node import HOUR, AgentNode
+from support.agent_node import HOUR, RECURRING, AgentNode
+from support.marks import only_long
 from support.paths import SUPPORT
 from support.waiting import HOUR_S, eventually, exited
 
 from food.guardian import locks
 
-RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
+GUARDIAN_KILLED = "guardian was killed"
 CAP_SYS_RESOURCE = 24
 WILL = {"food-store": "a1, start 3, ended"}
 
@@ -38,20 +39,12 @@ def node(tmp_path: Path) -> Iterator[AgentNode]:
 def up(node: AgentNode, role: str, score: int) -> int:
     """Start food in this role, and return the guardian's PID."""
     assert node("start") == 0, node.errors
-    node.send_from_daemon({"role": role}, {"order": 1, "score": score, "why": "test"})
-    eventually("score", lambda: node.cli.score == str(score))
+    node.send_from_daemon({"role": role})
+    node.take_score(score)
     guardian = node.pid(locks.GUARDIAN_LOCK)
     assert guardian
     eventually("a successor", node.crash_reporters)
     return guardian
-
-
-def test_a_killed_guardians_backup_is_reported_at_once(node: AgentNode) -> None:
-    guardian = up(node, "backup", 100)
-    os.kill(guardian, signal.SIGKILL)
-    eventually("failure", lambda: node.cli.calls("crm_resource --fail --resource food --node n1"))
-    assert node.cli.score is None
-    assert node("monitor") == 7 and "its guardian was killed" in node.reason
 
 
 def test_a_killed_guardians_primary_loses_its_score_at_once_and_its_role_moves_first(node: AgentNode) -> None:
@@ -63,14 +56,13 @@ def test_a_killed_guardians_primary_loses_its_score_at_once_and_its_role_moves_f
     assert not node.cli.calls("--fail")
     node.count_waits()
     assert node("monitor", **RECURRING) == 7
-    assert "its guardian was killed" in node.reason
+    assert GUARDIAN_KILLED in node.reason
 
 
 def test_stop_terminates_the_crash_reporter_and_leaves_nothing(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     [successor] = node.crash_reporters()
-    node.send_from_daemon({"order": 2, "attributes": {"food-state": "in sync"}})
-    eventually("attribute", lambda: node.cli.calls("attrd_updater", "food-state", "-U"))
+    node.set_attribute("food-state", "in sync")
     os.kill(guardian, signal.SIGKILL)
     eventually("its successor", lambda: node.pid(locks.GUARDIAN_LOCK) == successor)
     assert node("stop", **HOUR) == 0, node.errors
@@ -80,6 +72,7 @@ def test_stop_terminates_the_crash_reporter_and_leaves_nothing(node: AgentNode) 
     assert node("start") == 0, node.errors
 
 
+@only_long
 def test_start_replaces_the_crash_reporter(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     [successor] = node.crash_reporters()
@@ -97,14 +90,16 @@ def test_crash_reporter_exits_when_the_guardian_exits_cleanly(node: AgentNode) -
     assert not node.cli.calls("--fail")
 
 
-def test_killed_crash_reporter_is_replaced(node: AgentNode) -> None:
+def test_killed_crash_reporter_is_replaced_and_reports_a_backup_at_once(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     [first] = node.crash_reporters()
     os.kill(first, signal.SIGKILL)
     eventually("another", lambda: node.crash_reporters() not in (set(), {first}))
     assert node.cli.score == "100" and node("monitor") == 0
     os.kill(guardian, signal.SIGKILL)
-    eventually("failure", lambda: node.cli.calls("crm_resource --fail"))
+    eventually("failure", lambda: node.cli.calls("crm_resource --fail --resource food --node n1"))
+    assert node.cli.score is None
+    assert node("monitor") == 7 and GUARDIAN_KILLED in node.reason
 
 
 def test_termination_proof_is_written_only_after_the_daemon_exits(node: AgentNode, tmp_path: Path) -> None:
@@ -130,6 +125,7 @@ def test_termination_proof_is_written_only_after_the_daemon_exits(node: AgentNod
     eventually("the will", lambda: path.read_text().strip() == WILL["food-store"])
 
 
+@only_long
 def test_orphaned_cli_process_does_not_undo_the_stops_cleanup(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     slow = node.cli.directory / "slow.crm_master"
@@ -140,7 +136,7 @@ def test_orphaned_cli_process_does_not_undo_the_stops_cleanup(node: AgentNode) -
     slow.unlink()
     eventually("failure", lambda: node.cli.calls("crm_resource --fail"))
     assert node("stop") == 0
-    time.sleep(1.4)
+    eventually("the tool's end", lambda: not node.running("crm_master"))
     assert node.cli.score is None
 
 

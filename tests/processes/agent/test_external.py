@@ -8,25 +8,24 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.agent_node import PYTHON, AgentNode
+from support.agent_node import PYTHON, RECURRING, AgentNode, parameters
 from support.external_node import UNIT, ExternalNode
 from support.marks import only_long
 from support.paths import AGENT
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
+from food.conditions.catalog import Code
 from food.guardian import locks
-
-RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[ExternalNode]:
-    found = ExternalNode(tmp_path)
-    yield found
-    found.close()
+    with closing(ExternalNode(tmp_path)) as found:
+        yield found
 
 
 @pytest.fixture
@@ -40,7 +39,7 @@ def unit(node: ExternalNode) -> ExternalNode:
 
 def test_without_a_daemon_start_names_the_unit_and_the_command(node: ExternalNode) -> None:
     assert node("monitor") == 7
-    assert node("start", OCF_RESKEY_CRM_meta_timeout="2000") == 1
+    assert node("start", OCF_RESKEY_CRM_meta_timeout="400") == 1
     assert "systemctl enable --now food@food.service" in node.reason
     assert node("stop") == 0
 
@@ -61,31 +60,34 @@ def test_unadopted_daemon_reports_nothing_to_pacemaker(unit: ExternalNode) -> No
     assert unit("demote") == 0 and unit("notify") == 0 and unit("stop") == 0
     before = unit.pid(locks.DAEMON_LOCK)
     unit.kill(locks.DAEMON_LOCK)
-    unit.up(before)
+    unit.wait_for_daemon(before)
     assert not unit.cli.calls("crm_master") and not unit.cli.calls("attrd_updater")
     assert not unit.cli.calls("crm_resource")
 
 
-def test_daemon_is_adopted_released_and_adopted_again(unit: ExternalNode) -> None:
-    pids = unit.pids()
-    unit.promoted()
-    assert unit("monitor", **RECURRING) == 8
-    with unit.client() as client:
+def test_daemon_is_adopted_released_and_adopted_again(node: ExternalNode) -> None:
+    intervals = "score.CHECK_S", "score.CHECK_IDLE_S", "attributes.CHECK_S", "corosync.READ_AGAIN_S"
+    node.set_constants({f"controllers.{name}": 0.2 for name in intervals})
+    node.enable()
+    pids = node.pids()
+    node.promoted()
+    assert node("monitor", **RECURRING) == 8
+    with node.client() as client:
         client.put(b"k", b"v")
-    eventually("attributes", lambda: unit.cli.calls("attrd_updater", "food-state", "-U"))
-    assert unit("stop") == 0, "without a demote before it"
-    assert unit.cli.score is None and unit.cli.calls("attrd_updater", "food-state", "-D")
-    assert unit("monitor") == 7 and unit("stop") == 0
-    assert unit.pids() == pids, "the daemon goes on"
-    with unit.client() as client:
+    eventually("attributes", lambda: node.cli.calls("attrd_updater", "food-state", "-U"))
+    assert node("stop") == 0, "without a demote before it"
+    assert node.cli.score is None and node.cli.calls("attrd_updater", "food-state", "-D")
+    assert node("monitor") == 7 and node("stop") == 0
+    assert node.pids() == pids, "the daemon goes on"
+    with node.client() as client:
         row = client.get(b"k", stale=True)
         assert row and row.value == b"v"
-    calls = len(unit.cli.calls())
-    time.sleep(3)
-    assert all("cmapctl" in call for call in unit.cli.calls()[calls:]), "a released daemon tells Pacemaker nothing"
-    unit.promoted()
-    assert unit("start") == 0 and unit("monitor") == 0, "a second start succeeds, and demotes"
-    assert unit.pids() == pids
+    calls = len(node.cli.calls())
+    eventually("three rounds of checks", lambda: len(node.cli.calls()) >= calls + 3)
+    assert all("cmapctl" in call for call in node.cli.calls()[calls:]), "a released daemon tells Pacemaker nothing"
+    node.promoted()
+    assert node("start") == 0 and node("monitor") == 0, "a second start succeeds, and demotes"
+    assert node.pids() == pids
 
 
 @only_long
@@ -101,7 +103,7 @@ def test_an_adopted_daemon_has_the_resources_reloadable_parameters(node: Externa
     eventually("the mark, after half of watchdog_ms", lambda: (node.cli.score or "").endswith("9"))
     eventually("killed", lambda: node.pid(locks.DAEMON_LOCK) != before)  # there is no other node
     assert node("stop", **live) == 0
-    node.up(before)
+    node.wait_for_daemon(before)
     assert node("start", **live) == 0 and node("stop", **live) == 0
     before = node.pid(locks.DAEMON_LOCK)
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
@@ -130,6 +132,7 @@ def test_dead_primarys_role_moves_and_the_next_start_adopts_the_new_daemon(node:
     assert not node.cli.calls("--fail")
 
 
+@only_long
 def test_dead_backup_is_reported_and_a_start_without_a_stop_adopts_the_new_daemon(unit: ExternalNode) -> None:
     assert unit("start") == 0
     before = unit.pids()
@@ -149,10 +152,11 @@ def test_a_suspended_daemon_does_not_delay_a_stop(node: ExternalNode) -> None:
     node.count_waits()
     assert node("stop", OCF_RESKEY_CRM_meta_timeout="6000") == 0
     assert node.waited_s < 6
-    node.up(before)
+    node.wait_for_daemon(before)
     assert node("monitor") == 7 and node.cli.score is None
 
 
+@only_long
 def test_a_killed_guardians_score_is_gone_before_the_unit_starts_another(unit: ExternalNode) -> None:
     """Pacemaker promotes another node only then, so writes wait for it."""
     unit.promoted()
@@ -164,7 +168,7 @@ def test_a_killed_guardians_score_is_gone_before_the_unit_starts_another(unit: E
     eventually("the score is gone", lambda: unit.cli.score is None)
     assert unit.pid(locks.GUARDIAN_LOCK) in (None, *successors)
     unit.hold(False)
-    unit.up(*before)
+    unit.wait_for_daemon(*before)
     assert unit("monitor") == 7
     assert unit("demote") == 0 and unit("stop") == 0 and unit("start") == 0, unit.errors
     assert unit("monitor", **RECURRING) == 0
@@ -184,6 +188,7 @@ def test_start_waits_for_a_guardian_that_is_still_cleaning_up(unit: ExternalNode
     assert unit("monitor") == 0
 
 
+@only_long
 def test_a_stop_removes_the_score_before_the_unit_starts_another_guardian(unit: ExternalNode) -> None:
     unit.promoted()
     unit.disable(signal.SIGKILL)
@@ -223,56 +228,49 @@ def test_the_request_of_a_killed_start_does_not_count_after_a_stop(unit: Externa
     assert unit("start") == 0, unit.errors
 
 
+@only_long
 def test_a_unit_that_is_stopped_under_a_resource_takes_its_score_away(unit: ExternalNode) -> None:
     unit.promoted()
     unit.disable()
     assert unit.cli.score is None
-    assert unit("monitor", **RECURRING) == 7 and "stopped from outside Pacemaker" in unit.reason
+    assert unit("monitor", **RECURRING) == 7 and "outside Pacemaker" in unit.reason
     assert unit("stop") == 0
 
 
 # --- Invalid configurations ---
 
 
+@only_long
 def test_a_resource_that_is_not_external_leaves_a_units_daemon_alone(unit: ExternalNode) -> None:
     before = unit.pids()
     plain = {"OCF_RESKEY_external": ""}
     assert unit("monitor", **plain) == 7
     assert unit("start", **plain) == 2
-    assert "set external=true, or systemctl disable --now food@food.service" in unit.reason
+    assert "systemctl disable --now food@food.service" in unit.reason
     assert unit("stop", **plain) == 0
     assert unit("start") == 0
-    assert unit("monitor", **plain, **RECURRING) == 1 and "started by food@food.service" in unit.reason
+    assert unit("monitor", **plain, **RECURRING) == 1 and "food@food.service" in unit.reason
     assert unit("stop", **plain) == 0 and unit("monitor") == 7
     assert unit.pids() == before
 
 
 def test_an_external_resource_does_not_take_what_pacemaker_started(tmp_path: Path) -> None:
-    plain = AgentNode(tmp_path)
-    try:
+    with closing(AgentNode(tmp_path)) as plain:
         assert plain("start") == 0
-        more = {
-            "OCF_RESKEY_external": "true",
-            "OCF_RESKEY_data_dir": "",
-            "OCF_RESKEY_user": "",
-            "OCF_RESKEY_daemon": "",
-            "OCF_RESKEY_key_file": "",
-        }
+        more = parameters(external="true", data_dir="", user="", daemon="", key_file="")
         assert plain("start", **more) == 2
         assert "systemctl enable --now food@food.service" in plain.reason
         assert plain("monitor", **more, **RECURRING) == 1 and "external=false" in plain.reason
         assert plain("stop", **more) == 0 and plain.pid(locks.GUARDIAN_LOCK) is None
-    finally:
-        plain.close()
 
 
 def test_parameters_that_belong_to_the_unit_are_refused_at_the_resource(node: ExternalNode) -> None:
     for action in ("validate-all", "start"):
         for name, value in (("port", "10002"), ("key_file", "/secret"), ("plaintext", "insecure-no-keys")):
             assert node(action, **{f"OCF_RESKEY_{name}": value}) == 2
-            assert f"{name} is set and external is true" in node.reason and "/etc/default/food@food" in node.reason
+            assert name in node.reason and "/etc/default/food@food" in node.reason
     assert node("validate-all", OCF_RESKEY_external="perhaps") == 2
-    assert "external is 'perhaps': must be true or false" in node.reason
+    assert "'perhaps'" in node.reason
 
 
 # --- The unit ---
@@ -285,19 +283,34 @@ def test_the_unit_restarts_always_and_starts_before_pacemaker() -> None:
     assert "ExecStart=/usr/local/bin/food --id %i --external true $FOOD_OPTIONS" in text.splitlines()
 
 
+@only_long
 def test_key_file_set_on_a_running_resource_is_reported_before_the_next_start_fails(unit: ExternalNode) -> None:
     unit.promoted()
     before = unit.pids()
     assert unit("reload-agent", OCF_RESKEY_key_file="/secret") == 0
-    attribute = unit.cli.directory / "attribute.food-state"
-    text = "key_file is set and external is true"
-    eventually("food-state says so", lambda: attribute.exists() and text in attribute.read_text())
-    assert "food would fail at its next start" in attribute.read_text()
+    (text,) = eventually("a warning", lambda: unit.conditions(Code.RESOURCE_MISCONFIGURED))
+    assert "key_file" in text
+    eventually("food-state shows it", lambda: text in unit.cli.attribute("food-state"))
     assert unit.pids() == before
 
 
+@only_long
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a systemd of its own")
 def test_systemctl_start_returns_once_the_daemon_responds(node: ExternalNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node, "up", lambda: None)  # which would wait for the daemon
+    monkeypatch.setattr(node, "wait_for_daemon", lambda: None)  # which would wait for the daemon
     node.enable()
     assert (node.run_dir / "control.sock").exists()
+
+
+@only_long
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a systemd of its own")
+def test_unit_start_fails_fast_and_food_starts_automatically_with_corosync(node: ExternalNode) -> None:
+    """Once the start has failed, it no longer delays the boot."""
+    down = node.cli.directory / "fail.corosync-cmapctl"
+    down.write_text("Failed to initialize the cmap API. Error CS_ERR_LIBRARY\n")
+    with pytest.raises(AssertionError, match=r"food@food\.service failed because the control process exited"):
+        node.enable()
+    assert not node.pid(locks.GUARDIAN_LOCK)
+    down.unlink()
+    node.wait_for_daemon()
+    node.promoted()

@@ -5,14 +5,12 @@ tests/cluster/test_commands.py covers them on real Pacemaker.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import subprocess
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from support.agent_node import HOUR, AgentNode
+from support.marks import only_long
 from support.paths import AGENT
 from support.waiting import eventually
 
@@ -27,12 +25,9 @@ case $* in *{question}*) while [ -e held ]; do sleep 0.02; done; echo '{answer}'
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[AgentNode]:
-    found = AgentNode(tmp_path)
-    (found.cli.directory / "held").touch()
-    yield found
-    release(found)
-    found.close()
+def node(node: AgentNode) -> AgentNode:
+    (node.cli.directory / "held").touch()
+    return node
 
 
 def hold(node: AgentNode, tool: str, question: str, answer: str) -> None:
@@ -60,18 +55,9 @@ def test_stop_deletes_stale_entries_in_the_background(node: AgentNode) -> None:
     eventually("the refresh, now that no start is near", lambda: node.cli.calls("crm_resource --refresh"))
 
 
-def background_jobs(node: AgentNode) -> list[str]:
-    """Return the PIDs of the agent's processes for this node."""
-    marker, pids = f"FOOD_RUN_DIR={node.run_dir.parent}\0".encode(), []
-    for process in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):
-            if bytes(AGENT) in (process / "cmdline").read_bytes() and marker in (process / "environ").read_bytes():
-                pids.append(process.name)
-    return pids
-
-
 @pytest.mark.parametrize(
-    ("action", "tool", "query"), [("start", "attrd_updater", "-Q"), ("stop", "cibadmin", "--query")]
+    ("action", "tool", "query"),
+    [("start", "attrd_updater", "-Q"), pytest.param("stop", "cibadmin", "--query", marks=only_long)],
 )
 def test_repeated_actions_share_one_job_that_runs_again_for_the_last(node: AgentNode, action, tool, query) -> None:
     hold(node, tool, query, "")
@@ -79,9 +65,9 @@ def test_repeated_actions_share_one_job_that_runs_again_for_the_last(node: Agent
     eventually("the first job", lambda: node.cli.calls(tool, query))
     for _ in range(3):
         assert node(action) == 0
-    eventually("one job", lambda: len(background_jobs(node)) == 1)
+    eventually("one job", lambda: len(node.running(AGENT)) == 1)
     release(node)
-    eventually("no job", lambda: not background_jobs(node))
+    eventually("no job", lambda: not node.running(AGENT))
     assert len(node.cli.calls(tool, query)) == 2
 
 
@@ -89,17 +75,15 @@ def test_repeated_actions_share_one_job_that_runs_again_for_the_last(node: Agent
 def test_failed_starts_share_one_waiter_that_cleans_up_once_the_last_disk_is_mounted(node: AgentNode, tmp_path) -> None:
     disk, note = tmp_path / "late disk, which is not mounted", tmp_path / "food.place"
     disk.mkdir()
-    command = Path(node.environment["FOOD_COMMAND"])  # the real guardian, with its record outside /etc
-    redirect = f"import food.guardian.startup.validation as v; v.location_file = lambda *_: {str(note)!r}\n"
-    command.write_text(command.read_text().replace("sys.exit(", f"{redirect}sys.exit("))
+    node.set_constants({}, f"import food.guardian.startup.validation as v; v.location_file = lambda *_: {str(note)!r}")
     for mount in (tmp_path / "never mounted", disk, disk):
         write(str(note), {"data_dir": str(mount), "mount": str(mount)})
-        assert node("start") == 2 and node.reason.startswith(f"the store is on {mount}")
-    eventually("one waiter", lambda: len(background_jobs(node)) == 1)
+        assert node("start") == 2 and str(mount) in node.reason
+    eventually("one waiter", lambda: len(node.running(AGENT)) == 1)
     assert not node.cli.calls("crm_resource")
     subprocess.run(["mount", "-t", "tmpfs", "late", disk], check=True)
     try:
-        eventually("no waiter", lambda: not background_jobs(node))
+        eventually("no waiter", lambda: not node.running(AGENT))
     finally:
         subprocess.run(["umount", disk], check=True)
     assert len(node.cli.calls("crm_resource --cleanup --resource food --node n1")) == 1

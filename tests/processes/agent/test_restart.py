@@ -10,24 +10,23 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.agent_node import AgentNode
+from support.agent_node import RECURRING, AgentNode
 from support.marks import only_long
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually, exited
 
 from food.guardian import locks
 
 NEW = {"OCF_RESKEY_port": "9400"}
-MONITOR = {"OCF_RESKEY_CRM_meta_interval": "11000", **NEW}
+MONITOR = RECURRING | NEW
 START_MS = str(1000 * HOUR_S)
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[AgentNode]:
-    found = AgentNode(tmp_path)
-    assert found("start", OCF_RESKEY_port="9300", OCF_RESKEY_CRM_meta_timeout=START_MS) == 0
-    yield found
-    assert found("stop") == 0
-    assert not found.pid("restart.lock") and not found.pid(locks.GUARDIAN_LOCK)
+def node(node: AgentNode) -> Iterator[AgentNode]:
+    assert node("start", OCF_RESKEY_port="9300", OCF_RESKEY_CRM_meta_timeout=START_MS) == 0
+    yield node
+    assert node("stop") == 0
+    assert not node.pid("restart.lock") and not node.pid(locks.GUARDIAN_LOCK)
 
 
 def of_guardian(node: AgentNode, name: str) -> list[str]:
@@ -45,8 +44,7 @@ def wait_restarted(node: AgentNode) -> None:
 
 def test_demote_restarts_gracefully_and_allows_the_start_timeout_for_loading(node: AgentNode) -> None:
     old = node.pid(locks.GUARDIAN_LOCK)
-    node.send_from_daemon({"order": 1, "score": 100, "why": "test"})
-    eventually("score", lambda: node.cli.score == "100")
+    node.take_score(100)
     (node.run_dir / "loading").touch()
     assert node("demote", **NEW) == 0
     assert node.pid(locks.GUARDIAN_LOCK) != old and node.cli.score is None, "or Pacemaker would promote it now"
@@ -77,7 +75,7 @@ def test_a_monitor_restarts_a_backup_unless_it_is_unmanaged_and_fails_a_primary(
     assert node("monitor", **MONITOR) == 0 and "9300" in of_guardian(node, "cmdline") and not node.pid("restart.lock")
     (node.cli.directory / "output.crm_resource").unlink()
     node.replies(monitor={"v": 1, "rc": 8, "reason": ""})
-    assert node("monitor", **MONITOR) == 1 and "it still runs with --port 9300" in node.reason
+    assert node("monitor", **MONITOR) == 1 and "--port 9300" in node.reason
     assert node("monitor", **MONITOR | {"OCF_RESKEY_port": "9300"}, OCF_RESKEY_watchdog_ms="2000") == 8, "reloadable"
     assert node("monitor", OCF_RESKEY_port="abc") == 8, "a probe looks at no parameter"
     node.replies()
@@ -106,7 +104,7 @@ def test_a_wrong_parameter_fails_no_demote_and_the_next_monitor_names_it(node: A
     assert node("demote", OCF_RESKEY_args="'") == 0 and "9300" in of_guardian(node, "cmdline")
     assert node("demote", OCF_RESKEY_port="abc") == 0
     eventually("the restart's end", lambda: node.pid("restart.lock") is None)
-    assert node("monitor", **MONITOR) == 7 and "with the new parameters: port is 'abc'" in node.reason
+    assert node("monitor", **MONITOR) == 7 and "'abc'" in node.reason
 
 
 @only_long
@@ -115,6 +113,7 @@ def test_a_demote_by_hand_restarts_nothing(node: AgentNode) -> None:
     assert "9300" in of_guardian(node, "cmdline") and not node.pid("restart.lock")
 
 
+@only_long
 def test_a_background_job_of_a_failed_restart_does_not_hold_its_lock(node: AgentNode) -> None:
     """The new guardian finds the store's disk unmounted, so the restart leaves a job that waits for the mount."""
     disk, command = node.directory / "disk", Path(node.environment["FOOD_COMMAND"])

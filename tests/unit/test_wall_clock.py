@@ -1,0 +1,62 @@
+"""The wall clock can jump, so food must not let it decide anything."""
+
+from __future__ import annotations
+
+import ast
+import re
+
+from support.paths import AGENT, ROOT
+
+
+def test_wall_clock_time_decides_nothing() -> None:
+    """food only displays the wall clock: in logs, backups, `foodctl history` and quarantine names.
+
+    The guardian treats a jump as a possible pause, which only makes food more cautious.
+    """
+    found, in_doctor = set(), ("x509.py", "locations.py")
+    in_backups = "save.py", "file.py", "rotation.py", "etcd_save.py"
+    for path in [*(ROOT / "food").rglob("*.py"), AGENT, *AGENT.parent.glob("*.py")]:
+        text = path.read_text()
+        if not re.search(r"\.(time|strftime|localtime|gmtime)(_ns)?\b|datetime", text):  # parsing every file is slow
+            continue
+        for part in ast.walk(ast.parse(text)):
+            if isinstance(part, ast.Attribute) and part.attr in ("time", "time_ns", "strftime", "localtime", "gmtime"):
+                found.add((path.name, ast.unparse(part)))
+            names = [alias.name for alias in part.names] if isinstance(part, ast.Import | ast.ImportFrom) else []
+            assert "datetime" not in names or path.name in ("node_state.py", *in_backups, *in_doctor)
+    assert found == {
+        ("logger.py", "time.time"),
+        ("logger.py", "time.strftime"),
+        ("daemon.py", "time.strftime"),
+        ("commands.py", "time.strftime"),  # above `foodctl status --watch`
+        ("agent_requests.py", "time.time_ns"),  # for `foodctl history`, like the next two
+        ("status_text.py", "time.localtime"),
+        ("status_text.py", "time.strftime"),
+        ("ocf.py", "time.strftime"),
+        ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
+        ("guardian.py", "time.time"),  # to compare with Pacemaker's times: a jump can only repeat or skip a report
+        ("pauses.py", "time.time"),
+        ("call_metrics.py", "time.time"),  # Prometheus shows when a series began
+        ("feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
+        ("etcd_import.py", "time.time"),  # how far an import raises the revision beyond a fixed minimum
+        ("restore_steps.py", "time.time"),  # the same for a restore, like the next one
+        ("writer.py", "time.time"),
+        ("rotation.py", "datetime.fromtimestamp(header.created_s, UTC).strftime"),  # in a backup's name
+        ("alarm.py", "time.time"),  # to warn of an overdue backup, like the next one
+        ("start_check.py", "time.time"),
+        ("connectivity.py", "asyncio.get_running_loop().time"),
+        ("locks.py", "asyncio.get_running_loop().time"),
+        ("budget.py", "call.task.get_loop().time"),
+        ("responses.py", "time.time"),  # HTTP's header Date
+        ("switchover.py", "time.time"),  # the expiry of its constraint, like the next two
+        ("switchover.py", "time.gmtime"),
+        ("switchover.py", "time.strftime"),
+        ("gather.py", "time.time"),  # for `foodctl doctor`
+        ("health.py", "time.time"),  # to warn of certificate expiry, like the next two
+        ("listeners.py", "time.time"),
+        ("tokens.py", "time.time"),  # token expiry, which every gateway must check; likewise the next two
+        ("logins.py", "time.time"),
+        ("requests.py", "time.time"),
+        ("x509.py", "datetime.fromtimestamp(end, UTC).strftime"),
+        ("node_state.py", "time.astimezone(UTC).strftime"),  # Pacemaker's times, compared with one another
+    }
