@@ -61,6 +61,10 @@ def _sides(process: str, *rows: tuple[str, ...]) -> list[Point]:
     ]
 
 
+def _failures(process: str, *rows: tuple[Any, ...]) -> list[Point]:
+    return [Point(process, *row) for row in rows]
+
+
 STORE, DAEMON, TRANSPORT = (
     "food.daemon.storage.store:Store.",
     "food.daemon.daemon:Daemon.",
@@ -72,6 +76,8 @@ GUARDIAN, CLI_START = "food.guardian.guardian:Guardian.", "food.guardian.cli_run
 CLI_DONE, CHILD = "food.guardian.reconciler:Reconciler.on_job_done", "food.guardian.daemon_process:DaemonProcess."
 ADOPTION, LINK = "food.guardian.adoption:Adoption.", "food.guardian.daemon_link:DaemonLink."
 RUN_DIR, PIPE = "food.guardian.run_directory:RunDirectory.", "food.daemon.guardian_pipe:GuardianPipe."
+EXECUTE, REPORTER = DATABASE + "execute", "food.guardian.crash_reporter:CrashReporter."
+NOT_SAVED, UNEXPECTED = "saving failed", "unexpected error"
 IO, BUSY, FULL = "sqlite SQLITE_IOERR", "sqlite SQLITE_BUSY", "sqlite SQLITE_FULL"
 
 POINTS = [
@@ -80,10 +86,10 @@ POINTS = [
         "daemon",
         ("publish", DAEMON + "publish", "write at primary", "Append"),
         ("save", STORE + "save", "write at primary"),
-        ("begin", DATABASE + "execute", "write at primary", "BEGIN"),
+        ("begin", EXECUTE, "write at primary", "BEGIN"),
         ("log-row", STORE + "_append", "write at primary"),
-        ("commit", DATABASE + "execute", "write at primary", "'COMMIT'"),
-        ("backup-commit", DATABASE + "execute", "write at backup", "'COMMIT'"),
+        ("commit", EXECUTE, "write at primary", "'COMMIT'"),
+        ("backup-commit", EXECUTE, "write at backup", "'COMMIT'"),
         ("count", "food.core.replica:Replica.saved", "write at primary"),
         ("acknowledge", DAEMON + "send", "write at backup", "Ack"),
         ("answer", DAEMON + "reply", "write at primary", "Result"),
@@ -91,11 +97,11 @@ POINTS = [
         ("sweep", SEGMENTS + "_sweep", "write at primary"),
         ("session-rows", DATABASE + "replace_rows", "write at backup", "'sessions'"),
         ("state-meta", STORE + "_put", "write at primary", "'state'"),
-        ("checkpoint", DATABASE + "execute", "write at primary", "wal_checkpoint"),
-        ("compact", DATABASE + "execute", "write at backup", "AND last <="),
+        ("checkpoint", EXECUTE, "write at primary", "wal_checkpoint"),
+        ("compact", EXECUTE, "write at backup", "AND last <="),
         ("cut-tail", STORE + "_truncate", "cut a tail"),
         ("delete-sessions", DATABASE + "execute_many", "write at backup", "DELETE FROM sessions"),
-        ("swept", DATABASE + "execute", "write at primary", "DELETE FROM segments"),
+        ("swept", EXECUTE, "write at primary", "DELETE FROM segments"),
     ),
     # --- Start and stop ---
     *_sides(
@@ -128,8 +134,8 @@ POINTS = [
         "daemon",
         ("stage", STAGING + "add", "fall behind", "number=2,"),
         ("install", STORE + "_install", "fall behind"),
-        ("rename-table", DATABASE + "execute", "fall behind", "staged_sessions RENAME TO sessions"),
-        ("tidy", DATABASE + "execute", "fall behind", "DROP TABLE discarded"),
+        ("rename-table", EXECUTE, "fall behind", "staged_sessions RENAME TO sessions"),
+        ("tidy", EXECUTE, "fall behind", "DROP TABLE discarded"),
         ("discard-half", STAGING + "_discard_table", "start with half a snapshot", "staged_segments"),
         ("donate", "food.core.snapshot:SnapshotSender.chunk", "let another fall behind"),
     ),
@@ -178,9 +184,7 @@ POINTS = [
         ("cleared", RUN_DIR + "remove", "stop without guardian", "'attributes'"),
         ("take-over", GUARDIAN + "inherit", "kill the guardian"),
     ),
-    Point(
-        "guardian", "exec", "os:execve", "start", expected_text="killed by signal 9"
-    ),  # the child that becomes the daemon
+    Point("guardian", "exec", "os:execve", "start", expected_text="signal 9"),  # the child that becomes the daemon
     Point("guardian", "forked", "signal:set_wakeup_fd", "start", where=r"^\(-1,", mode="parent"),
     Point("guardian", "reload-key", "food.shared.encryption_keys:read_secret", "reload", mode="both"),  # in a child
     # --- The agent, and an operator's command ---
@@ -202,8 +206,8 @@ POINTS = [
     *_sides("foodctl", ("members", "food.client:Client.change_members", "change members")),
     # --- Guardian and daemon die together, or all nodes ---
     Point("daemon", "publish", DAEMON + "publish", "write at primary", "Append", "after", "both"),
-    Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "before", "both"),
-    Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "after", "both"),
+    Point("daemon", "commit", EXECUTE, "write at primary", "'COMMIT'", "before", "both"),
+    Point("daemon", "commit", EXECUTE, "write at primary", "'COMMIT'", "after", "both"),
     Point("daemon", "acknowledge", DAEMON + "send", "write at backup", "Ack", "after", "both"),
     Point("daemon", "promise", STORE + "_put", "promote", "'promise'", "after", "both"),
     Point("daemon", "score-order", PIPE + "request", "promote", "'score': 1000", "after", "both"),
@@ -211,94 +215,56 @@ POINTS = [
     Point("daemon", "install", STORE + "_install", "fall behind", "", "after", "both"),
     Point("daemon", "close-store", STORE + "close", "stop", "", "after", "both"),
     Point("daemon", "publish", DAEMON + "publish", "write at primary", "Append", "after", "all"),
-    Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "before", "all"),
+    Point("daemon", "commit", EXECUTE, "write at primary", "'COMMIT'", "before", "all"),
     Point("daemon", "acknowledge", DAEMON + "send", "write at backup", "Ack", "after", "all"),
-    Point("daemon", "backup-commit", DATABASE + "execute", "write at backup", "'COMMIT'", "before", "all"),
+    Point("daemon", "backup-commit", EXECUTE, "write at backup", "'COMMIT'", "before", "all"),
     Point("daemon", "answer", DAEMON + "reply", "write at primary", "Result", "after", "all"),
-    Point("daemon", "compact", DATABASE + "execute", "write at primary", "AND last <=", "after", "all"),
+    Point("daemon", "compact", EXECUTE, "write at primary", "AND last <=", "after", "all"),
     Point("daemon", "promise", STORE + "_put", "promote", "'promise'", "before", "all"),
     Point("daemon", "promoted", "food.daemon.agent_requests:send_reply", "promote", "", "after", "all"),
     # --- Calls that fail ---
-    Point("daemon", "begin", DATABASE + "execute", "write at primary", "BEGIN", "before", BUSY, "saving failed"),
-    Point("daemon", "log-row", STORE + "_append", "write at primary", "", "before", FULL, "saving failed"),
-    Point("daemon", "segments", DATABASE + "execute", "write at backup", "INTO segments", "after", IO, "saving failed"),
-    Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "before", IO, "saving failed"),
-    Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "after", IO, "saving failed"),
-    Point(
+    *_failures(
         "daemon",
-        "checkpoint",
-        DATABASE + "execute",
-        "write at primary",
-        "wal_checkpoint",
-        "before",
-        IO,
-        "checkpoint",
+        ("begin", EXECUTE, "write at primary", "BEGIN", "before", BUSY, NOT_SAVED),
+        ("log-row", STORE + "_append", "write at primary", "", "before", FULL, NOT_SAVED),
+        ("segments", EXECUTE, "write at backup", "INTO segments", "after", IO, NOT_SAVED),
+        ("commit", EXECUTE, "write at primary", "'COMMIT'", "before", IO, NOT_SAVED),
+        ("commit", EXECUTE, "write at primary", "'COMMIT'", "after", IO, NOT_SAVED),
+        ("checkpoint", EXECUTE, "write at primary", "wal_checkpoint", "before", IO, "checkpoint"),
+        ("install", STORE + "_install", "fall behind", "", "after", IO, NOT_SAVED),
+        ("room", "os:statvfs", "write at primary", "", "before", "os EIO", "free disk space"),
+        ("aside", "os:rename", "damage the store", r"food\.db'", "after", "os EIO", "also failed"),
+        ("bind", TRANSPORT + "_bind_tcp", "start", "", "before", "zmq EMFILE", UNEXPECTED),
+        ("lose-publish", TRANSPORT + "publish", "write at primary", "", "before", "skip"),
+        ("lose-send", TRANSPORT + "send", "write at backup", "", "before", "skip"),
+        ("first-part", "zmq:Socket.send", "write at primary", ", 3, {", "before", "zmq EAGAIN"),
+        ("last-part", "zmq:Socket.send", "lose half a reply", "", "before", "zmq EAGAIN", UNEXPECTED),
+        ("send", "zmq:Socket.send", "write at primary", "", "before", "zmq ENOBUFS", UNEXPECTED),
+        ("link", "socket:socket.send", "write at primary", "", "before", "os EAGAIN"),
+        ("log-line", "food.shared.logger:Logger._write", "start", "", "before", "os ENOSPC"),
     ),
-    Point("daemon", "install", STORE + "_install", "fall behind", "", "after", IO, "saving failed"),
-    Point(
-        "daemon",
-        "room",
-        "os:statvfs",
-        "write at primary",
-        "",
-        "before",
-        "os EIO",
-        "measuring free disk space for the database failed",
-    ),
-    Point(
-        "daemon",
-        "aside",
-        "os:rename",
-        "damage the store",
-        r"food\.db'",
-        "after",
-        "os EIO",
-        "quarantine directory also failed",
-    ),
-    Point("daemon", "bind", TRANSPORT + "_bind_tcp", "start", "", "before", "zmq EMFILE", "unexpected error"),
-    Point("daemon", "lose-publish", TRANSPORT + "publish", "write at primary", "", "before", "skip"),
-    Point("daemon", "lose-send", TRANSPORT + "send", "write at backup", "", "before", "skip"),
-    Point("daemon", "first-part", "zmq:Socket.send", "write at primary", ", 3, {", "before", "zmq EAGAIN"),
-    Point(
-        "daemon", "last-part", "zmq:Socket.send", "lose half a reply", "", "before", "zmq EAGAIN", "unexpected error"
-    ),
-    Point("daemon", "send", "zmq:Socket.send", "write at primary", "", "before", "zmq ENOBUFS", "unexpected error"),
-    Point("daemon", "link", "socket:socket.send", "write at primary", "", "before", "os EAGAIN"),
-    Point("daemon", "log-line", "food.shared.logger:Logger._write", "start", "", "before", "os ENOSPC"),
-    Point("guardian", "log-line", "food.shared.logger:Logger._write", "start", "", "before", "os ENOSPC"),
-    Point("guardian", "link", "socket:socket.send", "reload", "", "before", "os EAGAIN"),
-    Point("guardian", "lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "guardian.lock cannot"),
-    Point("guardian", "fork", "os:fork", "start", "", "before", "os EAGAIN", "Resource temporarily unavailable"),
-    Point(
+    *_failures(
         "guardian",
-        "successor",
-        "food.guardian.crash_reporter:CrashReporter.start",
-        "start",
-        "",
-        "before",
-        "os EAGAIN",
-        "cannot start the crash reporter",
+        ("log-line", "food.shared.logger:Logger._write", "start", "", "before", "os ENOSPC"),
+        ("link", "socket:socket.send", "reload", "", "before", "os EAGAIN"),
+        ("lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "guardian.lock"),
+        ("tools-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "tools.lock", 2),
+        ("daemon-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "daemon.lock", 3),
+        ("fork", "os:fork", "start", "", "before", "os EAGAIN", "Resource temporarily unavailable"),
+        ("successor", REPORTER + "start", "start", "", "before", "os EAGAIN", "crash reporter: "),
+        ("names", RUN_DIR + "write_attribute_names", "start", "", "before", "os ENOSPC", "No space"),
+        ("note", RUN_DIR + "write_attribute_names", "start", "", "before", "os ENOSPC", "No space", 2),
+        ("reason", "os:rename", "kill the primary's daemon", "reason.new", "before", "os EIO", "the daemon exited"),
+        ("spawn", "food.guardian.cli_runner:_spawn", "promote", "crm_master", "before", "os EAGAIN"),
+        ("pipe", CLI_START, "promote", "crm_master", "before", "os EMFILE", "Too many open files"),
+        ("hear", LINK + "read", "reload", "", "before", "os EIO", "the guardian failed"),
+        ("key", "os:fstat", "reload", "", "before", "os EIO", "Input/output error"),
     ),
-    Point("guardian", "names", RUN_DIR + "write_attribute_names", "start", "", "before", "os ENOSPC", "No space left"),
-    Point(
-        "guardian",
-        "reason",
-        "os:rename",
-        "kill the primary's daemon",
-        "reason.new",
-        "before",
-        "os EIO",
-        "the daemon exited",
+    *_failures(
+        "agent",
+        ("spawn", "os:posix_spawn", "start", "", "before", "os EAGAIN", "Resource temporarily unavailable"),
+        ("clear", "os:posix_spawn", "stop without guardian", "", "before", "os EAGAIN"),  # tried again
     ),
-    Point("guardian", "spawn", "food.guardian.cli_runner:_spawn", "promote", "crm_master", "before", "os EAGAIN"),
-    Point("guardian", "pipe", CLI_START, "promote", "crm_master", "before", "os EMFILE", "; retrying"),
-    Point("guardian", "note", RUN_DIR + "write_attribute_names", "start", "", "before", "os ENOSPC", "No space", 2),
-    Point("guardian", "hear", LINK + "read", "reload", "", "before", "os EIO", "the guardian failed"),
-    Point("guardian", "daemon-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "daemon.lock cannot", 3),
-    Point("guardian", "tools-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "tools.lock cannot", 2),
-    Point("agent", "spawn", "os:posix_spawn", "start", "", "before", "os EAGAIN", "cannot be run"),
-    Point("agent", "clear", "os:posix_spawn", "stop without guardian", "", "before", "os EAGAIN"),  # tried again
-    Point("guardian", "key", "os:fstat", "reload", "", "before", "os EIO", "Input/output error"),
 ]
 # For a daemon that is started outside Pacemaker, adopted and released.
 EXTERNAL = [
@@ -429,7 +395,7 @@ def _small_limits() -> None:
     from food.daemon.storage import database, segments
 
     replica_state.FLUSH_ENTRIES, replica_state.FLUSH_MS = 20, 50
-    replica_state.KEEP_BYTES = 300_000
+    replica_state.KEEP_ENTRIES, replica_state.KEEP_BYTES = 300, 300_000
     snapshot.CHUNK_BYTES_MAX = 20_000
     donor.SOURCE_IDLE_MS = 300  # else the log is kept for a reader that was killed
     database.CHECKPOINT_BYTES = 256 * 1024

@@ -14,6 +14,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from random import Random
 from typing import TYPE_CHECKING
 from unittest import mock
 
@@ -26,7 +27,7 @@ from food.foodctl.members import change
 from food.guardian import locks
 
 if TYPE_CHECKING:
-    from support.clone import Clone, Node
+    from faults.clone import Clone, Node
 
 LAUNCHER = ROOT / "tests/faults/failpoints.py"
 KILLED = -signal.SIGKILL  # exit status if the agent itself is killed
@@ -277,7 +278,7 @@ def _force_snapshot(clone: Clone, node: Node) -> None:
         for number in range(8):
             if number == 6:
                 time.sleep(DONOR_RELEASE_S)
-            client.put(b"big %d" % number, os.urandom(LARGE_VALUE_BYTES))
+            client.put(b"big %d" % number, Random(number).randbytes(LARGE_VALUE_BYTES))
 
 
 def _members_changed(clone: Clone, victim: Node | None, point: Point, at: int) -> Provoked:

@@ -3,8 +3,8 @@
 No acknowledged write may be lost or applied twice, and no read may be stale. No other process dies, the next start
 succeeds, no process, lock or score is left behind, and all three nodes have the same state.
 
-The plain run covers one failpoint of each kind, the long run adds a third of the others, and the release run covers
-all. `tests/faults/failpoints` triggers them repeatedly, at random calls.
+The plain run covers each way to fail and each process. The long run covers each kind of failpoint (see `kind`), and the
+release run all of them. `tests/faults/failpoints` triggers them repeatedly, at random calls.
 """
 
 from __future__ import annotations
@@ -13,49 +13,61 @@ import importlib
 from collections.abc import Iterator
 
 import pytest
+from faults.clone import Clone, enable_failpoints
 from faults.failpoints import BY_NAME, EXTERNAL, POINTS, Point, arm, load_agent
-from support.clone import Clone, enable_failpoints
 from support.external_node import ExternalNode
-from support.long import SEED
 from support.marks import only_long, only_release
 from support.waiting import eventually
 
 from food.guardian import locks
 
 PLAIN = {
-    "daemon-publish-before-die",
     "daemon-commit-after-die",
     "daemon-cut-tail-after-die",
-    "daemon-life-after-die",
     "daemon-promise-before-die",
-    "daemon-promoted-after-die",
     "daemon-stage-before-die",
-    "daemon-set-aside-before-die",
-    "daemon-members-row-after-die",
-    "guardian-detach-before-die",
     "guardian-delete-score-after-die",
-    "guardian-stop-score-before-die",
-    "guardian-take-over-after-die",
-    "guardian-forked-before-parent",
-    "agent-terminate-after-die",
     "agent-promoting-before-late",
-    "foodctl-members-before-die",
     "daemon-acknowledge-after-both",
     "daemon-backup-commit-before-all",
     "daemon-commit-before-sqlite-SQLITE_IOERR",
-    "daemon-first-part-before-zmq-EAGAIN",
     "daemon-lose-publish-before-skip",
-    "guardian-spawn-before-os-EAGAIN",
     "guardian-adopt-before-die",
+}
+# These represent their kinds in the long run. Any other kind is represented by its last failpoint.
+LONG = {
+    "daemon-publish-before-die",
+    "daemon-life-after-die",
+    "daemon-promoted-after-die",
+    "daemon-set-aside-before-die",
+    "daemon-members-row-after-die",
+    "guardian-detach-before-die",
+    "guardian-stop-score-before-die",
+    "guardian-take-over-after-die",
     "guardian-forget-after-die",
+    "agent-terminate-after-die",
+    "foodctl-members-before-die",
 }
 
 
-def chosen(points: list[Point]) -> list[object]:
-    def depth(number: int, point: Point) -> object:
-        return () if point.name in PLAIN else only_long if (number + SEED) % 3 == 0 else only_release
+def kind(point: Point) -> object:
+    """Return what the failpoints of one kind share: which process is killed, in which way, during which operation.
 
-    return [pytest.param(point, id=point.name, marks=depth(number, point)) for number, point in enumerate(points)]
+    Each call that fails is a kind of its own, because it has its own error handling.
+    """
+    is_kill = point.mode in ("die", "late", "both", "all", "parent")
+    return (point.process, point.mode, point.provoke) if is_kill else point.name
+
+
+def chosen(points: list[Point]) -> list[object]:
+    """Return the failpoints as parameters, each with the mark of its depth."""
+    named = {kind(point) for point in points if point.name in PLAIN | LONG}
+    long = LONG | set({kind(point): point.name for point in points if kind(point) not in named}.values())
+
+    def depth(name: str) -> object:
+        return () if name in PLAIN else only_long if name in long else only_release
+
+    return [pytest.param(point, id=point.name, marks=depth(point.name)) for point in points]
 
 
 class Clones:
@@ -88,7 +100,7 @@ def test_every_failpoint_targets_an_existing_function() -> None:
     agent = load_agent()
     missing = [point.name for point in BY_NAME.values() if not _there(point, agent)]
     assert not missing, f"moved or renamed: {missing}"
-    assert BY_NAME.keys() >= PLAIN
+    assert BY_NAME.keys() >= PLAIN | LONG
 
 
 def _there(point: Point, agent: object) -> bool:
@@ -115,7 +127,7 @@ def test_no_data_is_lost_and_nothing_is_left_behind_after_all_failpoints(clones:
 def unit(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExternalNode]:
     """Provide one node whose daemon was started by a unit, then adopted and promoted."""
     found = ExternalNode(tmp_path_factory.mktemp("unit"))
-    found.program = enable_failpoints(found)
+    enable_failpoints(found)
     found.enable()
     found.promoted()
     yield found

@@ -1,4 +1,4 @@
-"""Three nodes with real agents, guardians and daemons, for tests/faults/failpoints.py. This process acts as Pacemaker.
+"""Three nodes with real agents, guardians and daemons, for failpoints.py. This process acts as Pacemaker.
 
 For each failpoint it arms one node, does something that reaches the point, recovers what died as Pacemaker would, and
 then checks everything: writes, reads, states, processes and scores.
@@ -7,51 +7,58 @@ then checks everything: writes, reads, states, processes and scores.
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import os
 import re
 import subprocess
 import sys
 import tempfile
-import threading
 import time
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from types import TracebackType
-from typing import Self, TextIO, cast
+from typing import Self
 
 from faults.failpoints import Point
 from faults.provocations import LAUNCHER, PROVOCATIONS, WRITING
-from support.agent_node import AgentNode
+from support.agent_node import RECURRING, AgentNode
 from support.fake_cli import FakeCli, write_secret
-from support.load import Final, Report, _parser, check, read_history
-from support.load import Load as Writers
-from support.paths import ROOT
+from support.history import Final, Report, check
+from support.load_process import LoadProcess
+from support.paths import AGENT, ROOT
 from support.real_node import RealNode
-from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, HOUR_S, eventually
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
-from food.client.errors import FoodError
 from food.client.key_file import format_key_file
 from food.guardian import locks
 from food.shared.curve import client_keys
-from food.shared.encryption_keys import KeyUnusable, derive
+from food.shared.encryption_keys import derive
 
 PORT = 18_700
 NODES = ("n1", "n2", "n3")
 KILLING = ("die", "both", "parent")
 EXIT_WAIT_S = 0.3  # time for a daemon to exit after a failed call. A slower one answers no monitor meanwhile
-RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
+LOAD_OPTIONS = ("--writers", 3, "--readers", 1, "--rate", 15, "--timeout", HANG_TIMEOUT_S)
 LOG_TAIL_CHARS = 3_000  # characters of each node's log, in the message of a failure
 
 
-def enable_failpoints(node: AgentNode) -> list[str]:
-    """Enable failpoints in the node's guardian, and return the command line of an agent with failpoints."""
-    lines = [f"#!{sys.executable} -Es", "import sys", f"sys.path.insert(0, {str(ROOT / 'tests')!r})"]
-    lines += ["from faults.failpoints import main", "sys.exit(main('guardian', sys.argv[1:]))"]
-    Path(node.environment["FOOD_COMMAND"]).write_text("\n".join(lines))
+def enable_failpoints(node: AgentNode) -> None:
+    """Enable failpoints in the node's guardian and daemon, and in its agent while one of the agent's is armed."""
+    for process, path in (
+        ("guardian", Path(node.environment["FOOD_COMMAND"])),
+        ("daemon", node.directory / "daemon.py"),
+    ):
+        lines = [f"#!{sys.executable} -Es", "import sys", f"sys.path.insert(0, {str(ROOT / 'tests')!r})"]
+        path.write_text(
+            "\n".join([*lines, "from faults.failpoints import main", f"sys.exit(main({process!r}, sys.argv[1:]))"])
+        )
     node.environment["FOOD_FAILPOINTS"] = str(node.directory)
-    return [sys.executable, "-Es", str(LAUNCHER), "agent"]
+    # The agent with failpoints is compiled at each start, which costs more than most actions.
+    choose = (
+        f'if grep -qs ^agent "$FOOD_FAILPOINTS/armed"; then set -- {LAUNCHER} agent "$@"; else set -- {AGENT} "$@"; fi'
+    )
+    node.program = ["sh", "-c", f'{choose}; exec "$0" -Es "$@"', sys.executable]
 
 
 class Node(RealNode):
@@ -62,10 +69,10 @@ class Node(RealNode):
         super().__init__(directory, address)
         self.name, self.address, self.cli = name, address, cli
         self.endpoint = f"{address}:{PORT + 2}"
-        self.program = enable_failpoints(self)
+        enable_failpoints(self)
         self.environment |= {
             **cli.environment(),
-            "OCF_RESKEY_daemon": str(LAUNCHER),
+            "OCF_RESKEY_daemon": str(directory / "daemon.py"),
             "OCF_RESKEY_port": str(PORT),
             "OCF_RESKEY_watchdog_ms": "5000",  # a busy machine must not fail the test
             "OCF_RESKEY_CRM_meta_on_node": name,
@@ -79,10 +86,8 @@ class Node(RealNode):
     @property
     def score(self) -> int | None:
         """The promotion score in Pacemaker's configuration."""
-        path = self.cli.directory / ("score" if self.name == "n1" else f"score.{self.name}")
-        with contextlib.suppress(FileNotFoundError, ValueError):
-            return int(path.read_text())
-        return None
+        text = self.cli.read("score" if self.name == "n1" else f"score.{self.name}")
+        return None if text is None else int(text)
 
     @property
     def hit(self) -> bool:
@@ -90,100 +95,7 @@ class Node(RealNode):
 
     def own_processes(self) -> set[int]:
         """Return the PIDs of the agent, guardian, crash reporter and daemon, excluding CLI tools."""
-        return {pid for pid in self.processes() if LAUNCHER.name in _command(pid) or "/food" in _command(pid)}
-
-
-def _command(pid: int) -> str:
-    with contextlib.suppress(OSError):
-        return Path(f"/proc/{pid}/cmdline").read_text()
-    return ""
-
-
-class HistoryFile:
-    """A load's history file, which also counts the acknowledged writes."""
-
-    def __init__(self, path: Path):
-        self.path, self.acknowledged = path, 0
-        self._file = path.open("w", encoding="utf-8")
-        self.flush, self.close = self._file.flush, self._file.close
-
-    def write(self, line: str) -> int:
-        self.acknowledged += line.startswith('["w"') and '"ack"' in line
-        return self._file.write(line)
-
-
-class Load:
-    """The writers and readers of tests/support/load.py, in a thread."""
-
-    def __init__(self, clone: Clone, name: str, shared: bool):
-        self.out = HistoryFile(clone.directory / f"{name}.jsonl")
-        argv = ["--endpoints", ",".join(node.endpoint for node in clone), "--key-file", str(clone.key_file)]
-        argv += [
-            "--seconds",
-            str(HOUR_S),
-            "--name",
-            name,
-            "--writers",
-            "3",
-            "--readers",
-            "1",
-            "--rate",
-            "60",
-            "--timeout",
-            "60",
-        ]
-        options = _parser().parse_args([*argv, *(["--shared"] if shared else [])])
-        self._writers = Writers(options, cast("TextIO", self.out))
-        self.complete = self._aborted = False
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self._thread.start()
-
-    def _run(self) -> None:
-        try:
-            self.complete = self._writers.run()
-        except (FoodError, KeyUnusable, ValueError):
-            assert self._aborted
-
-    def stop_and_check(self) -> Report:
-        self._writers.stop = True
-        self._thread.join(2 * HANG_TIMEOUT_S)
-        assert self.complete, "the load did not finish"
-        self.out.close()
-        self.history, final = read_history(self.out.path)
-        assert final
-        return Report(**check(self.history, final))
-
-    def abort(self) -> None:
-        """Abort the load without checking it, because its cluster is being torn down."""
-        self._aborted = self._writers.stop = True
-        self.out.close()
-
-    def check_again(self, client: Client) -> Report:
-        """Check that everything that the load wrote is still in the store."""
-        rows = {key: (value, revision) for key, value, revision in self._writers._rows(client)}
-        return Report(**check(self.history, Final(rows, None)))
-
-
-@dataclasses.dataclass
-class Tally:
-    """Counters for the summary of a run."""
-
-    points: int = 0
-    acknowledged: int = 0
-    reads: int = 0
-    promotions: int = 0
-    starts: int = 0
-
-    def __iadd__(self, other: Tally) -> Self:
-        for name, value in vars(other).items():
-            setattr(self, name, getattr(self, name) + value)
-        return self
-
-    def __str__(self) -> str:
-        return (
-            f"{self.points} times passed, {self.acknowledged} writes acknowledged, {self.reads} reads,"
-            f" {self.promotions} promotions, {self.starts} starts"
-        )
+        return {*self.running(self.directory), *self.running(LAUNCHER), *self.running(AGENT)}
 
 
 class Clone:
@@ -198,15 +110,11 @@ class Clone:
         self.nodes = {
             name: Node(self.directory / name, name, f"127.0.4.{number}", cli) for number, name in enumerate(NODES, 1)
         }
-        lines = ["nodelist.local_node_pos (u32) = 0"]
-        for number, node in enumerate(self):
-            lines += [f"nodelist.node.{number}.name (str) = {node.name}"]
-            lines += [f"nodelist.node.{number}.ring0_addr (str) = {node.address}"]
-        (cli.directory / "nodelist").write_text("\n".join(lines) + "\n")
+        cli.list_nodes({node.name: node.address for node in self})
         self.primary: Node | None = None
-        self.loads: list[Load] = []
+        self.loads: list[LoadProcess] = []
         self.commands: list[subprocess.Popen[bytes]] = []
-        self.tally = Tally()
+        self.tally = Counter[str]()  # for the summary of a run
         self.broken = False
         self._rotation = 0
         self.change_secret()
@@ -219,7 +127,7 @@ class Clone:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         for load in self.loads:
-            load.abort()
+            load.__exit__()
         for command in self.commands:
             command.kill()
             command.wait()
@@ -247,7 +155,7 @@ class Clone:
         """Start a node. The first attempt must succeed, whatever an earlier crash left behind."""
         status = node("start", OCF_RESKEY_CRM_meta_timeout=str(HANG_TIMEOUT_MS))
         assert status == 0, f"{node.name} does not start: {node.errors}"
-        self.tally.starts += 1
+        self.tally["starts"] += 1
 
     def stop(self, node: Node) -> None:
         assert node("stop") == 0, f"{node.name} does not stop: {node.errors}"
@@ -271,7 +179,7 @@ class Clone:
 
         best: Node = eventually("a promotion", promoted)
         self.primary = best
-        self.tally.promotions += 1
+        self.tally["promotions"] += 1
         return best
 
     def recover(self, victim: Node, needed: bool) -> None:
@@ -332,12 +240,11 @@ class Clone:
 
     def _run(self, point: Point, later: int) -> None:
         provoke = PROVOCATIONS[point.provoke]
-        load = Load(self, f"load{len(self.loads)}", shared=provoke in WRITING)
-        self.loads.append(load)
-        eventually("the load begins", lambda: load.out.acknowledged)
+        load = self._start_load(*["--shared"] * (provoke in WRITING))
         before = {node.name: len(node.log) for node in self}
-        victim, afterwards = provoke(self, point, point.at + later)
-        eventually(f"{point.name} is passed", lambda: victim.hit)
+        with load.at_full_speed(1) if point.provoke.startswith("write") else contextlib.nullcontext():
+            victim, afterwards = provoke(self, point, point.at + later)
+            eventually(f"{point.name} is passed", lambda: victim.hit)
         self._check_error_text(victim, point, before[victim.name])
         for node in self:
             assert node is victim or point.mode == "all" or node.is_running, f"{node.name} died, too"
@@ -350,7 +257,14 @@ class Clone:
         if afterwards:
             afterwards()
         self._check_load(load)
-        self.tally.points += 1
+        self.tally["failpoints"] += 1
+
+    def _start_load(self, *options: str) -> LoadProcess:
+        path, endpoints = self.directory / f"load{len(self.loads)}.jsonl", ",".join(node.endpoint for node in self)
+        load = LoadProcess(path, endpoints, "--key-file", self.key_file, *LOAD_OPTIONS, *options)
+        self.loads.append(load)
+        load.wait_for_progress(1)
+        return load
 
     def _check_error_text(self, victim: Node, point: Point, log_from: int) -> None:
         """Wait until the log or the interrupted action reports the failure."""
@@ -379,14 +293,13 @@ class Clone:
         assert error_text or victim.reason, f"{victim.name}: monitor returned {status} without a reason"
         return True
 
-    def _check_load(self, load: Load) -> None:
-        size = load.out.acknowledged
-        eventually("writes continue", lambda: load.out.acknowledged > size)
-        report = load.stop_and_check()
+    def _check_load(self, load: LoadProcess) -> None:
+        load.wait_for_progress(1)
+        report = load.end()
         assert report.clean, report.problems
         assert report.acknowledged, "nothing was written"
-        self.tally.acknowledged += report.acknowledged
-        self.tally.reads += report.reads
+        self.tally["writes acknowledged"] += report.acknowledged
+        self.tally["reads"] += report.reads
         self.wait_converged()
 
     def wait_converged(self) -> None:
@@ -403,7 +316,9 @@ class Clone:
         """Check that every acknowledged write is present, stop all nodes, and check that they left nothing behind."""
         with self.client() as client:
             for load in self.loads:
-                report = load.check_again(client)
+                items = (item for kind in "cw" for item in client.items(f"{load.name}/{kind}"))
+                rows = {item.key.decode(): (item.value.decode(), item.revision) for item in items}
+                report = Report(**check(load.history(), Final(rows, None)))
                 assert report.clean, report.problems
         self.wait_converged()
         assert self.primary
