@@ -4,7 +4,7 @@ A target takes bytes. It returns True if the decoder accepts them, and False if 
 The fuzzer reports anything else as a bug: another exception, a value that cannot be re-encoded, a missing or duplicate
 reply, or a refusal without a short message.
 
-This file needs neither pytest nor Hypothesis, so that the fuzzer also runs with Debian's msgpack and pyzmq.
+This file needs no pytest, so that the fuzzer also runs with Debian's msgpack and pyzmq.
 """
 
 from __future__ import annotations
@@ -867,6 +867,9 @@ def _context() -> zmq.Context[zmq.Socket[bytes]]:
     return zmq.Context()
 
 
+_foodctl_parser = cache(foodctl_parser)
+
+
 @decoder(
     b"put k v --if-revision 3",
     b"--endpoints h:1 get k --stale",
@@ -885,7 +888,7 @@ def foodctl(data: bytes) -> bool:
     output = StringIO()
     try:
         with redirect_stderr(output):
-            options = foodctl_parser().parse_args([argument for argument in argv if argument not in ("-h", "--help")])
+            options = _foodctl_parser().parse_args([argument for argument in argv if argument not in ("-h", "--help")])
     except SystemExit as error:
         assert error.code == 2 and output.getvalue()
         return False

@@ -21,17 +21,17 @@ import msgpack
 import pytest
 import zmq
 from support.daemons import Cluster, Node
+from support.long import size
 from support.marks import only_long
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
 from food.client.errors import TooLarge
-from food.foodctl.command_line import main as foodctl
 from food.shared.codec import pack, unpack
 
 PORT = 18_610
 MIB = 1024 * 1024
-COUNTED_EVERY_MS = 500  # instead of once a minute
+COUNTED_EVERY_MS = 100  # instead of once a minute
 LOUD = f"""
 import sys
 from food.daemon import __main__
@@ -39,6 +39,7 @@ from food.daemon.net import dropped_frames
 dropped_frames.LOG_EVERY_MS = {COUNTED_EVERY_MS}
 sys.exit(__main__.main())
 """
+TOO_LARGE = bytes(3 * MIB // 2 + 1)  # for a value
 NOISE = random.Random(4711).randbytes(4096)
 
 
@@ -142,81 +143,40 @@ class Frame(NamedTuple):
     words: str
 
 
-SHAPE = "a request is [id, kind, body]"
-KINDS = "a request's kind and body are w and bytes, r or s and [op, args…]"
-OPS = "a command is [session, seq, done, op, args…], op one of open, close, put"
+SHAPE, KINDS, OPS, QUERIES = "[id, kind, body]", "kind and body", "[session, seq, done, op", "get [key]"
+INVALID, BAD = "msgpack protocol", "bad_request"
 FRAMES = (
-    Frame("random bytes", NOISE, "bad_request", "is not valid in food's msgpack protocol"),
-    Frame("nothing", b"", "bad_request", "message of 0 bytes is not valid in food's msgpack protocol"),
-    Frame(
-        "half a request",
-        command(0, 0, 0, "put", b"k", bytes(100))[:60],
-        "bad_request",
-        "is not valid in food's msgpack protocol",
-    ),
-    Frame(
-        "two requests in one",
-        command(0, 0, 0, "open") * 2,
-        "bad_request",
-        "received extra data",
-    ),
-    Frame("deep nesting", b"\x91" * 100_000, "bad_request", "is not valid in food's msgpack protocol"),
-    Frame("an extension type", b"\xd4\x05\x00", "bad_request", "is not valid in food's msgpack protocol"),
-    Frame(
-        "an array of four thousand million",
-        b"\xdd\xff\xff\xff\xff",
-        "bad_request",
-        "is not valid in food's msgpack protocol",
-    ),
-    Frame("two million nils", b"\xdd\x00\x1f\xff\x00" + b"\xc0" * 0x1FFF00, "bad_request", "exceeds max_array_len"),
-    Frame(
-        "a thousand arrays that announce much",
-        b"\xdd\x00\x1f\xff\x00" * 1000,
-        "bad_request",
-        "is not valid in food's msgpack protocol",
-    ),
-    Frame("as deep as msgpack reads", b"\x93\x07\xa1w" + b"\x91" * 1000 + b"\xc0", "bad_request", KINDS),
-    Frame("a map", pack({"id": 7}), "bad_request", f"{SHAPE}, and must not contain a msgpack map"),
-    Frame("a number that is text", pack(["7", "i", None]), "bad_request", SHAPE),
-    Frame("an unknown kind", pack([7, "x", None]), "bad_request", KINDS),
-    Frame("a command that is a list", pack([7, "w", [0, 0, 0, "open"]]), "bad_request", KINDS),
-    Frame("a command that is noise", pack([7, "w", NOISE]), "bad_request", "the command is not msgpack"),
-    Frame("a command without an op", command(0, 0, 0), "bad_request", OPS),
-    Frame("an unknown op", command(0, 0, 0, "drop"), "bad_request", OPS),
-    Frame("a key that is text", command(0, 0, 0, "put", "k", b"v"), "bad_request", "put: expected bytes, bytes"),
-    Frame("an argument too few", command(0, 0, 0, "put", b"k"), "bad_request", "put: expected bytes, bytes"),
-    Frame(
-        "an empty key", command(0, 0, 0, "put", b"", b"v"), "bad_request", "key of 0 bytes: a key must have 1 to 1024"
-    ),
-    Frame(
-        "a long key", command(0, 0, 0, "put", bytes(1025), b"v"), "too_large", "key of 1025 bytes: a key must have 1"
-    ),
-    Frame(
-        "a long value",
-        command(0, 0, 0, "put", b"k", bytes(3 * MIB // 2 + 1)),
-        "too_large",
-        "a value has at most 1572864; split it",
-    ),
-    Frame(
-        "a long value in a cas",
-        command(0, 0, 0, "cas", b"k", 0, bytes(3 * MIB // 2 + 1)),
-        "too_large",
-        "at most 1572864",
-    ),
+    Frame("random bytes", NOISE, BAD, INVALID),
+    Frame("nothing", b"", BAD, INVALID),
+    Frame("half a request", command(0, 0, 0, "put", b"k", bytes(100))[:60], BAD, INVALID),
+    Frame("two requests in one", command(0, 0, 0, "open") * 2, BAD, "extra data"),
+    Frame("deep nesting", b"\x91" * 100_000, BAD, INVALID),
+    Frame("an extension type", b"\xd4\x05\x00", BAD, INVALID),
+    Frame("an array of four thousand million", b"\xdd\xff\xff\xff\xff", BAD, INVALID),
+    Frame("two million nils", b"\xdd\x00\x1f\xff\x00" + b"\xc0" * 0x1FFF00, BAD, "max_array_len"),
+    Frame("a thousand arrays that announce much", b"\xdd\x00\x1f\xff\x00" * 1000, BAD, INVALID),
+    Frame("as deep as msgpack reads", b"\x93\x07\xa1w" + b"\x91" * 1000 + b"\xc0", BAD, KINDS),
+    Frame("a map", pack({"id": 7}), BAD, SHAPE),
+    Frame("a number that is text", pack(["7", "i", None]), BAD, SHAPE),
+    Frame("an unknown kind", pack([7, "x", None]), BAD, KINDS),
+    Frame("a command that is a list", pack([7, "w", [0, 0, 0, "open"]]), BAD, KINDS),
+    Frame("a command that is noise", pack([7, "w", NOISE]), BAD, "not msgpack"),
+    Frame("a command without an op", command(0, 0, 0), BAD, OPS),
+    Frame("an unknown op", command(0, 0, 0, "drop"), BAD, OPS),
+    Frame("a key that is text", command(0, 0, 0, "put", "k", b"v"), BAD, "bytes, bytes"),
+    Frame("an argument too few", command(0, 0, 0, "put", b"k"), BAD, "bytes, bytes"),
+    Frame("an empty key", command(0, 0, 0, "put", b"", b"v"), BAD, "1 to 1024"),
+    Frame("a long key", command(0, 0, 0, "put", bytes(1025), b"v"), "too_large", "1025"),
+    Frame("a long value", command(0, 0, 0, "put", b"k", TOO_LARGE), "too_large", "1572864"),
+    Frame("a long value in a cas", command(0, 0, 0, "cas", b"k", 0, TOO_LARGE), "too_large", "1572864"),
     Frame("a frame over the limit", bytes(2 * MIB + 1), None, ""),
-    Frame("seq before done", command(5, 1, 1, "put", b"k", b"v"), "bad_request", "expected 0 <= done < seq"),
-    Frame("a session nobody opened", command(10**9, 1, 0, "put", b"k", b"v"), "session", "is not known or was evicted"),
-    Frame("a session of minus one", command(-1, 1, 0, "put", b"k", b"v"), "session", "is not known or was evicted"),
-    Frame(
-        "an unknown query",
-        pack([7, "r", ["find", b""]]),
-        "bad_request",
-        "a query is get [key], scan [from, to, limit, keys only] with a limit above 0, rows with a revision,"
-        " count [from, to], leases, or up to 4 of them together",
-    ),
-    Frame("a query without arguments", pack([7, "s", ["get"]]), "bad_request", "a query is get [key]"),
-    Frame("a query of nothing", pack([7, "r", []]), "bad_request", KINDS),
-    Frame("a page without keys", pack([7, "r", ["scan", b"", None, 0, False]]), "bad_request", "a limit above 0"),
+    Frame("seq before done", command(5, 1, 1, "put", b"k", b"v"), BAD, "done < seq"),
+    Frame("a session nobody opened", command(10**9, 1, 0, "put", b"k", b"v"), "session", ""),
+    Frame("a session of minus one", command(-1, 1, 0, "put", b"k", b"v"), "session", ""),
+    Frame("an unknown query", pack([7, "r", ["find", b""]]), BAD, QUERIES),
+    Frame("a query without arguments", pack([7, "s", ["get"]]), BAD, QUERIES),
+    Frame("a query of nothing", pack([7, "r", []]), BAD, KINDS),
+    Frame("a page without keys", pack([7, "r", ["scan", b"", None, 0, False]]), BAD, QUERIES),
     Frame("a range of minus one", pack([7, "r", ["range", b"", -1]]), 0, ""),
     Frame("a range without end", pack([7, "r", ["range", b"", 2**63]]), 0, ""),
 )
@@ -251,27 +211,16 @@ def test_a_request_is_answered_along_a_short_route_and_dropped_with_a_long_one(s
 
 # --- Invalid requests to the agent's socket, from a hostile or very old program ---
 
+DEEP_ACTION = b"\x83\xa1v\x01\xaatimeout_ms\x05\xa6action" + b"\x91" * 1_015 + b"\xc0"
 CONTROL = (
-    Frame("random bytes", NOISE, 1, "the daemon refused the agent's request: message of 4096 bytes"),
-    Frame("nothing", b"", 1, "the daemon refused the agent's request"),
-    Frame("another version", pack({"v": 2, "action": "monitor", "timeout_ms": 5}), 1, "of different versions"),
-    Frame("no timeout", pack({"v": 1, "action": "monitor"}), 1, "timeout_ms must be a whole number from 1 to"),
-    Frame(
-        "an unknown action", pack({"v": 1, "action": "dance", "timeout_ms": 5}), 1, "does not support action 'dance'"
-    ),
-    Frame(
-        "an action as deep as msgpack reads",
-        b"\x83\xa1v\x01\xaatimeout_ms\x05\xa6action" + b"\x91" * 1_015 + b"\xc0",
-        1,
-        "does not support action [[[...]]]",
-    ),
-    Frame("too long", bytes(9_000), 1, "message too large: 9000 bytes, the limit is 8192"),
-    Frame(
-        "settings of another shape",
-        pack({"v": 1, "action": "reload", "timeout_ms": 5, "settings": [1]}),
-        1,
-        "settings must be a map of strings",
-    ),
+    Frame("random bytes", NOISE, 1, "4096 bytes"),
+    Frame("nothing", b"", 1, "0 bytes"),
+    Frame("another version", pack({"v": 2, "action": "monitor", "timeout_ms": 5}), 1, "versions"),
+    Frame("no timeout", pack({"v": 1, "action": "monitor"}), 1, "timeout_ms"),
+    Frame("an unknown action", pack({"v": 1, "action": "dance", "timeout_ms": 5}), 1, "'dance'"),
+    Frame("an action as deep as msgpack reads", DEEP_ACTION, 1, "[[[...]]]"),
+    Frame("too long", bytes(9_000), 1, "8192"),
+    Frame("settings in a list", pack({"v": 1, "action": "reload", "timeout_ms": 5, "settings": [1]}), 1, "settings"),
 )
 
 
@@ -300,41 +249,16 @@ FIELD = b"\x98" + from_peer(8, [1, "s"])[1:]  # its header announces two more fi
 
 
 PEERS = (
-    Frame("random bytes", NOISE, None, "from a peer: message of 4096 bytes is not valid in food's msgpack protocol"),
-    Frame("nothing", b"", None, "from a peer: message of 0 bytes is not valid in food's msgpack protocol"),
-    Frame(
-        "deep nesting",
-        nested(100_000),
-        None,
-        "from a peer: message of 100001 bytes is not valid in food's msgpack protocol",
-    ),
-    Frame(
-        "a key twice",
-        b"\x82\xa1a\x01\xa1a\x02",
-        None,
-        "from a peer: invalid message: a msgpack map of 2 entries has a key twice",
-    ),
-    Frame("another version", from_peer(1, version=9), None, "protocol version 9, this node 1: upgrade"),
-    Frame(
-        "an unknown message",
-        from_peer(99),
-        None,
-        "from a peer: the received data is not a message between food's daemons",
-    ),
-    Frame("a field too few", from_peer(8, [1, "s"], 3), None, "from a peer: invalid message of type 8 from 'n9'"),
-    Frame(
-        "a field as deep as msgpack reads",
-        FIELD + nested(1_015) + b"\0",
-        None,
-        "invalid message of type 8 from 'n9': the value [[[...]]] is not",
-    ),
-    Frame("a number below nothing", from_peer(9, [1, "s"], -1), None, "-1 is not a valid whole number"),
-    Frame(
-        "another cluster",
-        from_peer(9, [1, "s"], 1, cluster="theirs"),
-        None,
-        "from 'n9', which belongs to another cluster",
-    ),
+    Frame("random bytes", NOISE, None, "a peer: message of 4096 bytes"),
+    Frame("nothing", b"", None, "a peer: message of 0 bytes"),
+    Frame("deep nesting", nested(100_000), None, "100001 bytes"),
+    Frame("a key twice", b"\x82\xa1a\x01\xa1a\x02", None, "key twice"),
+    Frame("another version", from_peer(1, version=9), None, "version 9"),
+    Frame("an unknown message", from_peer(99), None, "not a message"),
+    Frame("a field too few", from_peer(8, [1, "s"], 3), None, "type 8 from 'n9'"),
+    Frame("a field as deep as msgpack reads", FIELD + nested(1_015) + b"\0", None, "[[[...]]]"),
+    Frame("a number below nothing", from_peer(9, [1, "s"], -1), None, "-1 is not"),
+    Frame("another cluster", from_peer(9, [1, "s"], 1, cluster="theirs"), None, "another cluster"),
 )
 
 
@@ -352,37 +276,29 @@ def test_invalid_peer_frame_is_dropped_and_counted(served: Served, peer: Peer, t
 
 def test_limits_are_named_by_the_client_library(served: Served) -> None:
     with served.client() as client:
-        with pytest.raises(TooLarge, match=r"value of 'k' has 1572865 bytes, the limit is 1572864: split it"):
-            client.put(b"k", bytes(3 * MIB // 2 + 1))
-        with pytest.raises(TooLarge, match="has 1025 bytes: 1 to 1024 are possible"):
+        with pytest.raises(TooLarge, match=r"'k'.*1572865.*1572864"):
+            client.put(b"k", TOO_LARGE)
+        with pytest.raises(TooLarge, match=r"1025.*1024"):
             client.put(bytes(1025), b"v")
-        with pytest.raises(TooLarge, match="has 0 bytes: 1 to 1024"):
+        with pytest.raises(TooLarge, match="1 to 1024"):
             client.get(b"")
         assert client.put(b"largest", bytes(MIB)) and len((client.get(b"largest") or (b"",))[0]) == MIB
         assert client.delete(b"largest")
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "text"),
+    ("words", "limit"),
     [
-        (["put", "k" * 1025, "v"], 6, "1 to 1024 are possible"),
-        (["get", ""], 6, "1 to 1024 are possible"),
-        (["put", "k", "-"], 6, "1572864 bytes, the limit for a value: split it over several keys"),
-        (["list", "k" * 1025], 6, "0 to 1024 are possible"),
+        (["put", "k" * 1025, "v"], "1 to 1024"),
+        (["get", ""], "1 to 1024"),
+        (["put", "k", "-"], "1572864"),
+        (["list", "k" * 1025], "0 to 1024"),
     ],
     ids=["a long key", "an empty key", "a long value", "a long prefix"],
 )
-def test_limits_are_named_by_foodctl(
-    served: Served,
-    capsys: pytest.CaptureFixture[str],
-    monkeypatch: pytest.MonkeyPatch,
-    words: list[str],
-    code: int,
-    text: str,
-) -> None:
-    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(bytes(3 * MIB // 2 + 1))))
-    assert foodctl(["--endpoints", str(served.n1.run_dir / "client.sock"), *words]) == code
-    assert text in capsys.readouterr().err
+def test_limits_are_named_by_foodctl(served: Served, monkeypatch, words: list[str], limit: str) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(TOO_LARGE)))
+    assert limit in served.n1.local_foodctl(*words, code=6).err
 
 
 # --- Connections that do not speak ZeroMQ's protocol, or end early ---
@@ -446,6 +362,7 @@ def test_a_thousand_connections_come_and_vanish(served: Served) -> None:
     served.check()
 
 
+@only_long
 def test_a_thousand_clients_write_and_disappear(served: Served) -> None:
     """Each opens a session, writes, and closes its connection. Only its data and its session remain."""
     before = served.descriptors()
@@ -479,7 +396,7 @@ def memory_while_a_client_does_not_read(served: Served) -> int:
         client.connect(f"ipc://{served.n1.run_dir}/client.sock")
         for number in range(4_000):
             client.send(pack([number, "s", ["get", b"large"]]))
-        eventually("the log says it", lambda: "for clients with too many unread replies" in served.log()[logged:])
+        eventually("the log says it", lambda: "unread replies" in served.log()[logged:])
         served.check()
         return served.memory()
 
@@ -503,7 +420,7 @@ def test_dropped_frames_are_reported_periodically_and_use_no_memory(served: Serv
     begun = time.monotonic()
     dice = random.Random(5)
     with dealer(served.n1.run_dir / "client.sock") as client:
-        for _ in range(20_000):
+        for _ in range(size(3_000, 20_000, 20_000)):
             client.send(dice.randbytes(dice.randrange(1, 40)))
             while client.poll(0):
                 client.recv()

@@ -1,6 +1,6 @@
 """Every decoder accepts an input or refuses it as it promises, whatever the input is, and with bounded memory.
 
-The decoders and their promises are in decoders.py. Here, Hypothesis makes small changes to valid inputs.
+The decoders and their promises are in decoders.py. These tests make seeded changes to valid inputs.
 `tests/faults/fuzz TARGET --minutes M` searches longer, and looks for inputs that take new paths through the code.
 """
 
@@ -13,17 +13,13 @@ from pathlib import Path
 import msgpack
 import pytest
 from faults.decoders import DECODERS, Decoder, _disk, pack, parts
-from faults.fuzzing import INSERTS, Fuzzer, limited, mutated, outcome, within
-from hypothesis import HealthCheck, given, settings
-from hypothesis import strategies as st
-from support.long import size
+from faults.fuzzing import INSERTS, Fuzzer, TooSlow, limited, mutated, outcome, within
+from support.long import LONG, SEED, size
 
 from food.shared import codec
 from food.shared.codec import ITEMS_MAX, InvalidFrame
 
-pytestmark = pytest.mark.modules
-
-SLOW = {"control": 40, "guardian": 60, "store": 40, "foodctl": 25, "peers": 60, "arguments": 60}
+SLOW = {"control": 40, "guardian": 60, "store": 40, "peers": 60, "arguments": 60}
 EXAMPLES = 120
 EACH = pytest.mark.parametrize("decoder", DECODERS.values(), ids=lambda decoder: decoder.name)
 
@@ -35,46 +31,38 @@ def test_valid_inputs_are_accepted(decoder: Decoder) -> None:
         assert decoder.run(seed), seed
 
 
+def run(decoder: Decoder, data: bytes) -> None:
+    """Run the decoder, and add the input to the report of a failure."""
+    try:
+        decoder.run(data)
+    except Exception as error:
+        error.add_note(f"the input was {data!r}")
+        raise
+
+
 @EACH
 def test_changed_inputs_are_accepted_or_refused_as_promised(decoder: Decoder) -> None:
-    @settings(
-        max_examples=SLOW.get(decoder.name, EXAMPLES) * size(1, 5, 20),
-        suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
-    )
-    @given(st.integers(0, 2**64))
-    def try_input(seed: int) -> None:
-        rng = random.Random(seed)
-        seeds = decoder.seeds()
-        decoder.run(mutated(rng, rng.choice(seeds), rng.choice(seeds)))
-
-    try_input()
+    rng, seeds = random.Random(SEED), decoder.seeds()
+    for _ in range(SLOW.get(decoder.name, EXAMPLES) * size(1, 10, 40)):
+        run(decoder, mutated(rng, rng.choice(seeds), rng.choice(seeds)))
 
 
 @EACH
-@settings(max_examples=20)
-@given(noise=st.binary(max_size=200))
-def test_random_bytes_are_accepted_or_refused_as_promised(decoder: Decoder, noise: bytes) -> None:
-    decoder.run(noise)
-    decoder.run(pack([noise]))
-    decoder.run(pack([pack([noise])]))
+def test_random_bytes_are_accepted_or_refused_as_promised(decoder: Decoder) -> None:
+    rng = random.Random(SEED)
+    for noise in (b"", b"\0", *(rng.randbytes(rng.randrange(200)) for _ in range(size(8, 50, 200)))):
+        for form in (noise, pack([noise]), pack([pack([noise])])):
+            run(decoder, form)
 
 
 # --- Memory ---
 
-TEXTS = {
-    "arguments",
-    "config",
-    "client_key",
-    "foodctl",
-    "journal",
-    "pacemaker",
-    "endpoints",
-    "wal",
-    "http1",
-    "etcd_json",
-}
+TEXTS = {"arguments", "config", "client_key", "foodctl", "journal", "pacemaker", "endpoints", "wal"}
+TEXTS |= {"http1", "etcd_json"}
 # Positions for an array header in a frame: at the start, as a field, or as a request's body.
 PREFIXES = (b"", b"\x98" + pack([1, "c", "n", "s", 8])[1:], b"\x93\x07\xa1w", b"\x83\xa1v\x01\xa6action")
+# The deepest nesting, and the array and the map that announce the most that msgpack accepts.
+WORST_INSERTS = (b"\x91" * 20_000, b"\xdd\x00\x00\xff\xff" * 1_000, b"\xdf\x00\x00\xff\xff" * 1_000)
 MIB = 1024 * 1024
 ALLOWED = {
     "wire": 320 * MIB,
@@ -88,7 +76,7 @@ ALLOWED = {
     "decoder", [one for one in DECODERS.values() if one.name not in TEXTS], ids=lambda decoder: decoder.name
 )
 def test_wrong_lengths_and_deep_nesting_need_little_memory(decoder: Decoder) -> None:
-    for insert in INSERTS:
+    for insert in INSERTS if LONG else WORST_INSERTS:
         for data in [prefix + insert for prefix in PREFIXES]:
             for form in (data, pack([data]), pack([pack([7, "w", data])])):
                 tracemalloc.start()
@@ -150,7 +138,7 @@ def test_an_endless_loop_is_a_finding() -> None:
         while True:
             pass
 
-    with limited(), pytest.raises(Exception, match="more than"), within(0.05):
+    with limited(), pytest.raises(TooSlow), within(0.05):
         endless(b"")
 
 

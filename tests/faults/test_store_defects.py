@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import gc
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -194,14 +194,22 @@ DEFECTS: tuple[tuple[Callable[..., Any], Any, str, Check], ...] = (
 )
 
 
+@pytest.fixture(scope="module")
+def passed() -> Iterator[set[Check]]:
+    """Provide the set of checks that have passed without a defect. Several defects share a check."""
+    yield set()
+    gc.collect()  # the stores that the defects left open: here, and not in the middle of another test
+
+
 @pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")  # Python 3.13, of a store that a defect opens
 @pytest.mark.parametrize(("defect", "target", "name", "check"), DEFECTS, ids=[row[0].__name__ for row in DEFECTS])
 def test_a_defect_of_the_store_is_noticed(
-    tmp_path: Path, defect: Callable[..., Any], target: Any, name: str, check: Check
+    tmp_path: Path, passed: set[Check], defect: Callable[..., Any], target: Any, name: str, check: Check
 ) -> None:
     for directory in ("without", "with"):
         (tmp_path / directory).mkdir()
-    check(tmp_path / "without")
+    if check not in passed:
+        check(tmp_path / "without")
+        passed.add(check)
     with replaced(target, name, defect), pytest.raises((AssertionError, StoreBroken, pytest.fail.Exception)):
         check(tmp_path / "with")
-    gc.collect()  # here, and not in the middle of another test
