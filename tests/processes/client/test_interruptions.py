@@ -40,7 +40,7 @@ from food import Client, FoodError, OutcomeUnknown, Unavailable, aio, client
 PORT = 21_880
 SAMPLE_POINTS = 8  # for each client and disturbance
 PLAIN_SCENARIOS = ("put", "lock", "unlock", "leave_lease")
-LONG_SCENARIOS = ("put", "close", "elect", "finish_job")  # all scenarios together take over an hour
+LONG_SCENARIOS = ("put", "close", "unlock", "elect", "finish_job")  # all scenarios together take over an hour
 POLL_S = 0.001
 API_FILES = ("keys.py", "leases.py", "client.py", "waiting.py")
 

@@ -67,7 +67,7 @@ def data_mib(node):
 
 
 CASES = [(1, 150, 2_000), *((3, memory, value) for memory in (150, 400, 1024) for value in (100, 2_000, MIB))]
-DEPTHS = {(1, 150, 2_000): (), (3, 150, 100): only_long, (3, 150, 2_000): only_long, (3, 150, MIB): only_long}
+DEPTHS = {(1, 150, 2_000): (), (3, 150, 100): only_long, (3, 150, MIB): only_long}
 
 
 @pytest.mark.processor_time(900)

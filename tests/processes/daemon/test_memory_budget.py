@@ -135,7 +135,7 @@ def test_large_values_are_overwritten_where_small_ones_have_been():
 def test_a_mix_of_sizes_overwrites_deletions_and_ranges(seed):
     r = Random(seed)
     with capped(1024 if seed % 10 == 9 else 256) as (cluster, gateways), client(cluster) as food:
-        for step in range(3):
+        for step in range(size(0, 2, 3)):
             value = VALUE[: r.choice([1_500, 5_000, 30_000, 100_000, MIB])]
             batches = add_until_full(food, step, value, min(128, MIB // len(value)))
             with ThreadPoolExecutor() as threads:

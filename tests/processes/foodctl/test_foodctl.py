@@ -18,6 +18,7 @@ import pytest
 from generators import subcommands
 from support.daemons import Cluster, client, query_node, serving, why
 from support.foodctl import Foodctl
+from support.long import LONG
 from support.marks import only_long
 from support.paths import ROOT, SUPPORT
 from support.waiting import HANG_TIMEOUT_S, eventually
@@ -162,7 +163,8 @@ def test_every_command_prints_json(
     known = {name for name, command in subcommands.commands(parser()) if not subcommands.subcommands(command)}
     assert ASKED.keys() == known - {"doctor", "switchover"}  # which need Pacemaker: tests/cluster reads their JSON
     monkeypatch.setattr(commands, "local_socket", lambda _: cluster["n1"].socket_path)
-    monkeypatch.setattr(commands, "collect", lambda: [("versions", collect.versions())])  # not this machine's logs
+    if not LONG:  # reading this machine's logs and running Pacemaker's tools takes seconds
+        monkeypatch.setattr(commands, "collect", lambda: [("versions", collect.versions())])
     given = {"file": tmp_path / "backup"}
     for name, words in ASKED.items():
         foodctl = Foodctl() if name == "client-key" else cluster.foodctl
