@@ -5,24 +5,28 @@ tests/faults/disk-faults runs more seeds, and every kind of fault at every call.
 
 from __future__ import annotations
 
-import os
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
 
 import pytest
 from faults.disk.defects import DEFECTS
 from faults.disk.recorded_disk import SURVIVORS, RecordedDisk
-from faults.disk.shim import Call, build
-from faults.disk.workers import run, run_all
+from faults.disk.shim import Call
+from faults.disk.workers import run
 from support.long import size
 from support.marks import only_long
 
-JOBS = (
-    *(("power_losses", seed) for seed in range(size(1, 2, 8))),
-    ("set_aside", 0),
-    ("one_fault_per_call", 0),
-    ("flipped_bits", 0),
+# A check, its seed, and the least counts that show that it had enough to do.
+PLAIN = (
+    ("power_losses_of_one_run", 0, {"disks": 300}),
+    ("set_aside", 0, {"disks": 1}),
+    ("one_fault_per_call_of_short_runs", 0, {"faults": 150, "failed runs": 100}),
+    ("flipped_bits", 0, {"refused": 3}),
+)
+LONG = (
+    ("power_losses", 0, {"disks": 1_000}),
+    *(("power_losses", seed, {"disks": 1}) for seed in range(1, size(2, 2, 8))),
+    ("one_fault_per_call", 0, {"faults": 150, "failed runs": 100}),
 )
 SEEDS_MAX = 6
 # The first seed at which the check detected the defect. Changes to food alter the workloads; one of the following seeds
@@ -43,38 +47,20 @@ NOTICED_BY = {
 }
 
 
-@pytest.fixture(scope="module")
-def shim(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return build(tmp_path_factory.mktemp("shim"))
-
-
-def test_the_store_survives_every_fault(shim: Path) -> None:
-    outcomes = list(run_all(shim, JOBS))
-    broken = [f"{one.check}, {one.violation}" for one in outcomes if one.violation]
-    assert not broken, "\n".join(["tests/faults/disk-faults --seeds 1 --from SEED shows it", *broken])
-
-    def total(check: str, text: str) -> int:
-        return sum(
-            count for one in outcomes if one.check == check for name, count in one.counts.items() if text in name
-        )
-
-    # Guard against checks that had too little to do.
-    assert total("power_losses", "disks") >= size(300, 1_000, 1_000)
-    assert total("one_fault_per_call", "faults") >= 150 and total("one_fault_per_call", "failed runs") >= 100
-    assert total("flipped_bits", "refused") >= 3
+@pytest.mark.parametrize(("check", "seed", "least"), [*PLAIN, *(pytest.param(*row, marks=only_long) for row in LONG)])
+def test_the_store_survives_every_fault(shim: Path, check: str, seed: int, least: dict[str, int]) -> None:
+    outcome = run(shim, check, seed)
+    assert not outcome.violation, f"tests/faults/disk-faults --check {check} --seeds 1 --from {seed} shows it"
+    for text, count in least.items():
+        assert sum(found for name, found in outcome.counts.items() if text in name) >= count, outcome.counts
 
 
 @only_long
-def test_every_defect_is_noticed(shim: Path) -> None:
-    assert NOTICED_BY.keys() == DEFECTS.keys()
-
-    def violation(name: str) -> str:
-        seeds = range(NOTICED_BY[name], NOTICED_BY[name] + SEEDS_MAX)
-        return next((text for seed in seeds if (text := run(shim, DEFECTS[name][0], seed, name).violation)), "")
-
-    with ThreadPoolExecutor(os.cpu_count()) as pool:
-        found = dict(zip(NOTICED_BY, pool.map(violation, NOTICED_BY), strict=True))
-    assert not [name for name, text in found.items() if not text or text.startswith("the check itself failed")], found
+@pytest.mark.parametrize("defect", DEFECTS)
+def test_every_defect_is_noticed(shim: Path, defect: str) -> None:
+    seeds = range(NOTICED_BY[defect], NOTICED_BY[defect] + SEEDS_MAX)
+    violation = next(filter(None, (run(shim, DEFECTS[defect][0], seed, defect).violation for seed in seeds)), "")
+    assert violation and not violation.startswith("the check itself failed"), violation
 
 
 def test_a_check_without_the_shim_is_refused() -> None:

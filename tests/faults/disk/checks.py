@@ -30,9 +30,14 @@ from faults.disk.workload import BLANK, NODE, SAVE_BEGAN, SAVE_RETURNED, Content
 from food.daemon.storage.errors import StoreCorrupt
 from food.daemon.storage.store import Store
 
+OPENED_MAX = 100
 DISKS_OF_NEXT_RUN = 1.0
 FURTHER_RUNS = 0.2  # fraction of the stores with an undetected bit flip that get another run
 REMEDIES = ("free disk space", "replace the disk", "must exist")  # a daemon's exit reason must contain one of these
+
+
+def image_hash(tree: Tree) -> int:
+    return hash(frozenset(tree.items()))
 
 
 class Violation(Exception):
@@ -74,6 +79,7 @@ class DiskCheck:
         self.seed, self.directory, self._shim = seed, directory, shim
         self.counts: Counter[str] = Counter()
         self._root, self._copy = directory / "data", directory / "copy"
+        self._opened: dict[int, Contents] = {}  # by the hash of a disk image: many faults leave the same one
         self._recording, self._result = directory / "recording", directory / "result"
 
     # --- Power losses ---
@@ -87,6 +93,9 @@ class DiskCheck:
             self._expect(not result.error, f"run {number} failed although no fault was injected: {result.error}")
             disk = RecordedDisk(self._root, tree)
             tree, begin = self._check_power_losses(disk, result, rng, f"seed {self.seed}, run {number}")
+
+    def power_losses_of_one_run(self) -> None:
+        self.power_losses(runs=1)
 
     def set_aside(self) -> None:
         """Check power losses during the quarantine of a killed store, some of whose saves are only in the WAL."""
@@ -111,7 +120,7 @@ class DiskCheck:
         for number, (call, window) in enumerate(self._play(disk)):
             for survivors in ("none", "all", *rng.sample(SURVIVORS[2:], 2)):
                 tree = disk.after_power_loss(survivors, rng)
-                key = hash(tuple(sorted(tree.items()))), window
+                key = image_hash(tree), window
                 if key in seen:
                     continue
                 seen.add(key)
@@ -132,6 +141,11 @@ class DiskCheck:
         """Repeat a store's first run (even seeds) or second run (odd seeds) with one kind of fault at each call."""
         self._check_faults((self.seed % 2,), ())
 
+    def one_fault_per_call_of_short_runs(self) -> None:
+        """Repeat a store's first two runs, each of the fewest steps, with one kind of fault at each call."""
+        with patch.object(workload, "STEPS_MAX", 3):
+            self._check_faults((0, 1), ())
+
     def _check_faults(self, runs: tuple[int, ...], faults: tuple[Fault, ...]) -> None:
         rng, tree, begin = Random(self.seed), Tree(), BLANK
         for run_number in range(max(runs) + 1):
@@ -140,19 +154,23 @@ class DiskCheck:
             result = self._run(Random(seed), begin, NONE)
             self._expect(not result.error, f"run {run_number} failed although no fault was injected: {result.error}")
             next_tree, next_begin = read_tree(self._root), result.saved[-1]
+            exhausted: set[int] = set()  # kinds of calls, of which the run has no further one
             for number in range(1, result.calls + 1) if run_number in runs else ():
-                for fault in faults or [FAULTS[(number + self.seed) % len(FAULTS)]]:
-                    self._check_fault(seed, tree, begin, fault._replace(at=number), rng, run_number)
+                for kind in faults or [FAULTS[(number + self.seed) % len(FAULTS)]]:
+                    fault = kind._replace(at=number)
+                    if fault.kinds in exhausted or not self._check_fault(seed, tree, begin, fault, rng, run_number):
+                        exhausted.add(fault.kinds)
             tree, begin = next_tree, next_begin
 
     def _check_fault(
         self, seed: float, tree: Tree, begin: Contents, fault: Fault, rng: Random, run_number: int
-    ) -> None:
+    ) -> bool:
+        """Repeat a run with this fault, and check what it leaves. Return False if the run ends before that call."""
         what = f"seed {self.seed}, run {run_number}, {fault}"
         self._fill(tree)
         result = self._run(Random(seed), begin, fault)
         if result.calls < fault.at:
-            return  # the run has fewer calls of these kinds
+            return False
         self.counts["faults"] += 1
         self.counts["failed runs"] += bool(result.error)
         self._expect(not result.corrupt, f"{what}: an intact store was refused: {result.error}")
@@ -166,6 +184,7 @@ class DiskCheck:
             where = f"{what}, then a power loss, {survivors} kept"
             self._check_start(disk.after_power_loss(survivors, rng), window.of(result.saved), where)
         self._check_next_run(disk, window.of(result.saved), begin, rng, what)
+        return True
 
     def _check_next_run(
         self, disk: RecordedDisk, left: list[Contents], begin: Contents, rng: Random, what: str
@@ -282,6 +301,13 @@ class DiskCheck:
 
         Raise StoreCorrupt for corruption, and Violation for any other failure.
         """
+        if (key := image_hash(tree)) not in self._opened:
+            if len(self._opened) >= OPENED_MAX:
+                self._opened.clear()
+            self._opened[key] = self._open(tree)
+        return self._opened[key]
+
+    def _open(self, tree: Tree) -> Contents:
         shutil.rmtree(self._copy, ignore_errors=True)
         self._copy.mkdir()
         write_tree(self._copy, tree)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import shutil
 import sys
@@ -18,6 +19,7 @@ MEMORY = Path("/dev/shm")  # the recording says what is synced, so no real disk 
 def main() -> int:
     check_name, defect = sys.argv[1], sys.argv[2] if len(sys.argv) > 2 else None
     shim = Shim()
+    gc.freeze()  # or each forked run would copy the pages of all modules when it collects garbage
     for line in sys.stdin:
         directory = Path(tempfile.mkdtemp(prefix="food-disk-", dir=MEMORY if MEMORY.is_dir() else None))
         check, violation = DiskCheck(int(line), directory, shim), ""
