@@ -32,3 +32,13 @@ def in_scratch(directory: Path, script: str) -> subprocess.CompletedProcess[str]
         timeout=HANGS_S,
         cwd="/",
     )
+
+
+def run_to_end(directory: Path, script: str) -> str:
+    """Run a script with `in_scratch`, assert that it reaches its end, and return its output and error output.
+
+    The script stops at the first failing line, so no line may use `&&`, and each `!` must be in parentheses.
+    """
+    done = in_scratch(directory, f"{script}\necho complete")
+    assert done.stdout.endswith("complete\n"), done.stdout + done.stderr[-3000:]
+    return done.stdout + done.stderr

@@ -1,4 +1,4 @@
-"""Seeded nights of backups on real file systems. tests/support/backup_schedules.py has the events and invariants."""
+"""Seeded nights of backups on real file systems. backup_schedules.py has the events and invariants."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_a_backup_is_made_or_check_warns_and_the_store_keeps_its_disk(offset: in
 
 
 def generate(*arguments: object) -> None:
-    script = f'ip link set lo up && exec "$0" -m support.backup_schedules {" ".join(map(str, arguments))}'
+    script = f'ip link set lo up && exec "$0" -m processes.foodctl.backup_schedules {" ".join(map(str, arguments))}'
     done = subprocess.run(
         [*NAMESPACES, "--net", "sh", "-c", script, sys.executable],
         env=os.environ | {"PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}"},

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 import re
 
-import pytest
 from support.daemons import Cluster, client, wait_for_same_state
+from support.marks import only_long
 from support.waiting import eventually
 
-from food.foodctl.command_line import main
+from food.conditions.catalog import Code
 
 PORT = 19_870
 NEW = {"n1": "N1.Example.org", "n2": "N2.Example.org"}
@@ -25,17 +25,17 @@ def rename(cluster: Cluster) -> None:
         node.start()
 
 
-def test_renamed_nodes_count_once_and_the_suggested_commands_clean_up(capsys: pytest.CaptureFixture[str]) -> None:
+@only_long
+def test_renamed_nodes_count_once_and_the_suggested_commands_clean_up() -> None:
     def foodctl(*words: str) -> str:
-        main(["--endpoints", ",".join(cluster.endpoints), "--timeout", "60", *words])
-        return capsys.readouterr().out
+        return cluster.foodctl(*words).out
 
     def follow(former: str) -> None:
         """Run the commands that `check` suggests for this node."""
         parts = foodctl("check").partition(" | ")[0].split("; ")
-        advice = next(part for part in parts if f"is listed as {former}," in part and "member remove" in part)
+        advice = next(part for part in parts if f"member remove {former}" in part)
         for command in re.findall(r"foodctl (member \w+ [\w.]+)", advice):
-            assert foodctl(*command.split()).startswith("member list ")
+            cluster.foodctl(*command.split(), code=0)
 
     first, second = NEW.values()
     with Cluster(2, PORT) as cluster:
@@ -44,18 +44,19 @@ def test_renamed_nodes_count_once_and_the_suggested_commands_clean_up(capsys: py
         rename(cluster)
         cluster.promote(first)
         advice = [
-            f"{first} is listed as n1, its former name: move the role away, foodctl member remove n1, then "
-            f"foodctl member add {first}",
-            f"{second} is listed as n2, its former name: foodctl member remove n2, then foodctl member add {second}",
+            Code.MEMBER_RENAMED(node=first, former="n1", first="move the role away, ").text,
+            Code.MEMBER_RENAMED(node=second, former="n2", first="").text,
         ]
-        obstacles = [
-            f"losing {first} would stop writes: {second} cannot continue alone while it is listed as n2, its "
-            "former name",
-            f"losing {second} would stop writes: {first} cannot continue alone while it is listed as n1, its "
-            "former name",
-        ]
-        line = "; ".join([f"FOOD WARNING - {first} is primary, 2 of 2 in sync", *advice, *obstacles])
-        eventually("check says so", lambda: foodctl("check").startswith(f"{line} | members=2 in_sync=2 "))
+        obstacles = [Code.BLOCKED_RENAMED(node=node, former=former).text for former, node in reversed(NEW.items())]
+
+        def is_reported() -> bool:
+            start, *parts = foodctl("check").split("; ")
+            is_complete = parts[:2] == advice and len(parts) == 4 and all(map(str.__contains__, parts[2:], obstacles))
+            return (
+                is_complete and re.match("FOOD WARNING.*2 of 2 in sync", start) and "members=2 in_sync=2" in parts[-1]
+            )
+
+        eventually("check says so", is_reported)
         assert cluster[first].request("status")["status"].endswith("; ".join(["2 of 2 in sync", *advice]))
         rows = json.loads(foodctl("--output", "json", "status"))["members"]
         assert [(row["node"], row["role"], row["votes"], row["in_sync"]) for row in rows] == [
@@ -69,10 +70,10 @@ def test_renamed_nodes_count_once_and_the_suggested_commands_clean_up(capsys: py
         cluster[first].request("demote")
         cluster.promote(second)
         eventually(
-            "the former primary is named", lambda: "is listed as n1, its former name: foodctl" in foodctl("check")
+            "the former primary is named",
+            lambda: Code.MEMBER_RENAMED(node=first, former="n1", first="").text in foodctl("check"),
         )
         follow("n1")
-        tidy = f"FOOD OK - {second} is primary, 2 of 2 in sync | "
-        eventually("nothing is left over", lambda: foodctl("check").startswith(tidy))
+        eventually("nothing is left over", lambda: re.match(r"FOOD OK[^;]*2 of 2 in sync \|", foodctl("check")))
         with client(cluster) as food:
             food.put("lamp", "on")

@@ -1,8 +1,8 @@
 """Generate nights of backups against a real agent, guardian and daemon, on real file systems.
 
-Run it as `python -m support.backup_schedules [--tour] SEED...`, as root and in private namespaces: it mounts over /etc,
-/run, /var/lib and /mnt. It prints one line for each seed that breaks an invariant, and then a summary. With --tour,
-each seed goes through all EVENTS in order.
+Run it as `python -m processes.foodctl.backup_schedules [--tour] SEED...`, as root and in private namespaces: it mounts
+over /etc, /run, /var/lib and /mnt. It prints one line for each seed that breaks an invariant, and then a summary. With
+--tour, each seed goes through all EVENTS in order.
 
 A seed chooses the node's clones, the directory, the free space, and what goes wrong each night. Invariants:
 - After a scheduled run, either a new verified backup is where the operator expects it, or `foodctl check` warns.
@@ -31,7 +31,6 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import NamedTuple
 
-from support.paths import ROOT
 from support.real_node import PORT, RealNode
 from support.waiting import HANG_TIMEOUT_S, eventually
 
@@ -50,13 +49,7 @@ LAYOUTS = (("food",), ("db",), ("db", "food"), ("a", "b"))  # the clones of a no
 NIGHTS = 5
 EVENTS = ("nothing", "unmount", "overlap", "name", "usage", "move", "export", "kill", "read-only", "squeeze", "one-off")
 # A failed backup's export stays open for 10 s. Nights follow each other so fast here that they would wait for that.
-DAEMON = f"""#!{sys.executable}
-import runpy, sys
-sys.path.insert(0, {str(ROOT)!r})
-import food.core.state.exports
-food.core.state.exports.EXPORTS_MAX = 1000
-runpy.run_module("food.daemon", run_name="__main__")
-"""
+DAEMON_CONSTANTS = {"food.core.state.exports.EXPORTS_MAX": 1000}
 
 
 class Violation(AssertionError):
@@ -139,10 +132,8 @@ class Node:
             node = stack.enter_context(closing(RealNode(Path(tempfile.mkdtemp(dir=SCRATCH)))))
             node.run_dir = Path("/run/food", clone)
             node.set_constants({"startup.start_check.EVERY_S": 0.05})
-            (node.directory / "daemon").write_text(DAEMON)
-            (node.directory / "daemon").chmod(0o755)
+            node.set_daemon_constants(DAEMON_CONSTANTS)
             node.environment |= {
-                "OCF_RESKEY_daemon": str(node.directory / "daemon"),
                 "FOOD_RUN_DIR": "/run/food",
                 "OCF_RESOURCE_INSTANCE": clone,
                 "OCF_RESKEY_data_dir": str(STORE_DISK / clone),
@@ -393,7 +384,7 @@ def isolate():
 
 
 def main(seeds, is_tour):
-    assert os.getpid() == 1, "run this in private namespaces, as tests/processes/test_backup_schedules.py does"
+    assert os.getpid() == 1, "run this in private namespaces, as test_backup_schedules.py does"
     isolate()
     events, failures = Counter(), Counter()
     for number, clones in enumerate(LAYOUTS):

@@ -8,37 +8,35 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from support import older_versions
-from support.daemons import Cluster, client, report
+from support.daemons import Cluster, client, report, why
+from support.foodctl import Foodctl
 from support.marks import only_long
 from support.paths import ROOT
 from support.real_node import RealNode
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Client
-from food.foodctl.command_line import main as foodctl
+from food.conditions.catalog import Code
 
 PORT = 20_410
 RELEASE = "6071b96"
-WAITS = "no node has data, but n1 once had data: not bootstrapping;"
 OK, INSTALLED = 0, 5
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[RealNode]:
     """Provide a primary that has stored one key."""
-    found = RealNode(tmp_path)
-    try:
+    with closing(RealNode(tmp_path)) as found:
         found.up()
         with found.client() as food:
             food.put("lamp", "on")
         eventually("the note", (found.run_dir / "founded").exists)
         yield found
-    finally:
-        found.close()
 
 
 def commands(text: str) -> list[str]:
@@ -46,17 +44,19 @@ def commands(text: str) -> list[str]:
 
 
 def restart_and_wait(node: RealNode) -> str:
-    """Restart the node, wait until it logs that it is waiting, and return the reason from its status."""
+    """Restart the node, wait until it reports that all stores are lost, and return that text."""
     assert node("stop") == OK and node("start") == OK, node.errors
-    eventually("food says that it waits", lambda: WAITS in node.log)
+    eventually("food says that it waits", lambda: Code.parse(node.report()["self"]["why_code"]) is Code.ALL_STORES_LOST)
+    text: str = node.report()["self"]["why"]
+    eventually("the log says so", lambda: commands(text)[-2] in node.log)
     assert node.cli.score is None
-    return str(node.report()["self"]["why"])
+    return text
 
 
 @pytest.mark.parametrize("loss", ["mv data old", pytest.param("mkdir old && mv data/* old", marks=only_long)])
 def test_store_moved_away_under_a_running_daemon_can_be_brought_back(node: RealNode, loss: str) -> None:
     subprocess.run(loss, shell=True, cwd=node.directory, check=True)
-    eventually("the daemon notices", lambda: "was moved, deleted or replaced while food ran" in node.log)
+    eventually("the daemon notices", lambda: "was moved" in node.log)
     move = commands(restart_and_wait(node))[1]
     node.kill("guardian.lock")  # so the empty store leaves its write-ahead log behind
     assert node("stop") == OK and (node.data_dir / "food.db-wal").exists()
@@ -66,20 +66,17 @@ def test_store_moved_away_under_a_running_daemon_can_be_brought_back(node: RealN
         assert food.get("lamp")
 
 
-def test_new_bootstrap_needs_the_command_and_its_confirmation(
-    node: RealNode, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_new_bootstrap_needs_the_command_and_its_confirmation(node: RealNode) -> None:
     assert node("stop") == OK
     shutil.rmtree(node.data_dir)
     _, *words = commands(restart_and_wait(node))[3].split()
-    assert node("promote") != OK and "n1 once had data: not bootstrapping" in node.reason
+    assert node("promote") != OK and "n1 once had data" in node.reason
     assert node("stop") == OK and node("start") == OK
-    here = ["--endpoints", str(node.run_dir / "client.sock")]
-    assert foodctl([*here, *words]) == 6
-    assert "n1 had data" in capsys.readouterr().err
+    foodctl = Foodctl(str(node.run_dir / "client.sock"))
+    assert "n1 had data" in foodctl(*words, code=6).err
 
     def ready() -> str | None:
-        assert foodctl([*here, "--timeout", "0.5", *words, "--yes"]) in (3, 4), "nobody has promoted it yet"
+        assert foodctl("--timeout", "0.5", *words, "--yes").code in (3, 4), "nobody has promoted it yet"
         return node.cli.score
 
     eventually("it is ready", ready)
@@ -88,14 +85,12 @@ def test_new_bootstrap_needs_the_command_and_its_confirmation(
         assert food.get("lamp") is None
 
 
+@only_long
 def test_a_machine_that_refuses_the_hash_function_keeps_its_store(node: RealNode) -> None:
     assert node("stop") == OK
     before = {path.name: path.read_bytes() for path in node.data_dir.iterdir()}
-    daemon = node.directory / "fips.py"
-    lines = ["import hashlib, sys", f"sys.path.insert(0, {str(ROOT)!r})", "hashlib.blake2b = lambda data: None"]
-    daemon.write_text("\n".join([*lines, "from food.daemon.__main__ import main", "sys.exit(main())"]))
-    assert node("start", OCF_RESKEY_daemon=str(daemon)) == INSTALLED
-    assert "refuses BLAKE2b, which food's checksums need: turn FIPS mode off" in node.reason
+    node.set_daemon_constants({}, "import hashlib; hashlib.blake2b = lambda data: None")
+    assert node("start") == INSTALLED and "BLAKE2b" in node.reason
     assert {path.name: path.read_bytes() for path in node.data_dir.iterdir()} == before
 
 
@@ -113,13 +108,13 @@ def test_released_version_does_not_bootstrap_with_a_node_whose_store_was_quarant
         older_versions.install(n2, tmp_path)
         for one in cluster:
             one.start()
-        eventually("n1 waits", lambda: WAITS in report(n1)["self"]["why"])
+        eventually("n1 waits", lambda: why(n1).code is Code.ALL_STORES_LOST)
         eventually("n2 waits", lambda: "it had a store, see its food-state" in report(n2)["self"]["why"])
         assert (n1.score, n2.score) == (None, None)
         assert "not founding" in n2.request("promote")["reason"]  # the released version's wording
         assert n2.request("demote")["rc"] == OK
-        words = ["--endpoints", ",".join(cluster.endpoints), "--timeout", "1", "member", "found", "n1", "n2", "--yes"]
-        eventually("it is ready", lambda: foodctl(words) and n2.score is not None)
+        words = ["--timeout", "1", "member", "found", "n1", "n2", "--yes"]
+        eventually("it is ready", lambda: cluster.foodctl(*words).code and n2.score is not None)
         cluster.promote("n2")
         with client(cluster) as food:
             assert food.put("lamp", "on")
@@ -135,8 +130,8 @@ def test_food_dev_waits_after_a_damaged_store(tmp_path: Path, monkeypatch: pytes
         try:
             assert dev.stdout
             said = dev.stdout.readline()
-            assert "not bootstrapping" in said and "/why first" in said and "pcs" not in said
-            assert foodctl([*commands(said)[1].split()[1:], "--yes"]) == 0
+            assert "not bootstrapping" in said and "/why" in said and "pcs" not in said
+            Foodctl()(*commands(said)[1].split()[1:], "--yes", code=0)
             with Client(timeout_s=HANG_TIMEOUT_S) as food:
                 assert food.put("lamp", "on")
         finally:

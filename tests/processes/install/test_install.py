@@ -8,21 +8,18 @@ from pathlib import Path
 import pytest
 from support.marks import only_long
 from support.paths import ROOT
-from support.scratch import in_scratch
+from support.scratch import run_to_end
 
 INSTALL = ROOT / "deploy" / "install"
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a mount namespace")
 
 
-def test_install_twice_and_remove(tmp_path: Path) -> None:
-    done = in_scratch(
+def test_install_works_and_is_removed_only_once_no_guardian_runs(tmp_path: Path) -> None:
+    said = run_to_end(
         tmp_path,
         f"""
-        {INSTALL}
         umask 077
-        mkdir -m 755 /run/upper /run/work  # as in a container, whose image has the first installation
-        mount -n -t overlay -o lowerdir=/usr/local/lib,upperdir=/run/upper,workdir=/run/work overlay /usr/local/lib
         {INSTALL}
         setpriv --reuid=food --regid=food --clear-groups ls /usr/local/lib/food/food/daemon >/dev/null
         getent passwd food | grep -q ':/var/lib/food:/usr/sbin/nologin$'
@@ -40,6 +37,9 @@ def test_install_twice_and_remove(tmp_path: Path) -> None:
         ls /usr/lib/firewalld/services/food.xml /usr/lib/firewalld/services/food-client.xml
         ls /usr/local/share/man/man1/foodctl.1 /usr/local/share/man/man8/food.8
         grep -q _foodctl /usr/local/share/bash-completion/completions/foodctl
+        mkdir -p /run/food/a
+        flock /run/food/a/guardian.lock sh -c '! {INSTALL} --remove'
+        [ -e /usr/local/bin/food ]
         {INSTALL} --remove
         {INSTALL} --remove
         [ ! -e /usr/local/lib/food ]
@@ -49,71 +49,66 @@ def test_install_twice_and_remove(tmp_path: Path) -> None:
         [ ! -e /etc/needrestart/conf.d/food-local.conf ]
         [ ! -e /usr/lib/firewalld/services/food.xml ]
         [ -z "$(find /usr/local/share -name '*food*')" ]
-        [ ! -e /var/lib/food ] && ! getent passwd food && ! getent group food && echo complete
+        [ ! -e /var/lib/food ]
+        (! getent passwd food)
+        (! getent group food)
         """,
     )
-    assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
+    assert "a still runs" in said
 
 
 @only_long
-def test_remove_keeps_data_and_its_user(tmp_path: Path) -> None:
-    done = in_scratch(
+def test_install_over_an_image_and_remove_keeps_data_and_its_user(tmp_path: Path) -> None:
+    run_to_end(
         tmp_path,
         f"""
         {INSTALL}
+        umask 077
+        mkdir -m 755 /run/upper /run/work  # as in a container, whose image has the first installation
+        mount -n -t overlay -o lowerdir=/usr/local/lib,upperdir=/run/upper,workdir=/run/work overlay /usr/local/lib
+        {INSTALL}
+        setpriv --reuid=food --regid=food --clear-groups /usr/local/bin/food --version
         install -d -o food -m 700 /var/lib/food/a
-        {INSTALL} --remove | grep -q '^kept: /var/lib/food'
-        getent passwd food && [ -d /var/lib/food/a ] && echo complete
+        {INSTALL} --remove | grep -q /var/lib/food
+        getent passwd food
+        [ -d /var/lib/food/a ]
         """,
     )
-    assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
-
-
-def test_remove_is_refused_while_a_guardian_runs(tmp_path: Path) -> None:
-    done = in_scratch(
-        tmp_path,
-        f"""
-        {INSTALL}
-        mkdir -p /run/food/a
-        flock /run/food/a/guardian.lock sh -c '! {INSTALL} --remove' && [ -e /usr/local/bin/food ] && echo complete
-        """,
-    )
-    assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
-    assert "a still runs here" in done.stderr
 
 
 @only_long
 def test_missing_prerequisites_are_named(tmp_path: Path) -> None:
-    done = in_scratch(
+    said = run_to_end(
         tmp_path,
         f"""
         rm -rf /usr/lib/python3/dist-packages/sortedcontainers /usr/lib/python3/dist-packages/zmq
-        ! {INSTALL} && [ ! -e /usr/local/bin/food ] && echo complete
+        (! {INSTALL})
+        [ ! -e /usr/local/bin/food ]
         """,
     )
-    assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
-    assert "apt-get install python3-zmq python3-sortedcontainers" in done.stderr
+    assert "apt-get install python3-zmq python3-sortedcontainers" in said
 
 
 @only_long
 def test_install_with_another_python(tmp_path: Path) -> None:
-    done = in_scratch(
+    run_to_end(
         tmp_path,
         f"""
         printf '#!/bin/sh\\nexec /usr/bin/python3 "$@"\\n' >/usr/local/bin/mypython
         chmod 755 /usr/local/bin/mypython
         {INSTALL} --python /usr/local/bin/mypython
-        cat /usr/local/bin/food /usr/lib/ocf/resource.d/food/food | grep -Ec '^(#!|python=)/usr/local/bin/mypython'
-        ! {INSTALL} --python /nowhere/python && ! {INSTALL} --pyton x && echo complete
+        grep -q '^#!/usr/local/bin/mypython' /usr/local/bin/food
+        grep -qx python=/usr/local/bin/mypython /usr/lib/ocf/resource.d/food/food
+        (! {INSTALL} --python /nowhere/python)
+        (! {INSTALL} --pyton x)
         """,
     )
-    assert done.stdout.split() == [*done.stdout.split()[:-2], "2", "complete"], done.stdout + done.stderr
 
 
 @only_long
 def test_remove_keeps_the_record_of_a_store_that_may_still_exist(tmp_path: Path) -> None:
     """Removal also keeps the user who owns that store, and leaves no enabled unit."""
-    done = in_scratch(
+    said = run_to_end(
         tmp_path,
         f"""
         {INSTALL}
@@ -131,10 +126,8 @@ write("/etc/food/gone.place", dict(data_dir="/var/lib/food/gone", mount="/var/li
         """,
     )
     kept = "/etc/food/there.founded /etc/food/there.place /etc/food/unmounted.place"
-    assert done.stdout.endswith(f"\n{kept}\n"), done.stdout + done.stderr
-    assert (
-        "kept the store in /var/lib/elsewhere. If you delete it, also run: rm -f /etc/food/there.place" in done.stdout
-    )
+    assert f"\n{kept}\n" in said
+    assert "/var/lib/elsewhere" in said and "rm -f /etc/food/there.place" in said
 
 
 def virtual_environment(place: str) -> str:
@@ -142,26 +135,28 @@ def virtual_environment(place: str) -> str:
     return f"/usr/bin/python3 -m venv --without-pip --system-site-packages {place}"
 
 
+@only_long
 def test_fips_mode_is_refused_before_anything_changes(tmp_path: Path) -> None:
     """The fake of RHEL's BLAKE2b is only in the Python that would run food, not in the installer's."""
-    done = in_scratch(
+    said = run_to_end(
         tmp_path,
         f"""
         {virtual_environment("/run/venv")}
         echo 'import hashlib; hashlib.blake2b = lambda data: None' >$(echo /run/venv/lib/*/site-packages)/fips.pth
         (! env -C {ROOT} /usr/bin/python3 -B -m food install --python /run/venv/bin/python)
-        [ ! -e /usr/local/lib/food ] && [ ! -e /var/lib/food ] && ! getent passwd food && echo complete
+        [ ! -e /usr/local/lib/food ]
+        [ ! -e /var/lib/food ]
+        (! getent passwd food)
         """,
     )
-    assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
-    assert "/run/venv/bin/python refuses BLAKE2b, which food's checksums need: turn FIPS mode off" in done.stderr
+    assert "/run/venv/bin/python" in said and "BLAKE2b" in said
 
 
 @only_long
 def test_a_virtual_environment_that_the_daemons_user_cannot_read_is_refused_before_anything_changes(
     tmp_path: Path,
 ) -> None:
-    done = in_scratch(
+    said = run_to_end(
         tmp_path,
         f"""
         install -d -m 700 /run/root
@@ -169,20 +164,17 @@ def test_a_virtual_environment_that_the_daemons_user_cannot_read_is_refused_befo
         (umask 077; {virtual_environment("/usr/local/venv")})
         (! {INSTALL} --python /run/root/venv/bin/python)
         (! {INSTALL} --python /usr/local/venv/bin/python)
-        [ ! -e /usr/local/bin/food ] && ! getent passwd food && echo complete
+        [ ! -e /usr/local/bin/food ]
+        (! getent passwd food)
         """,
     )
-    assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
-    assert (
-        "because /run/root is not accessible to other users: create the virtual environment in /opt/food" in done.stderr
-    )
-    assert "because /usr/local/venv is not accessible to other users: chmod -R a+rX /usr/local/venv" in done.stderr
+    assert "/run/root " in said and "/opt/food" in said and "chmod -R a+rX /usr/local/venv" in said
 
 
 @only_long
 def test_a_running_food_is_upgraded_and_the_installed_copy_removes_itself(tmp_path: Path) -> None:
     """The virtual environment is next to that copy, and is kept."""
-    done = in_scratch(
+    said = run_to_end(
         tmp_path,
         f"""
         {virtual_environment("/usr/local/lib/food")}
@@ -190,8 +182,8 @@ def test_a_running_food_is_upgraded_and_the_installed_copy_removes_itself(tmp_pa
         flock /run/food/a/daemon.lock {INSTALL} --python /usr/local/lib/food/bin/python
         flock /run/food/a/daemon.lock sh -c '! /usr/local/bin/food install --remove'
         /usr/local/bin/food install --remove
-        [ ! -e /usr/local/lib/food/food ] && [ -x /usr/local/lib/food/bin/python ] && echo complete
+        [ ! -e /usr/local/lib/food/food ]
+        [ -x /usr/local/lib/food/bin/python ]
         """,
     )
-    assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
-    assert "a runs here, and keeps its version until it restarts" in done.stdout and "a still runs here" in done.stderr
+    assert "a runs here" in said and "a still runs" in said

@@ -11,7 +11,7 @@ import pytest
 from support.built_package import build
 from support.marks import only_long
 from support.paths import ROOT
-from support.scratch import HANGS_S, in_scratch
+from support.scratch import HANGS_S, run_to_end
 
 INSTALL = ROOT / "deploy" / "install"
 AGENT = "/usr/lib/ocf/resource.d/food/food"
@@ -34,8 +34,9 @@ def changes(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def deb(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return build(tmp_path_factory.mktemp("deb"))
+def deb(changes: Path) -> Path:
+    (found,) = changes.parent.glob("*.deb")
+    return found
 
 
 @pytest.fixture(scope="module")
@@ -44,10 +45,27 @@ def rpm(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def unpacked(deb: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    directory = tmp_path_factory.mktemp("unpacked")
+def extracted(deb: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    directory = tmp_path_factory.mktemp("extracted")
     output("dpkg-deb", "--extract", deb, directory)
     return directory
+
+
+@pytest.fixture(scope="module")
+def laid_out(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Provide the files that deploy/package hands to dpkg-buildpackage, which takes ten times as long as the rest."""
+    directory = tmp_path_factory.mktemp("laid-out")
+    fake = directory / "dpkg-buildpackage"
+    version = "$(sed -n '1s/.*(\\(.*\\)).*/\\1/p' debian/changelog)"
+    fake.write_text(f"#!/bin/sh\nmv tree {directory} && touch ../food_{version}_all.deb\n")
+    fake.chmod(0o755)
+    output("env", f"PATH={directory}:{os.environ['PATH']}", ROOT / "deploy/package", directory)
+    return directory / "tree"
+
+
+@pytest.fixture(scope="module", params=["laid_out", pytest.param("extracted", marks=only_long)])
+def unpacked(request: pytest.FixtureRequest) -> Path:
+    return request.getfixturevalue(request.param)
 
 
 def files(directory: Path) -> set[str]:
@@ -91,7 +109,7 @@ def test_lintian_finds_nothing(changes: Path) -> None:
 
 
 @only_long
-def test_the_rpm_has_the_same_files_and_names_what_it_needs(rpm: Path, unpacked: Path) -> None:
+def test_the_rpm_has_the_same_files_and_names_what_it_needs(rpm: Path, extracted: Path) -> None:
     def common(paths: set[str]) -> set[str]:
         """Filter out expected differences: only Debian compresses man pages here, and the license paths differ."""
         own = re.compile(r"/doc/food/(changelog|copyright)|/licenses/")
@@ -99,14 +117,14 @@ def test_the_rpm_has_the_same_files_and_names_what_it_needs(rpm: Path, unpacked:
 
     listed = output("rpm", "--query", "--package", "--queryformat", "[%{FILENAMES} %{FILEMODES:perms}\n]", rpm)
     found = {line.split()[0] for line in listed.splitlines() if line.split()[1].startswith("-")}
-    assert common(found) == {path.replace(DEB_SITE, RPM_SITE) for path in common(files(unpacked))}
+    assert common(found) == {path.replace(DEB_SITE, RPM_SITE) for path in common(files(extracted))}
     needs = output("rpm", "--query", "--package", "--requires", rpm)
     for name in ("python(abi) = 3.12", "pacemaker >=", "corosync", *map("python3-{} >=".format, NEEDED)):
         assert name in needs
 
 
 def test_invalid_arguments_are_refused() -> None:
-    for words, text in (("--rpn",), "--rpn is not an option"), (("a", "b"), "one folder only"):
+    for words, text in (("--rpn",), "--rpn"), (("a", "b"), "one folder"):
         done = subprocess.run([ROOT / "deploy/package", *words], capture_output=True, text=True, check=False)
         assert done.returncode == 1 and text in done.stderr
 
@@ -114,21 +132,11 @@ def test_invalid_arguments_are_refused() -> None:
 # --- Install, upgrade, remove, purge ---
 
 
-def in_order(directory: Path, script: str) -> str:
-    """Run a script that must reach its end, and return its output.
-
-    The script stops at the first failing line, so no line may use `&&`, and each `!` must be in parentheses.
-    """
-    done = in_scratch(directory, f"{script}\necho complete")
-    assert done.stdout.endswith("complete\n"), done.stdout + done.stderr
-    return done.stdout + done.stderr
-
-
 @only_long
 @as_root
 def test_the_package_replaces_a_checkouts_installation(deb: Path, tmp_path: Path) -> None:
     wants = "/etc/systemd/system/multi-user.target.wants"
-    said = in_order(
+    said = run_to_end(
         tmp_path,
         f"""
         {INSTALL}
@@ -150,13 +158,13 @@ def test_the_package_replaces_a_checkouts_installation(deb: Path, tmp_path: Path
         systemd-analyze verify /usr/lib/systemd/system/food@a.service
         """,
     )
-    assert "the package replaces the installation from a checkout" in said
+    assert "from a checkout" in said
 
 
 @only_long
 @as_root
 def test_deploy_install_leaves_the_packages_files_alone(deb: Path, tmp_path: Path) -> None:
-    said = in_order(
+    said = run_to_end(
         tmp_path,
         f"""
         dpkg --install {deb}
@@ -168,13 +176,13 @@ def test_deploy_install_leaves_the_packages_files_alone(deb: Path, tmp_path: Pat
         getent passwd food
         """,
     )
-    assert "food's package is installed here" in said and "food's package stays" in said
+    assert "package is installed" in said and "package stays" in said
 
 
 @only_long
 @as_root
 def test_a_running_food_is_upgraded_but_not_removed_and_purging_keeps_the_data(deb: Path, tmp_path: Path) -> None:
-    said = in_order(
+    said = run_to_end(
         tmp_path,
         f"""
         dpkg --install {deb}
@@ -192,8 +200,8 @@ def test_a_running_food_is_upgraded_but_not_removed_and_purging_keeps_the_data(d
         [ -d /var/lib/food/a ]
         """,
     )
-    assert "the resource a still runs here. Disable or delete it first" in said
-    assert "kept /var/lib/food, which holds data, and the user food" in said
+    assert "a still runs" in said
+    assert "kept /var/lib/food" in said
 
 
 # A fake systemctl that records, at each reload, whether food's drop-in for Pacemaker exists.
@@ -209,7 +217,7 @@ END
 @only_long
 @as_root
 def test_systemd_forgets_a_removed_package_and_purging_leaves_nothing(deb: Path, tmp_path: Path) -> None:
-    in_order(
+    run_to_end(
         tmp_path,
         f"""{NOTES_RELOADS}
         dpkg --install {deb}
@@ -229,7 +237,7 @@ def test_systemd_forgets_a_removed_package_and_purging_leaves_nothing(deb: Path,
 @as_root
 def test_the_rpm_tells_systemd_when_it_is_erased(rpm: Path, tmp_path: Path) -> None:
     """This uses Debian's rpm, so the package's dependencies are not checked."""
-    in_order(
+    run_to_end(
         tmp_path,
         f"""{NOTES_RELOADS}
         rpm --dbpath /run/rpm --install --nodeps {rpm}

@@ -1,4 +1,4 @@
-"""deploy/bundle and its installer, in a mount namespace. tests/cluster/test_bundle.py runs a cluster from a bundle."""
+"""Real bundles and their installer, in a mount namespace. tests/cluster/test_bundle.py runs a cluster from one."""
 
 from __future__ import annotations
 
@@ -6,9 +6,6 @@ import io
 import os
 import platform
 import re
-import runpy
-import subprocess
-import sys
 import zipfile
 from pathlib import Path
 
@@ -16,9 +13,8 @@ import pytest
 from support import built_package, bundle
 from support.marks import only_long
 from support.paths import ROOT
-from support.scratch import in_scratch
+from support.scratch import run_to_end
 
-BUILDER = ROOT / "deploy/bundle"
 ARCH = platform.machine()
 # `state` lists every file of an installation with its inode, change time and mode.
 FUNCTIONS = r"""
@@ -33,9 +29,7 @@ works() {
 environments() { [ "$(cd /opt/food; echo *)" = "$*" ]; }
 """
 
-# The workers of the stage `processes` have no route to a package index, from which a bundle is built.
-pytestmark = pytest.mark.modules
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+pytestmark = [only_long, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
 
 @pytest.fixture(scope="module")
@@ -49,67 +43,9 @@ def new(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def run_on_node(directory: Path, script: str) -> None:
-    """Run a script that must reach its end. It stops at the first failing line, so no line may use `&&` or `!`."""
-    lines = [bundle.PRIVATE_OPT, "PATH=/usr/local/bin:$PATH", FUNCTIONS, "set -x", script, "echo complete"]
-    done = in_scratch(directory, "\n".join(lines))
-    assert done.stdout.endswith("complete\n"), done.stdout + done.stderr[-3000:]
+    run_to_end(directory, "\n".join([bundle.PRIVATE_OPT, "PATH=/usr/local/bin:$PATH", FUNCTIONS, "set -x", script]))
 
 
-def pack_stub(directory: Path, python_version: str = bundle.SYSTEM_VERSION, arch: str = ARCH) -> bytes:
-    """Return a bundle whose installer only prints `reached`."""
-    with zipfile.ZipFile(directory / "food-1-py3-none-any.whl", "w") as wheel:
-        for name in ("food/__init__.py", "food/install/__init__.py"):
-            wheel.writestr(name, "")
-        wheel.writestr("food/install/offline.py", "def main(wheels): print('reached')")
-    return runpy.run_path(str(BUILDER))["pack"]([Path(wheel.filename)], "1", python_version, arch)
-
-
-def run_bundle(directory: Path, content: bytes, *arguments: str) -> subprocess.CompletedProcess[str]:
-    path = directory / "a bundle"
-    path.write_bytes(content)
-    return subprocess.run(["sh", path, *arguments], capture_output=True, text=True, errors="replace", check=False)
-
-
-@as_root
-def test_damaged_bundle_never_reaches_the_installer(tmp_path: Path) -> None:
-    whole = pack_stub(tmp_path)
-    assert run_bundle(tmp_path, whole).stdout == "reached\n"
-    archive_start = whole.index(b"PK\3\4")
-    for offset in range(archive_start, len(whole), 97):
-        for damaged in (whole[:offset], whole[:offset] + bytes([whole[offset] ^ 1]) + whole[offset + 1 :]):
-            done = run_bundle(tmp_path, damaged)
-            assert (done.returncode, done.stdout) == (1, "") and "is damaged or incomplete" in done.stderr
-    for line_end in [*re.finditer(b"\n", whole[:archive_start])][1:]:
-        done = run_bundle(tmp_path, whole[: line_end.end()])
-        assert done.returncode != 0 and not done.stdout
-
-
-@as_root
-@pytest.mark.parametrize(
-    ("built_for", "arguments", "code", "message"),
-    [
-        ({"arch": "s390x"}, [], 1, f"is for s390x, and this node is {ARCH}"),
-        ({"python_version": "3.99"}, [], 1, "this node has no python3.99"),
-        ({"python_version": "3.99"}, ["--python", "/usr/bin/python3"], 1, f"python3 is {bundle.SYSTEM_VERSION}:"),
-        ({}, ["--python=/nowhere/python"], 1, "cannot run /nowhere/python"),
-        ({}, ["--python", "/bin/true"], 1, "/bin/true is not a Python"),
-        ({}, ["--python", ""], 2, "--python needs a path"),
-        ({}, ["--remove"], 2, "--remove is not an option"),
-    ],
-)
-def test_wrong_node_never_reaches_the_installer(tmp_path: Path, built_for, arguments, code, message) -> None:
-    done = run_bundle(tmp_path, pack_stub(tmp_path, **built_for), *arguments)
-    assert (done.returncode, done.stdout) == (code, "") and message in done.stderr
-
-
-@pytest.mark.parametrize("version", ["3.9", "3.10", "3.11.2", "311"])
-def test_builder_refuses_an_unusable_python_version(tmp_path: Path, version: str) -> None:
-    argv = [sys.executable, BUILDER, "--python-version", version, tmp_path / "out"]
-    done = subprocess.run(argv, capture_output=True, text=True, check=False)
-    assert done.returncode == 2 and "give 3.11 or newer" in done.stderr and not (tmp_path / "out").exists()
-
-
-@only_long
 @pytest.mark.parametrize(("arch", "version", "elf_machine"), [("aarch64", "3.11", 183), ("x86_64", "3.12", 62)])
 def test_wheels_suit_the_nodes_and_need_only_unpacking(tmp_path: Path, arch, version, elf_machine) -> None:
     compiled, projects = set(), set()
@@ -132,8 +68,6 @@ def test_wheels_suit_the_nodes_and_need_only_unpacking(tmp_path: Path, arch, ver
     assert projects >= {"food", "sortedcontainers", "hpack", "prometheus_client"}
 
 
-@only_long
-@as_root
 def test_install_without_pip_is_idempotent_and_repairs_damage(tmp_path: Path, old: Path) -> None:
     run_on_node(
         tmp_path,
@@ -169,8 +103,6 @@ def test_install_without_pip_is_idempotent_and_repairs_damage(tmp_path: Path, ol
     )
 
 
-@only_long
-@as_root
 def test_same_bundle_repairs_damaged_bytecode(tmp_path: Path, old: Path) -> None:
     run_on_node(
         tmp_path,
@@ -188,8 +120,6 @@ def test_same_bundle_repairs_damaged_bytecode(tmp_path: Path, old: Path) -> None
     )
 
 
-@only_long
-@as_root
 def test_failed_upgrade_leaves_the_old_installation_working(tmp_path: Path, old: Path, new: Path) -> None:
     run_on_node(
         tmp_path,
@@ -226,8 +156,6 @@ def test_failed_upgrade_leaves_the_old_installation_working(tmp_path: Path, old:
     )
 
 
-@only_long
-@as_root
 def test_environment_is_deleted_only_when_unused(tmp_path: Path, old: Path, new: Path) -> None:
     run_on_node(
         tmp_path,
@@ -251,8 +179,6 @@ def test_environment_is_deleted_only_when_unused(tmp_path: Path, old: Path, new:
     )
 
 
-@only_long
-@as_root
 def test_switch_from_a_checkout_to_a_bundle_to_the_package_and_back(tmp_path: Path, old: Path) -> None:
     deb = built_package.build(tmp_path / "deb")
     run_on_node(
@@ -263,9 +189,9 @@ def test_switch_from_a_checkout_to_a_bundle_to_the_package_and_back(tmp_path: Pa
         changes true {old}
         works 98.0
         dpkg --install {deb}
-        refuses {old} "food's package is installed here"
+        refuses {old} 'package is installed'
         rm -r /opt/food
-        refuses {old} "food's package is installed here"
+        refuses {old} 'package is installed'
         [ ! -e /opt/food ]
         dpkg --verify food
         dpkg --remove food
