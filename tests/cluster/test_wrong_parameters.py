@@ -9,7 +9,7 @@ from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
-# A wrong value for each reloadable parameter. tests/processes/test_wrong_parameters.py checks the fallbacks.
+# A wrong value for each reloadable parameter. tests/processes/agent checks the fallbacks.
 WRONG = {
     "key_file": "/etc/food-kye",
     "plaintext": "off",

@@ -1,6 +1,6 @@
 """Tests for supervising the gateway (food/guardian/gateway_process.py).
 
-tests/processes/test_guardian.py runs a real gateway.
+tests/processes/guardian runs a real gateway.
 """
 
 from __future__ import annotations

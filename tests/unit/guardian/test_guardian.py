@@ -1,6 +1,6 @@
 """Tests for single steps of the guardian's loop (food/guardian/guardian.py).
 
-tests/processes/test_guardian.py runs the whole loop.
+tests/processes/guardian runs the whole loop.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Tests for `food install` into a staging root, and for the wheel. tests/processes/test_install.py uses full nodes."""
+"""Tests for `food install` into a staging root, and for the wheel. tests/processes/install uses full nodes."""
 
 import ast
 import os
