@@ -338,25 +338,42 @@ def test_different_versions(pair: Cluster) -> None:
 
 
 @only_long
-def test_a_certificate_near_its_end(pair: Cluster, tmp_path: Path) -> None:
+def test_a_certificate_near_its_end_and_an_open_etcd_port(pair: Cluster, tmp_path: Path) -> None:
     issue(tmp_path, "127.0.0.1")  # for two days
     lasting = ["openssl", "req", "-x509", "-key", "node.key", "-subj", "/CN=node", "-days", "90", "-out", "new.pem"]
     subprocess.run(lasting, cwd=tmp_path, check=True)
     for node in pair.hosts:
         for name in ("node.pem", "node.key", "new.pem"):
             pair.lab.run(node, ["tee", f"/etc/{name}"], input=(tmp_path / name).read_text())
-    update = ("pcs", "resource", "update", RESOURCE)
     files = ("etcd_cert=/etc/node.pem", "etcd_key=/etc/node.key", "etcd_ca=/etc/new.pem")
-    pair.operator(*update, "etcd_port=2379", "etcd_local=group", *files, "--wait")
-    command = doctor.wait_only_finding(pair, "warning certificate").command
+    pair.operator("pcs", "resource", "update", RESOURCE, "etcd_port=2379", *files)
+    pair.wait(lambda: all(pair.runs_with(node, "etcd_port") for node in pair.hosts), "the restarts")
+    pair.settle()
+    commands = {one.name: one.command for one in doctor.report(pair).findings if one.level == "warning"}
     for node in pair.hosts:
-        pair.operator("sh", "-ec", command.replace("NEW_FILE", "/etc/new.pem"), node=node)
-    pair.operator(*update, "etcd_local=", "--wait")
-    pair.operator("sh", "-ec", f"{doctor.wait_only_finding(pair, 'warning etcd-open').command} --wait")
+        pair.sh(node, commands["certificate"].replace("NEW_FILE", "/etc/new.pem"))
+    pair.sh("n1", f"{commands['etcd-open']} && crm_resource --wait")
     assert_mended(pair)
 
 
 # --- Corosync's configuration ---
+
+
+@only_long
+def test_the_quorum_options_of_two_nodes_are_read_from_corosync(pair: Cluster) -> None:
+    def set_options(lines: str) -> None:
+        edit = rf"/two_node\|wait_for_all/d; s/provider: corosync_votequorum/&\n{lines}/"
+        for node in pair.hosts:
+            pair.operator("sed", "-i", edit, layout.COROSYNC_CONF, node=node)
+        pair.operator("corosync-cfgtool", "-R")
+
+    try:
+        for lines, expected in (("", "no-two-node"), (r"two_node: 1\nwait_for_all: 0", "no-wait-for-all")):
+            set_options(lines)
+            assert not doctor.wait_only_finding(pair, f"danger {expected}").command
+    finally:
+        set_options("two_node: 1")
+    assert_mended(pair)
 
 
 def change_corosync(cluster: Cluster, *command: str) -> None:
@@ -371,18 +388,6 @@ def change_corosync(cluster: Cluster, *command: str) -> None:
 
 def on_the_file(command: str) -> list[str]:
     return ["pcs", "--corosync_conf", layout.COROSYNC_CONF, *shlex.split(command)[1:]]
-
-
-@only_long
-def test_the_quorum_options_of_two_nodes_are_read_from_corosync(pair: Cluster) -> None:
-    both = r"/two_node\|wait_for_all/d; s/provider: corosync_votequorum/&\n%s/"
-    try:
-        for options, expected in (("", "no-two-node"), (r"two_node: 1\nwait_for_all: 0", "no-wait-for-all")):
-            change_corosync(pair, "sed", "-i", both % options, layout.COROSYNC_CONF)
-            assert not doctor.wait_only_finding(pair, f"danger {expected}").command
-    finally:
-        change_corosync(pair, "sed", "-i", both % "two_node: 1", layout.COROSYNC_CONF)
-    assert_mended(pair)
 
 
 @contextlib.contextmanager
