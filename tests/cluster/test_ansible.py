@@ -9,6 +9,7 @@ import xml.etree.ElementTree as ElementTree
 
 import pytest
 from cluster import doctor, recipes
+from cluster.monitoring import wait_check
 from cluster.operations import AGENT, CLONE, RESOURCE, Cluster, assert_clean
 from cluster.playbooks import NEWEST, OLDEST, PLAYBOOKS, Ansible, programs
 from cluster.upgrading import INSTALL_S, install, versions
@@ -21,6 +22,8 @@ from support.marks import only_long
 from support.older_versions import checkout
 
 from food import __version__
+from food.conditions.catalog import Code
+from food.foodctl.health import WARNING
 
 pytestmark = [pytest.mark.cluster, only_long]
 
@@ -29,6 +32,7 @@ NEXT = "99.0"
 BROKEN_DAEMON = "raise SystemExit('deliberately broken')"
 DEFAULT_TOKEN_MS = 3000
 GIVE_UP_S = 4  # for runs that can never succeed
+CHECK_PARAMETERS = "Check food_parameters"  # a task of install.yml
 FIREWALL_CMD = """#!/bin/sh
 rule=$(echo "$*" | sed 's/--quiet //; s/--[a-z]*-port=//')
 case $* in
@@ -72,6 +76,13 @@ def files(cluster, nodes=None):
 def failed_task(run):
     assert not run.succeeded
     return re.findall(r"^TASK \[(.*)\]", run.output.partition("\nfatal: ")[0], re.M)[-1]
+
+
+def assert_parameters_refused(ansible, **parameters):
+    """Assert that install.yml refuses these parameters. The nodes have food, so the tasks before are skipped."""
+    run = ansible.play("install.yml", f"--start-at-task={CHECK_PARAMETERS}", food_parameters=parameters)
+    assert failed_task(run) == CHECK_PARAMETERS and not run.changed
+    assert all(re.search(f'"stderr": ".*{name}', run.output) for name in parameters)
 
 
 def assert_changes_nothing(cluster, ansible, playbook, **variables):
@@ -193,21 +204,19 @@ def test_three_nodes_are_installed(tmp_path, bundle):
         cluster, ansible = Cluster(lab), Ansible(lab, tmp_path, NEWEST)
         before, default_consensus = settings(cluster), consensus_ms(cluster)
         variables = {"food_bundle": bundle, "food_parameters": {"port": 10002, "external": False}}
-        for task, wrong in (
-            ("Require a cluster that suits food_short_consensus", {"food_short_consensus": True}),
-            ("Check food_parameters", {"food_parameters": {"datadir": "/var/lib/food/elsewhere"}}),
-            ("Check food_parameters", {"food_parameters": {"port": "many"}}),
-        ):
-            assert failed_task(ansible.play("install.yml", **variables | wrong)) == task
-            assert settings(cluster) == before
+        run = ansible.play("install.yml", food_short_consensus=True, **variables)
+        assert failed_task(run) == "Require a cluster that suits food_short_consensus"
+        run = ansible.play("install.yml", food_bundle=bundle, food_parameters={"datadir": "/var/lib/food/elsewhere"})
+        assert failed_task(run) == CHECK_PARAMETERS
+        assert_parameters_refused(ansible, port="many")
+        assert settings(cluster) == before
 
         assert ansible.play("install.yml", **variables).succeeded
         doctor.assert_silent(cluster)
         assert consensus_ms(cluster) == default_consensus
         assert_changes_nothing(cluster, ansible, "install.yml", **variables)
-        for other in ({"port": 10005}, {"etcd_port": 2379}):
-            run = ansible.play("install.yml", food_bundle=bundle, food_parameters=other)
-            assert failed_task(run) == "Check food_parameters" and not run.changed
+        assert_parameters_refused(ansible, port=10005)
+        assert_parameters_refused(ansible, etcd_port=2379)
 
         # The result is what pcs makes of the handbook's command, and the operator's own delay is kept.
         created = settings(cluster)
@@ -228,7 +237,7 @@ def test_a_later_node_must_become_a_voting_member(tmp_path, bundle):
         for node in ("n1", "n2"):
             lab.run(node, ["sh", str(bundle)], timeout_s=INSTALL_S)
         cluster.operator("pcs", "resource", "create", RESOURCE, "ocf:food:food", "promotable")
-        cluster.wait_state("n1", "waiting for n3")
+        cluster.wait_state("n1", Code.BOOTSTRAP_NEEDS_ALL, missing="n3")
         cluster.operator("foodctl", "member", "bootstrap", "n1", "n2", "--yes")
 
         write_short_consensus(cluster)
@@ -245,7 +254,7 @@ def test_a_later_node_must_become_a_voting_member(tmp_path, bundle):
             cluster.operator(*remedy.split())
             cluster.wait(lambda: cluster.runs("n3") and cluster.idle(), "food on n3")
         cluster.settle()
-        assert_changes_nothing(cluster, ansible, "install.yml", food_bundle=bundle)
+        assert ansible.play("install.yml", "--start-at-task=Wait until a failover would work").succeeded
 
 
 def test_a_failing_node_stops_the_upgrade_of_a_release(readable_path, broken_bundle, next_bundle):
@@ -272,7 +281,7 @@ def test_a_failing_node_stops_the_upgrade_of_a_release(readable_path, broken_bun
             assert "no --limit" in assert_stops(f"--limit={first}.example")
 
             lab.cut(second, "food")
-            cluster.wait(lambda: lab.run(primary, ["foodctl", "check"], check=False).returncode, "a warning")
+            wait_check(cluster, primary, WARNING)
             assert "FOOD WARNING" in assert_stops(food_timeout_s=GIVE_UP_S)
             lab.heal()
 

@@ -61,6 +61,7 @@ def test_nodes_are_installed_and_upgraded_offline_and_fail_over(readable_path, v
             assert f"/opt/food/bundle-2/lib/python{version}/site-packages/zmq/" in (
                 cluster.operator("cat", f"/proc/{pid}/maps", node=first)
             )
+            cluster.wait_failover_ready()
             lab.kill(first)
             second = cluster.wait_primary_not(first)
             wait_served(cluster, load)

@@ -235,6 +235,7 @@ def test_one_of_three_nodes_gets_quorum_without_pcs(settled: Cluster) -> None:
 
 @only_long
 def test_a_failover_is_no_outage(pair: Cluster) -> None:
+    pair.wait_failover_ready()
     victim, survivor = victim_and_survivor(pair, "primary")
     pair.kill(victim)
     found = doctor.report(pair, "--timeout=90", node=survivor).findings
@@ -439,6 +440,7 @@ def test_two_nodes_with_a_quorum_device(pair: Cluster) -> None:
             assert all("quorum_device" in terms for terms in assert_mended(cluster).pause_terms().values())
             recipes.move_role(lab, RESOURCE, "n1")
             cluster.settle()
+            cluster.wait_failover_ready()
             lab.kill("n1")
             lab.wait_fenced("n1", PATIENT_S)
             cluster.wait_alone("n2")

@@ -1,11 +1,11 @@
 """Tests problems that Pacemaker does not notice: either writes continue, or every tool reports why not."""
 
 import contextlib
+import re
 
 import pytest
-from cluster import doctor
-from cluster.monitoring import wait_check, wait_condition
-from cluster.operations import assert_clean, new_cluster
+from cluster.monitoring import wait_check
+from cluster.operations import assert_clean, new_cluster, pattern_of
 from cluster.pairs import victim_and_survivor, wait_served
 from support.marks import only_long
 
@@ -31,17 +31,16 @@ def two(lab_of_two):
     wait_check(lab_of_two, "n1", OK, "2 of 2 in sync")
 
 
-def wait_output(cluster, node, script, text):
-    cluster.wait(lambda: text in cluster.sh(node, script, check=False), f"{text!r} from {script}")
+def wait_output(cluster, node, script, pattern):
+    cluster.wait(lambda: re.search(pattern, cluster.sh(node, script, check=False)), f"{pattern!r} from {script}")
 
 
 def wait_told(cluster, node, level, code):
-    """Wait until status, check, the doctor, the metrics and crm_mon all show a condition."""
-    text = wait_condition(cluster, node, code)
-    wait_check(cluster, node, level, text)
-    assert any(text in finding.line() for finding in doctor.report(cluster, "--timeout=3", node=node).findings)
+    """Wait until the metrics, check, status, the doctor and crm_mon all show a condition."""
     wait_output(cluster, node, f"curl -s {METRICS}/metrics", f'code="{code}"')
-    wait_output(cluster, node, "crm_mon -A1", text)
+    wait_check(cluster, node, level)
+    for script in "foodctl check --timeout=2", "foodctl status", "foodctl doctor --timeout=3", "crm_mon -A1":
+        wait_output(cluster, node, script, pattern_of(code))
 
 
 @contextlib.contextmanager

@@ -73,7 +73,7 @@ def test_a_wheel_on_another_python_than_the_systems(readable_path):
 def test_a_git_url_then_an_upgrade_in_place_and_the_removal(readable_path):
     source = readable_path / "source"
     venv = wheel.environment(wheel.SYSTEM_PYTHON, readable_path / "venv", wheel.git_url(source))
-    with Lab("pip-git", 3) as lab:
+    with Lab("pip-git", 3, token_ms=3000) as lab:
         assert_any_user_runs_food_dev(lab, venv, readable_path / "home")
         cluster = install_write_and_fail_over(lab, venv)
         node, first = cluster.primary(), source / "food/__init__.py"

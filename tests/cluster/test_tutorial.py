@@ -65,7 +65,7 @@ def test_the_tutorial_leads_through_two_failovers() -> None:
         assert type_on_this_machine(start, stdin="uname -n\n") == "n1\n"
         cluster = Cluster(Lab.attach(LAB))
         reader, primaries = TutorialReader(cluster, ROOT), []
-        for heading in sections:
+        for heading in filter(code.get, sections):
             reader.follow(PAGE, heading)
             primaries.append(cluster.primary())
         assert sum(before != after for before, after in itertools.pairwise(primaries)) == 2

@@ -71,6 +71,7 @@ def test_the_primary_wins_a_fence_race_after_long_delays_were_shortened(pair: Cl
 
 
 def test_a_primary_without_its_address_is_critical_until_the_repair(pair: Cluster) -> None:
+    pair.wait_failover_ready()
     primary, backup = victim_and_survivor(pair, "primary")
     address = pair.lab.address(primary)
     with pair.load(writers=2, readers=1) as load:
