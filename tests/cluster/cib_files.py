@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 import re
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 from xml.etree import ElementTree
@@ -100,8 +101,8 @@ def _disruptive_actions(graph: ElementTree.Element) -> set[str]:
     }
 
 
-def examine(cib: str, nodes: int = 2) -> Facts:
-    return facts_of(ElementTree.fromstring(cib), nodes, forecast=True)
+def examine(cib: str, nodes: int = 2, members: Sequence[str] = ()) -> Facts:
+    return facts_of(ElementTree.fromstring(cib), nodes, forecast=True, members=members)
 
 
 def findings(facts: Facts, has_pcs: bool = True) -> list[Finding]:

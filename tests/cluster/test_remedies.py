@@ -15,6 +15,7 @@ from support.misconfigurations import CASES, filled_in
 
 pytestmark = [pytest.mark.cluster, only_long]
 
+MEMBERS = ("n1", "n2")
 ROUNDS_MAX = 3
 
 
@@ -103,15 +104,16 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> CibFiles:
 def test_command_ends_its_finding_and_disturbs_nothing(files: CibFiles, name: str) -> None:
     mistake, healthy = MISTAKES[name], files.after_recipes(2)
     broken = files.run(healthy, mistake.typed)
-    facts = examine(broken)
+    facts = examine(broken, members=MEMBERS)
     has_two_forms = findings(facts, has_pcs=True) != findings(facts, has_pcs=False)
     for has_pcs in (True, False) if has_two_forms else (False,):
         cibs, found = [healthy, broken], findings(facts, has_pcs)
         for _ in range(ROUNDS_MAX):
-            finding = next(one for one in found if one.name == mistake.finding)
+            finding = next((one for one in found if one.name == mistake.finding), None)
+            assert finding, (found, cibs[-1])
             assert finding.command and (has_pcs or "pcs " not in finding.command), finding.line()
             cibs.append(files.run(cibs[-1], filled_in(finding.command)))
-            found = findings(examine(cibs[-1]), has_pcs)
+            found = findings(examine(cibs[-1], members=MEMBERS), has_pcs)
             if all(one.name != mistake.finding for one in found):
                 break
         assert found == []
