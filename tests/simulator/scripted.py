@@ -10,9 +10,12 @@ from typing import Any
 
 import msgpack
 
+from food.conditions.catalog import Code
 from food.core.membership import MembershipChange
+from food.core.memory_budget import LARGE
 from food.core.messages import Digest, Member, MemberList, Message, Poll, PollReply
 from food.core.proof import PeerCheck, ProcessId
+from food.core.replica import Replica
 from food.core.state.machine import Result
 from food.core.state.rows import Row
 from simulator.clients import Operation
@@ -99,6 +102,9 @@ class ScriptedSimulation:
 
     # --- Interface for scripts ---
 
+    def replica(self, name: str) -> Replica:
+        return self.node(name).running
+
     def run_iteration(self, *names: str) -> None:
         for name in names or self.names:
             if self.node(name).up:
@@ -166,6 +172,13 @@ class ScriptedSimulation:
             assert in_flight is not None, f"{source} sends {target} no {kind.__name__}"
             self.deliver(in_flight)
 
+    def flow_except(self, source: str = "", target: str = "", kind: Any = None) -> None:
+        """Deliver messages until none is left, but drop those that match the source, target and kind."""
+        self.drop(source, target, kind)
+        while self.wire:
+            self.deliver(self.wire[0])
+            self.drop(source, target, kind)
+
     def flow_only_polls(self) -> None:
         """Deliver only messages that promise nothing: polls, poll replies and digests."""
         while in_flight := next((w for w in self.wire if isinstance(w.message, Poll | PollReply | Digest)), None):
@@ -179,10 +192,13 @@ class ScriptedSimulation:
 
     def promote(self, name: str, *names: str, ms: int = 5_000) -> None:
         """Promote a node, and deliver messages among the named nodes (default: all)."""
-        node = self.node(name)
-        node.running.promote(self.now, self.now + ms)
-        node.run_iteration()
+        self.begin_promotion(name, ms)
         self.flow(*names)
+
+    def begin_promotion(self, name: str, ms: int = 5_000) -> None:
+        """Promote a node with a timeout of `ms`, and leave its first messages in flight."""
+        self.replica(name).promote(self.now, self.now + ms)
+        self.run_iteration(name)
 
     def demote(self, name: str) -> None:
         self.node(name).running.demote(self.now, 0)
@@ -190,21 +206,15 @@ class ScriptedSimulation:
 
     def propose(self, name: str, value: bytes, key: bytes = b"k") -> None:
         """Send a put without a session. `write_status` finds its reply by the value."""
-        self.node(name).take(Frame(value, msgpack.packb([0, 0, 0, "put", key, value]), None))
-        self.node(name).run_iteration()
+        self._submit(name, Frame(value, msgpack.packb([0, 0, 0, "put", key, value]), None))
 
     def send(self, name: str, op: str, *args: Any) -> str:
         """Send a command without a session, and return its name for `result`."""
-        self._commands += 1
-        request = f"command {self._commands}"
-        self.node(name).take(Frame(request, msgpack.packb([0, 0, 0, op, *args]), None))
-        self.node(name).run_iteration()
-        return request
+        return self._submit(name, Frame(self._new_request(), msgpack.packb([0, 0, 0, op, *args]), None))
 
     def read(self, name: str, op: str, *args: Any) -> str:
         """Send a linearizable read of any kind, and return its name for `result`."""
-        self._commands += 1
-        request = f"command {self._commands}"
+        request = self._new_request()
         self.node(name).running.read(request, op, list(args), self.node(name).now)
         self.node(name).run_iteration()
         return request
@@ -219,8 +229,7 @@ class ScriptedSimulation:
         """Send a linearizable read of one key, and return its number for `read_result`."""
         self._reads += 1
         request = Operation(0, 0, 0, self._reads, key, self.invariants.min_version(key))
-        self.node(name).take(Frame(request, None, key))
-        self.node(name).run_iteration()
+        self._submit(name, Frame(request, None, key))
         return self._reads
 
     def write_status(self, value: bytes) -> Any:
@@ -229,6 +238,15 @@ class ScriptedSimulation:
 
     def read_result(self, number: int) -> Result | None:
         return next((r for w, r in self.replies if isinstance(w, Operation) and w.read == number), None)
+
+    def _new_request(self) -> str:
+        self._commands += 1
+        return f"command {self._commands}"
+
+    def _submit(self, name: str, frame: Frame) -> Any:
+        self.node(name).take(frame)
+        self.node(name).run_iteration()
+        return frame.request
 
     def change(self, name: str, *stores: str) -> str | None:
         """Make a primary append a membership of these stores, bypassing the checks of an operator's command."""
@@ -245,20 +263,12 @@ class ScriptedSimulation:
         members = self.node(name).running.local.log.members
         if number is None:
             number = members.number if members else 0
-        self._commands += 1
-        request = f"command {self._commands}"
         change = MembershipChange(number, op, Member(store.partition(".")[0], store), force)
-        self.node(name).take(Frame(request, None, None, change=change))
-        self.node(name).run_iteration()
-        return request
+        return self._submit(name, Frame(self._new_request(), None, None, change=change))
 
     def set_bootstrap_nodes(self, name: str, *names: str) -> str:
         """Send an operator's list of bootstrap nodes, and return the command's name for `result`."""
-        self._commands += 1
-        request = f"command {self._commands}"
-        self.node(name).take(Frame(request, None, None, names=names))
-        self.node(name).run_iteration()
-        return request
+        return self._submit(name, Frame(self._new_request(), None, None, names=names))
 
     def flip(self, name: str, key: bytes = b"k", value: bytes = b"flipped") -> None:
         """Corrupt a key's value in a node's memory, and update the hashes to match."""
@@ -281,6 +291,15 @@ class ScriptedSimulation:
 
     def result(self, name: str) -> Result | None:
         return next((result for request, result in self.replies if request == name), None)
+
+    def status(self, name: str) -> Any:
+        """Return the status of a request's reply, or None if there is no reply yet."""
+        result = self.result(name)
+        return result and result.status
+
+    def set_budget(self, name: str, **budget: int) -> None:
+        """Give a node a large memory budget with these exceptions, also for its next starts."""
+        self.node(name).budget = self.replica(name).local.budget = LARGE._replace(**budget)
 
     def start(self, name: str) -> None:
         """Start a node, and deliver only polls, poll replies and digests."""
@@ -325,6 +344,10 @@ class ScriptedSimulation:
 
     def role(self, name: str) -> str:
         return self.node(name).running.role
+
+    def score_code(self, name: str) -> Code:
+        """Return the code of the reason for a node's promotion score."""
+        return self.replica(name).desired_score.reason.code
 
     def epochs(self, name: str) -> list[int]:
         """Return the epoch number of each entry in a node's log."""

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cache
 
 from simulator.profiles import Profile
 from simulator.simulation import Outcome, run_without_history
 
 
-def run_checked(seed: int, steer: Profile | None = None) -> Outcome:
-    """Run a seed, assert that it violates no rule, and return its outcome."""
+@cache
+def run_checked(seed: int, steer: Profile | None) -> Outcome:
+    """Run a seed, assert that it violates no rule, and return its outcome.
+
+    Tests share the outcome, so do not call this while a seeded defect is active.
+    """
     command = f"tests/simulator/simulate --trace --seeds 1 --from {seed}" + (f" --steer {steer.name}" if steer else "")
     try:
         outcome = run_without_history(seed, steer)

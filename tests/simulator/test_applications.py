@@ -17,14 +17,9 @@ from simulator.scripted import ScriptedSimulation, bootstrapped
 TTL_MS = 1_000
 
 
-def status(sim: ScriptedSimulation, request: str) -> Any:
-    result = sim.result(request)
-    return result and result.status
-
-
 def events(sim: ScriptedSimulation, name: str, after: int, first: bytes = b"", end: bytes | None = None) -> Any:
     """Start a watch and return the immediate result: None if it waits, an error status, or (revision, events)."""
-    replica, request = sim.node(name).running, f"watch {len(sim.log)} {len(sim.replies)}"
+    replica, request = sim.replica(name), f"watch {len(sim.log)} {len(sim.replies)}"
     members = replica.local.log.members
     assert members
     replica.watch(request, [members.cluster, first, end, after], sim.node(name).now)
@@ -42,7 +37,7 @@ def lease_expires_everywhere() -> None:
     sim.send("n1", "grant", 7, TTL_MS)
     sim.send("n1", "txn", [], [["put", b"lock", b"me", 7]], [])
     sim.run(TTL_MS - 100)
-    assert sim.node("n3").running.local.state.rows
+    assert sim.replica("n3").local.state.rows
     sim.run(400)
     assert not any(node.running.local.state.rows for node in sim.nodes)
     assert events(sim, "n2", 2) == (3, [[b"lock", None, 3]])
@@ -67,9 +62,9 @@ def new_primary_gives_full_time() -> None:
     sim.demote("n1")
     sim.promote("n2")
     sim.run(1_700)
-    assert 7 in sim.node("n2").running.local.state.leases
+    assert 7 in sim.replica("n2").local.state.leases
     sim.run(500)
-    assert not sim.node("n3").running.local.state.leases
+    assert not sim.replica("n3").local.state.leases
 
 
 def replaced_primary_renews_nothing() -> None:
@@ -79,9 +74,9 @@ def replaced_primary_renews_nothing() -> None:
     sim.run(200)
     sim.promote("n2", "n2", "n3")
     late = sim.read("n1", "renew", 7)
-    assert status(sim, late) is None
+    assert sim.status(late) is None
     sim.run(2_500)
-    assert status(sim, late) in ("not_primary", "no_quorum")
+    assert sim.status(late) in ("not_primary", "no_quorum")
 
 
 def expired_lease_is_not_renewed() -> None:
@@ -95,7 +90,7 @@ def expired_lease_is_not_renewed() -> None:
     late = sim.read("n1", "renew", 7)
     sim.deliver_next("n1", "n2", Heartbeat)
     sim.deliver_next("n2", "n1", Ack)
-    assert 7 in sim.node("n1").running.local.state.leases and sim.result(late) == (0, 0)
+    assert 7 in sim.replica("n1").local.state.leases and sim.result(late) == (0, 0)
 
 
 def snapshot_carries_leases() -> None:
@@ -110,7 +105,7 @@ def snapshot_carries_leases() -> None:
             sim.run(50, "n1", "n2")
         sim.start("n3")
         sim.run(2_000)
-    leases = sim.node("n3").running.local.state.leases
+    leases = sim.replica("n3").local.state.leases
     assert {number: lease.keys for number, lease in leases.items()} == {7: {b"lock"}}
 
 
@@ -145,7 +140,7 @@ def watch_resumes_at_another_node() -> None:
 def waiting_watch_gets_its_event_once() -> None:
     """W1: a watch that waited while other keys changed gets its own event exactly once."""
     sim = written()
-    replica = sim.node("n3").running
+    replica = sim.replica("n3")
     members = replica.local.log.members
     assert members
     replica.watch("waits", [members.cluster, b"a", b"d", 5], sim.now)
@@ -171,7 +166,7 @@ def large_reply_ends_with_a_revision() -> None:
 def node_behind_its_client() -> None:
     """W1: a node that is behind its client neither repeats events nor moves the client back to an older revision."""
     sim = written()
-    replica = sim.node("n3").running
+    replica = sim.replica("n3")
     members = replica.local.log.members
     assert members
     replica.watch("ahead", [members.cluster, b"", None, 7], sim.now)
@@ -183,7 +178,7 @@ def node_behind_its_client() -> None:
     result = sim.result("ahead")
     assert result and result.value[1:] == [8, [[b"k", b"8", 8, 6, 3, 0]]]
     sim.run(1_200)
-    assert status(sim, "far ahead") == "no_quorum"
+    assert sim.status("far ahead") == "no_quorum"
 
 
 def history_outlives_a_restart() -> None:
@@ -198,7 +193,7 @@ def history_outlives_a_restart() -> None:
 def full_history_reports_compacted() -> None:
     """W2: a full history evicts its oldest changes, and reports them as compacted."""
     sim = bootstrapped(3, log_version=2)
-    local = sim.node("n3").running.local
+    local = sim.replica("n3").local
     local.budget = local.budget._replace(history=600)
     sim.run(100)
     for key in (b"a", b"b", b"c"):
@@ -244,7 +239,7 @@ def cut_off_node_ends_its_watches() -> None:
     sim.tick("n3", ms=300)
     assert sim.replies[-1][1].status == "no_quorum"
     assert events(sim, "n3", 5) == "no_quorum"
-    sim.node("n2").running.divergence.reason = Code.UNSPECIFIED(detail="it diverged")
+    sim.replica("n2").divergence.reason = Code.UNSPECIFIED(detail="it diverged")
     assert events(sim, "n2", 5) == "no_quorum"
 
 
@@ -258,7 +253,7 @@ def version_waits_for_the_last_member() -> None:
     sim.upgrade("n1", 2)
     sim.promote("n1")
     sim.run(500)
-    assert sim.node("n1").running.local.state.log_version == 1
+    assert sim.replica("n1").local.state.log_version == 1
     sim.upgrade("n3", 2)
     sim.run(500)
     assert {node.running.local.state.log_version for node in sim.nodes} == {2}
@@ -281,7 +276,7 @@ def rows_stay_as_they_were_written() -> None:
 def first_write_follows_the_empty_stores_revision() -> None:
     """V2: a client that reads an empty store and then watches it misses nothing."""
     sim = bootstrapped(3, log_version=2)
-    assert sim.node("n2").running.local.state.revision == 1
+    assert sim.replica("n2").local.state.revision == 1
     sim.propose("n1", b"first")
     sim.run(200)
     assert events(sim, "n2", 1) == (2, [[b"k", b"first", 2]])

@@ -8,6 +8,7 @@ from pathlib import Path
 import msgpack
 import pytest
 
+from food.conditions.catalog import Code
 from food.core.messages import (
     Ack,
     Append,
@@ -28,8 +29,6 @@ from simulator.invariants import Violation
 from simulator.limits import limited
 from simulator.node import Frame
 from simulator.scripted import ScriptedSimulation, bootstrapped
-
-pytestmark = pytest.mark.core  # they reach branches that no test of a single module does
 
 
 def heartbeat_over_an_old_tail() -> None:
@@ -70,7 +69,7 @@ def commit_over_an_old_tail() -> None:
         sim.deliver_next("n2", "n1", Heartbeat)
         sim.deliver_next("n1", "n2", Fetch)
         sim.deliver_next("n2", "n1", FetchReply)
-        assert sim.node("n1").running.local.commit == 2
+        assert sim.replica("n1").local.commit == 2
         sim.run(500)
     assert sim.values("n1") == ["list", b"a", "barrier", b"new 4"]
 
@@ -87,7 +86,7 @@ def restart_in_the_own_epoch() -> None:
     assert sim.role("n1") == "backup"
     assert sim.values("n1") == ["list"]
     # A backup that still follows it gets no entries, because its shorter log would truncate matched entries.
-    backup = sim.node("n2").running.backup
+    backup = sim.replica("n2").backup
     assert backup
     assert backup.matched == 2
     backup._fetcher.request(1, sim.now)
@@ -102,8 +101,7 @@ def one_number_two_candidates() -> None:
     sim.demote("n1")
     sim.drop()
     for name in ("n1", "n2"):
-        sim.node(name).running.promote(sim.now, sim.now + 5_000)
-        sim.run_iteration(name)
+        sim.begin_promotion(name)
     sim.flow_only_polls()
     assert sim.deliver_next("n1", "n3", Seal).epoch.number == 2
     assert sim.deliver_next("n2", "n3", Seal).epoch.number == 2
@@ -135,8 +133,7 @@ def donor_dies() -> None:
     assert sim.write_status(b"a") == 0
     sim.node("n1").crash()
     sim.drop()
-    sim.node("n3").running.promote(sim.now, sim.now + 10_000)
-    sim.run_iteration("n3")
+    sim.begin_promotion("n3", 10_000)
     sim.flow_until("n3", "n2", Fetch)
     sim.node("n2").crash()
     sim.drop()
@@ -161,7 +158,7 @@ def majority_of_outdated_membership() -> None:
     # n3, n4 and n5 are a majority of the list that n4 knows, but not of the one that it adopts from n3.
     sim.promote("n4", "n3", "n4", "n5")
     sim.run(500, "n3", "n4", "n5")
-    members = sim.node("n4").running.local.log.members
+    members = sim.replica("n4").local.log.members
     assert members and members.number == 2
     assert sim.role("n4") == "candidate"
 
@@ -186,8 +183,7 @@ def list_before_the_barrier() -> None:
     sim.run(300)
     assert sim.change("n1", "n1.1", "n2.1", "n3.1", "n4.1", "n5.1") is None
     sim.flow("n1", "n5")
-    sim.node("n2").running.promote(sim.now, sim.now + 9_000)
-    sim.run_iteration("n2")
+    sim.begin_promotion("n2", 9_000)
     sim.flow_until("n2", "n4", Append, "n2", "n3", "n4")
     sim.drop()
     refused = sim.change("n2", "n2.1", "n3.1", "n4.1")
@@ -202,7 +198,7 @@ def list_before_the_barrier() -> None:
     sim.promote("n1", "n1", "n4", "n5")
     sim.run(300, "n1", "n4", "n5")
     assert refused
-    assert sim.write_status(b"a") is None or sim.write_status(b"a") != 0
+    assert sim.write_status(b"a") != 0
     assert sim.role("n1") == "primary"
 
 
@@ -212,14 +208,12 @@ def figure_8() -> None:
     sim.propose("n1", b"x")
     sim.node("n1").crash()
     sim.drop()
-    sim.node("n3").running.promote(sim.now, sim.now + 5_000)
-    sim.run_iteration("n3")
+    sim.begin_promotion("n3")
     sim.flow_until("n3", "n2", Append, "n2", "n3")
     sim.node("n3").crash()
     sim.drop()
     sim.start("n1")
-    sim.node("n1").running.promote(sim.now, sim.now + 5_000)
-    sim.run_iteration("n1")
+    sim.begin_promotion("n1")
     with limited(small=True):  # one entry per FetchReply
         sim.flow_until("n1", "n2", Append, "n1", "n2")
         sim.deliver_next("n1", "n2", Append)
@@ -227,7 +221,7 @@ def figure_8() -> None:
         sim.deliver_next("n1", "n2", FetchReply)
         assert sim.values("n2") == ["list", b"x"]
         assert sim.deliver_next("n2", "n1", Ack).matched == 2
-    counted = sim.node("n1").running.local.commit
+    counted = sim.replica("n1").local.commit
     sim.node("n1").crash()
     sim.drop()
     sim.start("n3")
@@ -263,7 +257,7 @@ def replay_ends_at_the_saved_commit() -> None:
     sim.drop()
     saved = sim.node("n1").disk.commit
     sim.restart("n1")
-    local = sim.node("n1").running.local
+    local = sim.replica("n1").local
     assert local.log.last.index == 3
     assert local.commit == local.state.applied == saved <= 2
 
@@ -283,8 +277,8 @@ def acknowledged_only_when_saved() -> None:
     assert not [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Ack)]
 
 
-def rolled_back_store() -> None:
-    """M8: a store does not vote if a peer remembers a start that it does not know."""
+def write_lost_by_a_rollback() -> ScriptedSimulation:
+    """Return a cluster in which n1 and n2 acknowledged a write and are down, and n2's disk no longer has it."""
     sim = bootstrapped(3)
     sim.node("n2").image = sim.node("n2").disk.copy()
     sim.restart("n2")
@@ -294,6 +288,12 @@ def rolled_back_store() -> None:
     assert sim.write_status(b"a") == 0
     sim.node("n1").crash()
     sim.node("n2").roll_back()
+    return sim
+
+
+def rolled_back_store() -> None:
+    """M8: a store does not vote if a peer remembers a start that it does not know."""
+    sim = write_lost_by_a_rollback()
     sim.start("n2")
     sim.promote("n3", "n2", "n3")
     sim.run(800, "n2", "n3")
@@ -303,15 +303,7 @@ def rolled_back_store() -> None:
 
 def copy_that_was_started_more_often() -> None:
     """M8: a store first learns what a peer has recorded about it, or it would overwrite the real store's record."""
-    sim = bootstrapped(3)
-    sim.node("n2").image = sim.node("n2").disk.copy()
-    sim.restart("n2")
-    sim.run(1_000)
-    sim.propose("n1", b"a")
-    sim.flow("n1", "n2")
-    assert sim.write_status(b"a") == 0
-    sim.node("n1").crash()
-    sim.node("n2").roll_back()
+    sim = write_lost_by_a_rollback()
     sim.node("n2").start()
     sim.node("n2").crash()
     sim.node("n2").start()
@@ -346,7 +338,7 @@ def rolled_back_to_before_it_was_a_member() -> None:
     sim.promote("n2", "n2", "n3")
     sim.run(1_000, "n2", "n3")
     assert sim.role("n2") == "backup"
-    assert sim.node("n2").running.failure == "isolated: no answer from n1 (vote)"
+    assert "n1 (vote)" in sim.replica("n2").failure
     assert sim.node("n3").disk.member.store == "n3.2"
 
 
@@ -358,8 +350,7 @@ def two_bootstraps() -> None:
     for name in ("n3", "n4", "n5"):
         sim.set_bootstrap_nodes(name, "n3", "n4", "n5")
     sim.run(500, "n1", "n2", "n3")
-    sim.node("n1").running.promote(sim.now, sim.now + 5_000)
-    sim.run_iteration("n1")
+    sim.begin_promotion("n1")
     while in_flight := next(
         (w for w in sim.wire if w.target == "n2" or isinstance(w.message, Poll | PollReply | Seal)), None
     ):
@@ -413,8 +404,7 @@ def ack_of_a_former_epoch() -> None:
     sim.start("n1")
     sim.promote("n3", "n1", "n3")
     sim.demote("n3")
-    sim.node("n1").running.promote(sim.now, sim.now + 5_000)
-    sim.run_iteration("n1")
+    sim.begin_promotion("n1")
     sim.flow_until("n1", "n3", Append, "n1", "n3")
     assert sim.values("n1") == ["list", "barrier", "barrier"]
     for in_flight in acks:
@@ -467,15 +457,14 @@ def late_reply_of_restarted_primary() -> None:
     sim.promote("n2", "n2", "n3")
     assert sim.values("n3") == ["list", "barrier"]
     sim.start("n1")
-    sim.node("n1").running.promote(sim.now, sim.now + 5_000)
-    sim.run_iteration("n1")
+    sim.begin_promotion("n1")
     sim.flow_until("n2", "n1", FetchReply, "n1", "n2")
     sim.node("n1").armed = "save"  # n1 publishes its barrier before it has saved the adopted log
     sim.deliver_next("n2", "n1", FetchReply)
     sim.deliver_next("n1", "n3", Append)
     sim.drop()
     sim.start("n1")
-    backup = sim.node("n3").running.backup
+    backup = sim.replica("n3").backup
     assert backup and backup.matched == 3
     backup._fetcher.request(1, sim.now)
     sim.run_iteration("n3")
@@ -504,13 +493,12 @@ def entries_after_a_snapshot() -> None:
             sim.deliver_next("n3", "n1", Ack)
         assert sim.write_status(b"24") == 0
         sim.drop()
-        assert sim.node("n3").running.local.commit == 1
+        assert sim.replica("n3").local.commit == 1
         sim.node("n1").crash()
         sim.start("n1")
-        local = sim.node("n1").running.local
+        local = sim.replica("n1").local
         assert local.log.base.index > 1 and local.commit < local.log.last.index == 26
-        sim.node("n1").running.promote(sim.now, sim.now + 5_000)
-        sim.run_iteration("n1")
+        sim.begin_promotion("n1")
         sim.flow_until("n1", "n2", Append, "n1", "n2")
         sim.drop()
         sim.tick("n1", ms=200)
@@ -518,8 +506,8 @@ def entries_after_a_snapshot() -> None:
         sim.drop(kind=Append)
         sim.flow_until("n1", "n3", Chunk, "n1", "n3")
         sim.run(1_000, "n1", "n3")
-    assert sim.node("n3").running.local.log.base.index > 1
-    assert sim.node("n3").running.local.log.last.index >= 27
+    assert sim.replica("n3").local.log.base.index > 1
+    assert sim.replica("n3").local.log.last.index >= 27
 
 
 def candidate_that_was_removed() -> None:
@@ -531,7 +519,7 @@ def candidate_that_was_removed() -> None:
     sim.promote("n3")
     sim.run(500)
     assert sim.role("n3") == "backup"
-    assert sim.node("n3").running.failure
+    assert sim.replica("n3").failure
 
 
 def list_that_was_cut() -> None:
@@ -547,7 +535,7 @@ def list_that_was_cut() -> None:
     sim.promote("n1")
     assert sim.change("n1", "n1.1", "n3.1") is None
     sim.run(500)
-    members = sim.node("n3").running.local.log.members
+    members = sim.replica("n3").local.log.members
     assert members and (members.number, members.stores) == (2, ("n1.1", "n3.1"))
 
 
@@ -559,8 +547,7 @@ def new_disk_of_a_member() -> None:
     sim.run(2_000)
     request = sim.command("n1", "add", "n3.2")
     sim.run(300)
-    reply = sim.result(request)
-    assert reply and reply.status == "refused"
+    assert sim.status(request) == "refused"
 
 
 def written_by_a_newer_primary() -> ScriptedSimulation:
@@ -598,8 +585,7 @@ def list_that_nobody_could_commit() -> None:
     sim = bootstrapped(3)
     sim.node("n3").crash()
     sim.run(2_000, "n1", "n2")
-    reply = sim.result(sim.command("n1", "remove", "n2.1"))
-    assert reply and reply.status == "refused"
+    assert sim.status(sim.command("n1", "remove", "n2.1")) == "refused"
 
 
 def change_based_on_a_stale_membership() -> None:
@@ -608,8 +594,7 @@ def change_based_on_a_stale_membership() -> None:
     sim.run(500)
     assert sim.result(sim.command("n1", "remove", "n4.1")) is None
     sim.run(500)
-    reply = sim.result(sim.command("n1", "remove", "n3.1", number=1))
-    assert reply and reply.status == "list_changed"
+    assert sim.status(sim.command("n1", "remove", "n3.1", number=1)) == "list_changed"
 
 
 def older_epoch_is_refused() -> None:
@@ -624,8 +609,8 @@ def deposed_primary_reports_it() -> None:
     """A deposed primary clears its score and gives the reason, before the cluster manager demotes it."""
     sim = written_by_a_newer_primary()
     sim.run(300)
-    running = sim.node("n1").running
-    assert running.deposed and running.desired_score.score is None and "superseded" in running.desired_score.why
+    running = sim.replica("n1")
+    assert running.deposed and running.desired_score.score is None and sim.score_code("n1") is Code.PROMOTION_LOST
 
 
 def promotion_times_out() -> None:
@@ -633,10 +618,10 @@ def promotion_times_out() -> None:
     sim = bootstrapped(3)
     sim.node("n1").crash()
     sim.node("n2").crash()
-    sim.node("n3").running.promote(sim.now, sim.now + 1_000)
+    sim.replica("n3").promote(sim.now, sim.now + 1_000)
     sim.run(1_200, "n3")
     assert sim.role("n3") == "backup"
-    assert "no answer from n1, n2" in str(sim.node("n3").running.failure)
+    assert "n1, n2" in str(sim.replica("n3").failure)
 
 
 def learner_is_no_candidate() -> None:
@@ -645,15 +630,15 @@ def learner_is_no_candidate() -> None:
     sim.node("n3").wipe()
     sim.node("n3").start()
     sim.run(3_000)
-    assert sim.node("n3").running.local.log.last.index == 1
-    assert sim.node("n3").running.desired_score.score is None
+    assert sim.replica("n3").local.log.last.index == 1
+    assert sim.replica("n3").desired_score.score is None
 
 
 def demoted_primary_takes_no_more() -> None:
     """A demote stops new writes, and waits for those in flight."""
     sim = bootstrapped(3)
     sim.propose("n1", b"in flight")
-    sim.node("n1").running.demote(sim.now, 500)
+    sim.replica("n1").demote(sim.now, 500)
     sim.propose("n1", b"late")
     sim.run(1_000)
     assert sim.write_status(b"in flight") == 0
@@ -663,7 +648,7 @@ def demoted_primary_takes_no_more() -> None:
 def isolated_candidate_outbids_nobody() -> None:
     """P1: a candidate polls before it seals, so an isolated one promises nothing."""
     sim = bootstrapped(3)
-    sim.node("n3").running.promote(sim.now, sim.now + 5_000)
+    sim.replica("n3").promote(sim.now, sim.now + 5_000)
     sim.run(500, "n3")
     sim.demote("n3")
     sim.run(1_000)
@@ -686,9 +671,8 @@ def session_that_nobody_opened() -> None:
     sim = bootstrapped(3)
     sim.node("n1").take(Frame("request", msgpack.packb([99, 1, 0, "put", b"k", b"v"]), None))
     sim.run(500)
-    reply = sim.result("request")
-    assert reply and reply.status == "session"
-    assert not sim.node("n1").running.local.state.rows
+    assert sim.status("request") == "session"
+    assert not sim.replica("n1").local.state.rows
 
 
 def write_in_flight_when_a_leadership_ends() -> None:
@@ -792,7 +776,7 @@ def test_chunks_of_two_snapshots_never_mix() -> None:
         for number in range(40):
             sim.propose("n1", b"%d" % number, key=b"key %d" % (number % 20))
             sim.run(50, "n1", "n2")
-        assert sim.node("n1").running.local.log.base.index > 1
+        assert sim.replica("n1").local.log.base.index > 1
         sim.drop()
         sim.tick("n1", ms=200)
         sim.deliver_next("n1", "n3", Heartbeat)
@@ -804,5 +788,5 @@ def test_chunks_of_two_snapshots_never_mix() -> None:
         sim.restart("n1")
         sim.promote("n2", "n1", "n2")
         sim.run(2_000)
-    assert sim.node("n3").running.local.state.rows == sim.node("n2").running.local.state.rows
-    assert sim.node("n3").running.local.state.rows[b"key 3"].value == b"later"
+    assert sim.replica("n3").local.state.rows == sim.replica("n2").local.state.rows
+    assert sim.replica("n3").local.state.rows[b"key 3"].value == b"later"

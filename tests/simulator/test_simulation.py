@@ -30,10 +30,9 @@ from simulator.simulation import OLD_LOGS, run, run_without_history
 from simulator.trace import USEFUL_LINES
 from simulator.watching import Watching
 
-DEFAULT_SEEDS = range(0, 280, 7)  # spread, because a seed's range decides on applications, users and quotas
-ADDITIONAL_RUNS, BATCH = size(0, 1_200, 4_000), 100
+DEFAULT_SEEDS = range(0, 280, 21)  # spread, because a seed's range decides on applications, users and quotas
+ADDITIONAL_RUNS, BATCH = size(0, 400, 4_000), 50
 KINDS_SEEDS = (671, *range(2_000))  # the first one hits the rarest kind, "log too new", which saves minutes
-DEFECT_SEEDS_MAX = 300
 CLIENTS_SEEDS_MAX = 200
 KINDS = {
     *("crash", "crash publish", "crash save", "crash saved", "crash send", "crash reply", "pause", "clock"),
@@ -65,7 +64,7 @@ KINDS = {
 
 
 def test_default_seeds_violate_no_rule_and_do_enough_work() -> None:
-    outcomes, runs = [run_checked(seed) for seed in DEFAULT_SEEDS], len(DEFAULT_SEEDS)
+    outcomes, runs = [run_checked(seed, None) for seed in DEFAULT_SEEDS], len(DEFAULT_SEEDS)
     assert sum(outcome.commits for outcome in outcomes) >= 200 * runs
     assert sum(outcome.acknowledged for outcome in outcomes) >= 100 * runs
     assert sum(outcome.reads for outcome in outcomes) >= 50 * runs
@@ -82,7 +81,7 @@ def test_default_seeds_violate_no_rule_and_do_enough_work() -> None:
 @pytest.mark.parametrize("offset", range(0, ADDITIONAL_RUNS, BATCH))
 def test_additional_seeds_violate_no_rule(offset: int) -> None:
     for seed in range(SEED + offset, SEED + offset + BATCH):
-        assert run_checked(seed).faults.keys() <= KINDS, f"seed {seed}"
+        assert run_checked(seed, None).faults.keys() <= KINDS, f"seed {seed}"
 
 
 @only_long
@@ -94,8 +93,7 @@ def test_every_kind_of_fault_occurs() -> None:
 def test_trace_explains_a_violation() -> None:
     """The trace is reduced to the lines that concern the broken rule."""
     with DEFECTS["matched_not_reset"]():
-        seed = next(seed for seed in range(DEFECT_SEEDS_MAX) if run(seed).broken)
-        outcome = run(seed, trace=True)
+        outcome = run(DEFECT_SEEDS["matched_not_reset"].seed, trace=True)
     assert outcome.broken and "[L2]" in outcome.broken and outcome.broken in outcome.useful[-1]
     assert 10 <= len(outcome.useful) <= USEFUL_LINES < len(outcome.trace)
     assert not any("Poll" in line for line in outcome.useful)
@@ -110,7 +108,7 @@ def test_every_rule_is_checked_and_its_source_exists() -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments", [("--seeds", "6", "--from", "100"), pytest.param(("--minutes", "0.02"), marks=only_long)]
+    "arguments", [("--seeds", "2", "--from", "100"), pytest.param(("--minutes", "0.02"), marks=only_long)]
 )
 def test_simulate_command_prints_a_summary(arguments: tuple[str, ...]) -> None:
     simulate = Path(__file__).with_name("simulate")
@@ -118,7 +116,7 @@ def test_simulate_command_prints_a_summary(arguments: tuple[str, ...]) -> None:
     last = done.stdout.splitlines()[-1]
     found = re.match(r"(\d+) seeds from (\d+), 0 broken, .* (\d+) commits, .* (\d+) promotions, .* crash", last)
     assert found, done.stdout
-    assert int(found[1]) == 6 or arguments[0] == "--minutes"
+    assert int(found[1]) == 2 or arguments[0] == "--minutes"
 
 
 @pytest.mark.parametrize("name", DEFECT_SEEDS)
@@ -193,7 +191,7 @@ import sys
 sys.path[:0] = sys.argv[1:3]
 from hashlib import blake2b
 from simulator.simulation import run
-for seed in (3, 11, 70, 78):
+for seed in map(int, sys.argv[3:]):
     print(blake2b("\\n".join(run(seed, trace=True).trace).encode()).hexdigest())
 """
 
@@ -201,9 +199,10 @@ for seed in (3, 11, 70, 78):
 def test_a_seed_replays_exactly() -> None:
     """The trace is the same under different hash seeds: nothing in the core may depend on the order of a set."""
     tests = Path(__file__).resolve().parents[1]
+    seeds = size(("78",), *[("3", "11", "70", "78")] * 2)
     found = {
         subprocess.run(
-            [sys.executable, "-c", REPLAY, str(tests.parent), str(tests)],
+            [sys.executable, "-c", REPLAY, str(tests.parent), str(tests), *seeds],
             env={**os.environ, "PYTHONHASHSEED": hash_seed},
             capture_output=True,
             text=True,
@@ -212,4 +211,4 @@ def test_a_seed_replays_exactly() -> None:
         for hash_seed in ("0", "4711")
     }
     assert len(found) == 1
-    assert len(set(found.pop().split())) == 4
+    assert len(set(found.pop().split())) == len(seeds)

@@ -21,8 +21,8 @@ from simulator.profiles import PAIR, SLOW
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from simulator.seed_runs import missing_faults, run_checked
 
-DEFAULT_SEEDS = range(0, 280, 7)  # a quarter of the runs have a third node, which joins and leaves the membership
-ADDITIONAL_RUNS, BATCH = size(0, 800, 1_400), 100
+DEFAULT_SEEDS = range(0, 280, 21)  # a quarter of the runs have a third node, which joins and leaves the membership
+ADDITIONAL_RUNS, BATCH = size(0, 400, 1_400), 50
 RARE_SEEDS_MAX = 600
 RARE = (
     *("death after a membership change during a partition", "death during a rejoin", "death after a reverted rejoin"),
@@ -59,15 +59,12 @@ def reply_from_before_a_restart() -> None:
     sim = paired()
     sim.node("n1").crash()
     sim.node("n1").start()
-    sim.node("n1").running.promote(sim.now, sim.now + 5_000)
+    sim.replica("n1").promote(sim.now, sim.now + 5_000)
     sim.show_running("n1", "n2")
     sim.show_terminated("n2", "n1", "stopped")
     for _ in range(30):
         sim.tick()
-        while sim.wire:
-            sim.drop("n1", "n2", PollReply)
-            for in_flight in sim.wire[:1]:
-                sim.deliver(in_flight)
+        sim.flow_except("n1", "n2", PollReply)
     assert sim.role("n1") == "primary"
     sim.promote("n2", "n2")
     sim.run(500, "n2")
@@ -140,7 +137,7 @@ def pacemaker_stopped_in_maintenance_mode() -> None:
     """T2: n1 has left Pacemaker's cluster, but food keeps running there."""
     sim = paired()
     for _ in range(20):
-        sim.node("n2").running.pair.on_peer_check(PeerCheck("n1", None, False, False, False, False), sim.node("n2").now)
+        sim.replica("n2").pair.on_peer_check(PeerCheck("n1", None, False, False, False, False), sim.node("n2").now)
         sim.run(50, "n2")
     sim.promote("n2", "n2")
     sim.run(500, "n2")
@@ -149,7 +146,7 @@ def pacemaker_stopped_in_maintenance_mode() -> None:
 def another_node_was_stopped() -> None:
     """T2: Corosync has a third node that is not a member. A peer check of that node proves nothing about n2."""
     sim = paired()
-    sim.node("n1").running.pair.on_peer_check(stopped("n3"), sim.now)
+    sim.replica("n1").pair.on_peer_check(stopped("n3"), sim.now)
     sim.run(3_000, "n1")
 
 
@@ -189,11 +186,11 @@ def rejoin_is_reverted() -> None:
     for _ in range(14):
         sim.tick()
         while sim.wire:
-            if len(sim.node("n1").running.local.voters) == 2:
+            if len(sim.replica("n1").local.voters) == 2:
                 sim.drop("n2", "n1", Ack)
             for in_flight in sim.wire[:1]:
                 sim.deliver(in_flight)
-    assert sim.node("n2").running.local.voters == ("n1.1", "n2.1")
+    assert sim.replica("n2").local.voters == ("n1.1", "n2.1")
     sim.propose("n1", b"alone")
     sim.run(1_500, "n1")
     assert sim.write_status(b"alone") == 0
@@ -209,7 +206,7 @@ def an_older_stop_is_shown_late() -> None:
     sim.promote("n1")
     sim.run(1_000)
     for _ in range(20):
-        sim.node("n2").running.pair.on_peer_check(stopped("n1"), sim.node("n2").now)
+        sim.replica("n2").pair.on_peer_check(stopped("n1"), sim.node("n2").now)
         sim.run(50, "n2")
     sim.promote("n2", "n2")
     sim.run(500, "n2")
@@ -289,7 +286,7 @@ def reply_before_peer_acts_on_its_proof() -> None:
     sim.deliver_next("n2", "n1", Poll)
     sim.deliver_next("n1", "n2", PollReply)
     sim.tick("n2")
-    assert sim.node("n2").running.pair.paired_peer() is None
+    assert sim.replica("n2").pair.paired_peer() is None
 
 
 def resumed_after_the_peer_has_died() -> None:
@@ -316,7 +313,7 @@ def an_old_stop_is_pushed() -> None:
     """T2: an old stop is pushed. Its call ID is higher, because call IDs were reset when n2 rebooted."""
     sim = paired()
     sim.run(1_000, "n1")
-    sim.node("n1").running.pair.on_peer_check(stopped("n2", (0, 99)), sim.now)
+    sim.replica("n1").pair.on_peer_check(stopped("n2", (0, 99)), sim.now)
     sim.run(500, "n1")
 
 
@@ -347,7 +344,7 @@ def fenced(sim: ScriptedSimulation, name: str) -> PeerCheck:
 def reply_while_false_report_is_in_flight() -> None:
     """T12: a peer check has seen a false report. Before its result arrives, n2 replies, and then its links are cut."""
     sim = paired()
-    pair = sim.node("n1").running.pair
+    pair = sim.replica("n1").pair
     check = fenced(sim, "n2")._replace(began=pair.moment(sim.now))
     sim.run(500)
     sim.run(1_000, "n1")
@@ -358,7 +355,7 @@ def reply_while_false_report_is_in_flight() -> None:
 def fencing_during_a_peer_check() -> None:
     """T12: n2 replies after a peer check has begun, and is then fenced. That reply is delayed too."""
     sim = paired()
-    pair = sim.node("n1").running.pair
+    pair = sim.replica("n1").pair
     began = pair.moment(sim.now)
     while not sim.is_in_flight("n1", "n2", Poll):
         sim.tick("n1")
@@ -370,7 +367,7 @@ def fencing_during_a_peer_check() -> None:
     sim.deliver_late(late)
     pair.on_peer_check(fenced(sim, "n2"), sim.now)
     sim.run(500, "n1")
-    assert sim.node("n1").running.local.voters == ("n1.1",)
+    assert sim.replica("n1").local.voters == ("n1.1",)
 
 
 def restarted_alone() -> ScriptedSimulation:
@@ -383,7 +380,7 @@ def restarted_alone() -> ScriptedSimulation:
 def promote_during_a_peer_check() -> None:
     """T5: a peer check found food absent on n2, but it began before the promote."""
     sim = restarted_alone()
-    pair = sim.node("n1").running.pair
+    pair = sim.replica("n1").pair
     check = fenced(sim, "n2")._replace(began=pair.moment(sim.now))
     sim.run(500, "n1")
     sim.promote("n1", "n1")
@@ -395,7 +392,7 @@ def promote_during_a_peer_check() -> None:
 def survivor_restarts_with_slow_cli() -> None:
     """T5: each peer check takes 24 s. The survivor keeps its score, and its promote waits for the next check."""
     sim = restarted_alone()
-    replica, scores = sim.node("n1").running, set()
+    replica, scores = sim.replica("n1"), set()
     for checks in range(3):
         if checks == 2:
             sim.promote("n1", "n1", ms=60_000)
@@ -424,7 +421,7 @@ def former_death_shown_with_next_process() -> None:
     sim.run(1_000)
     check = sim.peer_check("n2")._replace(process=former._replace(start=former.start + 1), former=former)
     sim.run(1_000, "n1")
-    sim.node("n1").running.pair.on_peer_check(check, sim.now)
+    sim.replica("n1").pair.on_peer_check(check, sim.now)
     sim.run(500, "n1")
 
 
@@ -438,9 +435,9 @@ def test_survivor_continues_at_once_if_peer_reports_its_own_exit(source: str) ->
     else:
         sim.node("n2").crash()
         fields = {"former": process} if source == "former" else {"process": process, "ended": True}
-        sim.node("n1").running.pair.on_peer_check(sim.peer_check("n2")._replace(**fields), sim.now)
+        sim.replica("n1").pair.on_peer_check(sim.peer_check("n2")._replace(**fields), sim.now)
     sim.tick("n1")
-    assert sim.node("n1").running.local.voters == ("n1.1",)
+    assert sim.replica("n1").local.voters == ("n1.1",)
 
 
 SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (

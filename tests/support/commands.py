@@ -8,6 +8,7 @@ import msgpack
 
 from food.core.messages import Entry, Epoch, Kind
 from food.core.state.machine import Result, State
+from food.core.state.rows import StateBuilder
 
 FIRST_EPOCH = Epoch(1, "a")
 
@@ -37,3 +38,13 @@ class Machine:
         packed = command(op, *args, session=session, seq=seq, done=done)
         self.state.check(packed)
         return self.state.apply(self.state.applied + 1, packed)
+
+
+def copy_of(state: State) -> State:
+    """Rebuild a state from its rows and records, as a restart does."""
+    builder, copy = StateBuilder(), State()
+    for key, row in state.rows.items():
+        builder.add(key, *row.stored)
+    builder.records = state.pack_records()
+    copy.restore(state.applied, state.numbers, builder)
+    return copy

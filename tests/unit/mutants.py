@@ -31,6 +31,7 @@ import sortedcontainers  # noqa: F401  # as msgpack
 
 ROOT = Path(__file__).resolve().parents[2]
 MODULES = ("quorum", "log", "candidate")
+SCRIPTS = ("test_broken_rules.py", "test_pair_start.py", "test_corrupted_states.py")  # in tests/simulator
 LIMIT_S = 60.0  # CPU time; a mutant that exceeds it counts as detected, because it does not terminate
 MEMORY_BYTES_MAX = 2 * 1024**3
 SURVIVED, BY_OWN, BY_OTHERS, BY_SIMULATOR, BROKEN = range(10, 15)
@@ -165,8 +166,8 @@ def _test_mutant(module: str, mutant: Mutant | None, seeds: int) -> int:
         sys.meta_path.insert(0, _Finder(f"food.core.{module}", mutant.code))
     tests = ROOT / "tests"
     own = tests / f"unit/core/test_{module}.py"
-    others = [*sorted(path for path in own.parent.glob("test_*.py") if path != own)]
-    others.append(tests / "simulator/test_broken_rules.py")
+    others = sorted(path for path in own.parent.glob("test_*.py") if path != own)
+    others += [tests / "simulator" / name for name in SCRIPTS]
     for found, paths in ((BY_OWN, [own]), (BY_OTHERS, others)):
         code = pytest.main(["-x", "-q", "--tb=no", "-p", "no:cacheprovider", *map(str, paths)])
         if code in (pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.INTERRUPTED):  # INTERRUPTED: import failed
@@ -192,7 +193,7 @@ def _fork(module: str, mutant: Mutant | None, seeds: int) -> int:
 def _warm_up() -> None:
     """Load all of pytest once before forking. Some of its modules are imported only by the first run."""
     with contextlib.redirect_stdout(io.StringIO()):
-        pytest.main(["--collect-only", "-p", "no:cacheprovider", str(ROOT / "tests/unit/test_layers.py")])
+        pytest.main(["--collect-only", "-p", "no:cacheprovider", str(ROOT / "tests/simulator/test_mutants.py")])
     assert "food" not in sys.modules, "else every child would have the modules without their mutants"
 
 

@@ -3,16 +3,15 @@
 from random import Random
 
 import pytest
-from support.blank import blank
+from support.blank import append, blank_state
 from support.commands import command
+from support.long import LONG
 
 from food.core.admission import FEW_KEYS, SMALL_BYTES, Admission
-from food.core.environment import Environment
 from food.core.log import pack_version
 from food.core.memory_budget import LARGE
-from food.core.messages import Entry, Epoch, Kind, Member
+from food.core.messages import Kind
 from food.core.quota import Quota
-from food.core.replica_state import ReplicaState
 from food.core.state import growth
 from food.core.state.commands import LOG_VERSION
 from food.core.state.growth import KEY_BYTES, LEASE_BYTES
@@ -25,10 +24,10 @@ class Store:
     """A primary's log and state. Entries are applied only when the test says so."""
 
     def __init__(self):
-        self.local = ReplicaState(blank(Member("n1", "a")), "x", Environment(("n1",), 1_000, log_version=LOG_VERSION))
+        self.local = blank_state(log_version=LOG_VERSION)
         self.quota = Quota(self.local)
         self.set_quota(QUOTA)
-        self.append(Kind.VERSION, pack_version(LOG_VERSION))
+        append(self.local, Kind.VERSION, pack_version(LOG_VERSION))
         self.commit()
         self.admission = Admission(self.local, self.quota)
 
@@ -40,15 +39,12 @@ class Store:
         self.local.budget = LARGE._replace(configured_quota=size)
         self.quota.tick(0)
 
-    def append(self, kind, data):
-        self.local.append([Entry(self.local.log.last.index + 1, Epoch(1, "a"), kind, data)])
-
     def propose(self, *args, **session):
         """Propose a command, and return the refusal's code, or 0 if it was admitted."""
         packed = command(*args, **session)
         if refusal := self.admission.check_write(packed, *self.local.state.check(packed)):
             return refusal.status
-        self.append(Kind.COMMAND, packed)
+        append(self.local, Kind.COMMAND, packed)
         return 0
 
     def commit(self, index=None):
@@ -163,7 +159,7 @@ def test_a_write_that_may_have_been_executed_is_never_refused(store, lacking):
     first, second, third = (("put", key, bytes(10_000)) for key in (b"a", b"b", b"c"))
     assert store.write(*first, session=session, seq=1) == 0
     assert store.propose(*second, session=session, seq=2) == 0
-    store.append(Kind.BARRIER, b"")
+    append(store.local, Kind.BARRIER, b"")
     if lacking == "quota":
         store.set_quota(1_000)
     else:
@@ -211,7 +207,7 @@ def test_the_reserve_counts_from_the_size_at_which_the_quota_was_lowered(store):
     assert store.write("grant", 1, 5_000) == 0
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(10 if LONG else 2))
 def test_no_order_of_writes_and_commits_takes_the_store_beyond_its_quota(store, seed):
     """Every write that grows the store is too large for the reserve."""
     rng, local, largest, answers = Random(seed), store.local, 0, set()

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from support.blank import blank
+from support.blank import blank_state
 from support.commands import put, put_entry
 
 from food.core import snapshot as snapshot_module
 from food.core.backup import Backup
-from food.core.environment import Environment
 from food.core.fetcher import FETCH_RETRY_MS
 from food.core.log import pack_members
 from food.core.messages import (
@@ -41,7 +40,7 @@ FOUNDING = Entry(1, ONE, Kind.MEMBERS, pack_members(LIST))
 @pytest.fixture
 def local() -> ReplicaState:
     """Return a replica state with commit index 1, and entries 2 and 3 of epoch 1 that a new primary may replace."""
-    own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2"), 1_000))
+    own = blank_state(ME, 2)
     own.append([FOUNDING, put_entry(2), put_entry(3)])
     own.advance(1)
     own.promise_epoch(TWO)
@@ -262,7 +261,7 @@ def test_invalid_snapshot_header_is_refused(local: ReplicaState, backup: Backup)
 
 
 def test_a_blank_backup_begins_at_the_start(backup: Backup) -> None:
-    own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2"), 1_000))
+    own = blank_state(ME, 2)
     own.promise_epoch(TWO)
     fresh = Backup(own, PRIMARY, TWO, 0)
     fresh.on_append(Append(TWO, START, (FOUNDING,), 1), 0)

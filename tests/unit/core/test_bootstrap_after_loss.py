@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from simulator.scripted import ScriptedSimulation, bootstrapped
+from simulator.scripted import ScriptedSimulation
+from unit.core.clusters import bootstrapped
 
+from food.conditions.catalog import Code, Condition
 from food.core.bootstrap import HAD_STORE
 from food.core.messages import PollReply, Seal, Sealed
 
@@ -17,10 +19,11 @@ def emptied(size: int, *had_a_store: str) -> ScriptedSimulation:
     return sim
 
 
-def why(sim: ScriptedSimulation, name: str) -> str:
-    score = sim.node(name).running.desired_score
+def why(sim: ScriptedSimulation, name: str) -> Condition:
+    """Return the reason why a node has no score."""
+    score = sim.replica(name).desired_score
     assert score.score is None
-    return score.why
+    return score.reason
 
 
 @pytest.mark.parametrize(("size", "had"), [(1, ["n1"]), (2, ["n1", "n2"]), (2, ["n1"]), (2, ["n2"]), (3, ["n3"])])
@@ -29,15 +32,13 @@ def test_nothing_is_bootstrapped_even_if_pacemaker_promotes(size: int, had: list
     for name in sim.names:
         if name in had:
             command = f"`foodctl member bootstrap {' '.join(sim.names)}`"
-            assert all(part in why(sim, name) for part in ("THE COMMANDS", command, "`foodctl restore FILE`"))
+            assert why(sim, name).code is Code.ALL_STORES_LOST
+            assert all(part in why(sim, name).text for part in ("THE COMMANDS", command, "`foodctl restore FILE`"))
         else:
-            assert (
-                why(sim, name)
-                == f"empty, and {had[0]} once had data: not bootstrapping; see its food-state in crm_mon -A1"
-            )
+            assert why(sim, name) == Code.EMPTY_PEER_HAD_STORE(node=had[0])
     sim.promote("n1", ms=1_000)
     sim.run(500)
-    assert str(sim.node("n1").running.failure).startswith(f"{had[0]} once had data: not bootstrapping an empty cluster")
+    assert str(sim.replica("n1").failure).startswith(f"{had[0]} once had data")
     assert not any(node.running.local.log.members for node in sim.nodes)
 
 
@@ -45,10 +46,10 @@ def test_bootstrap_proceeds_once_every_emptied_node_got_the_command() -> None:
     sim = emptied(2, "n1", "n2")
     sim.set_bootstrap_nodes("n1", "n1", "n2")
     sim.run(1_000)
-    assert "n2 once had data" in why(sim, "n1")
+    assert why(sim, "n1") == Code.EMPTY_PEER_HAD_STORE(node="n2")
     sim.set_bootstrap_nodes("n2", "n1", "n2")
     sim.run(1_000)
-    assert sim.node("n1").running.desired_score.score
+    assert sim.replica("n1").desired_score.score
     sim.promote("n1")
     sim.run(500)
     assert sim.role("n1") == "primary"
@@ -58,13 +59,12 @@ def test_a_refused_command_is_no_consent() -> None:
     sim = emptied(1, "n1")
     sim.set_bootstrap_nodes("n1", "n1", "n9")
     sim.run(1_000)
-    assert "not bootstrapping" in why(sim, "n1")
+    assert why(sim, "n1").code is Code.ALL_STORES_LOST
 
 
 def test_emptied_node_sends_no_node_list_that_a_legacy_node_could_bootstrap_with() -> None:
     sim = emptied(2, "n2")
-    sim.node("n1").running.promote(sim.now, sim.now + 1_000)
-    sim.run_iteration("n1")
+    sim.begin_promotion("n1", 1_000)
     sim.flow_until("n2", "n1", PollReply)
     assert sim.deliver_next("n2", "n1", PollReply).nodes == HAD_STORE
     sim.flow_until("n1", "n2", Seal)
@@ -79,8 +79,8 @@ def test_single_emptied_node_catches_up_and_is_never_advised_to_bootstrap() -> N
     sim.node("n3").start()
     sim.node("n3").change_environment(recovery_commands="THE COMMANDS")
     sim.tick("n3")
-    assert why(sim, "n3") == "empty, but this node once had data: waiting for n1, n2, which may still have it"
+    assert why(sim, "n3") == Code.EMPTY_AWAITING_PEERS(missing="n1, n2")
     for _ in range(30):
         sim.run(50)
-        assert "member bootstrap" not in why(sim, "n3")
-    assert why(sim, "n3").startswith("learner")
+        assert "member bootstrap" not in why(sim, "n3").text
+    assert why(sim, "n3").code is Code.LEARNER

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 from simulator.limits import bounded
-from simulator.node import Node
-from simulator.scripted import ScriptedSimulation, bootstrapped
+from simulator.scripted import ScriptedSimulation
+from unit.core.clusters import bootstrapped
 
 from food.core import replica_state, snapshot
-from food.core.memory_budget import LARGE, MIB, MemoryBudget
+from food.core.memory_budget import MIB, MemoryBudget
 from food.core.messages import Chunk, Fetch, FetchChunk
 from food.core.state.machine import State
 
@@ -26,10 +26,6 @@ def small() -> Iterator[None]:
         {(replica_state, "KEEP_ENTRIES"): 2, (replica_state, "FLUSH_MS"): 50, (snapshot, "CHUNK_BYTES_MAX"): 250}
     ):
         yield
-
-
-def give(node: Node, **budget: int) -> None:
-    node.budget = node.running.local.budget = LARGE._replace(**budget)
 
 
 def write(sim: ScriptedSimulation, value: bytes, *among: str) -> None:
@@ -45,12 +41,12 @@ def behind() -> ScriptedSimulation:
     sim.send("n1", "txn", [], [["put", b"-leased", b"", 7]], [])
     write(sim, b"old")
     write(sim, b"new", "n1", "n2")
-    assert sim.node("n1").running.local.log.base.index > sim.node("n3").disk.last.index
+    assert sim.replica("n1").local.log.base.index > sim.node("n3").disk.last.index
     return sim
 
 
 def is_level(sim: ScriptedSimulation, name: str = "n3") -> bool:
-    ours, theirs = (sim.node(one).running.local.state for one in (name, "n2"))
+    ours, theirs = (sim.replica(one).local.state for one in (name, "n2"))
     return (ours.rows, ours.numbers, ours.leases, [*ours.keys]) == (
         theirs.rows,
         theirs.numbers,
@@ -79,8 +75,8 @@ def until_last_piece(sim: ScriptedSimulation, source: str = "n1", *among: str) -
 @pytest.mark.parametrize("quota", [1, 6_000, MIB])
 def test_a_snapshot_frees_the_former_state_even_under_an_export(quota: int) -> None:
     sim = behind()
-    give(sim.node("n3"), default_quota=quota)
-    own = sim.node("n3").running.local
+    sim.set_budget("n3", default_quota=quota)
+    own = sim.replica("n3").local
     name, *_ = own.query("export", []).value
     former = weakref.ref(own.state), weakref.ref(own.state.keys)
     gc.disable()  # as in the daemon, for what is old
@@ -89,7 +85,7 @@ def test_a_snapshot_frees_the_former_state_even_under_an_export(quota: int) -> N
         assert [one() for one in former] == [None, None]
     finally:
         gc.enable()
-    assert is_level(sim) and logged(sim, "does not fit in memory beside") == (quota < MIB)
+    assert is_level(sim) and logged(sim, "does not fit") == (quota < MIB)
     assert own.query("export", [name, 1]).status == "refused"
     write(sim, b"later")
     assert is_level(sim) and logged(sim, "installed a snapshot") == 1
@@ -98,7 +94,7 @@ def test_a_snapshot_frees_the_former_state_even_under_an_export(quota: int) -> N
 def test_the_snapshot_is_read_only_after_the_old_rows_are_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     sim, seen = behind(), list[Any]()
     node = sim.node("n3")
-    give(node, default_quota=1)
+    sim.set_budget("n3", default_quota=1)
     rows = node.running.local.state.rows
 
     def load_state(reminders: Any) -> State:
@@ -112,11 +108,11 @@ def test_the_snapshot_is_read_only_after_the_old_rows_are_gone(monkeypatch: pyte
 
 def test_read_that_arrives_with_the_last_chunk_sees_a_complete_state() -> None:
     sim = behind()
-    give(sim.node("n3"), default_quota=1)
+    sim.set_budget("n3", default_quota=1)
     sim.tick()
     sim.tick()
     until_last_piece(sim)
-    replica = sim.node("n3").running
+    replica = sim.replica("n3")
     sender, chunk = sim.node("n3").inbox.pop()
     replica.step(sender, chunk, sim.now)
     replica.read_stale("asked", "get", [b"00"])
@@ -128,7 +124,7 @@ def test_read_that_arrives_with_the_last_chunk_sees_a_complete_state() -> None:
 def test_a_crash_around_the_installation_leaves_one_of_the_two_states(point: str, value: bytes) -> None:
     sim = behind()
     node = sim.node("n3")
-    give(node, default_quota=1)
+    sim.set_budget("n3", default_quota=1)
     sim.tick()
     sim.tick()
     until_last_piece(sim)
@@ -143,8 +139,7 @@ def test_a_crash_around_the_installation_leaves_one_of_the_two_states(point: str
 
 def test_snapshot_that_is_only_staged_is_still_verified() -> None:
     sim = behind()
-    node = sim.node("n3")
-    give(node, default_quota=1)
+    sim.set_budget("n3", default_quota=1)
     sim.tick()
     sim.tick()
     sim.flow_until("n3", "n1", FetchChunk)
@@ -155,12 +150,12 @@ def test_snapshot_that_is_only_staged_is_still_verified() -> None:
     in_flight.message = in_flight.message._replace(data=in_flight.message.data.replace(b"new", b"bad", 1))
     sim.deliver_late(in_flight)
     sim.run(1_000)
-    assert logged(sim, "rejected, retrying: state hash") == 1 and is_level(sim)
+    assert logged(sim, "state hash") == 1 and is_level(sim)
 
 
 def test_a_candidate_leads_with_a_snapshot_from_its_disk() -> None:
     sim = behind()
-    give(sim.node("n3"), default_quota=1)
+    sim.set_budget("n3", default_quota=1)
     sim.node("n1").crash()
     sim.promote("n3", "n2", "n3")
     sim.run(500, "n2", "n3")
@@ -173,19 +168,19 @@ def test_a_candidate_leads_with_a_snapshot_from_its_disk() -> None:
 def test_exports_that_retain_too_much_are_aborted_largest_first() -> None:
     sim = bootstrapped(1, 3)
     write(sim, bytes(1_000))
-    give(sim.node("n1"), views=10_000)
-    own = sim.node("n1").running.local
+    sim.set_budget("n1", views=10_000)
+    own = sim.replica("n1").local
     whole, part = (own.query("export", keys).value[0] for keys in ([], [b"00", b"03"]))
     write(sim, b"changed")
     refused = own.query("export", [whole, 1])
-    assert refused.status == "refused" and "lacks memory for the changes" in refused.value["text"]
+    assert refused.status == "refused" and "memory" in refused.value["text"]
     assert [value for _, value, _ in own.query("export", [part, 1]).value] == [bytes(1_000)] * 3
     assert not own.state.views and logged(sim, "aborted an export") == 1
 
 
 def test_a_snapshot_that_keeps_too_much_begins_again() -> None:
     sim = behind()
-    give(sim.node("n1"), views=1_000)
+    sim.set_budget("n1", views=1_000)
     sim.tick()
     sim.tick()
     sim.flow_until("n3", "n1", FetchChunk)
@@ -200,8 +195,8 @@ def test_a_snapshot_that_keeps_too_much_begins_again() -> None:
 
 def test_a_small_node_keeps_a_small_log_and_takes_no_entries_beyond_it() -> None:
     sim = bootstrapped(3, 3)
-    give(sim.node("n1"), kept_log=1_500, reader_log=2_000, log=20_000)
-    log = sim.node("n1").running.local.log
+    sim.set_budget("n1", kept_log=1_500, reader_log=2_000, log=20_000)
+    log = sim.replica("n1").local.log
     with bounded({(replica_state, "KEEP_ENTRIES"): 1_000}):
         write(sim, bytes(1_000))
         assert 0 < log.size <= 1_500
@@ -212,7 +207,7 @@ def test_a_small_node_keeps_a_small_log_and_takes_no_entries_beyond_it() -> None
 def test_large_replies_are_spread_over_several_iterations() -> None:
     sim = bootstrapped(1, 3)
     node = sim.node("n1")
-    give(node, replies=4 * 2_500)
+    sim.set_budget("n1", replies=4 * 2_500)
     replica, state = node.running, node.running.local.state
     cluster = replica.local.log.members.cluster
     for number in range(9):

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import pytest
 from simulator.limits import limited
-from simulator.scripted import InFlight, ScriptedSimulation, bootstrapped, paired
-from support.blank import blank
+from simulator.scripted import InFlight, ScriptedSimulation
+from support.blank import blank_state
+from unit.core.clusters import bootstrapped, paired
+from unit.core.messages import poll_reply
 
+from food.conditions.catalog import Code
 from food.core.candidate import DONOR_TIMEOUT_MS, RESEND_MS, Candidate
-from food.core.environment import Environment
 from food.core.fetcher import FETCH_RETRY_MS
 from food.core.log import pack_members
 from food.core.messages import (
@@ -34,20 +36,34 @@ from food.core.messages import (
 )
 from food.core.pair import Pair
 from food.core.peers import Peers
-from food.core.replica_state import ReplicaState
+
+# A candidate's failures have no codes, so one phrase of each message tells them apart.
+TIMED_OUT, ISOLATED = "timed out", "isolated"
+NOT_LISTED = "not in member list version 2"
 
 
-def order(sim: ScriptedSimulation, name: str, ms: int = 5_000) -> None:
-    sim.node(name).running.promote(sim.now, sim.now + ms)
-    sim.run_iteration(name)
+def no_poll_reply(nodes: str) -> str:
+    return f"from {nodes} (pre-vote)"
+
+
+def no_seal(nodes: str) -> str:
+    return f"from {nodes} (vote)"
+
+
+def no_log(node: str) -> str:
+    return f"log of {node}"
+
+
+def says(text: str | None, *phrases: str) -> bool:
+    return all(phrase in (text or "") for phrase in phrases)
 
 
 def failure(sim: ScriptedSimulation, name: str) -> str:
-    return sim.node(name).running.failure or ""
+    return sim.replica(name).failure or ""
 
 
 def promise(sim: ScriptedSimulation, name: str) -> int:
-    return sim.node(name).running.local.promise.number
+    return sim.replica(name).local.promise.number
 
 
 def leaderless(size: int = 3) -> ScriptedSimulation:
@@ -65,7 +81,7 @@ def founding(size: int) -> tuple[ScriptedSimulation, InFlight]:
     """Start a bootstrap on n1, which needs every node. Return the simulation and n2's undelivered Sealed message."""
     sim = ScriptedSimulation(size)
     sim.run(1_000)
-    order(sim, "n1", 1_000)
+    sim.begin_promotion("n1", 1_000)
     sim.flow_until("n1", "n2", Seal)
     sim.deliver_next("n1", "n2", Seal)
     return sim, sim.intercept("n2", "n1", Sealed)
@@ -74,17 +90,17 @@ def founding(size: int) -> tuple[ScriptedSimulation, InFlight]:
 def test_bootstrap_needs_every_node_once() -> None:
     sim = ScriptedSimulation(3)
     sim.run(1_000, "n1", "n2")
-    assert "waiting for n3" in sim.node("n1").running.desired_score.why
-    order(sim, "n1", 1_000)
+    assert sim.replica("n1").desired_score.reason == Code.BOOTSTRAP_NEEDS_ALL(missing="n3")
+    sim.begin_promotion("n1", 1_000)
     sim.run(1_500, "n1", "n2")
     assert sim.role("n1") == "backup"
-    assert "no answer from n3 (pre-vote)" in failure(sim, "n1")
+    assert no_poll_reply("n3") in failure(sim, "n1")
     assert promise(sim, "n1") == promise(sim, "n2") == 0
 
 
 def test_bootstrap_creates_membership_1_from_the_nodes_that_replied() -> None:
     sim = bootstrapped(3)
-    members = sim.node("n3").running.local.log.members
+    members = sim.replica("n3").local.log.members
     assert members
     assert members.number == 1
     assert members.stores == ("n1.1", "n2.1", "n3.1")
@@ -94,7 +110,7 @@ def test_bootstrap_creates_membership_1_from_the_nodes_that_replied() -> None:
 def test_store_with_only_a_promise_can_still_bootstrap() -> None:
     sim = ScriptedSimulation(2)
     sim.run(1_000)
-    order(sim, "n1", 300)
+    sim.begin_promotion("n1", 300)
     sim.flow_until("n1", "n2", Seal)
     sim.deliver_next("n1", "n2", Seal)
     sim.drop()
@@ -108,7 +124,7 @@ def test_store_with_only_a_promise_can_still_bootstrap() -> None:
 def test_nodes_with_different_lists_do_not_bootstrap() -> None:
     sim = ScriptedSimulation(2)
     sim.node("n2").change_environment(nodes=("n1", "n2", "n3"))
-    order(sim, "n1")
+    sim.begin_promotion("n1")
     sim.run(300)
     assert "n2 has another node list" in failure(sim, "n1")
 
@@ -118,8 +134,8 @@ def test_two_disks_of_one_node_do_not_bootstrap() -> None:
     sim.node("n1").take((sealed.sender._replace(store="n2.2"), sealed.message))
     sim.deliver_late(sealed)
     sim.run(1_500, "n1", "n3")
-    assert sim.node("n1").running.local.log.members is None
-    assert failure(sim, "n1") == "promotion timed out: waiting for a majority (vote)"
+    assert sim.replica("n1").local.log.members is None
+    assert says(failure(sim, "n1"), TIMED_OUT, "majority (vote)")
 
 
 def test_a_store_that_has_a_log_by_now_does_not_bootstrap() -> None:
@@ -127,10 +143,10 @@ def test_a_store_that_has_a_log_by_now_does_not_bootstrap() -> None:
     assert isinstance(sealed.message, Sealed)
     sealed.message = sealed.message._replace(last=Position(Epoch(1, "n2.1"), 3))
     sim.deliver_late(sealed)
-    assert sim.node("n1").running.local.log.members is None
+    assert sim.replica("n1").local.log.members is None
     assert sim.deliver_next("n1", "n2", Fetch) == Fetch(Epoch(1, "n1.1"), 0)
     sim.run(1_500, "n1")
-    assert failure(sim, "n1") == "promotion timed out: the newer log of n2 did not arrive"
+    assert says(failure(sim, "n1"), TIMED_OUT, no_log("n2"))
 
 
 def test_restarted_sole_member_waits_for_a_slow_peer_check() -> None:
@@ -160,7 +176,7 @@ def test_a_cluster_of_one() -> None:
 
 def test_polling_promises_nothing() -> None:
     sim = bootstrapped(3)
-    order(sim, "n3")
+    sim.begin_promotion("n3")
     asked = [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Poll)]
     assert asked
     sim.flow_only_polls()
@@ -169,10 +185,10 @@ def test_polling_promises_nothing() -> None:
 
 def test_an_isolated_candidate_does_not_outbid_a_healthy_primary() -> None:
     sim = bootstrapped(3)
-    order(sim, "n3", 1_000)
+    sim.begin_promotion("n3", 1_000)
     sim.run(1_500, "n3")
     assert sim.role("n3") == "backup"
-    assert failure(sim, "n3") == "promotion timed out: no answer from n1, n2 (pre-vote)"
+    assert says(failure(sim, "n3"), TIMED_OUT, no_poll_reply("n1, n2"))
     assert promise(sim, "n3") == 1
     sim.run(500)
     assert sim.role("n1") == "primary"
@@ -180,12 +196,12 @@ def test_an_isolated_candidate_does_not_outbid_a_healthy_primary() -> None:
 
 def test_answers_to_a_former_incarnation_do_not_count() -> None:
     sim = leaderless()
-    order(sim, "n3")
+    sim.begin_promotion("n3")
     sim.deliver_next("n3", "n1", Poll)
     late = sim.intercept("n1", "n3", PollReply)
     sim.restart("n3")
     sim.drop()
-    order(sim, "n3")
+    sim.begin_promotion("n3")
     sim.drop()
     sim.deliver_late(late)
     assert promise(sim, "n3") == 1
@@ -196,7 +212,7 @@ def test_answers_of_an_earlier_round_do_not_count() -> None:
     sim.tick("n3", ms=300)
     sim.deliver_next("n3", "n2", Poll)
     late = sim.intercept("n2", "n3", PollReply)
-    order(sim, "n3")
+    sim.begin_promotion("n3")
     sim.drop()
     sim.deliver_late(late)
     assert promise(sim, "n3") == 1
@@ -204,7 +220,7 @@ def test_answers_of_an_earlier_round_do_not_count() -> None:
 
 def test_polls_are_repeated() -> None:
     sim = bootstrapped(3)
-    order(sim, "n3")
+    sim.begin_promotion("n3")
     sim.drop()
     sim.tick("n3", ms=RESEND_MS)
     assert [w.target for w in sim.wire if isinstance(w.message, Poll)][:2] == ["n1", "n2"]
@@ -216,7 +232,7 @@ def test_polls_are_repeated() -> None:
 def sealed_by_n1(size: int = 3, ms: int = 5_000) -> ScriptedSimulation:
     """Return a cluster in which n3 is a candidate and has n1's seal."""
     sim = leaderless(size)
-    order(sim, "n3", ms)
+    sim.begin_promotion("n3", ms)
     sim.flow_until("n3", "n1", Seal)
     sim.deliver_next("n3", "n1", Seal)
     sim.deliver_next("n1", "n3", Sealed)
@@ -225,7 +241,7 @@ def sealed_by_n1(size: int = 3, ms: int = 5_000) -> ScriptedSimulation:
 
 def test_the_own_promise_is_durable_before_a_seal_leaves() -> None:
     sim = bootstrapped(3)
-    order(sim, "n3")
+    sim.begin_promotion("n3")
     sim.flow_until("n3", "n1", Seal)
     assert sim.node("n3").disk.promise == Epoch(2, "n3.1")
 
@@ -251,8 +267,8 @@ def test_a_candidate_that_is_outbid_retries_higher() -> None:
     sim = bootstrapped(3)
     sim.node("n1").crash()
     sim.drop()
-    order(sim, "n2")
-    order(sim, "n3")
+    sim.begin_promotion("n2")
+    sim.begin_promotion("n3")
     sim.flow()
     sim.run(500)
     roles = sorted(sim.role(name) for name in ("n2", "n3"))
@@ -262,27 +278,27 @@ def test_a_candidate_that_is_outbid_retries_higher() -> None:
 
 def test_a_seal_of_an_older_epoch_does_not_count() -> None:
     sim = leaderless()
-    order(sim, "n3", 200)
+    sim.begin_promotion("n3", 200)
     sim.flow_until("n3", "n1", Seal)
     sim.deliver_next("n3", "n1", Seal)
     late = sim.intercept("n1", "n3", Sealed)
     sim.drop()
     sim.run(300, "n3")
-    order(sim, "n3")
+    sim.begin_promotion("n3")
     sim.flow_until("n3", "n1", Seal)
     sim.drop()
     sim.deliver_late(late)
     assert sim.role("n3") == "candidate"
-    assert sim.node("n3").running.primary is None
+    assert sim.replica("n3").primary is None
 
 
 def test_a_failed_promotion_names_the_members_that_did_not_seal() -> None:
     sim = leaderless()
-    order(sim, "n3", 500)
+    sim.begin_promotion("n3", 500)
     sim.flow_until("n3", "n1", Seal)
     sim.run(600, "n3")
-    assert failure(sim, "n3") == "promotion timed out: no answer from n1, n2 (vote)"
-    assert sim.node("n3").running.desired_score.score is None
+    assert says(failure(sim, "n3"), TIMED_OUT, no_seal("n1, n2"))
+    assert sim.replica("n3").desired_score.score is None
 
 
 # --- Adopting ---
@@ -309,7 +325,7 @@ def test_the_best_log_is_adopted_and_all_of_it() -> None:
 def test_a_half_filled_log_is_saved_and_valid() -> None:
     sim = lagging_n3()
     with limited(small=True):
-        order(sim, "n3")
+        sim.begin_promotion("n3")
         sim.flow_until("n3", "n2", Fetch, "n2", "n3")
         sim.deliver_next("n3", "n2", Fetch)
         sim.flow_until("n3", "n2", Fetch, "n2", "n3")
@@ -345,7 +361,7 @@ def test_another_donor_is_asked_when_one_falls_silent() -> None:
         sim.flow("n1", "n2", "n4")
     sim.node("n1").crash()
     sim.drop()
-    order(sim, "n3", 10_000)
+    sim.begin_promotion("n3", 10_000)
     while not (asked := [in_flight for in_flight in sim.wire if isinstance(in_flight.message, Fetch)]):
         sim.deliver(sim.wire[0])
     sim.node(asked[0].target).crash()
@@ -358,7 +374,7 @@ def test_another_donor_is_asked_when_one_falls_silent() -> None:
 def fetching_n3() -> tuple[ScriptedSimulation, InFlight]:
     """Let n3 fetch n2's log. Return the simulation and the undelivered reply."""
     sim = lagging_n3()
-    order(sim, "n3")
+    sim.begin_promotion("n3")
     sim.flow_until("n3", "n2", Fetch, "n2", "n3")
     sim.deliver_next("n3", "n2", Fetch)
     return sim, sim.intercept("n2", "n3", FetchReply)
@@ -416,21 +432,21 @@ def test_a_donor_that_compacted_gives_a_snapshot() -> None:
             sim.run(50, "n1", "n2")
         sim.node("n1").crash()
         sim.drop()
-        assert sim.node("n2").running.local.log.base.index > 1
-        order(sim, "n3")
+        assert sim.replica("n2").local.log.base.index > 1
+        sim.begin_promotion("n3")
         sim.flow_until("n3", "n2", FetchChunk, "n2", "n3")
         sim.flow("n2", "n3")
         assert sim.role("n3") == "primary"
-        assert sim.node("n3").running.local.state.rows[b"k"].value == b"29"
+        assert sim.replica("n3").local.state.rows[b"k"].value == b"29"
 
 
 def test_promoted_learner_fails_without_disturbing_the_primary() -> None:
     sim = bootstrapped(3)
     assert sim.change("n1", "n1.1", "n2.1") is None
     sim.run(500)
-    order(sim, "n3")
+    sim.begin_promotion("n3")
     sim.run(200)
-    assert "not in member list version 2" in failure(sim, "n3")
+    assert NOT_LISTED in failure(sim, "n3")
     assert sim.role("n1") == "primary"
     assert promise(sim, "n1") == 1
 
@@ -443,7 +459,7 @@ def test_a_candidate_that_finds_itself_removed_fails() -> None:
     sim.drop()
     sim.promote("n4")
     sim.run(500)
-    assert "not in member list version 2" in failure(sim, "n4")
+    assert NOT_LISTED in failure(sim, "n4")
 
 
 def test_an_empty_store_beside_a_bootstrapped_cluster_does_not_disturb() -> None:
@@ -451,9 +467,9 @@ def test_an_empty_store_beside_a_bootstrapped_cluster_does_not_disturb() -> None
     sim.node("n3").wipe()
     sim.start("n3")
     sim.drop()
-    order(sim, "n3")
+    sim.begin_promotion("n3")
     sim.flow_only_polls()
-    assert "must catch up before it is promoted" in failure(sim, "n3")
+    assert "must catch up" in failure(sim, "n3")
     assert promise(sim, "n1") == 1
 
 
@@ -473,8 +489,8 @@ def test_the_barrier_is_the_first_entry_and_nothing_is_served_before_it_commits(
 def test_a_barrier_that_nobody_confirms_in_time_fails_the_promote() -> None:
     sim = sealed_by_n1(ms=1_000)
     sim.run(1_500, "n3")
-    assert failure(sim, "n3") == "promotion timed out: no majority acknowledged the epoch's first entry"
-    assert sim.node("n3").running.desired_score.score is None
+    assert says(failure(sim, "n3"), TIMED_OUT, "first entry")
+    assert sim.replica("n3").desired_score.score is None
 
 
 @pytest.mark.parametrize("size", range(1, 8))
@@ -531,9 +547,7 @@ class Driven:
     """
 
     def __init__(self, *entries: Entry) -> None:
-        self.local = ReplicaState(
-            blank(A), "incarnation", Environment(tuple(member.node for member in FIVE), ISOLATION_MS)
-        )
+        self.local = blank_state(A, len(FIVE), isolation_ms=ISOLATION_MS)
         founding = Entry(1, E1, Kind.MEMBERS, pack_members(MemberList(1, "c", tuple(FIVE))))
         self.local.append([founding, *entries])
         self.local.advance(1)
@@ -544,7 +558,9 @@ class Driven:
 
     def answer(self, *members: Member, now_ms: int = START_MS) -> None:
         for member in members:
-            said = PollReply("1-incarnation", 1, E4, Position(E1, 1), 1, 1, (), "backup", 10, True, 0, 1, "own", None)
+            said = poll_reply(
+                incarnation="1-incarnation", promise=E4, last=Position(E1, 1), commit=1, membership_number=1
+            )
             self.candidate.on_poll_reply(member, said, now_ms)
 
     def sealing(self) -> Driven:
@@ -604,12 +620,12 @@ def test_of_two_that_refuse_each_other_the_greater_store_asks_again_at_once() ->
         assert any(isinstance(message, Poll) for _, message in own.sent())
 
 
-def gives_up(own: Driven, at_ms: int, why: str) -> None:
-    """Assert that the candidate fails at `at_ms` with the reason `why`, and not earlier."""
+def gives_up(own: Driven, at_ms: int, *phrases: str) -> None:
+    """Assert that the candidate fails at `at_ms` with these phrases, and not earlier."""
     own.candidate.tick(at_ms - 1)
     assert own.candidate.failed is None
     own.candidate.tick(at_ms)
-    assert own.candidate.failed == why
+    assert says(own.candidate.failed, *phrases)
 
 
 def test_seals_are_repeated_until_the_deadline() -> None:
@@ -622,14 +638,14 @@ def test_seals_are_repeated_until_the_deadline() -> None:
         assert any(isinstance(message, Seal) for _, message in own.sent()) == seals
         assert own.candidate.failed is None
     own.candidate.tick(DEADLINE_MS)
-    assert own.candidate.failed == "promotion timed out: the newer log of n3 did not arrive"
+    assert says(own.candidate.failed, TIMED_OUT, no_log("n3"))
 
 
 def test_a_candidate_that_loses_its_majority_while_sealing_fails_soon() -> None:
     """Pacemaker restarts dead daemons only after this promotion has finished."""
     own = Driven().sealing()
     own.sealed(B, Position(E2, 3))
-    gives_up(own, START_MS + ISOLATION_MS, "isolated: no answer from n3, n4, n5 (vote)")
+    gives_up(own, START_MS + ISOLATION_MS, ISOLATED, no_seal("n3, n4, n5"))
 
 
 def test_late_membership_gets_the_full_timeout_to_reach_its_majority() -> None:
@@ -640,14 +656,14 @@ def test_late_membership_gets_the_full_timeout_to_reach_its_majority() -> None:
     own.candidate.tick(late_ms)
     assert own.candidate.failed is None
     own.candidate._sealed.pop(C.store)  # as if the new list needed more seals
-    gives_up(own, late_ms + ISOLATION_MS, "isolated: no answer from n3, n4, n5 (vote)")
+    gives_up(own, late_ms + ISOLATION_MS, ISOLATED, no_seal("n3, n4, n5"))
 
 
 def test_a_candidate_that_reaches_no_majority_fails_soon() -> None:
     """The cluster manager can act only after this promote has ended."""
     own = Driven()
     own.answer(B)
-    gives_up(own, START_MS + ISOLATION_MS, "isolated: no answer from n3, n4, n5 (pre-vote)")
+    gives_up(own, START_MS + ISOLATION_MS, ISOLATED, no_poll_reply("n3, n4, n5"))
 
 
 def test_refusal_restarts_the_isolation_timeout() -> None:
@@ -655,7 +671,7 @@ def test_refusal_restarts_the_isolation_timeout() -> None:
     for member in (B, C):
         own.sealed(member, Position(E2, 3))  # for the former epoch: they no longer count
     own.candidate.on_refused(Refused(Epoch(5, "Z"), False), START_MS + 900)
-    gives_up(own, START_MS + 900 + ISOLATION_MS, "isolated: no answer from n2, n3, n4, n5 (pre-vote)")
+    gives_up(own, START_MS + 900 + ISOLATION_MS, ISOLATED, no_poll_reply("n2, n3, n4, n5"))
 
 
 def test_of_two_better_logs_the_best_is_fetched() -> None:
@@ -739,7 +755,5 @@ def test_a_candidate_that_won_or_failed_fetches_nothing_more() -> None:
     own.piece(B, Position(E1, 1), without)
     own.fetched()
     own.sealed(D, Position(E1, 1), now_ms=later_ms)
-    assert (
-        own.candidate.failed == "this node's store is not in member list version 2: only a voting member can be primary"
-    )
+    assert says(own.candidate.failed, NOT_LISTED)
     assert own.fetched() == []

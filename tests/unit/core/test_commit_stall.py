@@ -1,13 +1,11 @@
 """Tests for commit stalls (food/core/commit_stall.py)."""
 
 import pytest
-from simulator.scripted import bootstrapped
+from unit.core.clusters import bootstrapped
 
 from food.conditions.catalog import Code
 from food.core.commit_stall import FORGET_MS, STALL_MS, YIELD_MS
 from food.core.messages import Append, FetchReply
-
-UNREACHED = "writes wait: log entries do not reach {}; check the network's MTU, and the disk there"
 
 
 def without_entries(sim, ms, *names):
@@ -24,7 +22,7 @@ def stuck(size, *names):
     sim = bootstrapped(size)
     sim.propose("n1", b"large")
     without_entries(sim, STALL_MS - 100, *names)
-    replica = sim.node("n1").running
+    replica = sim.replica("n1")
     assert not replica.commit_stall.why
     without_entries(sim, 300, *names)
     return sim, replica
@@ -32,24 +30,21 @@ def stuck(size, *names):
 
 def test_primary_of_two_reports_the_stall_and_keeps_its_role():
     sim, n1 = stuck(2)
-    assert (n1.commit_stall.why.text, n1.desired_score.score) == (UNREACHED.format("n2"), 1000)
+    assert (n1.commit_stall.why, n1.desired_score.score) == (Code.ENTRIES_NOT_DELIVERED(nodes="n2"), 1000)
     sim.run(500)
     assert sim.write_status(b"large") == 0 and not n1.commit_stall.why
 
 
 def test_silent_members_are_named_as_such():
     _, n1 = stuck(3, "n1")
-    assert (n1.commit_stall.why.text, n1.commit_stall.has_specific_cause) == (
-        "writes wait: no answer from n2, n3",
-        False,
-    )
+    assert n1.commit_stall.why == Code.COMMITS_UNANSWERED(nodes="n2, n3") and not n1.commit_stall.has_specific_cause
 
 
 def test_primary_keeps_its_role_while_backups_make_progress(monkeypatch):
     sim, n1 = stuck(3)
     monkeypatch.setattr(n1.donor, "snapshot_progress", lambda store: sim.now)
     without_entries(sim, 2_000)
-    assert (n1.commit_stall.why.text, n1.desired_score.score) == ("writes wait: n2, n3 must catch up first", 1000)
+    assert (n1.commit_stall.why, n1.desired_score.score) == (Code.COMMITS_AWAIT_CATCH_UP(nodes="n2, n3"), 1000)
 
 
 def test_primary_of_three_yields_its_role():
@@ -57,7 +52,7 @@ def test_primary_of_three_yields_its_role():
     assert n1.desired_score == (None, Code.ENTRIES_NOT_DELIVERED(nodes="n2, n3"), True)
     sim.demote("n1")
     without_entries(sim, YIELD_MS - 500)
-    assert n1.desired_score.score is None and sim.node("n2").running.desired_score.score
+    assert n1.desired_score.score is None and sim.replica("n2").desired_score.score
     without_entries(sim, 2_000)
     assert n1.desired_score.score, "nobody has taken the role"
 
@@ -67,8 +62,8 @@ def test_primary_does_not_yield_if_it_is_needed_for_a_majority():
     sim.node("n2").crash()
     sim.propose("n1", b"large")
     without_entries(sim, 2 * STALL_MS)
-    n1 = sim.node("n1").running
-    assert (n1.commit_stall.why.text, n1.desired_score.score) == (UNREACHED.format("n3"), 1000)
+    n1 = sim.replica("n1")
+    assert (n1.commit_stall.why, n1.desired_score.score) == (Code.ENTRIES_NOT_DELIVERED(nodes="n3"), 1000)
 
 
 def test_primary_does_not_yield_to_nodes_that_pacemaker_would_not_promote():

@@ -7,13 +7,12 @@ from typing import Any
 
 import msgpack
 import pytest
-from support.blank import blank
+from support.blank import blank_state
 
 from food.core import donor as donor_module
 from food.core import replica_state, throttle
 from food.core import snapshot as snapshot_module
 from food.core.donor import BACKPRESSURE_TIMEOUT_MS, CAUGHT_UP_MS, READER_TIMEOUT_MS, SOURCE_IDLE_MS, Donor
-from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import Chunk, Entry, Epoch, Fetch, FetchChunk, FetchReply, Kind, Member, MemberList, Position
 from food.core.peers import Peer, Peers
@@ -29,7 +28,7 @@ AT = Position(EPOCH, 20)
 def local(monkeypatch: pytest.MonkeyPatch) -> ReplicaState:
     """Return a replica state with 20 committed entries, of which 1 to 10 are compacted. Snapshot chunks are small."""
     monkeypatch.setattr(snapshot_module, "CHUNK_BYTES_MAX", 30)
-    own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2", "n3"), 1_000))
+    own = blank_state(ME, 3)
     puts = [
         Entry(index, EPOCH, Kind.COMMAND, msgpack.packb([0, 0, 0, "put", b"%d" % index, b"v"]))
         for index in range(2, 23)
@@ -449,7 +448,7 @@ def test_an_abandoned_snapshot_is_closed(local: ReplicaState, donor: Donor) -> N
 
 
 def test_a_store_that_compacted_nothing_has_no_snapshot() -> None:
-    own = ReplicaState(blank(ME), "incarnation", Environment(("n1",), 1_000))
+    own = blank_state(ME)
     donor = Donor(own, Peers(own))
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 0)
     assert not given(own)

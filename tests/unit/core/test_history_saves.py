@@ -1,33 +1,22 @@
 """Tests that the history is saved before the state tables, in bounded steps."""
 
 import pytest
-from support.blank import blank
-from support.commands import FIRST_EPOCH, command
+from support.blank import commit, sole_member_state
+from support.commands import command
 
 from food.core import replica_state
-from food.core.environment import Environment
-from food.core.log import pack_members, pack_version
 from food.core.memory_budget import LARGE
-from food.core.messages import Entry, Kind, Member, MemberList
-from food.core.replica_state import FLUSH_MS, ReplicaState
+from food.core.messages import Kind
+from food.core.replica_state import FLUSH_MS
 
-ME = Member("n1", "a")
 KEYS, VALUE = 12, b"x" * 10_000
-
-
-def commit(local, kind, data):
-    index = local.log.last.index + 1
-    local.append([Entry(index, FIRST_EPOCH, kind, data)])
-    local.advance(index)
 
 
 @pytest.fixture
 def local(monkeypatch):
     """Return a replica state in which one small command has just deleted all keys, each of which fills a block."""
     monkeypatch.setattr(replica_state, "HISTORY_SAVE_BYTES", 45_000)
-    own = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2), LARGE._replace(history=160_000))
-    commit(own, Kind.MEMBERS, pack_members(MemberList(1, "c", (ME,))))
-    commit(own, Kind.VERSION, pack_version(2))
+    own = sole_member_state(LARGE._replace(history=160_000))
     for number in range(KEYS):
         commit(own, Kind.COMMAND, command("put", b"%d" % number, VALUE))
     assert own.take_ready(FLUSH_MS).save.changes

@@ -7,15 +7,14 @@ from typing import Any
 import msgpack
 import pytest
 from simulator.disk import Disk
-from simulator.scripted import bootstrapped
+from unit.core.clusters import bootstrapped
+from unit.core.messages import poll_reply
 
 from food.core import iteration as driver
 from food.core.environment import Environment
 from food.core.iteration import finish_iteration
 from food.core.log import pack_members
 from food.core.messages import (
-    NO_EPOCH,
-    START,
     Ack,
     Append,
     Entry,
@@ -27,7 +26,6 @@ from food.core.messages import (
     MemberList,
     Message,
     Poll,
-    PollReply,
     Seal,
 )
 from food.core.peers import Peer
@@ -124,7 +122,7 @@ def backup() -> tuple[Replica, Recorder]:
     disk = Disk(ME)
     replica = Replica(ReplicaState(disk.recover(), "incarnation", Environment(("n1", "n2"), 1_000)), 0)
     for member in (OTHER, THIRD):  # an empty store follows only a primary that has answered it
-        said = PollReply("incarnation", 1, NO_EPOCH, START, 0, 0, (), "backup", None, False, 0, 1, "", None)
+        said = poll_reply()
         replica.peers.known[member.store] = Peer(member, said, 0)
     return replica, Recorder(disk)
 
@@ -213,9 +211,9 @@ def test_the_disk_of_the_simulator_reads_back_what_was_saved() -> None:
         sim.propose("n1", b"%d" % number)
         sim.run(100)
     sim.run(2_000)
-    before: Any = sim.node("n2").running.local
+    before: Any = sim.replica("n2").local
     sim.restart("n2")
-    after = sim.node("n2").running.local
+    after = sim.replica("n2").local
     assert after.state.rows == before.state.rows
     assert after.log.last == before.log.last
     assert after.promise == before.promise

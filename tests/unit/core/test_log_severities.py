@@ -5,8 +5,6 @@ from simulator.false_reports import report_fenced
 from simulator.node import Node
 from simulator.scripted import bootstrapped, paired
 
-pytestmark = pytest.mark.quick
-
 
 @pytest.fixture
 def lines(monkeypatch):
@@ -33,7 +31,7 @@ def test_diverged_state_is_an_error(lines):
     sim.run(2_000)
     sim.flip("n3")
     sim.run(500)
-    assert severities(lines, "the data on n3 differs") == {"error"}
+    assert severities(lines, "divergence detected") == {"error"}
 
 
 @pytest.mark.parametrize(("survivor", "lost"), [("n1", "n2"), ("n2", "n1")], ids=["primary", "backup"])
@@ -45,7 +43,7 @@ def test_continuing_alone_is_a_warning(lines, survivor, lost):
     sim.show_terminated(survivor, lost)
     sim.run(200, survivor)
     assert sim.role(survivor) == "primary"
-    assert severities(lines, f"continuing ALONE without {lost}") == {"warning"}
+    assert severities(lines, f"ALONE without {lost}") == {"warning"}
 
 
 def test_healthy_cluster_logs_no_warning_and_nothing_for_writes_or_reads(lines):

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
-from simulator.scripted import ScriptedSimulation, bootstrapped
-from support.blank import blank
+from simulator.scripted import ScriptedSimulation
+from support.blank import blank, blank_state
 from support.commands import FIRST_EPOCH, Machine, put_entry
 from support.next_version import NEXT, with_replace
+from unit.core.clusters import bootstrapped
 
 from food.core.environment import Environment
 from food.core.fetcher import Fetcher
@@ -30,11 +29,6 @@ def hashes(sim: ScriptedSimulation) -> set[tuple[int, int, int]]:
     return {(state.applied, state.log_version, state.hash) for state in states}
 
 
-def status(sim: ScriptedSimulation, request: str) -> Any:
-    result = sim.result(request)
-    return result and result.status
-
-
 def test_the_primary_raises_the_version_once_every_member_knows_it() -> None:
     """All states have the same hash before, at and after that entry, although older rows stay as they were."""
     sim = bootstrapped(3)
@@ -44,7 +38,7 @@ def test_the_primary_raises_the_version_once_every_member_knows_it() -> None:
     for name in ("n2", "n3"):
         sim.upgrade(name, 2)
         sim.run(500)
-        assert status(sim, sim.send("n1", "grant", 1, 5_000)) == "refused"
+        assert sim.status(sim.send("n1", "grant", 1, 5_000)) == "refused"
         assert [version for _, version, _ in hashes(sim)] == [1]
     sim.upgrade("n1", 2)
     sim.promote("n2")
@@ -54,7 +48,7 @@ def test_the_primary_raises_the_version_once_every_member_knows_it() -> None:
     sim.run(200)
     assert sim.result(granted) == (0, 5_000) and sim.result(new) == (0, [3, True, [3]])
     assert len(hashes(sim)) == 1
-    rows = sim.node("n3").running.local.state.rows
+    rows = sim.replica("n3").local.state.rows
     assert [rows[key].to_wire(key)[2:] for key in (b"a", b"b")] == [[3, 1, 2, 1], [2, 2, 1, 0]]
     sim.restart("n3")
     sim.run(500)
@@ -68,7 +62,7 @@ def test_a_made_up_operation_is_refused_until_every_member_knows_it() -> None:
         for name in ("n3", "n2"):
             sim.upgrade(name, NEXT)
             sim.run(500)
-            assert status(sim, sim.send("n1", "replace", b"k", b"new")) == "refused"
+            assert sim.status(sim.send("n1", "replace", b"k", b"new")) == "refused"
         sim.upgrade("n1", NEXT)
         sim.promote("n1")
         sim.run(500)
@@ -86,7 +80,7 @@ def test_while_a_member_is_away_the_version_stays() -> None:
     sim.upgrade("n1", 2)
     sim.promote("n1", "n1", "n3")
     sim.run(2_000, "n1", "n3")
-    assert sim.node("n1").running.local.state.log_version == 1
+    assert sim.replica("n1").local.state.log_version == 1
 
 
 def test_restarted_member_announces_its_supported_version_again() -> None:
@@ -94,7 +88,7 @@ def test_restarted_member_announces_its_supported_version_again() -> None:
     for name in ("n2", "n3"):
         sim.upgrade(name, 2)
     sim.run(500)
-    peers = sim.node("n1").running.peers
+    peers = sim.replica("n1").peers
     assert [*peers.log_versions.values()] == [2, 2]
     sim.upgrade("n2", 1)
     sim.run(500)
@@ -103,7 +97,7 @@ def test_restarted_member_announces_its_supported_version_again() -> None:
 
 def test_supported_version_may_arrive_before_the_first_poll() -> None:
     """Otherwise a new cluster would refuse newer operations until the next poll."""
-    replica = Replica(ReplicaState(blank(ME), "nonce", Environment(("n1", "n2"), 1_000, log_version=2)), 0)
+    replica = Replica(blank_state(ME, 2, log_version=2), 0)
     other = Member("n2", "b")
     replica.step(other, SupportedVersion(2), 0)
     replica.step(other, Poll("1-n2", 1), 0)
@@ -111,18 +105,16 @@ def test_supported_version_may_arrive_before_the_first_poll() -> None:
 
 
 def test_node_too_old_for_the_log_raises_and_leaves_its_store_unchanged() -> None:
-    local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
+    local = blank_state(ME, log_version=2)
     local.take_ready(0)
-    with pytest.raises(
-        LogTooNew, match=f"log has version {NEXT}, which this release does not support: upgrade food here"
-    ):
+    with pytest.raises(LogTooNew, match=f"version {NEXT}"):
         local.append([FOUNDING, NEWER])
     assert not local.log.last.index and local.take_ready(0).save is None
 
 
 def test_snapshot_with_an_unsupported_version_is_refused() -> None:
     donor = Machine(log_version=NEXT).state
-    local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
+    local = blank_state(ME, log_version=2)
     local.take_ready(0)
     at = Position(FIRST_EPOCH, 9)
     header: Chunk | None = SnapshotSender(at, LIST, donor.open_view()).chunk(FIRST_EPOCH, 0)
@@ -143,7 +135,7 @@ def test_older_release_does_not_start_on_a_newer_log() -> None:
 def test_invalid_version_is_refused() -> None:
     assert unpack_version(b"9" * 9) == 999_999_999
     for data in (b"", b"-1", b"two", b"1" * 10):
-        with pytest.raises(ValueError, match="malformed format version entry"):
+        with pytest.raises(ValueError, match="malformed"):
             unpack_version(data)
-    with pytest.raises(InvalidCommand, match="upgrade food on every member"):
+    with pytest.raises(InvalidCommand, match="log version"):
         Machine()("grant", 1, 5_000)

@@ -5,12 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from simulator.scripted import ScriptedSimulation, bootstrapped
+from simulator.scripted import ScriptedSimulation
+from unit.core.clusters import bootstrapped
 
+from food.conditions.catalog import Code
 from food.core import membership as members
 from food.core.membership import MembershipChange, parse
 from food.core.messages import Ack, Member, MemberList
-from food.core.replica import Replica
+from food.shared.codec import pack, unpack
 
 STORES = ("n1.1", "n2.1", "n3.1")
 
@@ -21,12 +23,8 @@ def settled(size: int = 3) -> ScriptedSimulation:
     return sim
 
 
-def replica(sim: ScriptedSimulation, name: str) -> Replica:
-    return sim.node(name).running
-
-
 def listed(sim: ScriptedSimulation, name: str = "n1") -> tuple[str, ...]:
-    ruling = replica(sim, name).local.log.members
+    ruling = sim.replica(name).local.log.members
     assert ruling
     return ruling.stores
 
@@ -83,11 +81,11 @@ def test_a_member_is_removed_and_answered_once_that_is_committed() -> None:
     sim.flow("n1", "n2")
     result = sim.result(asked)
     assert result and result.status == 0
-    assert result.value == replica(sim, "n1").local.log.members
-    assert "n1: member list version 2: n3 removed on request" in sim.log
+    assert result.value == sim.replica("n1").local.log.members
+    assert any("version 2: n3 removed" in line for line in sim.log)
     sim.run(500)
-    assert replica(sim, "n3").desired_score.score is None
-    assert "foodctl member add n3" in replica(sim, "n3").desired_score.why
+    assert sim.replica("n3").desired_score.score is None
+    assert "foodctl member add n3" in sim.replica("n3").desired_score.why
 
 
 def test_a_learner_is_added() -> None:
@@ -96,18 +94,17 @@ def test_a_learner_is_added() -> None:
     sim.run(500)
     asked = sim.command("n1", "add", "n3.1")
     sim.run(500)
-    result = sim.result(asked)
-    assert result and result.status == 0
+    assert sim.status(asked) == 0
     assert listed(sim, "n3") == STORES
     sim.run(2_000)
-    assert replica(sim, "n3").desired_score.score == 100
-    assert "n1: member list version 3: n3 added on request" in sim.log
+    assert sim.replica("n3").desired_score.score == 100
+    assert any("version 3: n3 added" in line for line in sim.log)
 
 
 def test_a_lost_disk_is_replaced_in_two_steps() -> None:
     sim = with_new_disk()
-    assert "foodctl member replace n3" in replica(sim, "n3").desired_score.why
-    assert "the former store of n3 is still a member" in refusal(sim, sim.command("n1", "add", "n3.2"))
+    assert "foodctl member replace n3" in sim.replica("n3").desired_score.why
+    assert "foodctl member replace n3" in refusal(sim, sim.command("n1", "add", "n3.2"))
     sim.command("n1", "remove", "n3.1")
     sim.run(500)
     sim.command("n1", "add", "n3.2")
@@ -121,7 +118,7 @@ def test_one_of_two_is_not_removed_while_it_may_be_alive() -> None:
     sim.node("n2").crash()
     sim.run(2_000)
     refused = refusal(sim, sim.command("n1", "remove", "n2.1"))
-    assert "n2 is silent" in refused and "pcs stonith confirm n2" in refused and "member survive" in refused
+    assert "pcs stonith confirm n2" in refused and "member survive" in refused
 
 
 # --- Retries are idempotent ---
@@ -144,8 +141,7 @@ def test_a_late_repetition_does_not_undo_what_was_done_since() -> None:
     sim.command("n1", "add", "n3.1")
     sim.run(500)
     late = sim.command("n1", "remove", "n3.1", number=1)
-    text = "the member list is now number 3, not 1: read it again"
-    assert sim.result(late) == ("list_changed", {"text": text})
+    assert sim.status(late) == "list_changed"
     assert listed(sim) == STORES
 
 
@@ -155,8 +151,7 @@ def test_one_change_at_a_time() -> None:
     second = sim.command("n1", "remove", "n2.1")
     repeated = sim.command("n1", "remove", "n3.1", number=1)
     for asked in (second, repeated):
-        result = sim.result(asked)
-        assert result and result.status == "busy"
+        assert sim.status(asked) == "busy"
     assert sim.result(first) is None
 
 
@@ -165,19 +160,16 @@ def test_a_change_is_unknown_when_the_leadership_ends_first() -> None:
     asked = sim.command("n1", "remove", "n3.1")
     sim.drop()
     sim.demote("n1")
-    result = sim.result(asked)
-    assert result and result.status == "unknown"
+    assert sim.status(asked) == "unknown"
 
 
 def test_only_a_primary_changes_members() -> None:
     sim = settled()
     asked = sim.command("n2", "remove", "n3.1")
-    result = sim.result(asked)
-    assert result and result.status == "not_primary"
+    assert sim.status(asked) == "not_primary"
     sim.propose("n1", b"in flight")
-    replica(sim, "n1").demote(sim.now, 5_000)
-    result = sim.result(sim.command("n1", "remove", "n3.1"))
-    assert result and result.status == "not_primary"
+    sim.replica("n1").demote(sim.now, 5_000)
+    assert sim.status(sim.command("n1", "remove", "n3.1")) == "not_primary"
 
 
 # --- Refused ---
@@ -185,13 +177,13 @@ def test_only_a_primary_changes_members() -> None:
 
 def test_the_primary_does_not_remove_itself() -> None:
     sim = settled()
-    assert "move the role first" in refusal(sim, sim.command("n1", "remove", "n1.1", force=True))
+    assert "pcs resource move" in refusal(sim, sim.command("n1", "remove", "n1.1", force=True))
 
 
 def test_the_primary_does_not_remove_itself_by_its_nodes_former_name() -> None:
     sim = settled()
-    replica(sim, "n1").local.member = Member("n9", "n1.1")
-    assert "move the role first" in refusal(sim, sim.command("n1", "remove", "n1.1", force=True))
+    sim.replica("n1").local.member = Member("n9", "n1.1")
+    assert "pcs resource move" in refusal(sim, sim.command("n1", "remove", "n1.1", force=True))
 
 
 def test_membership_that_could_not_commit_is_refused_even_with_force() -> None:
@@ -199,7 +191,7 @@ def test_membership_that_could_not_commit_is_refused_even_with_force() -> None:
     sim.node("n3").crash()
     sim.run(2_000, "n1", "n2")
     text = refusal(sim, sim.command("n1", "remove", "n2.1", force=True))
-    assert "no answer from n3: a member list without n2 would lack a majority" in text
+    assert all(part in text for part in ("n3:", "without n2", "majority"))
     assert listed(sim) == STORES
 
 
@@ -211,17 +203,17 @@ def test_nobody_is_added_to_a_membership_that_could_not_commit() -> None:
         sim.node(name).crash()
     sim.run(2_000, "n1", "n4")
     text = refusal(sim, sim.command("n1", "add", "n4.1", force=True))
-    assert "no answer from n2, n3: a member list with n4 would lack a majority" in text
+    assert all(part in text for part in ("n2, n3:", "with n4", "majority"))
 
 
 def test_only_a_node_that_answers_with_that_store_is_added() -> None:
     sim = settled()
     sim.command("n1", "remove", "n3.1")
     sim.run(500)
-    assert "n3 does not answer with store n3.9" in refusal(sim, sim.command("n1", "add", "n3.9"))
+    assert "n3.9" in refusal(sim, sim.command("n1", "add", "n3.9"))
     sim.node("n3").crash()
     sim.run(2_000, "n1", "n2")
-    assert "n3 does not answer" in refusal(sim, sim.command("n1", "add", "n3.1"))
+    assert "store n3.1" in refusal(sim, sim.command("n1", "add", "n3.1"))
 
 
 def test_only_a_node_in_corosyncs_list_is_added() -> None:
@@ -229,7 +221,7 @@ def test_only_a_node_in_corosyncs_list_is_added() -> None:
     sim.command("n1", "remove", "n3.1")
     sim.run(500)
     sim.node("n1").change_environment(nodes=("n1", "n2"))
-    assert "not in Corosync's node list" in refusal(sim, sim.command("n1", "add", "n3.1"))
+    assert "Corosync" in refusal(sim, sim.command("n1", "add", "n3.1"))
 
 
 def test_a_store_that_counts_under_its_nodes_former_name_is_not_added() -> None:
@@ -237,9 +229,9 @@ def test_a_store_that_counts_under_its_nodes_former_name_is_not_added() -> None:
     sim.node("n3").disk.member = renamed = Member("n9", "n3.1")
     sim.node("n1").change_environment(nodes=("n1", "n2", "n9"))
     sim.run(500)
-    replica(sim, "n1").change_members("add n9", MembershipChange(1, "add", renamed, False), sim.now)
+    sim.replica("n1").change_members("add n9", MembershipChange(1, "add", renamed, False), sim.now)
     sim.run_iteration("n1")
-    assert refusal(sim, "add n9") == "n9 is already a member under its former name n3: foodctl member remove n3"
+    assert "foodctl member remove n3" in refusal(sim, "add n9")
 
 
 def test_a_learner_that_is_behind_is_not_added_even_by_force(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -252,8 +244,7 @@ def test_a_learner_that_is_behind_is_not_added_even_by_force(monkeypatch: pytest
         sim.flow("n1", "n2")
     asked = sim.command("n1", "add", "n3.1", force=True)
     result = sim.result(asked)
-    assert result
-    assert result == ("behind", {"text": "n3 is 4 entries behind: wait", "behind": 4})
+    assert result and (result.status, result.value["behind"]) == ("behind", 4) and "--force" not in result.value["text"]
 
 
 def test_a_learner_that_has_acknowledged_nothing_is_not_added() -> None:
@@ -265,8 +256,7 @@ def test_a_learner_that_has_acknowledged_nothing_is_not_added() -> None:
     sim.start("n3")
     sim.tick("n1", ms=300)
     sim.flow_only_polls()
-    result = sim.result(sim.command("n1", "add", "n3.1", force=True))
-    assert result and result.status == "behind"
+    assert sim.status(sim.command("n1", "add", "n3.1", force=True)) == "behind"
     sim.run(500)
     sim.command("n1", "add", "n3.1")
     sim.run(500)
@@ -281,11 +271,11 @@ def test_change_that_depends_on_lagging_members_needs_force(monkeypatch: pytest.
         sim.flow("n1", "n2")
     result = sim.result(sim.command("n1", "remove", "n2.1"))
     assert result and result.status == "behind" and result.value["behind"] == 4
-    assert result.value["text"].startswith("n3 is 4 entries behind: wait, or --force")
+    assert "n3" in result.value["text"] and "--force" in result.value["text"]
     sim.command("n1", "remove", "n2.1", force=True)
     assert listed(sim) == ("n1.1", "n3.1")
     sim.run(500)
-    assert replica(sim, "n1").local.commit == replica(sim, "n1").local.log.last.index
+    assert sim.replica("n1").local.commit == sim.replica("n1").local.log.last.index
 
 
 def test_a_learner_counts_for_nothing() -> None:
@@ -304,7 +294,7 @@ def test_a_learner_counts_for_nothing() -> None:
     sim.promote("n2", "n2", "n3", ms=1_000)
     sim.run(1_500, "n2", "n3")
     assert sim.role("n2") != "primary"
-    assert "no answer from n1" in str(replica(sim, "n2").failure)
+    assert "from n1" in str(sim.replica("n2").failure)
 
 
 # --- Bootstrap with a subset of the nodes ---
@@ -320,18 +310,18 @@ def awaiting() -> ScriptedSimulation:
 
 def test_two_of_three_bootstrap_by_command_and_the_third_is_added() -> None:
     sim = awaiting()
-    assert "waiting for n3" in replica(sim, "n1").desired_score.why
+    assert sim.replica("n1").desired_score.reason == Code.BOOTSTRAP_NEEDS_ALL(missing="n3")
     for name in ("n1", "n2"):
         result = sim.result(sim.set_bootstrap_nodes(name, "n2", "n1"))
         assert result == (0, ["n1", "n2"])
     sim.run(1_000, "n1", "n2")
-    assert replica(sim, "n1").desired_score.score
+    assert sim.replica("n1").desired_score.score
     sim.promote("n1", "n1", "n2")
     sim.run(500, "n1", "n2")
     assert sim.role("n1") == "primary" and listed(sim) == ("n1.1", "n2.1")
     sim.start("n3")
     sim.run(1_000)
-    assert "foodctl member add n3" in replica(sim, "n3").desired_score.why
+    assert "foodctl member add n3" in sim.replica("n3").desired_score.why
     sim.command("n1", "add", "n3.1")
     sim.run(500)
     assert listed(sim, "n3") == STORES
@@ -349,10 +339,10 @@ def test_a_bootstrap_node_that_was_not_given_the_names_prevents_bootstrap() -> N
     sim = awaiting()
     sim.set_bootstrap_nodes("n1", "n1", "n2")
     sim.run(1_000, "n1", "n2")
-    assert replica(sim, "n1").desired_score.why == "first start blocked: n2 has a different node list (n1, n2, n3)"
+    assert sim.replica("n1").desired_score.reason == Code.BOOTSTRAP_NODES_DIFFER(node="n2", nodes="n1, n2, n3")
     sim.promote("n1", "n1", "n2", ms=1_000)
     sim.run(500, "n1", "n2")
-    assert replica(sim, "n1").failure == "n2 has another node list than n1, n2: not bootstrapping"
+    assert "n2 has another node list" in sim.replica("n1").failure
 
 
 def test_another_empty_node_prevents_bootstrap_until_it_is_named_too() -> None:
@@ -361,7 +351,7 @@ def test_another_empty_node_prevents_bootstrap_until_it_is_named_too() -> None:
         sim.set_bootstrap_nodes(name, "n1", "n2")
     sim.start("n3")
     sim.run(1_000)
-    assert "n3 has a different node list" in replica(sim, "n1").desired_score.why
+    assert sim.replica("n1").desired_score.reason == Code.BOOTSTRAP_NODES_DIFFER(node="n3", nodes="n1, n2, n3")
     for name in ("n1", "n2"):
         sim.set_bootstrap_nodes(name, "n1", "n2", "n3")
     sim.run(1_000)
@@ -372,8 +362,8 @@ def test_another_empty_node_prevents_bootstrap_until_it_is_named_too() -> None:
 
 def test_a_node_refuses_if_it_was_not_named_has_a_log_or_does_not_know_a_name() -> None:
     sim = awaiting()
-    assert "n1 is not one of the named bootstrap nodes" in refusal(sim, sim.set_bootstrap_nodes("n1", "n2"))
-    assert "lacks n8, n9" in refusal(sim, sim.set_bootstrap_nodes("n1", "n1", "n9", "n8"))
+    assert "not one of" in refusal(sim, sim.set_bootstrap_nodes("n1", "n2"))
+    assert "n8, n9" in refusal(sim, sim.set_bootstrap_nodes("n1", "n1", "n9", "n8"))
     sim = settled()
     assert "n1 has data" in refusal(sim, sim.set_bootstrap_nodes("n1", "n1"))
 
@@ -382,21 +372,19 @@ def test_an_awaited_bootstrap_node_is_named() -> None:
     sim = awaiting()
     sim.set_bootstrap_nodes("n1", "n1", "n2")
     sim.run(3_000, "n1")
-    assert replica(sim, "n1").desired_score.why == "first start needs n1, n2: waiting for n2"
+    assert sim.replica("n1").desired_score.reason == Code.BOOTSTRAP_NEEDS_NAMED(nodes="n1, n2", missing="n2")
 
 
 def test_named_bootstrap_nodes_are_forgotten_at_a_restart_or_if_they_leave_corosync() -> None:
     sim = awaiting()
     sim.set_bootstrap_nodes("n1", "n1", "n2")
-    assert replica(sim, "n1").local.bootstrap.nodes == ("n1", "n2")
+    assert sim.replica("n1").local.bootstrap.nodes == ("n1", "n2")
     sim.node("n1").change_environment(nodes=("n1", "n3"))
-    assert replica(sim, "n1").local.bootstrap.nodes == ("n1", "n3")
+    assert sim.replica("n1").local.bootstrap.nodes == ("n1", "n3")
     sim.restart("n1")
-    assert replica(sim, "n1").local.bootstrap.nodes == ("n1", "n2", "n3")
+    assert sim.replica("n1").local.bootstrap.nodes == ("n1", "n2", "n3")
 
 
 def test_membership_is_encoded_as_number_cluster_and_members() -> None:
-    from food.shared.codec import pack, unpack
-
     answered = MemberList(2, "c", (Member("n1", "s1"),))
     assert unpack(pack([1, 0, answered]), 1_000)[2][:3] == [2, "c", [["n1", "s1"]]]

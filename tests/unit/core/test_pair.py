@@ -6,7 +6,9 @@ Both never do, and neither does a member that missed writes.
 from __future__ import annotations
 
 import pytest
-from simulator.scripted import ScriptedSimulation, bootstrapped, paired
+from simulator.scripted import ScriptedSimulation
+from unit.core.clusters import bootstrapped, paired
+from unit.core.messages import poll_reply
 
 from food.conditions.catalog import Code
 from food.core import replica_state
@@ -26,13 +28,9 @@ from food.core.replica import Replica
 from food.core.replica_state import ReplicaState
 
 
-def replica(sim: ScriptedSimulation, name: str) -> Replica:
-    return sim.node(name).running
-
-
 def members(sim: ScriptedSimulation, name: str) -> tuple[list[str], tuple[str, ...]]:
     """Return the nodes of the current membership, and those that are away."""
-    found = replica(sim, name).local.log.members
+    found = sim.replica(name).local.log.members
     assert found
     return [member.node for member in found.members], found.away
 
@@ -47,7 +45,7 @@ def test_primary_continues_alone_once_its_backup_has_terminated(how: str) -> Non
     sim.propose("n1", b"waits")
     sim.run(2_000, "n1")
     assert sim.write_status(b"waits") is None
-    assert replica(sim, "n1").desired_score.why == "writes wait: n2 is silent, not known to be down"
+    assert sim.score_code("n1") is Code.PEER_SILENT
     sim.show_terminated("n1", "n2", how)
     sim.run(100, "n1")
     assert sim.write_status(b"waits") == 0, "no client is told that its write is unknown"
@@ -58,7 +56,7 @@ def test_a_backup_is_promoted_and_waits_for_the_proof() -> None:
     sim = paired()
     sim.node("n1").crash()
     sim.run(1_000, "n2")
-    assert replica(sim, "n2").desired_score.score == 100, "Pacemaker needs somebody to promote"
+    assert sim.replica("n2").desired_score.score == 100, "Pacemaker needs somebody to promote"
     sim.promote("n2", "n2", ms=10_000)
     sim.run(4_000, "n2")
     assert sim.role("n2") == "candidate"
@@ -79,10 +77,10 @@ def test_a_promotion_fails_with_its_reason_while_fencing_is_disabled() -> None:
     sim.promote("n2", "n2", ms=10_000)
     assert sim.role("n2") == "candidate"
     look = PeerCheck("n1", ProcessId("n1.1", 1), False, False, False, False, fencing_disabled=True)
-    replica(sim, "n2").pair.on_peer_check(look, sim.node("n2").now)
+    sim.replica("n2").pair.on_peer_check(look, sim.node("n2").now)
     sim.run(4_000, "n2")
     assert sim.role("n2") == "backup"
-    assert replica(sim, "n2").failure == "isolated: no answer from n1 (pre-vote); fencing is disabled"
+    assert all(part in sim.replica("n2").failure for part in ("isolated", "n1 (pre-vote)", "fencing is disabled"))
     assert members(sim, "n2") == (["n1", "n2"], ())
 
 
@@ -124,7 +122,7 @@ def test_returned_node_rejoins_with_a_new_disk() -> None:
     sim.power_on("n2", "n1")
     sim.run(1_000)
     assert members(sim, "n1") == (["n1", "n2"], ())
-    assert replica(sim, "n1").local.voters == ("n1.1", "n2.2")
+    assert sim.replica("n1").local.voters == ("n1.1", "n2.2")
 
 
 def test_a_member_that_gets_the_name_of_a_node_that_is_away_does_not_count_twice() -> None:
@@ -144,7 +142,7 @@ def test_a_member_that_gets_the_name_of_a_node_that_is_away_does_not_count_twice
     sim.node("n1").update_node_list()
     sim.start("n2")
     sim.run(500)
-    assert replica(sim, "n1").local.voters == ("n1.1", "n3.1")
+    assert sim.replica("n1").local.voters == ("n1.1", "n3.1")
 
 
 def test_rejoining_node_that_does_not_follow_is_removed_again() -> None:
@@ -177,7 +175,7 @@ def test_a_node_that_returns_first_waits_for_the_other() -> None:
     sim.start("n2")
     sim.show_terminated("n2", "n1")
     sim.run(1_500, "n2")
-    desired = replica(sim, "n2").desired_score
+    desired = sim.replica("n2").desired_score
     assert (desired.score, desired.reason) == (None, Code.PEER_NOT_SEEN(node="n1"))
     sim.promote("n2", "n2", ms=4_000)
     sim.run(5_000, "n2")
@@ -190,23 +188,23 @@ def test_termination_of_a_former_process_does_not_count_for_the_next() -> None:
     sim.run(300)
     sim.show_terminated("n2", "n1")  # late: it is about the process before
     sim.run(1_000, "n2")
-    assert replica(sim, "n2").pair.membership_without_peer(sim.node("n2").now) is None
+    assert sim.replica("n2").pair.membership_without_peer(sim.node("n2").now) is None
 
 
 def test_poll_from_a_newer_process_ends_the_pairing() -> None:
     """A reply from the former process may still be in flight."""
     sim = paired()
-    assert replica(sim, "n2").pair.paired_peer()
+    assert sim.replica("n2").pair.paired_peer()
     sim.tick("n2", ms=300)
     sim.deliver(next(w for w in sim.wire if (w.source, w.target) == ("n2", "n1")))
     answer = sim.intercept("n1", "n2", PollReply)
     sim.drop()
     sim.restart("n1")
-    assert replica(sim, "n2").peers.latest_starts["n1.1"] == 2
-    assert replica(sim, "n2").pair.paired_peer() is None
+    assert sim.replica("n2").peers.latest_starts["n1.1"] == 2
+    assert sim.replica("n2").pair.paired_peer() is None
     sim.deliver_late(answer)
     sim.run_iteration("n2")
-    assert replica(sim, "n2").pair.paired_peer() is None
+    assert sim.replica("n2").pair.paired_peer() is None
 
 
 def test_termination_counts_only_if_the_process_was_seen_running() -> None:
@@ -217,14 +215,14 @@ def test_termination_counts_only_if_the_process_was_seen_running() -> None:
     sim.show_terminated("n1", "n2")
     sim.run(1_000, "n1")
     assert members(sim, "n1") == (["n1", "n2"], ())
-    assert not replica(sim, "n1").pair.can_take_over()
+    assert not sim.replica("n1").pair.can_take_over()
 
 
 def test_an_older_fencing_proves_nothing() -> None:
     """A rebooted node may learn of old fencings only after it has seen the current state."""
     sim = bootstrapped(2)
     sim.run(500)
-    pair, now = replica(sim, "n1").pair, sim.node("n1").now
+    pair, now = sim.replica("n1").pair, sim.node("n1").now
     process = ProcessId("n2.1", 1)
     pair.on_peer_check(PeerCheck("n2", process, False, False, False, False, (5,), operation=(1, 1)), now)
     sim.run(1_000, "n1")
@@ -242,7 +240,7 @@ def test_guardians_termination_report_is_a_proof() -> None:
     sim.node("n2").crash()
     sim.run(1_000, "n1")
     process = ProcessId("n2.1", 1)
-    replica(sim, "n1").pair.on_peer_check(PeerCheck("n2", process, True, False, False, False), sim.node("n1").now)
+    sim.replica("n1").pair.on_peer_check(PeerCheck("n2", process, True, False, False, False), sim.node("n1").now)
     sim.run(100, "n1")
     assert members(sim, "n1") == (["n1"], ("n2",))
 
@@ -260,7 +258,7 @@ def test_goodbye_after_a_clean_stop_is_a_proof() -> None:
 def test_termination_of_a_clone_proves_nothing_about_the_original() -> None:
     """n3 is a clone of n2's machine, and its daemon has the same store ID and start number."""
     sim = paired()
-    replica(sim, "n1").pair.on_goodbye(Member("n3", "n2.1"), Goodbye("1-copy"), sim.now)
+    sim.replica("n1").pair.on_goodbye(Member("n3", "n2.1"), Goodbye("1-copy"), sim.now)
     sim.run(1_500, "n1")
     assert members(sim, "n1") == (["n1", "n2"], ())
 
@@ -268,7 +266,7 @@ def test_termination_of_a_clone_proves_nothing_about_the_original() -> None:
 def test_manually_started_daemon_does_not_count_as_seen_running() -> None:
     sim = bootstrapped(2)
     sim.run(500)
-    pair, now = replica(sim, "n1").pair, sim.node("n1").now
+    pair, now = sim.replica("n1").pair, sim.node("n1").now
     pair.on_peer_check(PeerCheck("n2", ProcessId("n2.1", 1), False, True, False, False, operation=(1, 1)), now)
     assert not pair.can_take_over()
 
@@ -280,10 +278,10 @@ def test_another_store_on_the_same_node_proves_termination() -> None:
     sim.start("n2")
     sim.show_running("n1", "n2")
     sim.run(1_500)
-    peer = replica(sim, "n1").local.log.members
+    peer = sim.replica("n1").local.log.members
     assert peer and peer.number > 1
     sim.run(1_500)
-    assert replica(sim, "n1").local.voters == ("n1.1", "n2.2")
+    assert sim.replica("n1").local.voters == ("n1.1", "n2.2")
 
 
 # --- Changes of members ---
@@ -383,8 +381,8 @@ def test_the_primary_keeps_its_score_while_a_change_waits_for_the_other_member(o
     sim.command("n1", op, store)
     sim.drop()
     sim.run(3_000, "n1")
-    assert replica(sim, "n1").local.members_pending
-    assert replica(sim, "n1").desired_score == (1000, Code.PEER_SILENT(node="n2").stopping_writes(), False)
+    assert sim.replica("n1").local.members_pending
+    assert sim.replica("n1").desired_score == (1000, Code.PEER_SILENT(node="n2").stopping_writes(), False)
 
 
 def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
@@ -394,14 +392,11 @@ def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
     sim.restart("n1")
     sim.show_terminated("n1", "n2")
     sim.run(1_000, "n1")
-    assert replica(sim, "n1").desired_score.why == (
-        "isolated: a member's removal (member list version 2) waits for that member;"
-        " start food there with its data, or check the network"
-    )
+    assert sim.replica("n1").desired_score.reason == Code.REMOVAL_PENDING(number=2)
 
 
-def test_a_node_that_is_away_is_not_removed_while_one_of_two_is_silent() -> None:
-    """That membership could never commit, and would keep the remaining member from continuing alone."""
+def n3_in_place_of_n2() -> ScriptedSimulation:
+    """Return a cluster in which n2 is away, and n3 was added as the second member."""
     sim = two_and_a_learner()
     sim.node("n2").crash()
     sim.run(1_000, "n1", "n3")
@@ -409,6 +404,12 @@ def test_a_node_that_is_away_is_not_removed_while_one_of_two_is_silent() -> None
     sim.run(500, "n1", "n3")
     sim.command("n1", "add", "n3.1")
     sim.run(500, "n1", "n3")
+    return sim
+
+
+def test_a_node_that_is_away_is_not_removed_while_one_of_two_is_silent() -> None:
+    """That membership could never commit, and would keep the remaining member from continuing alone."""
+    sim = n3_in_place_of_n2()
     sim.node("n3").crash()
     sim.run(2_000, "n1")
     result = sim.result(sim.command("n1", "remove", "n2.1"))
@@ -417,13 +418,7 @@ def test_a_node_that_is_away_is_not_removed_while_one_of_two_is_silent() -> None
 
 
 def test_a_node_that_was_away_returns_as_the_third() -> None:
-    sim = two_and_a_learner()
-    sim.node("n2").crash()
-    sim.run(1_000, "n1", "n3")
-    sim.show_terminated("n1", "n2")
-    sim.run(500, "n1", "n3")
-    sim.command("n1", "add", "n3.1")
-    sim.run(500, "n1", "n3")
+    sim = n3_in_place_of_n2()
     assert members(sim, "n1") == (["n1", "n3"], ("n2",))
     sim.start("n2")
     sim.show_running("n1", "n2")
@@ -441,7 +436,7 @@ def test_a_pair_lasts_although_the_log_is_compacted_past_the_last_answer(monkeyp
             sim.run(1_500)
     sim.node("n2").crash()
     sim.run(1_500, "n1")
-    own = replica(sim, "n1")
+    own = sim.replica("n1")
     assert own.local.log.base.index > own.peers.known["n2.1"].reply.commit
     sim.show_terminated("n1", "n2")
     sim.run(300, "n1")
@@ -457,7 +452,7 @@ def test_a_node_that_is_away_can_be_removed_for_good() -> None:
     sim.start("n2")
     sim.run(2_000)
     assert members(sim, "n1") == (["n1"], ())
-    assert "foodctl member add n2" in replica(sim, "n2").desired_score.why
+    assert "foodctl member add n2" in sim.replica("n2").desired_score.why
 
 
 # --- A sole voter after a restart ---
@@ -469,7 +464,7 @@ def test_sole_voter_checks_its_peer_before_it_leads() -> None:
     sim.node("n1").crash()
     sim.start("n1")
     sim.run(500, "n1")
-    assert "n2 may hold newer writes" in replica(sim, "n1").desired_score.why
+    assert sim.replica("n1").desired_score.reason == Code.PEER_MAY_BE_NEWER(node="n2")
     sim.promote("n1", "n1")
     sim.run(500, "n1")
     assert sim.role("n1") == "candidate"
@@ -484,7 +479,7 @@ def test_failed_promotion_names_the_peer_that_it_waited_for() -> None:
     sim.restart("n1")
     sim.promote("n1", "n1", ms=1_000)
     sim.run(2_000, "n1")
-    assert "n2 may hold newer writes" in (replica(sim, "n1").failure or "")
+    assert Code.PEER_MAY_BE_NEWER(node="n2").text in (sim.replica("n1").failure or "")
 
 
 def test_sole_voter_leads_once_the_peer_has_replied() -> None:
@@ -496,7 +491,7 @@ def test_sole_voter_leads_once_the_peer_has_replied() -> None:
     sim.start("n2")
     sim.start("n1")
     sim.run(500)
-    assert replica(sim, "n1").pair.leadership_blocker(sim.now) is None
+    assert sim.replica("n1").pair.leadership_blocker(sim.now) is None
 
 
 def test_sole_voter_cannot_lead_if_peer_has_newer_membership() -> None:
@@ -517,9 +512,7 @@ def test_sole_voter_cannot_lead_if_peer_has_newer_membership() -> None:
 def replica_waits(sim: ScriptedSimulation) -> str:
     local = ReplicaState(sim.node("n1").disk.recover(), "x", Environment(("n1", "n2"), 1_000))
     restored = Replica(local, 0)
-    answer = PollReply(
-        local.incarnation, 1, local.promise, local.log.last, 1, 99, (), "backup", 1, True, 1, 1, "1-y", None
-    )
+    answer = poll_reply(incarnation=local.incarnation, promise=local.promise, last=local.log.last, membership_number=99)
     restored.peers.poll(0)
     restored.peers.on_poll_reply(Member("n2", "n2.1"), answer)
     return restored.pair.leadership_blocker(0)
@@ -530,7 +523,7 @@ def replica_waits(sim: ScriptedSimulation) -> str:
 
 def test_peer_checks_are_frequent_while_the_peer_is_silent_and_slow_down_later() -> None:
     sim = paired()
-    pair = replica(sim, "n1").pair
+    pair = sim.replica("n1").pair
     sim.cluster.runs_peer_checks = False
     sim.show_running("n1", "n2")
     sim.run(PEER_CHECK_HEALTHY_MS - 50)
@@ -560,7 +553,7 @@ def test_sole_voter_checks_each_of_many_silent_nodes_in_time() -> None:
     sim.run(1_000, "n1")
     sim.promote("n1", "n1")
     sim.restart("n1")
-    pair, began = replica(sim, "n1").pair, sim.now
+    pair, began = sim.replica("n1").pair, sim.now
     for now in range(began, began + 2 * LONG_SILENT_MS, 50):
         if node := pair.node_to_check(now):
             pair.on_peer_check(PeerCheck(node, None, False, False, False, True), now)
@@ -585,7 +578,7 @@ def test_returned_node_does_not_delay_the_peer_checks_for_a_promotion() -> None:
     sim.start("n2")
     sim.restart("n1")
     sim.run(500, "n1", "n2")
-    pair, began, seen = replica(sim, "n1").pair, sim.node("n1").now + PEER_CHECK_TIMEOUT_MS, set[str]()
+    pair, began, seen = sim.replica("n1").pair, sim.node("n1").now + PEER_CHECK_TIMEOUT_MS, set[str]()
     for now in range(began, began + 1_000, 10):
         if node := pair.node_to_check(now):
             seen.add(node)
@@ -607,7 +600,7 @@ def test_member_being_removed_does_not_delay_peer_checks(after_ms: int) -> None:
     sim.restart("n1")
     sim.run(500, "n1", "n2")
     sim.show_running("n1", "n2")
-    pair, began, seen = replica(sim, "n1").pair, sim.node("n1").now + after_ms, set[str]()
+    pair, began, seen = sim.replica("n1").pair, sim.node("n1").now + after_ms, set[str]()
     assert pair.paired_peer() and members(sim, "n1") == (["n1"], ())
     pair.expedite_peer_check(began)
     for now in range(began, began + 300, 10):
@@ -618,18 +611,22 @@ def test_member_being_removed_does_not_delay_peer_checks(after_ms: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("failed", "disabled", "remedy"),
-    [("", True, "fencing is disabled: start n2"), ("002", False, "pcs stonith confirm n2"), ("", False, "to be down")],
+    ("failed", "disabled", "code"),
+    [
+        ("", True, Code.PEER_SILENT_FENCING_DISABLED),
+        ("002", False, Code.PEER_SILENT_FENCING_FAILED),
+        ("", False, Code.PEER_SILENT),
+    ],
 )
-def test_a_primary_says_why_its_writes_wait(failed: str, disabled: bool, remedy: str) -> None:
+def test_a_primary_says_why_its_writes_wait(failed: str, disabled: bool, code: Code) -> None:
     sim = paired()
     sim.node("n2").crash()
     sim.run(1_500, "n1")
     look = PeerCheck("n2", ProcessId("n2.1", 1), False, False, False, False, (), failed, disabled)
-    replica(sim, "n1").pair.on_peer_check(look, sim.now)
+    sim.replica("n1").pair.on_peer_check(look, sim.now)
     sim.run(100, "n1")
-    assert remedy in replica(sim, "n1").desired_score.why
-    assert replica(sim, "n1").pair.can_take_over() != disabled
+    assert sim.score_code("n1") is code
+    assert sim.replica("n1").pair.can_take_over() != disabled
 
 
 def test_an_acknowledgement_of_the_list_is_needed_to_return() -> None:
@@ -638,10 +635,7 @@ def test_an_acknowledgement_of_the_list_is_needed_to_return() -> None:
     sim.start("n2")
     for _ in range(20):
         sim.tick()
-        while sim.wire:
-            sim.drop("n2", "n1", Ack)
-            for in_flight in sim.wire[:1]:
-                sim.deliver(in_flight)
+        sim.flow_except("n2", "n1", Ack)
     assert members(sim, "n1")[0] == ["n1"]
 
 
@@ -651,23 +645,23 @@ def test_an_acknowledgement_of_the_list_is_needed_to_return() -> None:
 def test_survive_command_starts_a_new_cluster_without_the_lost_disk() -> None:
     """Writes that both had survive the loss of n1's disk, and no revision or session ID is reused."""
     sim = paired()
-    numbered_from = replica(sim, "n2").local.state.session_base
+    numbered_from = sim.replica("n2").local.state.session_base
     sim.node("n1").crash()
     sim.restart("n2")
     sim.run(1_500, "n2")
-    replica(sim, "n2").survive("command", sim.node("n2").now)
+    sim.replica("n2").survive("command", sim.now)
     sim.run(100, "n2")
     answer = sim.result("command")
     assert answer and answer.value == ["n1"]
-    assert replica(sim, "n2").desired_score.score == 10
+    assert sim.replica("n2").desired_score.score == 10
     sim.promote("n2", "n2")
     sim.run(200, "n2")
     assert sim.role("n2") == "primary"
     assert members(sim, "n2") == (["n2"], ("n1",))
-    found = replica(sim, "n2").local.log.members
+    found = sim.replica("n2").local.log.members
     assert found and found.cluster.startswith("n2.1-") and found.replaces[0].startswith("n1.1-")
-    assert replica(sim, "n2").local.state.revision == 1 + 10**9, "both had one write"
-    assert replica(sim, "n2").local.state.session_base not in (0, numbered_from)
+    assert sim.replica("n2").local.state.revision == 1 + 10**9, "both had one write"
+    assert sim.replica("n2").local.state.session_base not in (0, numbered_from)
 
 
 def test_a_node_that_had_not_returned_yet_can_survive_as_well() -> None:
@@ -675,14 +669,14 @@ def test_a_node_that_had_not_returned_yet_can_survive_as_well() -> None:
     sim = paired()
     sim.power_off("n2", "n1")
     sim.start("n2")
-    while replica(sim, "n2").local.is_voter:
+    while sim.replica("n2").local.is_voter:
         if not sim.wire:
             sim.tick()
         sim.deliver(sim.wire[0])
     sim.drop()
     sim.node("n1").crash()
     sim.run(2_000, "n2")
-    replica(sim, "n2").survive("command", sim.node("n2").now)
+    sim.replica("n2").survive("command", sim.now)
     sim.promote("n2", "n2")
     sim.run(200, "n2")
     assert sim.role("n2") == "primary"
@@ -694,7 +688,7 @@ def given_up() -> ScriptedSimulation:
     sim.node("n1").crash()
     sim.restart("n2")
     sim.run(2_000, "n2")
-    replica(sim, "n2").survive("command", sim.node("n2").now)
+    sim.replica("n2").survive("command", sim.now)
     sim.promote("n2", "n2")
     sim.run(200, "n2")
     assert sim.role("n2") == "primary"
@@ -703,19 +697,15 @@ def given_up() -> ScriptedSimulation:
 
 def test_survive_is_refused_while_the_peer_has_data() -> None:
     sim = paired()
-    replica(sim, "n2").survive("backup", sim.node("n2").now)
-    replica(sim, "n1").survive("primary", sim.node("n1").now)
+    sim.replica("n2").survive("backup", sim.now)
+    sim.replica("n1").survive("primary", sim.now)
     sim.run(50)
     sim.node("n2").wipe()
     sim.node("n2").start()
-    replica(sim, "n2").survive("empty", sim.node("n2").now)
+    sim.replica("n2").survive("empty", sim.now)
     sim.run(50)
-    texts = [result.value["text"] for name in ("backup", "primary", "empty") if (result := sim.result(name))]
-    assert texts[0] == "cannot continue without nodes that still run and have data: n1"
-    assert texts[1:] == [
-        "cannot continue without nodes that still run and have data: n2",
-        "n2 has no data: run foodctl member survive on a node that has some",
-    ]
+    for request, cause in (("backup", "data: n1"), ("primary", "data: n2"), ("empty", "n2 has no data")):
+        assert sim.status(request) == "refused" and cause in sim.result(request).value["text"]
 
 
 def test_a_disk_that_was_moved_says_which_node_to_remove_first() -> None:
@@ -727,20 +717,20 @@ def test_a_disk_that_was_moved_says_which_node_to_remove_first() -> None:
     sim.node("n1").disk.member = Member("n1", "n2.1")
     sim.start("n1")
     sim.run(2_000, "n1")
-    replica(sim, "n1").survive("command", sim.node("n1").now)
+    sim.replica("n1").survive("command", sim.now)
     sim.run_iteration("n1")
     answer = sim.result("command")
-    assert answer and answer.status == "refused" and "remove it from Corosync first" in answer.value["text"]
+    assert answer and answer.status == "refused" and "Corosync" in answer.value["text"]
 
 
 def test_survive_is_refused_if_no_other_member_is_needed() -> None:
     sim = paired()
     sim.power_off("n2", "n1")
     sim.run(1_000, "n1")
-    replica(sim, "n1").survive("command", sim.node("n1").now)
+    sim.replica("n1").survive("command", sim.now)
     sim.run(50, "n1")
     answer = sim.result("command")
-    assert answer and answer.value["text"] == "n1 needs no foodctl member survive: it can already continue alone"
+    assert answer and answer.status == "refused" and "needs no" in answer.value["text"]
 
 
 def test_primary_can_survive_while_its_writes_wait() -> None:
@@ -749,14 +739,14 @@ def test_primary_can_survive_while_its_writes_wait() -> None:
     sim.node("n2").crash()
     sim.propose("n1", b"waits")
     sim.run(3_000, "n1")
-    replica(sim, "n1").survive("command", sim.node("n1").now)
+    sim.replica("n1").survive("command", sim.now)
     sim.run(500, "n1")
     assert sim.role("n1") == "primary"
     assert members(sim, "n1") == (["n1"], ("n2",))
     assert b"waits" in sim.values("n1")
-    found = replica(sim, "n1").local.log.members
+    found = sim.replica("n1").local.log.members
     assert found and found.cluster not in found.replaces, "this very process had founded the former cluster"
-    assert replica(sim, "n1").local.state.revision > 10**9
+    assert sim.replica("n1").local.state.revision > 10**9
 
 
 def test_primary_can_survive_while_a_removal_waits() -> None:
@@ -765,7 +755,7 @@ def test_primary_can_survive_while_a_removal_waits() -> None:
     sim.node("n2").crash()
     sim.command("n1", "remove", "n2.1")
     sim.run(3_000, "n1")
-    replica(sim, "n1").survive("command", sim.node("n1").now)
+    sim.replica("n1").survive("command", sim.now)
     sim.run(500, "n1")
     answer = sim.result("command")
     assert answer and answer.value == ["n2"]
@@ -784,7 +774,7 @@ def test_peer_with_a_new_disk_does_not_block_survive() -> None:
     sim.start("n2")
     sim.start("n1")
     sim.run(2_000)
-    replica(sim, "n2").survive("command", sim.node("n2").now)
+    sim.replica("n2").survive("command", sim.now)
     sim.run(50)
     answer = sim.result("command")
     assert answer and answer.value == ["n1"]
@@ -796,7 +786,7 @@ def test_survive_is_cancelled_if_the_peer_returns_before_the_promotion() -> None
     sim.node("n1").crash()
     sim.restart("n2")
     sim.run(2_000, "n2")
-    replica(sim, "n2").survive("command", sim.node("n2").now)
+    sim.replica("n2").survive("command", sim.now)
     sim.run(100, "n2")
     sim.start("n1")
     sim.promote("n2")
@@ -822,7 +812,7 @@ def test_continuing_alone_keeps_the_replaced_cluster_and_the_away_list() -> None
     sim.run(3_000)
     sim.show_running("n2", "n1")
     sim.power_off("n1", "n2")
-    found = replica(sim, "n2").local.log.members
+    found = sim.replica("n2").local.log.members
     assert found and len(found.members) == 1 and found.away == ("n1",)
     assert found.replaces[0].startswith("n1.1-")
 
@@ -831,7 +821,7 @@ def test_store_of_the_replaced_cluster_does_not_block_leadership() -> None:
     """n1 runs, but belongs to the former cluster. The survivor can still lead after a restart."""
     sim = given_up()
     sim.restart("n2")
-    own = replica(sim, "n2")
+    own = sim.replica("n2")
     found = own.local.log.members
     assert found and own.pair.leadership_blocker(sim.now) == Code.PEER_MAY_BE_NEWER(node="n1")
     own.peers.on_foreign_message("n1", found.replaces[0], sim.now)
@@ -844,9 +834,8 @@ def test_store_of_the_replaced_cluster_does_not_block_leadership() -> None:
 def test_a_promise_to_a_candidate_that_died_does_not_stop_writes_forever() -> None:
     """n2 promised its own epoch, and died before n1 learned of it. It comes back, and refuses n1's epoch."""
     sim = paired()
-    sim.node("n2").running.promote(sim.now, sim.now + 1_500)
-    sim.node("n2").run_iteration()
-    while not (candidate := replica(sim, "n2").candidate) or not candidate.epoch:
+    sim.begin_promotion("n2", 1_500)
+    while not (candidate := sim.replica("n2").candidate) or not candidate.epoch:
         sim.deliver(sim.wire[0])
     sim.drop()
     sim.node("n2").crash()
@@ -864,13 +853,13 @@ def test_a_list_that_another_primary_committed_is_not_undone() -> None:
     sim = paired()
     sim.power_off("n2", "n1")
     sim.start("n2")
-    while len(replica(sim, "n1").local.voters) == 1:
+    while len(sim.replica("n1").local.voters) == 1:
         sim.flow()
         sim.tick()
-    assert (primary := replica(sim, "n1").primary) and primary.rejoin_index[0]
+    assert (primary := sim.replica("n1").primary) and primary.rejoin_index[0]
     sim.run(500)
     sim.demote("n1")
     sim.promote("n2")
     sim.demote("n2")
     sim.promote("n1")
-    assert (primary := replica(sim, "n1").primary) and primary.rejoin_index == (0, 0)
+    assert (primary := sim.replica("n1").primary) and primary.rejoin_index == (0, 0)

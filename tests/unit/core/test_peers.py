@@ -5,12 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from simulator.scripted import ScriptedSimulation, bootstrapped
-from support.blank import blank
+from simulator.scripted import ScriptedSimulation
+from support.blank import blank, blank_state
+from unit.core.clusters import bootstrapped
+from unit.core.messages import poll_reply
 
 from food.conditions.catalog import Code
 from food.core.environment import Environment
-from food.core.messages import NO_EPOCH, START, Member, Poll, PollReply
+from food.core.messages import Member, Poll, PollReply
 from food.core.peers import POLL_INTERVAL_MS, STARTUP_POLL_INTERVAL_MS, Peers
 from food.core.replica_state import ReplicaState
 
@@ -21,7 +23,7 @@ ME, OTHER = Member("n1", "a"), Member("n2", "b")
 
 
 def test_the_smaller_group_belongs_to_another_cluster() -> None:
-    peers = Peers(ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2", "n3", "n4"), 1_000)))
+    peers = Peers(blank_state(ME, 4))
     peers.poll(1_000)
     assert peers.foreign_store_condition(1_000, 1_500) is None
     peers.on_foreign_message("n9", "other", 1_000)
@@ -39,23 +41,7 @@ def test_the_smaller_group_belongs_to_another_cluster() -> None:
 
 
 def answer(peers: Peers, **more: Any) -> PollReply:
-    fields: dict[str, Any] = {
-        "incarnation": peers._local.incarnation,
-        "round": peers.round,
-        "promise": NO_EPOCH,
-        "last": START,
-        "commit": 0,
-        "membership_number": 0,
-        "nodes": ("n1", "n2"),
-        "role": "backup",
-        "score": None,
-        "matched": False,
-        "role_age_ms": 10_000,
-        "starts": 1,
-        "own_incarnation": "other",
-        "known_start": None,
-    }
-    return PollReply(**(fields | more))
+    return poll_reply(**{"incarnation": peers._local.incarnation, "round": peers.round, "nodes": ("n1", "n2")} | more)
 
 
 @pytest.fixture
@@ -118,7 +104,7 @@ def test_a_store_that_was_rolled_back_or_copied_is_recognised(
 ) -> None:
     found = peers.on_poll_reply(OTHER, answer(peers, known_start=remembers))
     assert (found is None) == usable
-    assert usable or "n2 remembers daemon start" in str(found)
+    assert usable or "n2 remembers" in str(found)
 
 
 def test_starts_are_remembered_durably(peers: Peers) -> None:

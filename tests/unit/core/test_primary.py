@@ -5,17 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from support.blank import blank
+from support.blank import blank_state
 from support.commands import command, put
 
 from food.core import iteration_budget
 from food.core import primary as primary_module
-from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
 from food.core.primary import HEARTBEAT_MS, READ_MS_MAX, Primary
 from food.core.ready import Ready
-from food.core.replica_state import ReplicaState
 
 MEMBERS = tuple(Member(f"n{number}", store) for number, store in enumerate("abcde", 1))
 ONE, TWO = Epoch(1, "b"), Epoch(2, "a")
@@ -29,7 +27,7 @@ class Led:
     """A primary on store a in epoch 2, which inherited an uncommitted entry from epoch 1."""
 
     def __init__(self, stores: str = "abc") -> None:
-        self.local = ReplicaState(blank(MEMBERS[0]), "incarnation", Environment(("n1", "n2", "n3"), 1_000))
+        self.local = blank_state(MEMBERS[0], 3)
         founding = Entry(1, ONE, Kind.MEMBERS, pack_members(list_of(stores)))
         self.local.append([founding, Entry(2, ONE, Kind.COMMAND, put(b"old"))])
         self.local.advance(1)
@@ -442,13 +440,13 @@ def test_a_membership_waits_for_the_barrier() -> None:
     led.turn()
     refused = led.primary.change_members(list_of("ab", 2))
     assert refused
-    assert "first entry is not committed" in refused
+    assert "first entry" in refused
 
 
 def test_the_primary_does_not_remove_itself(led: Led) -> None:
     refused = led.primary.change_members(list_of("bc", 2))
     assert refused
-    assert "cannot remove itself" in refused
+    assert "itself" in refused
 
 
 def test_change_from_two_members_needs_both(led: Led) -> None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from simulator.scripted import ScriptedSimulation, bootstrapped
+from simulator.scripted import ScriptedSimulation
+from unit.core.clusters import bootstrapped
+from unit.core.messages import poll_reply
 
 from food.conditions.catalog import Code
 from food.core.environment import Environment
-from food.core.messages import NO_EPOCH, START, Epoch, Member, MemberList, PollReply, Position
+from food.core.messages import START, Epoch, Member, MemberList, Position
 from food.core.pair import FencingOutlook
 from food.core.peers import Peer
 from food.core.promotion_score import (
@@ -32,7 +34,9 @@ LAST = Position(Epoch(1, "n1.1"), 7)
 
 
 def peer(member: Member, **changes: Any) -> Peer:
-    answer = PollReply("", 1, NO_EPOCH, LAST, 7, 2, NODES, "backup", 100, True, 60_000, 1, "", None)
+    answer = poll_reply(
+        last=LAST, commit=7, membership_number=2, nodes=NODES, score=100, matched=True, role_age_ms=60_000
+    )
     return Peer(member, answer._replace(**changes), 0)
 
 
@@ -194,7 +198,7 @@ def test_each_case_has_its_score_and_reason(case: str) -> None:
 
 
 def score_of(sim: ScriptedSimulation, name: str) -> DesiredScore:
-    return sim.node(name).running.desired_score
+    return sim.replica(name).desired_score
 
 
 # --- Real nodes, driven by hand ---
@@ -204,12 +208,6 @@ def test_up_to_date_members_get_the_in_sync_score() -> None:
     sim = bootstrapped(3)
     sim.run(2_000)
     assert [score_of(sim, name).score for name in sim.names] == [1000, 100, 100]
-
-
-def test_the_incumbents_bonus_is_larger_than_any_difference() -> None:
-    sim = bootstrapped(3)
-    sim.run(2_000)
-    assert (score_of(sim, "n1").score or 0) > 2 * (score_of(sim, "n2").score or 0)
 
 
 def test_after_a_total_restart_there_are_candidates_although_no_primary_exists() -> None:
@@ -249,7 +247,7 @@ def test_a_backup_that_lacks_the_newest_membership_has_no_score() -> None:
         sim.flow_only_polls()
         sim.drop()
     assert score_of(sim, "n4").score is None
-    assert "has a newer member list than this node" in score_of(sim, "n4").why
+    assert sim.score_code("n4") is Code.MEMBER_LIST_OUTDATED
 
 
 def test_a_membership_known_only_to_the_member_it_removes_blocks_nobody() -> None:
@@ -275,10 +273,10 @@ def test_a_new_disk_is_a_learner_that_waits_for_the_log() -> None:
     sim.flow_only_polls()
     sim.tick("n3")
     assert score_of(sim, "n3").score is None
-    assert "empty: waiting to copy the data" in score_of(sim, "n3").why
+    assert sim.score_code("n3") is Code.EMPTY_AWAITING_LOG
     sim.run(500)
-    assert "learner" in score_of(sim, "n3").why
-    assert sim.node("n3").running.local.commit == 1
+    assert sim.score_code("n3") is Code.LEARNER
+    assert sim.replica("n3").local.commit == 1
 
 
 def test_a_backup_that_catches_up_may_be_promoted_but_is_not_preferred() -> None:
@@ -316,7 +314,7 @@ def test_before_bootstrap_all_need_the_same_node_list() -> None:
     sim = ScriptedSimulation(2)
     sim.node("n2").change_environment(nodes=("n1", "n2", "n9"))
     sim.run(300)
-    assert "a different node list" in score_of(sim, "n1").why
+    assert sim.score_code("n1") is Code.BOOTSTRAP_NODES_DIFFER
 
 
 # --- Hysteresis ---

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from simulator.scripted import ScriptedSimulation, bootstrapped, paired
+from simulator.scripted import ScriptedSimulation
+from unit.core.clusters import bootstrapped, paired
 
 from food.core.messages import Entry, Epoch, Kind
 from food.core.promotions import KEPT_MAX, Promotion, pack_promotion, with_barrier
@@ -12,7 +13,7 @@ WALL_MS = 1_700_000_000_000
 
 
 def promote(sim: ScriptedSimulation, name: str) -> None:
-    sim.node(name).running.promote(sim.now, sim.now + 5_000, WALL_MS)
+    sim.replica(name).promote(sim.now, sim.now + 5_000, WALL_MS)
     sim.run(600)
     assert sim.role(name) == "primary"
 
@@ -26,7 +27,7 @@ def last(sim: ScriptedSimulation) -> Promotion:
 
 def test_role_move_is_recorded() -> None:
     sim = bootstrapped(3)
-    sim.node("n1").running.demote(sim.now, 100)
+    sim.replica("n1").demote(sim.now, 100)
     sim.run(150)
     promote(sim, "n2")
     found = last(sim)
@@ -35,29 +36,20 @@ def test_role_move_is_recorded() -> None:
     assert WALL_MS <= found.at_ms <= WALL_MS + 100
 
 
-def test_the_primary_is_killed() -> None:
+@pytest.mark.parametrize(
+    ("end", "after_ms", "successor", "why"),
+    [
+        (lambda sim: sim.node("n1").crash(), 100, "n3", "no answer"),
+        (lambda sim: (sim.node("n1").crash(), sim.node("n1").start()), 600, "n2", "started again"),
+        (lambda sim: sim.replica("n1").demote(sim.now, 100), 150, "n1", "promoted again"),
+    ],
+)
+def test_the_end_of_the_former_primary_is_recorded(end, after_ms: int, successor: str, why: str) -> None:
     sim = bootstrapped(3)
-    sim.node("n1").crash()
-    sim.run(100, "n2", "n3")
-    promote(sim, "n3")
-    assert last(sim)[1:4] == ("n3", "n1", "no answer")
-
-
-def test_the_primary_was_started_again_before_another_is_promoted() -> None:
-    sim = bootstrapped(3)
-    sim.node("n1").crash()
-    sim.node("n1").start()
-    sim.run(600)
-    promote(sim, "n2")
-    assert last(sim)[1:4] == ("n2", "n1", "started again")
-
-
-def test_the_same_node_is_promoted_again() -> None:
-    sim = bootstrapped(3)
-    sim.node("n1").running.demote(sim.now, 100)
-    sim.run(150)
-    promote(sim, "n1")
-    assert last(sim)[1:4] == ("n1", "n1", "promoted again")
+    end(sim)
+    sim.run(after_ms)
+    promote(sim, successor)
+    assert last(sim)[1:4] == (successor, "n1", why)
 
 
 def test_all_nodes_lost_their_power() -> None:
@@ -76,15 +68,15 @@ def test_one_of_two_members_continues_alone() -> None:
     sim = paired()
     sim.power_off("n1", "n2")
     promote(sim, "n2")
-    assert sim.node("n2").running.local.promotions[-1][1:4] == ("n2", "n1", "fenced")
+    assert sim.replica("n2").local.promotions[-1][1:4] == ("n2", "n1", "fenced")
 
 
 def test_any_node_serves_the_history() -> None:
     sim = bootstrapped(3)
-    sim.node("n1").running.demote(sim.now, 100)
+    sim.replica("n1").demote(sim.now, 100)
     sim.run(150)
     promote(sim, "n2")
-    sim.node("n3").running.read_stale("the question", "history", [])
+    sim.replica("n3").read_stale("the question", "history", [])
     sim.run_iteration("n3")
     answer = next(result for request, result in sim.replies if request == "the question")
     assert answer.value == [list(last(sim))]

@@ -2,8 +2,9 @@
 
 import pytest
 from simulator.false_reports import both_have_written_alone, pair_with_evicted_peer, report_fenced
-from simulator.scripted import bootstrapped, paired
+from unit.core.clusters import bootstrapped, paired
 
+from food.conditions.catalog import Code
 from food.core import proof
 from food.core.messages import Member, Poll, PollReply
 from food.core.pair import LONG_SILENT_MS, PEER_CHECK_IDLE_MS, WARN_MS, DeclaredDead
@@ -108,11 +109,11 @@ def test_what_is_remembered_is_bounded_and_forgetting_proves_nothing(monkeypatch
 
 
 def pair(sim, name):
-    return sim.node(name).running.pair
+    return sim.replica(name).pair
 
 
 def why(sim, name):
-    return sim.node(name).running.desired_score.why
+    return sim.replica(name).desired_score.reason
 
 
 def test_a_proof_that_was_not_used_restarts_nobody():
@@ -123,10 +124,7 @@ def test_a_proof_that_was_not_used_restarts_nobody():
         sim.run(1_000)
     assert sim.role("n1") == "primary" and pair(sim, "n1").paired_peer() and not pair(sim, "n1").unpaired_reason
     assert len([line for line in sim.log if "FALSE PROOF" in line]) == 1
-    told = (
-        "n1 was reported as fenced while food was still running there: check the fence device, and never suspend a node"
-    )
-    assert pair(sim, "n2").false_proof_warning(sim.now).text == told
+    assert pair(sim, "n2").false_proof_warning(sim.now) == Code.FALSE_FENCING_REPORT(node="n1", restart="")
     assert (
         pair(sim, "n2").false_proof_warning(sim.now + WARN_MS) == pair(sim, "n1").false_proof_warning(sim.now) is None
     )
@@ -139,10 +137,7 @@ def test_after_an_early_report_the_state_names_the_remedy():
     sim.run(500)
     sim.node("n2").crash()
     sim.run(2_000, "n1")
-    assert (
-        "reported as fenced, but may still run: make sure it is off, then pcs stonith confirm n2, which can lose"
-        in why(sim, "n1")
-    )
+    assert why(sim, "n1").code is Code.PEER_SILENT_FENCING_UNPROVEN and "pcs stonith confirm n2" in why(sim, "n1").text
     report_fenced(sim, "n1", "n2", 7, 8)
     sim.run(100, "n1")
     assert pair(sim, "n1").is_alone_without("n2")
@@ -158,12 +153,12 @@ def test_evicted_node_rejoins_only_after_a_restart():
                 sim.wire[0].message = sim.wire[0].message._replace(verdict=0)
             sim.deliver(sim.wire[0])
     assert pair(sim, "n1").is_alone_without("n2")
-    assert "restart the cluster on n2" in pair(sim, "n1").false_proof_warning(sim.now + WARN_MS).text
+    assert "restart" in pair(sim, "n1").false_proof_warning(sim.now + WARN_MS).text
     assert pair(sim, "n1").goodbye_recipients() == []
     sim.run(500)
     assert not sim.node("n2").up
     sim.power_on("n2", "n1")
-    assert sim.node("n1").running.local.voters == ("n1.1", "n2.1")
+    assert sim.replica("n1").local.voters == ("n1.1", "n2.1")
     assert pair(sim, "n1").goodbye_recipients() == ["n2"]
     assert "restart" not in pair(sim, "n1").false_proof_warning(sim.now).text
 
@@ -174,8 +169,8 @@ def test_evicted_node_exits_with_the_reason():
     sim.tick("n2", ms=300)
     sim.deliver_next("n2", "n1", Poll)
     answer = sim.intercept("n1", "n2", PollReply)
-    with pytest.raises(DeclaredDead, match="n1 continued alone while food still ran here"):
-        sim.node("n2").running.step(answer.sender, answer.message, sim.now)
+    with pytest.raises(DeclaredDead, match="n1"):
+        sim.replica("n2").step(answer.sender, answer.message, sim.now)
 
 
 def test_goodbye_after_a_fencing_exposes_a_false_report():
@@ -184,11 +179,7 @@ def test_goodbye_after_a_fencing_exposes_a_false_report():
     sim.drop()
     sim.node("n2").stop()
     sim.flow()
-    assert (
-        pair(sim, "n1")
-        .false_proof_warning(sim.now)
-        .text.startswith("n2 was reported as fenced while food was still running there")
-    )
+    assert pair(sim, "n1").false_proof_warning(sim.now).code is Code.FALSE_FENCING_REPORT
 
 
 def test_resumed_primary_steps_down_when_the_peer_returns():
@@ -200,7 +191,7 @@ def test_resumed_primary_steps_down_when_the_peer_returns():
     assert sim.role("n2") == "primary"
     sim.start("n1")
     sim.run(2_000)
-    assert sim.node("n2").running.deposed and sim.node("n2").running.desired_score.score is None
+    assert sim.replica("n2").deposed and sim.replica("n2").desired_score.score is None
     sim.promote("n1")
     sim.propose("n1", b"later")
     sim.run(500)
@@ -216,13 +207,9 @@ def test_after_a_pause_only_a_later_reply_restores_the_pairing(name, other):
     sim = paired()
     pair(sim, name).on_pause(4.0)
     sim.run(2_000, name)
-    said = f"writes wait: this node was paused for 4.0 s, and {other} may have accepted writes alone; start {other}"
-    assert why(sim, name) == said
-    assert (
-        pair(sim, name).failover_blocker().text
-        == f"{name} could not take over alone, because {other} has not confirmed the member list yet:"
-        " this node was paused for 4.0 s"
-    )
+    cause = pair(sim, name).unpaired_reason
+    assert "4.0 s" in cause and why(sim, name).text == Code.PAIRING_LOST(cause=cause, node=other).text
+    assert pair(sim, name).failover_blocker() == Code.BLOCKED_NOT_PAIRED(node=name, peer=other, cause=f": {cause}")
     sim.run(500)
     assert pair(sim, name).paired_peer() and not pair(sim, name).unpaired_reason
 
@@ -230,12 +217,12 @@ def test_after_a_pause_only_a_later_reply_restores_the_pairing(name, other):
 def test_a_pause_means_nothing_to_three_members():
     sim = bootstrapped(3)
     pair(sim, "n1").on_pause(4.0)
-    assert not pair(sim, "n1").unpaired_reason and sim.node("n1").running.failover_blocker(sim.now) is None
+    assert not pair(sim, "n1").unpaired_reason and sim.replica("n1").failover_blocker(sim.now) is None
 
 
 def test_a_store_that_answers_is_not_replaced():
     sim = paired()
-    n1 = sim.node("n1").running
+    n1 = sim.replica("n1")
     answer = n1.peers.known["n2.1"].reply._replace(round=n1.peers.poll(sim.now + 1), known_start=None)
     n1.step(Member("n2", "other"), answer, sim.now)
     assert "n2.1" in n1.peers.replaced
@@ -257,27 +244,27 @@ def test_peer_checks_stay_frequent_for_a_while_after_a_silence():
 
 
 @pytest.mark.parametrize(
-    ("seen", "words"),
+    ("seen", "blocker"),
     [
-        ({}, ""),
-        ({"fencing_disabled": True}, "fencing is disabled"),
-        ({"left": True}, "Pacemaker does not run on n2, so that node would not be fenced if it failed"),
-        ({"maintenance": True}, "the cluster is in maintenance mode"),
-        (None, "n1 cannot query Pacemaker for the state of n2"),
+        ({}, None),
+        ({"fencing_disabled": True}, Code.BLOCKED_FENCING_DISABLED(with_remedy=False)),
+        ({"left": True}, Code.BLOCKED_PACEMAKER_STOPPED(peer="n2")),
+        ({"maintenance": True}, Code.BLOCKED_MAINTENANCE()),
+        (None, Code.BLOCKED_PEER_CHECK_FAILS(node="n1", peer="n2")),
     ],
 )
-def test_a_member_tells_the_peer_why_it_could_not_take_over(seen, words):
+def test_a_member_tells_the_peer_why_it_could_not_take_over(seen, blocker):
     sim = paired()
     pair(sim, "n1").on_peer_check(None if seen is None else sim.peer_check("n2")._replace(**seen), sim.now)
     sim.run(500)
-    told = sim.node("n2").running.peers.known["n1.1"].reply.failover_blocker
-    assert told.startswith(words) and bool(told) == bool(words)
+    told = sim.replica("n2").peers.known["n1.1"].reply.failover_blocker
+    assert told == (blocker.text if blocker else "")
 
 
 def test_process_never_seen_running_blocks_failover():
     sim = bootstrapped(2)
     pair(sim, "n1").on_peer_check(sim.peer_check("n2"), sim.now)
-    assert pair(sim, "n1").failover_blocker().text.startswith("Pacemaker does not show food on n2")
+    assert pair(sim, "n1").failover_blocker() == Code.BLOCKED_PEER_NOT_SHOWN(node="n1", peer="n2")
     assert pair(sim, "n1").fencing == ""
 
 
@@ -285,4 +272,4 @@ def test_a_node_without_pacemaker_has_to_be_fenced_by_hand():
     sim = paired()
     pair(sim, "n1").on_peer_check(sim.peer_check("n2")._replace(left=True), sim.now)
     sim.run(2_000, "n1")
-    assert why(sim, "n1").endswith("or writes can be lost; pcs stonith fence n2")
+    assert why(sim, "n1").code is Code.PEER_SILENT_PACEMAKER_STOPPED and "pcs stonith fence n2" in why(sim, "n1").text

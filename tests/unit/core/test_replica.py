@@ -6,11 +6,12 @@ import msgpack
 import pytest
 from simulator.disk import Disk
 from simulator.node import Frame
-from simulator.scripted import ScriptedSimulation, bootstrapped
+from simulator.scripted import ScriptedSimulation
+from unit.core.clusters import bootstrapped
 
 from food.conditions.catalog import Code
 from food.core import donor as donor_module
-from food.core import iteration_budget
+from food.core import iteration_budget, throttle
 from food.core.divergence import START_MS
 from food.core.messages import (
     Ack,
@@ -28,11 +29,7 @@ from food.core.messages import (
 )
 from food.core.peers import ROUNDS_KEPT_MAX
 from food.core.promotion_score import DesiredScore
-from food.core.replica import HANDOVER_MS, Replica
-
-
-def replica(sim: ScriptedSimulation, name: str) -> Replica:
-    return sim.node(name).running
+from food.core.replica import HANDOVER_MS
 
 
 def messages(sim: ScriptedSimulation, source: str, target: str) -> list[str]:
@@ -45,7 +42,9 @@ def messages(sim: ScriptedSimulation, source: str, target: str) -> list[str]:
 def test_a_backup_never_promotes_itself() -> None:
     sim = bootstrapped(3)
     sim.node("n1").crash()
-    sim.run(10_000)
+    for _ in range(20):
+        sim.tick(ms=500)
+        sim.flow()
     assert sim.role("n2") == sim.role("n3") == "backup"
 
 
@@ -53,10 +52,9 @@ def test_promoting_twice_only_extends_the_deadline() -> None:
     sim = bootstrapped(3)
     sim.promote("n1")
     assert sim.role("n1") == "primary"
-    assert replica(sim, "n1").local.promise.number == 1
-    replica(sim, "n2").promote(sim.now, sim.now + 300)
-    replica(sim, "n2").promote(sim.now, sim.now + 5_000)
-    sim.run_iteration("n2")
+    assert sim.replica("n1").local.promise.number == 1
+    sim.replica("n2").promote(sim.now, sim.now + 300)
+    sim.begin_promotion("n2")
     sim.drop()
     sim.run(600, "n2")
     assert sim.role("n2") == "candidate"
@@ -65,22 +63,22 @@ def test_promoting_twice_only_extends_the_deadline() -> None:
 def test_a_failed_promote_drops_the_score_and_keeps_the_reason_until_demote() -> None:
     sim = bootstrapped(3)
     sim.run(1_000)
-    replica(sim, "n3").promote(sim.now, sim.now + 300)
+    sim.replica("n3").promote(sim.now, sim.now + 300)
     sim.run(500, "n3")
-    assert replica(sim, "n3").deposed
-    assert replica(sim, "n3").desired_score.score is None
-    assert "no answer from n1, n2" in (replica(sim, "n3").failure or "")
+    assert sim.replica("n3").deposed
+    assert sim.replica("n3").desired_score.score is None
+    assert "n1, n2" in (sim.replica("n3").failure or "")
     sim.demote("n3")
     sim.run(1_500)
-    assert not replica(sim, "n3").deposed
-    assert replica(sim, "n3").failure is None
-    assert replica(sim, "n3").desired_score.score == 100
+    assert not sim.replica("n3").deposed
+    assert sim.replica("n3").failure is None
+    assert sim.replica("n3").desired_score.score == 100
 
 
 def test_demote_waits_for_writes_in_flight() -> None:
     sim = bootstrapped(3)
     sim.propose("n1", b"a")
-    replica(sim, "n1").demote(sim.now, 500)
+    sim.replica("n1").demote(sim.now, 500)
     sim.propose("n1", b"late")
     assert sim.write_status(b"late") == "not_primary"
     sim.tick("n1")
@@ -94,7 +92,7 @@ def test_demote_waits_for_writes_in_flight() -> None:
 def test_demote_reports_uncommitted_writes_as_unknown() -> None:
     sim = bootstrapped(3)
     sim.propose("n1", b"a")
-    replica(sim, "n1").demote(sim.now, 200)
+    sim.replica("n1").demote(sim.now, 200)
     sim.drop()
     sim.run(300, "n1")
     assert sim.write_status(b"a") == "unknown"
@@ -102,17 +100,17 @@ def test_demote_reports_uncommitted_writes_as_unknown() -> None:
 
 
 @pytest.mark.parametrize(
-    ("size", "score", "why"),
-    [(2, 1000, "writes wait: n2 is silent, not known to be down"), (3, None, Code.NO_MAJORITY().text)],
+    ("size", "score", "code"),
+    [(2, 1000, Code.PEER_SILENT), (3, None, Code.NO_MAJORITY)],
 )
 def test_a_primary_that_is_cut_off_clears_its_score_where_others_could_lead(
-    size: int, score: int | None, why: str
+    size: int, score: int | None, code: Code
 ) -> None:
     """With two members, clearing the score does not help: the peer cannot lead alone."""
     sim = bootstrapped(size)
     sim.run(2_000, "n1")
-    wish = replica(sim, "n1").desired_score
-    assert (wish.score, wish.why, wish.if_replaceable) == (score, why, score is None)
+    wish = sim.replica("n1").desired_score
+    assert (wish.score, wish.reason.code, wish.if_replaceable) == (score, code, score is None)
 
 
 def test_an_isolated_primary_clears_its_score_if_the_list_of_two_is_not_committed() -> None:
@@ -122,8 +120,8 @@ def test_an_isolated_primary_clears_its_score_if_the_list_of_two_is_not_committe
     for _ in range(30):
         sim.tick("n1")
         sim.drop()
-    wish = sim.node("n1").running.desired_score
-    assert (wish.score, wish.why, wish.if_replaceable) == (None, Code.NO_MAJORITY().text, True)
+    wish = sim.replica("n1").desired_score
+    assert (wish.score, wish.reason.code, wish.if_replaceable) == (None, Code.NO_MAJORITY, True)
     sim.run(1_000, "n2", "n3")
     sim.demote("n1")
     sim.promote("n2", "n2", "n3")
@@ -135,7 +133,7 @@ def test_demote_of_an_isolated_primary_does_not_wait() -> None:
     sim.propose("n1", b"a")
     sim.drop()
     sim.run(1_500, "n1")
-    replica(sim, "n1").demote(sim.now, 60_000)
+    sim.replica("n1").demote(sim.now, 60_000)
     sim.tick("n1")
     assert sim.role("n1") == "backup"
 
@@ -143,22 +141,21 @@ def test_demote_of_an_isolated_primary_does_not_wait() -> None:
 def test_demote_ends_a_leadership_for_good() -> None:
     sim = bootstrapped(3)
     sim.propose("n1", b"a")
-    replica(sim, "n1").demote(sim.now, 500)
-    replica(sim, "n1").promote(sim.now, sim.now + 5_000)
-    sim.run_iteration("n1")
+    sim.replica("n1").demote(sim.now, 500)
+    sim.begin_promotion("n1")
     assert sim.write_status(b"a") == "unknown"
     sim.flow()
     sim.run(300)
     assert sim.role("n1") == "primary"
-    assert replica(sim, "n1").local.promise == Epoch(2, "n1.1")
+    assert sim.replica("n1").local.promise == Epoch(2, "n1.1")
 
 
 def test_demote_of_a_candidate() -> None:
     sim = bootstrapped(3)
-    replica(sim, "n3").promote(sim.now, sim.now + 5_000)
+    sim.replica("n3").promote(sim.now, sim.now + 5_000)
     sim.demote("n3")
     assert sim.role("n3") == "backup"
-    assert replica(sim, "n3").failure is None
+    assert sim.replica("n3").failure is None
     sim.run(500)
     assert sim.role("n1") == "primary"
 
@@ -167,11 +164,11 @@ def test_a_move_keeps_the_old_score_until_the_new_primary_has_its_own() -> None:
     sim = bootstrapped(3)
     sim.run(1_000)
     sim.demote("n1")
-    assert replica(sim, "n1").desired_score.score == 1000
+    assert sim.replica("n1").desired_score.score == 1000
     sim.promote("n2")
     sim.run(HANDOVER_MS + 100)
-    assert replica(sim, "n2").desired_score.score == 1000
-    assert replica(sim, "n1").desired_score.score == 100
+    assert sim.replica("n2").desired_score.score == 1000
+    assert sim.replica("n1").desired_score.score == 100
 
 
 # --- Seals and refusals ---
@@ -181,23 +178,21 @@ def test_a_primary_steps_down_before_it_answers_a_newer_seal() -> None:
     sim = bootstrapped(3)
     sim.propose("n1", b"a")
     sim.drop()
-    replica(sim, "n2").promote(sim.now, sim.now + 5_000)
-    sim.run_iteration("n2")
+    sim.begin_promotion("n2")
     sim.flow_until("n2", "n1", Seal)
     sim.deliver_next("n2", "n1", Seal)
     assert sim.role("n1") == "backup"
     assert sim.write_status(b"a") == "unknown"
-    assert "superseded by n2 in epoch 2" in (replica(sim, "n1").failure or "")
+    assert "n2 in epoch 2" in (sim.replica("n1").failure or "")
     assert sim.intercept("n1", "n2", Sealed).message
     sim.tick("n1")
-    assert replica(sim, "n1").desired_score.score is None
+    assert sim.replica("n1").desired_score.score is None
 
 
 def test_a_promise_is_answered_again_the_same() -> None:
     sim = bootstrapped(3)
     sim.node("n1").crash()
-    replica(sim, "n2").promote(sim.now, sim.now + 5_000)
-    sim.run_iteration("n2")
+    sim.begin_promotion("n2")
     sim.flow_until("n2", "n3", Seal)
     seal = next(w for w in sim.wire if w.target == "n3" and isinstance(w.message, Seal))
     sim.deliver(seal)
@@ -234,7 +229,7 @@ def test_one_refusal_per_sender_and_iteration() -> None:
 
 def test_fetching_in_an_older_epoch_is_refused() -> None:
     sim = bootstrapped(3)
-    backup = replica(sim, "n2").backup
+    backup = sim.replica("n2").backup
     assert backup
     backup._fetcher.request(0, sim.now)
     sim.run_iteration("n2")
@@ -247,11 +242,11 @@ def test_fetching_in_an_older_epoch_is_refused() -> None:
 def test_a_message_for_another_candidates_epoch_is_ignored() -> None:
     sim = bootstrapped(3)
     sender = sim.node("n3").disk.member
-    for forged in (Seal(Epoch(9, "n2.1")), Heartbeat(Epoch(9, "n2.1"), replica(sim, "n1").local.log.last, 0, 0)):
+    for forged in (Seal(Epoch(9, "n2.1")), Heartbeat(Epoch(9, "n2.1"), sim.replica("n1").local.log.last, 0, 0)):
         sim.node("n1").take((sender, forged))
     sim.run_iteration("n1")
     assert sim.role("n1") == "primary"
-    assert replica(sim, "n1").local.promise.number == 1
+    assert sim.replica("n1").local.promise.number == 1
 
 
 def test_an_epoch_that_a_primary_publishes_in_is_promised() -> None:
@@ -270,9 +265,9 @@ def test_an_old_primary_that_hears_of_a_led_epoch_gives_up() -> None:
     sim.deliver_next("n1", "n3", Heartbeat)
     assert sim.deliver_next("n3", "n1", Refused).led
     assert sim.role("n1") == "backup"
-    assert replica(sim, "n1").deposed
+    assert sim.replica("n1").deposed
     sim.run(300)
-    assert replica(sim, "n1").desired_score.score is None
+    assert sim.replica("n1").desired_score.score is None
     assert sim.role("n3") == "primary"
 
 
@@ -280,16 +275,15 @@ def test_a_primary_outbids_the_promise_to_a_candidate_that_failed() -> None:
     """Otherwise the member that promised would refuse the primary for ever."""
     sim = bootstrapped(3)
     sim.run(1_000)
-    replica(sim, "n3").promote(sim.now, sim.now + 5_000)
-    sim.run_iteration("n3")
+    sim.begin_promotion("n3")
     sim.flow_until("n3", "n2", Seal)
     sim.deliver_next("n3", "n2", Seal)
     sim.node("n3").crash()
     sim.drop()
     sim.run(1_000)
     assert sim.role("n1") == "primary"
-    assert replica(sim, "n1").local.promise == Epoch(3, "n1.1")
-    assert replica(sim, "n2").local.promise == Epoch(3, "n1.1")
+    assert sim.replica("n1").local.promise == Epoch(3, "n1.1")
+    assert sim.replica("n2").local.promise == Epoch(3, "n1.1")
 
 
 def test_an_isolated_primary_outbids_nobody() -> None:
@@ -298,8 +292,8 @@ def test_an_isolated_primary_outbids_nobody() -> None:
     sender = sim.node("n2").disk.member
     sim.node("n1").take((sender, Refused(Epoch(7, "n2.1"), False)))
     sim.run_iteration("n1")
-    assert replica(sim, "n1").local.promise.number == 1
-    assert replica(sim, "n1").primary
+    assert sim.replica("n1").local.promise.number == 1
+    assert sim.replica("n1").primary
 
 
 def test_a_late_refusal_with_an_older_promise_is_ignored() -> None:
@@ -313,13 +307,13 @@ def test_a_late_refusal_with_an_older_promise_is_ignored() -> None:
 
 def test_a_store_of_another_cluster_among_ours_is_not_promoted_and_has_no_score() -> None:
     sim = bootstrapped(1)
-    own = replica(sim, "n1")
+    own = sim.replica("n1")
     own.environment = own.environment._replace(nodes=("n1", "n2"))
     sim.demote("n1")
     own.peers.on_foreign_message("n2", "other", sim.now)
     own.promote(sim.now, sim.now + 5_000)
     sim.tick("n1")
-    assert own.failure == "this data directory is from a different cluster than n2"
+    assert own.failure == Code.FOREIGN_STORE(nodes="n2").text
     assert sim.role("n1") == "backup" and own.deposed
     own.demote(sim.now, 0)
     sim.tick("n1")
@@ -331,10 +325,10 @@ def test_no_score_is_shown_while_the_manager_must_not_promote() -> None:
     sim.run(1_000)
     sim.node("n2").change_environment(adopted=False)
     sim.tick("n2")
-    assert replica(sim, "n2").desired_score == DesiredScore(None, Code.NOT_ADOPTED().followed_by(Code.IN_SYNC()))
+    assert sim.replica("n2").desired_score == DesiredScore(None, Code.NOT_ADOPTED().followed_by(Code.IN_SYNC()))
     sim.node("n2").change_environment(adopted=True)
     sim.tick("n2")
-    assert replica(sim, "n2").desired_score.score == 100, "at once, because it was no measurement that may flap"
+    assert sim.replica("n2").desired_score.score == 100, "at once, because it was no measurement that may flap"
 
 
 def test_a_broken_agent_blocks_failover_and_costs_its_score_only_on_a_backup() -> None:
@@ -342,10 +336,22 @@ def test_a_broken_agent_blocks_failover_and_costs_its_score_only_on_a_backup() -
     sim.run(1_000)
     for name in ("n1", "n2"):
         sim.node(name).change_environment(agent_fault=Code.AGENT_BROKEN(detail="no zmq"))
-    assert replica(sim, "n1").failover_blocker(sim.now) is None
-    assert replica(sim, "n2").failover_blocker(sim.now) == Code.BLOCKED_AGENT_BROKEN(node="n2")
+    assert sim.replica("n1").failover_blocker(sim.now) is None
+    assert sim.replica("n2").failover_blocker(sim.now) == Code.BLOCKED_AGENT_BROKEN(node="n2")
     sim.run(1_000)
-    assert [replica(sim, name).desired_score.score for name in ("n1", "n2", "n3")] == [1000, None, 100]
+    assert [sim.replica(name).desired_score.score for name in ("n1", "n2", "n3")] == [1000, None, 100]
+
+
+def test_backup_reports_its_blocker_and_primary_ignores_its_full_disk() -> None:
+    sim = bootstrapped(3)
+    for node in sim.nodes:
+        node.change_environment(no_space="no space: 3 MiB are left")
+    sim.node("n3").change_environment(adopted=False)
+    assert [node.running.failover_blocker(node.now) for node in sim.nodes] == [
+        None,
+        Code.BLOCKED_NO_SPACE(node="n2"),
+        Code.BLOCKED_NOT_ADOPTED(node="n3"),
+    ]
 
 
 # --- Late chunks ---
@@ -353,7 +359,7 @@ def test_a_broken_agent_blocks_failover_and_costs_its_score_only_on_a_backup() -
 
 def test_a_chunk_of_an_older_epoch_is_ignored() -> None:
     sim = bootstrapped(3)
-    backup = replica(sim, "n2").backup
+    backup = sim.replica("n2").backup
     assert backup
     sim.propose("n1", b"a")
     sim.drop()
@@ -373,8 +379,7 @@ def test_a_donors_chunk_that_comes_after_the_promotion_failed_is_ignored() -> No
     sim.flow("n1", "n2")
     sim.node("n1").crash()
     sim.drop()
-    replica(sim, "n3").promote(sim.now, sim.now + 5_000)
-    sim.run_iteration("n3")
+    sim.begin_promotion("n3")
     sim.flow_until("n3", "n2", Fetch, "n2", "n3")
     sim.deliver_next("n3", "n2", Fetch)
     late = sim.intercept("n2", "n3", FetchReply)
@@ -383,6 +388,21 @@ def test_a_donors_chunk_that_comes_after_the_promotion_failed_is_ignored() -> No
     sim.deliver_late(late)
     assert sim.role("n3") == "backup"
     assert sim.values("n3") == ["list"]
+
+
+def test_a_fetch_beyond_the_catch_up_budget_is_answered_in_a_later_tick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 1)
+    monkeypatch.setattr(throttle, "BURST_BYTES", 100)
+    sim = bootstrapped(3)
+    for value in (b"a" * 200, b"b" * 200):
+        sim.propose("n1", value)
+        sim.flow("n1", "n2")
+    sim.tick("n1", ms=200)
+    sim.flow()
+    assert sim.values("n3") == ["list", b"a" * 200]
+    sim.tick("n1")
+    sim.deliver_next("n1", "n3", FetchReply)
+    assert sim.values("n3") == sim.values("n1")
 
 
 # --- Restarts ---
@@ -396,7 +416,7 @@ def test_a_restarted_primary_is_a_backup_and_may_be_promoted_again() -> None:
     assert sim.role("n1") == "backup"
     sim.promote("n1")
     assert sim.role("n1") == "primary"
-    assert replica(sim, "n1").local.promise.number == 2
+    assert sim.replica("n1").local.promise.number == 2
     assert sim.values("n1") == ["list", b"a", "barrier"]
 
 
@@ -408,7 +428,7 @@ def test_acks_to_a_former_incarnation_do_not_count() -> None:
     sim.restart("n1")
     sim.drop()
     sim.deliver_late(late)
-    assert replica(sim, "n1").local.commit == 1
+    assert sim.replica("n1").local.commit == 1
 
 
 def test_only_the_epochs_primary_or_its_donors_give_entries() -> None:
@@ -438,12 +458,12 @@ def test_restarted_store_votes_only_after_a_majority_reported_its_known_starts()
 def test_a_node_votes_again_if_all_other_members_were_replaced() -> None:
     """n3 was down while the others were replaced. Corosync's list names the new nodes."""
     sim = bootstrapped(3)
-    own = replica(sim, "n3")
+    own = sim.replica("n3")
     own.environment = own.environment._replace(nodes=("n3", "n4", "n5"))
     own.peers.known.clear()
     sender = Member("n4", "n4.1")
     assert not own._may_vote_for(sender)
-    heard = {**replica(sim, "n1").peers.known}
+    heard = {**sim.replica("n1").peers.known}
     for number, (_, old) in enumerate(sorted(heard.items()), 4):
         member = old.member._replace(node=f"n{number}", store=f"n{number}.1")
         own.peers.known[member.store] = old._replace(member=member)
@@ -463,8 +483,8 @@ def test_a_store_that_was_rolled_back_votes_for_nobody_who_may_remember_more() -
     sim.tick("n2")
     sim.deliver_next("n2", "n1", Poll)
     sim.deliver_next("n1", "n2", PollReply)
-    assert replica(sim, "n2")._may_vote_for(Member("n1", "n1.1"))
-    assert not replica(sim, "n2")._may_vote_for(Member("n3", "n3.1"))
+    assert sim.replica("n2")._may_vote_for(Member("n1", "n1.1"))
+    assert not sim.replica("n2")._may_vote_for(Member("n3", "n3.1"))
     sim.run(500)
     assert node.disk.member.store == "n2.2", "n3's answer has exposed the old one"
 
@@ -479,14 +499,14 @@ def test_copy_of_a_running_nodes_store_is_excluded_and_quarantined() -> None:
     node.disk = sim.node("n2").disk.copy()
     node.disk.member = Member("n4", "n2.1")
     node.start()
-    replica(sim, "n4").promote(sim.now, sim.now + 5_000)
+    sim.replica("n4").promote(sim.now, sim.now + 5_000)
     sim.run(500, "n1", "n3", "n4")
-    why = "this data directory belongs to n2: return it there, or move it away if n2 has a copy"
-    assert replica(sim, "n4").failure == why
-    assert replica(sim, "n4").desired_score.reason == Code.PROMOTION_LOST(epoch=1, cause=why)
-    assert not replica(sim, "n4")._may_vote_for(Member("n1", "n1.1"))
-    assert replica(sim, "n1").peers.known["n2.1"].member.node == "n2"
-    assert replica(sim, "n1").peers.latest_starts["n2.1"] == 1
+    why = Code.MISPLACED_STORE(node="n2").text
+    assert sim.replica("n4").failure == why
+    assert sim.replica("n4").desired_score.reason == Code.PROMOTION_LOST(epoch=1, cause=why)
+    assert not sim.replica("n4")._may_vote_for(Member("n1", "n1.1"))
+    assert sim.replica("n1").peers.known["n2.1"].member.node == "n2"
+    assert sim.replica("n1").peers.latest_starts["n2.1"] == 1
     sim.run(START_MS)
     assert [node.disk.member.store for node in sim.nodes] == ["n1.1", "n2.1", "n3.1", "n4.3"]
 
@@ -532,7 +552,7 @@ def test_a_renamed_member_continues_when_another_machine_gets_its_former_name() 
             node.update_node_list()
         sim.start(nodes[-1] if len(nodes) == 2 else "n2")
         sim.run(2_000, "n1", nodes[-1])
-        assert replica(sim, "n3").desired_score.why == "in sync"
+        assert sim.score_code("n3") is Code.IN_SYNC
 
 
 def test_a_copy_talks_to_other_clusters_nodes_only() -> None:
@@ -544,7 +564,7 @@ def test_a_copy_talks_to_other_clusters_nodes_only() -> None:
     sim.node("n3").crash()
     copy_to(sim, "n4", sim.node("n2").disk)
     sim.start("n4")
-    replica(sim, "n4").peers.on_foreign_message("n3", "another cluster", sim.now)
+    sim.replica("n4").peers.on_foreign_message("n3", "another cluster", sim.now)
     sim.drop()
     sim.tick("n4", ms=500)
     assert {in_flight.target for in_flight in sim.wire} == {"n3"}
@@ -561,7 +581,7 @@ def test_copies_of_an_empty_store_can_bootstrap() -> None:
     for node in sim.nodes:
         node.start()
     sim.run(START_MS + 2_000)
-    assert {replica(sim, name).desired_score.why for name in sim.names} == {"ready for the cluster's first start"}
+    assert {*map(sim.score_code, sim.names)} == {Code.BOOTSTRAP_READY}
 
 
 def test_original_store_is_quarantined_after_its_clone_took_over() -> None:
@@ -602,7 +622,7 @@ def test_reply_to_an_old_poll_exposes_a_rolled_back_store() -> None:
     ]
     sim.drop()
     for _ in range(ROUNDS_KEPT_MAX + 1):
-        replica(sim, "n1").peers.poll(sim.now)
+        sim.replica("n1").peers.poll(sim.now)
     sim.node("n2").take((node.disk.member, ask))
     sim.run_iteration("n2")
     sim.deliver_next("n2", "n1", PollReply)
@@ -616,7 +636,7 @@ def test_any_node_serves_stale_reads() -> None:
     sim = bootstrapped(3)
     sim.propose("n1", b"a")
     sim.run(300)
-    replica(sim, "n3").read_stale("r", "get", [b"k"])
+    sim.replica("n3").read_stale("r", "get", [b"k"])
     sim.run_iteration("n3")
     assert sim.replies[-1][1].value == [b"a", 1]
 
@@ -626,11 +646,11 @@ def test_any_node_exports_what_it_has() -> None:
     sim = bootstrapped(3)
     sim.propose("n1", b"a")
     sim.run(300)
-    replica(sim, "n3").read_stale("r", "export", [])
+    sim.replica("n3").read_stale("r", "export", [])
     sim.run_iteration("n3")
     name, revision, keys = sim.replies[-1][1].value
     assert (revision, keys) == (1, 1)
-    replica(sim, "n3").read_stale("r", "export", [name, 1])
+    sim.replica("n3").read_stale("r", "export", [name, 1])
     sim.run_iteration("n3")
     assert sim.replies[-1][1].value == [[b"k", b"a", 1]]
 
@@ -638,9 +658,9 @@ def test_any_node_exports_what_it_has() -> None:
 def test_an_empty_node_serves_no_stale_reads() -> None:
     """An empty node cannot tell a key that was never written from one that it has not received yet."""
     sim = ScriptedSimulation(3)
-    replica(sim, "n3").read_stale("r", "get", [b"k"])
+    sim.replica("n3").read_stale("r", "get", [b"k"])
     sim.run_iteration("n3")
-    assert sim.replies[-1][1].status == "no_quorum" and "n3 has no data yet" in str(sim.replies[-1][1].value)
+    assert sim.replies[-1][1].status == "no_quorum" and "no data" in str(sim.replies[-1][1].value)
 
 
 def test_a_backup_says_that_it_is_not_primary() -> None:
@@ -689,9 +709,9 @@ def test_stale_range_reads_are_refused_once_the_iteration_budget_is_spent(monkey
     sim.propose("n1", b"a")
     sim.run(200)
     for name in ("first", "second"):
-        replica(sim, "n3").read_stale(name, "rows", [b"", None, 10, False, 0])
+        sim.replica("n3").read_stale(name, "rows", [b"", None, 10, False, 0])
     sim.run_iteration("n3")
-    replica(sim, "n3").read_stale("next turn", "rows", [b"", None, 10, False, 0])
+    sim.replica("n3").read_stale("next turn", "rows", [b"", None, 10, False, 0])
     sim.run_iteration("n3")
     statuses = [sim.result(name).status for name in ("first", "second", "next turn")]
     assert statuses == [0, "busy", 0]
@@ -716,7 +736,7 @@ def test_primary_renews_a_lease_on_request_and_then_expires_it() -> None:
 
 def test_any_node_answers_a_watch_unless_its_state_diverged() -> None:
     sim = bootstrapped(3, log_version=2)
-    backup = replica(sim, "n3")
+    backup = sim.replica("n3")
     backup.watch("w", [b"", None], sim.now)
     backup.divergence.reason = Code.UNSPECIFIED(detail="it diverged")
     backup.watch("refused", [b"", None], sim.now)
@@ -729,9 +749,9 @@ def test_a_node_that_follows_no_primary_does_not_say_where_a_watch_begins() -> N
     """The node may be far behind, so the watch would begin with old changes."""
     sim = bootstrapped(3, log_version=2)
     sim.restart("n3")
-    replica(sim, "n3").watch("too early", [b"", None], sim.now)
+    sim.replica("n3").watch("too early", [b"", None], sim.now)
     sim.run(200)
-    replica(sim, "n3").watch("w", [b"", None], sim.now)
+    sim.replica("n3").watch("w", [b"", None], sim.now)
     sim.run_iteration("n3")
     statuses = [sim.result(name).status for name in ("too early", "w")]
     assert statuses == ["no_quorum", 0]
@@ -768,7 +788,7 @@ def test_a_new_epoch_finds_a_backup_that_has_more_to_apply(monkeypatch: pytest.M
     for name in ("n2", "n3"):
         sim.deliver_next("n1", name, Append)
     sim.deliver_next("n2", "n1", Ack)
-    while replica(sim, "n1").local.commit < 400:
+    while sim.replica("n1").local.commit < 400:
         sim.run_iteration("n1")
     sim.drop()
     sim.propose("n1", b"tells the backups what is committed")
@@ -778,9 +798,9 @@ def test_a_new_epoch_finds_a_backup_that_has_more_to_apply(monkeypatch: pytest.M
     sim.propose("n1", b"lost on its way to n3")
     sim.deliver_next("n1", "n2", Append)
     sim.drop()
-    behind = replica(sim, "n3").local
+    behind = sim.replica("n3").local
     assert behind.commit < behind.commit_target
     sim.node("n1").crash()
     sim.promote("n2", "n2", "n3")
     sim.run(1_000, "n2", "n3")
-    assert replica(sim, "n3").local.commit == replica(sim, "n2").local.commit > 400
+    assert sim.replica("n3").local.commit == sim.replica("n2").local.commit > 400

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgpack
 import pytest
-from support.blank import blank
+from support.blank import blank_state
 from support.commands import put, put_entry
 
 from food.core import replica_state
@@ -27,7 +27,7 @@ FOUNDING = Entry(1, ONE, Kind.MEMBERS, pack_members(LIST))
 @pytest.fixture
 def local() -> ReplicaState:
     """Return a replica state with a membership and two puts of epoch 1, committed up to index 2."""
-    own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2", "n3"), 1_000))
+    own = blank_state(ME, 3)
     own.promise_epoch(ONE)
     own.append([FOUNDING, put_entry(2), put_entry(3)])
     own.advance(2)
@@ -330,7 +330,7 @@ def test_peers_are_those_that_corosync_names_and_those_that_vote(local: ReplicaS
 
 
 def test_before_bootstrap_nobody_votes() -> None:
-    own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2"), 1_000))
+    own = blank_state(ME, 2)
     assert own.voters == ()
     assert not own.is_voter
     assert own.promise == NO_EPOCH

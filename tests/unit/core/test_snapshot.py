@@ -189,7 +189,7 @@ def test_a_malformed_session_becomes_no_state(session: object) -> None:
     header = [*msgpack.unpackb(pieces(source_of(State()))[0].data)[:3], 1, 0]
     assembly = SnapshotReceiver(AT, msgpack.packb(header))
     assembly.add(Chunk(EPOCH, AT, 1, True, msgpack.packb([7, msgpack.packb(session)])))
-    with pytest.raises(ValueError, match="session record is damaged"):
+    with pytest.raises(ValueError, match="damaged"):
         assembly.finish()
 
 

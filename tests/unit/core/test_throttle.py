@@ -1,12 +1,10 @@
 """Tests for catch-up throttling: the rate adapts to write latency, and the chunk size to clients and the link."""
 
 import pytest
-from support.blank import blank
+from support.blank import append, blank_state
 
 from food.core import throttle as module
-from food.core.environment import Environment
-from food.core.messages import Entry, Epoch, Kind, Member
-from food.core.replica_state import ReplicaState
+from food.core.messages import Kind
 from food.core.throttle import (
     BURST_BYTES,
     CLIENTS_MS,
@@ -23,11 +21,11 @@ class Primary:
     """A primary with one client that writes every 20 ms."""
 
     def __init__(self):
-        self.local = ReplicaState(blank(Member("n1", "a")), "incarnation", Environment(("n1",), 1_000))
+        self.local = blank_state()
         self.pace, self.now_ms = CatchUpThrottle(self.local), 0
 
     def append(self, size=10):
-        self.local.append([Entry(self.local.log.last.index + 1, Epoch(1, "a"), Kind.COMMAND, bytes(size))])
+        append(self.local, Kind.COMMAND, bytes(size))
 
     def run(self, seconds, wait_ms, feeding):
         """Simulate `seconds` of load, and return the catch-up rate in bytes per millisecond.

@@ -5,39 +5,28 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from support.blank import blank
+from support.blank import FIRST_MEMBER, blank_state, commit, sole_member_state
 from support.commands import command
 
 from food.client.retry import REPLY_BYTES_MAX
 from food.core import watches as watches_module
-from food.core.environment import Environment
-from food.core.log import pack_members, pack_version
-from food.core.messages import Entry, Epoch, Kind, Member, MemberList
-from food.core.replica_state import ReplicaState
+from food.core.log import pack_members
+from food.core.messages import Kind, MemberList
 from food.core.state.machine import State
 from food.core.state.rows import StateBuilder
 from food.core.watches import WAIT_MS, Watches
 from food.shared.codec import pack
 
-ME = Member("n1", "a")
-EPOCH = Epoch(1, "a")
 ALL = [b"", None]
 
 
 class Watched:
     def __init__(self) -> None:
-        self.local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
+        self.local = sole_member_state()
         self.watches = Watches(self.local)
-        self._entry(Kind.MEMBERS, pack_members(MemberList(1, "c", (ME,))))
-        self._entry(Kind.VERSION, pack_version(2))
-
-    def _entry(self, kind: Kind, data: bytes) -> None:
-        index = self.local.log.last.index + 1
-        self.local.append([Entry(index, EPOCH, kind, data)])
-        self.local.advance(index)
 
     def command(self, op: str, *args: Any) -> None:
-        self._entry(Kind.COMMAND, command(op, *args))
+        commit(self.local, Kind.COMMAND, command(op, *args))
 
     def put(self, *keys: bytes) -> None:
         for key in keys:
@@ -132,7 +121,7 @@ def test_another_clusters_revision_is_refused(watched: Watched) -> None:
 
 
 def test_before_bootstrap_there_is_no_cluster_to_name() -> None:
-    local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000))
+    local = blank_state()
     Watches(local).add("w", ALL, 0)
     assert local.outbox.ready.replies[0][1].value == ["", 0, []]
 
@@ -230,7 +219,7 @@ def test_watch_cannot_resume_from_before_a_survive_command(watched: Watched) -> 
     watched.put(b"a")
     watched.ask("waits", ALL, 2)
     assert watched.turn() == {}
-    watched._entry(Kind.MEMBERS, pack_members(MemberList(2, "another", (ME,))))
+    commit(watched.local, Kind.MEMBERS, pack_members(MemberList(2, "another", (FIRST_MEMBER,))))
     for after in (1, 2, 3):
         watched.watches.add(after, ["another", *ALL, after], 0)
     assert watched.turn() == dict.fromkeys(("waits", 1, 2, 3), "compacted")

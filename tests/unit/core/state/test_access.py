@@ -3,10 +3,11 @@
 from random import Random
 
 import pytest
-from simulator.scripted import bootstrapped
 from support.commands import command
 from support.users import ALICE, ALICES_KEY, NOBODY, SHARED, WITH_ALICE, MachineWithAuth
+from unit.core.clusters import bootstrapped
 
+from food.conditions.refusals import Reason
 from food.core.state import access, callers, transaction
 from food.core.state.access import Ranges
 from food.core.state.callers import GATEWAY, ROOT, UNKNOWN, Caller
@@ -159,7 +160,7 @@ def test_a_session_belongs_to_its_sender(machine):
 class Members:
     def __init__(self, changes=WITH_ALICE):
         self.sim = bootstrapped(3, log_version=ON_DEMAND_VERSION)
-        self.primary = self.sim.node("n1").running
+        self.primary = self.sim.replica("n1")
         for change in changes:
             assert self.auth(*change).status == 0
 
@@ -191,7 +192,8 @@ def test_first_auth_change_raises_log_version_only_if_all_members_support_it():
     assert local.state.log_version == 3 and local.log.entry(local.commit).data == command("put", b"k", b"")
     cluster.sim.upgrade("n3", 3)
     cluster.sim.run(1_000)
-    assert cluster.auth("add_role", "app").value["text"].endswith("on every member: upgrade or start food on n3")
+    refusal = cluster.auth("add_role", "app").value
+    assert refusal["reason"] == Reason.OLDER_MEMBER and "n3" in refusal["text"]
     cluster.sim.upgrade("n3", ON_DEMAND_VERSION)
     cluster.sim.run(1_000)
     assert cluster.auth("add_role", "app").status == 0 and local.state.log_version == ON_DEMAND_VERSION

@@ -106,7 +106,7 @@ def test_export_cannot_continue_on_another_primary(state: State, exports: Export
     name = Exports("another process").query(state, []).value[0]
     exports.query(state, [])
     refused = exports.query(state, [name, 1])
-    assert refused.status == "refused" and "the export has expired" in refused.value["text"]
+    assert refused.status == "refused" and "expired" in refused.value["text"]
     assert exports.query(state, [7]).status == "bad_request"
 
 

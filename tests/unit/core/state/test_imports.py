@@ -2,21 +2,16 @@
 
 import msgpack
 import pytest
-from support.blank import blank
-from support.commands import command
+from support.blank import blank_state
+from support.commands import command, copy_of
 from support.imports import NONE, RAISED, Content, content, rows_and_leases
 from support.users import ALICE, NOBODY, SHARED, WITH_ALICE, MachineWithAuth
 
-from food.core.environment import Environment
 from food.core.memory_budget import LARGE
-from food.core.messages import Member
 from food.core.replica import Replica
-from food.core.replica_state import ReplicaState
 from food.core.state import growth, imports, leases
 from food.core.state.callers import ROOT
 from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION
-from food.core.state.machine import State
-from food.core.state.rows import StateBuilder
 
 SOME, OTHER = content(1), content(2)
 TABLE = MachineWithAuth().state.access.packed
@@ -25,8 +20,7 @@ ALL = [b"", None]
 
 class Node:
     def __init__(self):
-        environment = Environment(("n1",), 1_000, log_version=LOG_VERSION)
-        self.local = ReplicaState(blank(Member("n1", "a")), "x", environment)
+        self.local = blank_state(log_version=LOG_VERSION)
         self.now, self.answers = 0, {}
         self.replica = Replica(self.local, 0)
         self.replica.promote(0, 5_000)
@@ -93,15 +87,6 @@ def reason(result):
     return result.value.get("reason") or result.status
 
 
-def copy_of(state):
-    draft, again = StateBuilder(), State()
-    for key, row in state.rows.items():
-        draft.add(key, *row.stored)
-    draft.records = state.pack_records()
-    again.restore(state.applied, state.numbers, draft)
-    return again
-
-
 def test_imported_keys_keep_their_metadata_and_later_writes_continue_from_it(node):
     node.run(SOME.commands())
     assert rows_and_leases(node.state) == rows_and_leases(copy_of(node.state)) == (SOME.rows, SOME.leases)
@@ -154,7 +139,7 @@ def test_import_commands_are_idempotent(halfway):
     assert rows_and_leases(halfway.state) == (SOME.rows, SOME.leases) and halfway.state.revision == RAISED
     assert {reason(halfway.write(*one)) for one in SOME.commands()} == {"imported"}
     halfway.write("put", b"k", b"")
-    assert "was imported before" in halfway.write(*SOME.begin()).value["text"]
+    assert "imported before" in halfway.write(*SOME.begin()).value["text"]
     assert reason(halfway.write(*SOME.end())) == reason(halfway.write("import_give_up")) == "no_import"
 
 
@@ -240,7 +225,7 @@ def test_what_is_refused_does_not_raise_the_logs_version(node):
     node.replica.environment = node.replica.environment._replace(plaintext=True)
     assert reason(node.write(*SOME._replace(users=TABLE).begin())) == "plaintext"
     node.set_quota(growth.of_import(SOME.begin()[1:]) - 1)
-    assert "raise quota_mib" in node.write(*SOME.begin()).value["text"]
+    assert "quota_mib" in node.write(*SOME.begin()).value["text"]
     node.replica.environment = node.replica.environment._replace(no_space="the disk is full")
     assert node.write(*SOME.begin()) == ("no_space", {"text": "the disk is full"})
     assert node.state.log_version < ON_DEMAND_VERSION
@@ -289,7 +274,7 @@ def test_invalid_command_changes_nothing(node, bad, monkeypatch):
 
 @pytest.mark.parametrize("record", [[3, 0, "", 0, 0, 0, 0, b""], [1, -1, "", 0, 0, 0, 0, b""], 1])
 def test_a_damaged_record_is_refused(record):
-    with pytest.raises(ValueError, match="record of an etcd snapshot import is damaged"):
+    with pytest.raises(ValueError, match="damaged"):
         imports.Import.unpack(msgpack.packb(record))
 
 

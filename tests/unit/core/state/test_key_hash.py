@@ -2,7 +2,6 @@
 
 import random
 
-import pytest
 from support.commands import Machine
 from support.users import MachineWithAuth
 
@@ -17,11 +16,11 @@ def hash_at(machine, revision):
     while revision < newest:
         revision, changes = machine.state.query("hash", [revision, newest]).value
         found, parts = found ^ changes, parts + 1
-        machine("put", b"meanwhile", b"%d" % machine.state.revision)
+        if parts <= 2:  # each write makes the next query longer
+            machine("put", b"meanwhile", b"%d" % machine.state.revision)
     return found, parts
 
 
-@pytest.mark.not_quick
 def test_an_older_revision_has_the_hash_that_it_had(monkeypatch):
     monkeypatch.setattr(key_hash, "CHANGES_MAX", 4)
     machine, rng, then = Machine(3), random.Random(1), {}

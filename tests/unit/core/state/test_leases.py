@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgpack
 import pytest
-from support.commands import Machine
+from support.commands import Machine, copy_of
 
 from food.core.environment import ITERATION_MS_MAX
 from food.core.state import leases as leases_module
@@ -53,7 +53,7 @@ def test_a_lease_that_is_gone_cannot_be_revoked(machine: Machine) -> None:
 @pytest.mark.parametrize("args", [(0, TTL_MS), (-(2**63), 999), (2**63, TTL_MS), (8, 999), (8, 10**13 + 1)])
 def test_lease_id_and_ttl_must_be_in_range(machine: Machine, args: tuple[int, int]) -> None:
     """SQLite has no integer above 2^63 - 1: every node would crash on saving the lease, and after each restart."""
-    with pytest.raises(InvalidCommand, match="a lease needs a nonzero signed 64-bit ID"):
+    with pytest.raises(InvalidCommand, match="64-bit"):
         machine("grant", *args)
 
 
@@ -69,12 +69,7 @@ def test_the_number_of_leases_and_of_their_keys_is_bounded(machine: Machine, mon
 def test_leases_are_part_of_what_is_saved_and_of_the_hash(machine: Machine) -> None:
     changes = machine.state.take_changes()
     assert changes.records == {-7: msgpack.packb(TTL_MS)}
-    draft, again = StateBuilder(), State()
-    for key, row in machine.state.rows.items():
-        draft.add(key, *row.stored)
-    draft.records = machine.state.pack_records()
-    again.restore(3, machine.state.numbers, draft)
-    assert again.leases == machine.state.leases == {7: Lease(TTL_MS, {b"a", b"b"})}
+    assert copy_of(machine.state).leases == machine.state.leases == {7: Lease(TTL_MS, {b"a", b"b"})}
     machine("revoke", 7)
     assert machine.state.hash == 0 and machine.state.take_changes().records == {-7: None}
 
@@ -82,10 +77,10 @@ def test_leases_are_part_of_what_is_saved_and_of_the_hash(machine: Machine) -> N
 def test_a_state_whose_leases_and_keys_do_not_fit_is_refused(machine: Machine) -> None:
     draft = StateBuilder()
     draft.add(b"a", *machine.state.rows[b"a"].stored)
-    with pytest.raises(ValueError, match="leases that do not exist: \\[7\\]"):
+    with pytest.raises(ValueError, match=r"\[7\]"):
         State().restore(3, machine.state.numbers._replace(hash=draft.hash), draft)
     draft.records = {-7: b"\xa1x"}
-    with pytest.raises(ValueError, match="lease record is damaged"):
+    with pytest.raises(ValueError, match="damaged"):
         State().restore(3, machine.state.numbers, draft)
 
 

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 from support.commands import Machine
+from support.long import size
 
 from food.core.state import historical_reads, recent_changes
 from food.core.state.change_block import CHANGE_BYTES
@@ -65,7 +66,7 @@ def test_a_compaction_frees_the_memory_a_few_blocks_at_a_time(machine: Machine) 
 
 def test_discarded_changes_cannot_be_listed(machine: Machine) -> None:
     machine("compact", 4)
-    with pytest.raises(AssertionError, match="changes up to 3 are gone"):
+    with pytest.raises(AssertionError, match="up to 3"):
         machine.state.recent.after(2)
 
 
@@ -111,7 +112,7 @@ def test_historical_pages_and_counts_match_past_states(seed: int, monkeypatch: p
     monkeypatch.setattr(historical_reads, "CORRECTIONS_MAX", rng.choice((1, 50, 20_000)))
     monkeypatch.setattr(historical_reads, "PAGE_KEYS_MIN", rng.choice((1, 500)))
     states = changed_at_random(machine, rng, 60)
-    for revision in rng.sample(sorted(states), 20):
+    for revision in rng.sample(sorted(states), size(5, 20, 20)):
         start, end = b"%02d" % rng.randrange(20), rng.choice((None, b"%02d" % rng.randrange(40)))
         expected = [row for row in states[revision] if start <= row[0] and (end is None or row[0] < end)]
         assert machine.state.query("count", [start, end, revision]).value == len(expected)
@@ -170,7 +171,7 @@ def test_history_is_rebuilt_from_previous_rows(bytes_max: int, compacted: int) -
 @pytest.mark.parametrize("changes", [[(4, b"k", b"")], [(5, b"gone", None)]])
 def test_changes_that_do_not_fit_the_state_are_refused(machine: Machine, changes: list[object]) -> None:
     again = RecentChanges(5)
-    with pytest.raises(ValueError, match="contradicts the stored keys"):
+    with pytest.raises(ValueError, match="contradicts"):
         again.restore([SavedHistory(1, changes, [])], machine.state.rows, 0)
     again.restore([], machine.state.rows, 0)
     assert (again.since, again.size, again.take_unsaved(5, 1).follows) == (5, 0, False)

@@ -1,6 +1,6 @@
 """Tests for transactions: validation, refusals at apply time, and results.
 
-test_like_etcd.py checks that they behave like etcd's.
+tests/simulator/test_like_etcd.py checks that they behave like etcd's.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from support.commands import Machine
 
+from food.conditions.refusals import Reason
 from food.core.state import transaction
 from food.core.state.commands import (
     GETS_VALUE_BYTES_MAX,
@@ -125,9 +126,10 @@ def test_values_that_are_kept_are_bounded_like_new_ones(machine: Machine) -> Non
         machine("put", key, bytes(VALUE_BYTES_MAX))
     keep = [["put", key, None, None] for key in (b"a", b"b", b"c")]
     assert machine("txn", [], keep, []).status == 0
-    with pytest.MonkeyPatch.context() as patch, pytest.raises(InvalidCommand, match="bytes of kept values"):
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(InvalidCommand) as refused:
         patch.setattr(transaction, "KEPT_BYTES_MAX", 2 * VALUE_BYTES_MAX)
         machine("txn", [], keep[:2], [["txn", [], keep[2:], []]])
+    assert refused.value.fields["reason"] == Reason.KEPT_SIZE
 
 
 def test_only_one_of_then_and_else_runs_so_both_may_write_a_key(machine: Machine) -> None:

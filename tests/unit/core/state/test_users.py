@@ -63,10 +63,9 @@ def test_authentication_cannot_be_enabled_without_root():
 
 @pytest.mark.parametrize("args", [("nothing", []), ("enable", [1]), ("add_user", ["a", "b"])])
 def test_a_malformed_change_does_not_enter_the_log(machine, args):
-    with pytest.raises(
-        InvalidCommand, match=r"unknown change of users or roles|invalid arguments for the auth command"
-    ):
+    with pytest.raises(InvalidCommand) as refused:
         machine("auth", *args)
+    assert refused.value.code == "bad_request"
 
 
 def test_only_an_effective_change_needs_the_newer_log_version():

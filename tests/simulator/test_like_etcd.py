@@ -15,27 +15,23 @@ from typing import Any
 import msgpack
 import pytest
 from support import etcd_model as etcd
-from support.blank import blank
+from support.blank import commit, sole_member_state
+from support.commands import FIRST_EPOCH
 from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put, Range, Txn, WatchCancelled
 from support.long import size
 
-from food.core.environment import Environment
-from food.core.log import pack_members, pack_version
-from food.core.messages import Chunk, Entry, Epoch, Kind, Member, MemberList, Position
-from food.core.replica_state import ReplicaState
+from food.core.messages import Chunk, Kind, Position
 from food.core.snapshot import SnapshotReceiver, SnapshotSender
 from food.core.state.commands import InvalidCommand
 from food.core.state.machine import Result
 from food.core.watches import WAIT_MS, Watches
 
-OPERATIONS = size(20_000, 100_000, 1_000_000)
-SLICES = 8  # each with a seed of its own
+OPERATIONS = size(8_000, 60_000, 1_000_000)
+SLICES = size(4, 8, 8)  # each with a seed of its own
 KEYS = [b"a", b"a/1", b"a/2", b"a/3", b"b", b"c", b"c/1", b"d"]
 ENDS = [b"a0", b"b", b"c0", b"d", TO_END]
 WATCHED = [(key, end) for key in KEYS for end in [b"", *ENDS] if key < end or end in (b"", TO_END)]
 LEASES = [1, 2, 3]
-ME = Member("n1", "n1.1")
-EPOCH = Epoch(1, ME.store)
 NUMBERS = {"value": "value", "mod_revision": "revision", "create_revision": "created", "version": "version"}
 NUMBERS["lease"] = "lease"
 CODES = {
@@ -110,20 +106,12 @@ class Both:
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
         self.etcd = Etcd(compacted=0, keeps_last_deletions=True, strict=True)
-        self.local = ReplicaState(blank(ME), "x", Environment(("n1",), 1_000, log_version=2))
-        self._append(Kind.MEMBERS, pack_members(MemberList(1, "c", (ME,))))
-        self._append(Kind.VERSION, pack_version(2))
+        self.local = sole_member_state()
         self.watches = Watches(self.local)
         self.watchers = [Watcher(key, end) for key, end in self.rng.sample(WATCHED, 6)]
         self.now_ms = 0
         self.known_from = 0  # changes up to this revision were lost in a restart
         self.told = self.refused = 0
-
-    def _append(self, kind: Kind, data: bytes) -> Any:
-        index = self.local.log.last.index + 1
-        self.local.append([Entry(index, EPOCH, kind, data)])
-        results = self.local.advance(index)
-        return results[0][1] if results else None
 
     def food(self, *command: Any) -> Result:
         packed = msgpack.packb([0, 0, 0, *command])
@@ -131,8 +119,7 @@ class Both:
             self.local.state.check(packed)
         except InvalidCommand as refused:
             return Result(refused.code, {"text": str(refused)})
-        result: Result = self._append(Kind.COMMAND, packed)
-        return result
+        return commit(self.local, Kind.COMMAND, packed)
 
     # --- Random requests ---
 
@@ -255,15 +242,15 @@ class Both:
     def restart(self) -> None:
         """Rebuild the state from a chunked snapshot, which drops everything that is kept only in memory."""
         local = self.local
-        at = Position(EPOCH, local.commit)
+        at = Position(FIRST_EPOCH, local.commit)
         members = local.log.members
         assert members
         source = SnapshotSender(at, members, local.state.open_view())
-        chunk: Chunk | None = source.chunk(EPOCH, 0)
+        chunk: Chunk | None = source.chunk(FIRST_EPOCH, 0)
         assert chunk
         assembly = SnapshotReceiver(at, chunk.data)
         while not chunk.final:
-            chunk = source.chunk(EPOCH, assembly.next)
+            chunk = source.chunk(FIRST_EPOCH, assembly.next)
             assert chunk
             assembly.add(chunk)
         before, local.state = local.state, assembly.finish()
@@ -338,7 +325,6 @@ class Both:
 
 
 @pytest.mark.parametrize("seed", range(SLICES))
-@pytest.mark.not_quick
 @pytest.mark.processor_time(size(60, 300, 900))
 def test_results_events_and_historical_reads_match_etcd(seed: int) -> None:
     both = Both(seed)

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 from support.marks import only_release
+from support.paths import ROOT
 from unit.mutants import BROKEN, BY_OWN, EQUIVALENT, MODULES, SURVIVED, mutants, report
-
-ROOT = Path(__file__).resolve().parents[2]
 
 
 @only_release
-@pytest.mark.simulator
 @pytest.mark.timeout(4 * 3600)
 @pytest.mark.parametrize("module", MODULES)
 def test_every_mutant_is_noticed_or_accounted_for(module: str) -> None:

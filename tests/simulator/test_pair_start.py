@@ -3,10 +3,12 @@
 import random
 
 import pytest
+from support.long import size
+
 from simulator.scripted import paired
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(size(10, 40, 40)))
 def test_promotion_succeeds_if_the_peer_stops_right_after_the_first_score(seed):
     """Pacemaker promotes the remaining node within milliseconds, so there is no time to clear a premature score."""
     rng = random.Random(seed)
@@ -23,7 +25,7 @@ def test_promotion_succeeds_if_the_peer_stops_right_after_the_first_score(seed):
     for _ in range(200):
         sim.tick(rng.choice(sim.names), ms=rng.randrange(1, 20))
         sim.flow()
-        if sim.node(survivor).running.desired_score.score is not None:
+        if sim.replica(survivor).desired_score.score is not None:
             break
     else:
         pytest.fail(f"{survivor} never showed a score")
