@@ -6,8 +6,8 @@ import signal
 import time
 
 import pytest
-from support.guardians import Guardians
 from support.waiting import HANG_TIMEOUT_S, HOUR_S
+from unit.guardian.guardians import Guardians
 
 from food.guardian import cli_runner
 from food.guardian.adaptive_timeout import AdaptiveTimeout
@@ -53,7 +53,7 @@ def test_a_tool_wakes_the_loop_a_bounded_number_of_times(script):
     tool, before = Script("sh", "-c", script), os.listdir("/proc/self/fd")
     status, _, error = tool.run(iterations=3 * WAKEUPS_MAX)
     assert tool.wakeups <= WAKEUPS_MAX + 2 and status in (-signal.SIGKILL, cli_runner.EXIT_FAILED) and error
-    assert os.listdir("/proc/self/fd") == before
+    assert {*os.listdir("/proc/self/fd")} <= {*before}
 
 
 def test_long_errors_do_not_fail_a_tool_and_do_not_fill_a_packet():

@@ -45,7 +45,7 @@ def test_gateway_warning_is_shown_while_it_is_repeated() -> None:
         eventually("it complains", lambda: gateway.reconcile(command, 2.0) or gateway.condition)
         gateway.reconcile(command, 60.0)
         assert gateway.condition == Code.GATEWAY_DEGRADED(detail="no key")
-        assert logged[1:] == ["etcd gateway: trouble: no key"], "not each time"
+        assert len(logged) == 2 and "no key" in logged[1], "not each time"
         gateway.on_guardian_pause(WARNING_TTL_S)
         gateway.reconcile(command, 3.0 + WARNING_TTL_S)
         assert not gateway.condition

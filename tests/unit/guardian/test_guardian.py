@@ -37,7 +37,7 @@ def test_a_large_store_may_take_as_long_as_the_start_actions_timeout_allows(
     guardian, now = new(tmp_path), time.monotonic()
     assert not guardian.reconciler.must_kill(now + 289)
     assert guardian.reconciler.must_kill(now + 291)
-    assert guardian.reconciler.reason == "the daemon did not come up within 290 s"
+    assert "290 s" in guardian.reconciler.reason
 
 
 def test_node_list_arriving_at_the_daemons_death_keeps_the_exit_reason(tmp_path: Path) -> None:

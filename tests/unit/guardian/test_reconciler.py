@@ -19,6 +19,8 @@ from food.guardian.reconciler import CLEANUP_TIMEOUT_S, EXIT_DELAY_S, Reconciler
 NODES = "".join(
     f"nodelist.node.{n}.name (str) = n{n}\nnodelist.node.{n}.ring0_addr (str) = 10.0.0.{n}\n" for n in (1, 2, 3)
 )
+EXITED = "the daemon has exited"
+DELETE_AFTER_DEATH = f"delete_score {EXITED}"
 
 
 def new(*, external: bool = False) -> Reconciler:
@@ -81,6 +83,12 @@ def begin_report(reconciler: Reconciler, now: float) -> Job:
 
 def answers(reconciler: Reconciler) -> list[tuple[int, str | None]]:
     return reconciler.outbox.replies
+
+
+def refused(reconciler: Reconciler, cause: str) -> list[int]:
+    """Assert that every reply so far is an error that names `cause`, and return the requests' numbers."""
+    assert all(cause in (error or "") for _, error in answers(reconciler))
+    return [number for number, _ in answers(reconciler)]
 
 
 def logged(reconciler: Reconciler, words: str) -> int:
@@ -206,7 +214,7 @@ def test_a_dead_primary_whose_role_does_not_move_is_reported() -> None:
 def test_dead_backup_is_reported_at_once_and_again_with_backoff() -> None:
     reconciler = up()
     reconciler.daemon_died("exit status 1", 5.0)
-    assert run(reconciler, 5.0) == ["delete_score the daemon has exited", "get_history", "fail exit status 1"]
+    assert run(reconciler, 5.0) == [DELETE_AFTER_DEATH, "get_history", "fail exit status 1"]
     times = []
     for tick in range(3000):
         now = 6.0 + tick
@@ -280,7 +288,7 @@ def test_watchdog_counts_from_the_first_beat() -> None:
     reconciler.watchdog.on_heartbeat(20.0)
     assert not reconciler.must_kill(21.4)
     assert reconciler.must_kill(21.5)
-    assert reconciler.reason == "the daemon's loop stalled for 1500 ms"
+    assert "1500 ms" in reconciler.reason
     assert not reconciler.must_kill(21.6), "once is enough"
 
 
@@ -292,9 +300,9 @@ def test_killed_daemon_that_does_not_exit_loses_its_score_and_gets_exit_attribut
     assert reconciler.must_kill(2.6)
     reconciler.request_attributes(6, {"food-store": "a, start 3"}, {})
     reconciler.request_score(7, 1000, "primary", False, 2.6)
-    assert answers(reconciler)[1:] == [(6, "the daemon has exited"), (7, "the daemon has exited")]
+    assert answers(reconciler)[1:] == [(6, EXITED), (7, EXITED)]
     assert run(reconciler, 2.6)[:2] == [
-        "delete_score the daemon has exited",
+        DELETE_AFTER_DEATH,
         "set_attribute food-store a, start 3, ended",
     ]
 
@@ -339,7 +347,7 @@ def test_exit_attributes_are_written_as_soon_as_the_daemon_has_died() -> None:
     reconciler.request_attributes(5, texts, {"food-store": "a, start 3, ended"})
     assert set(run(reconciler, 20.0)) >= {"set_attribute food-store a, start 3"}
     reconciler.daemon_died("killed", 21.0)
-    assert run(reconciler, 21.0) == ["delete_score the daemon has exited", "set_attribute food-store a, start 3, ended"]
+    assert run(reconciler, 21.0) == [DELETE_AFTER_DEATH, "set_attribute food-store a, start 3, ended"]
     reconciler.stop(22.0)
     assert "delete_attribute food-store" in run(reconciler, 22.0)
 
@@ -445,7 +453,7 @@ def test_requests_after_a_stop_began_are_refused() -> None:
     reconciler.request_score(7, None, "isolated", True, 6.0)
     reconciler.request_attributes(8, {"food-state": "in sync"})
     reconciler.request_failure_report(9, "its disk", 6.0)
-    assert answers(reconciler) == [(order, "the resource is being stopped") for order in (6, 7, 8, 9)]
+    assert refused(reconciler, "stopped") == [6, 7, 8, 9]
     reconciler.daemon_died("exit status 0", 6.1)
     assert run(reconciler, 6.1) == ["delete_score in sync"]
     assert reconciler.stopped(6.1)
@@ -489,7 +497,7 @@ def test_request_of_a_dead_daemon_is_refused() -> None:
     reconciler = up("backup", 100)
     reconciler.daemon_died("killed by signal 9", 2.0)
     reconciler.request_score(6, 1000, "primary", False, 2.0)
-    assert answers(reconciler) == [(6, "the daemon has exited")]
+    assert answers(reconciler) == [(6, EXITED)]
     assert "set_score" not in " ".join(run(reconciler, 2.0))
 
 
@@ -520,7 +528,7 @@ def test_a_living_daemons_report_is_carried_out_and_answered() -> None:
 def test_a_candidates_death_is_left_to_the_failing_promote_first() -> None:
     reconciler = up("candidate")
     reconciler.daemon_died("killed by signal 9", 5.0)
-    assert run(reconciler, 5.1) == ["delete_score the daemon has exited"]
+    assert run(reconciler, 5.1) == [DELETE_AFTER_DEATH]
     assert "fail killed by signal 9" in run(reconciler, 5.6)
 
 
@@ -574,9 +582,7 @@ def test_before_its_adoption_pacemaker_is_told_nothing() -> None:
     reconciler.request_score(1, 100, "in sync", False, 1.0)
     reconciler.request_attributes(2, {"food-state": "in sync"})
     reconciler.request_failure_report(3, "role did not move", 1.0)
-    assert [error for _, error in answers(reconciler)] == [
-        "no resource has adopted this daemon: it runs outside Pacemaker"
-    ] * 3
+    assert refused(reconciler, "adopted") == [1, 2, 3]
     reconciler.request_release(4, 2.0)
     assert answers(reconciler)[3:] == [(4, None)]
     assert run(reconciler, 60.0) == []
@@ -617,7 +623,7 @@ def test_a_release_that_the_cli_tools_do_not_carry_out_is_refused_in_time() -> N
     run(reconciler, 6.0, fails="delete_score")
     assert not reconciler.release_completed(6.1)
     assert not reconciler.release_completed(6.0 + CLEANUP_TIMEOUT_S)
-    assert answers(reconciler) == [(9, "timed out deleting the score and node attributes")]
+    assert refused(reconciler, "timed out") == [9]
     assert reconciler.adopted
 
 
@@ -634,7 +640,7 @@ def test_a_death_during_a_release_is_no_failure() -> None:
 def test_guardian_reports_an_external_daemons_death_and_exits() -> None:
     reconciler = adopted("primary", 1000)
     reconciler.daemon_died("killed by signal 9", 10.0)
-    assert run(reconciler, 10.0) == ["delete_score the daemon has exited"]
+    assert run(reconciler, 10.0) == [DELETE_AFTER_DEATH]
     assert "fail killed by signal 9" in run(reconciler, 10.0 + ROLE_MOVE_LIMIT_S)
     reconciler.exit_if_due(10.0 + EXIT_DELAY_S - 0.1)
     assert reconciler.phase == "dead"

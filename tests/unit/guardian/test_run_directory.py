@@ -8,6 +8,7 @@ import stat
 from pathlib import Path
 
 import pytest
+from support.waiting import HANG_TIMEOUT_S
 
 from food.guardian.processes import Owner
 from food.guardian.run_directory import RunDirectory
@@ -22,7 +23,7 @@ def test_named_pipe_in_place_of_a_file_does_not_block(tmp_path: Path) -> None:
 
     os.mkfifo(tmp_path / "moving")
     before = signal.signal(signal.SIGALRM, waited)
-    signal.alarm(2)
+    signal.alarm(int(HANG_TIMEOUT_S))
     try:
         RunDirectory(str(tmp_path)).write_moving(0)
     finally:

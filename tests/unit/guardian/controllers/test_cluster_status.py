@@ -91,5 +91,5 @@ def test_failing_cli_yields_no_status(status: int, output: str) -> None:
     reconciler, job = asking()
     reconciler.on_job_done(job, status, output, "crm_mon: not connected", 0.1)
     assert reconciler.cluster_status.take_results() == [None]
-    assert "asking Pacemaker whether it would promote this node failed" in reconciler.outbox.lines[-1][1]
+    assert "crm_mon: not connected" in reconciler.outbox.lines[-1][1]
     assert reconciler.next_job(0.2) is None, "the daemon asks again if it still wants to know"

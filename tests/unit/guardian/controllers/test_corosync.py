@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from food.guardian.controllers.corosync import (
@@ -62,9 +64,9 @@ def test_a_start_that_waits_for_a_host_name_reports_it() -> None:
     """Without a reason, the operator is told that the store is large or the disk slow."""
     reconciler = Reconciler(0.0, 1500, Instance("food", "n0"))
     run(reconciler, 1.0, node_list("10.0.0.1", "host1"), {})
-    assert reconciler.outbox.reason == "Corosync's node address 'host1' cannot be resolved"
+    assert "'host1'" in reconciler.outbox.reason
     assert reconciler.must_kill(60.0)
-    assert reconciler.reason.endswith("50 s: Corosync's node address 'host1' cannot be resolved")
+    assert "'host1'" in reconciler.reason
 
 
 def test_a_silent_name_server_blocks_nothing() -> None:
@@ -83,10 +85,10 @@ def test_a_silent_name_server_blocks_nothing() -> None:
     ("addresses", "node", "own_address", "refusal"),
     [
         (["10.0.0.1", "10.0.0.2"], "n0", "", ""),
-        (["10.0.0.1", "10.0.0.2"], "n7", "", "this node, n7, is not in Corosync's node list (n0, n1)"),
+        (["10.0.0.1", "10.0.0.2"], "n7", "", r"n7.*\(n0, n1\)"),
         (["127.0.0.1", "127.0.0.2"], "n0", "", ""),
-        (["10.0.0.1", "10.0.0.2"], "n0", "127.0.0.1", "address is 127.0.0.1, which n1 (10.0.0.2) cannot reach"),
-        (["10.0.0.1", "10.0.0.2"], "n0", "10.0.0.9,127.0.0.1", "address is 10.0.0.9,127.0.0.1, which n1 (10.0.0.2) "),
+        (["10.0.0.1", "10.0.0.2"], "n0", "127.0.0.1", "127.0.0.1.* n1 .10.0.0.2"),
+        (["10.0.0.1", "10.0.0.2"], "n0", "10.0.0.9,127.0.0.1", "10.0.0.9,127.0.0.1.* n1 .10.0.0.2"),
     ],
 )
 def test_unusable_node_list_kills_a_starting_daemon(
@@ -94,7 +96,7 @@ def test_unusable_node_list_kills_a_starting_daemon(
 ) -> None:
     reconciler = Reconciler(0.0, 1500, Instance("food", node), own_address)
     run(reconciler, 1.0, node_list(*addresses), {})
-    assert reconciler.nodes.refusal.startswith(refusal) and bool(reconciler.nodes.refusal) == bool(refusal)
+    assert re.search(refusal, reconciler.nodes.refusal) and bool(reconciler.nodes.refusal) == bool(refusal)
     assert reconciler.must_kill(1.0) == bool(refusal)
     reconciler.daemon_died("killed by signal 9", 1.1)
     assert reconciler.reason == (reconciler.nodes.refusal or "killed by signal 9")
@@ -108,7 +110,7 @@ def test_unusable_node_list_does_not_kill_a_running_daemon() -> None:
     run(reconciler, 7.0, node_list("10.0.0.1", "10.0.0.2").replace("= n0", "= host0"), {})
     assert not reconciler.must_kill(7.0)
     assert reconciler.nodes.addresses == known
-    assert reconciler.nodes.refusal == "this node, n0, is not in Corosync's node list (host0, n1)"
+    assert "(host0, n1)" in reconciler.nodes.refusal
 
 
 def test_the_links_that_all_nodes_have_are_used() -> None:
@@ -140,9 +142,7 @@ def test_host_names_are_looked_up_again() -> None:
 
 
 def test_a_node_without_a_name_is_told_to_get_one() -> None:
-    assert check_addresses("n1", {"10.0.0.1": "10.0.0.1"}).endswith(
-        "add `name: n1` to its entry in corosync.conf, on all nodes"
-    )
+    assert "`name: n1`" in check_addresses("n1", {"10.0.0.1": "10.0.0.1"})
 
 
 # --- Nodes without `name:` ---

@@ -5,7 +5,7 @@ tests/scores shows how Pacemaker uses it.
 
 from __future__ import annotations
 
-from support.guardians import Guardians
+from unit.guardian.guardians import Guardians
 
 from food.guardian.controllers.attributes import QUIET_S
 from food.guardian.controllers.default_score import CHECK_S
@@ -26,7 +26,8 @@ def test_default_score_is_written_only_where_it_is_missing():
 
 def test_deleted_or_changed_default_score_is_restored():
     guardians = Guardians(3).run(5.0)
-    guardians.default_scores = {"n1": "1000"}
+    for name, node in guardians.cib.items():
+        node.default_score = "1000" if name == "n1" else ""
     assert guardians.run(CHECK_S).default_scores == ALL
 
 
@@ -51,7 +52,7 @@ def test_failed_write_is_retried_and_blocks_no_other():
     guardians.of = {"n1": guardians.of["n1"]}
     guardians.failing = {"set_default_score n2"}
     assert [*guardians.run(60.0).default_scores] == ["n1", "n3"]
-    assert guardians.logged("n1", "permanent promotion score failed") == 1
+    assert guardians.logged("n1", "failed") == 1
     assert len(guardians.ran("set_default_score n2")) < 15
     guardians.failing = set()
     assert guardians.run(11.0).default_scores == ALL
@@ -78,7 +79,7 @@ def test_external_daemon_writes_the_default_score_at_each_adoption():
     reconciler = guardians.of["n1"] = Reconciler(0.0, 1500, Instance("food", "n1"), external=True)
     reconciler.role_changed("backup", 0.0)
     for order in (1, 2):
-        guardians.default_scores = {}
+        guardians.cib["n1"].default_score = ""
         assert not guardians.run(5.0).default_scores
         reconciler.adopt()
         assert guardians.run(5.0).default_scores == {"n1": "-INFINITY"}

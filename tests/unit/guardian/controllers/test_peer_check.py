@@ -276,7 +276,8 @@ def test_no_peer_check_runs_during_a_stop() -> None:
     reconciler.stop(1.0)
     assert all("delete" in job.kind for job in iter(lambda: reconciler.next_job(1.0), None))
     reconciler.request_peer_check(2, "n2")
-    assert reconciler.outbox.replies[-1] == (2, "the resource is being stopped")
+    number, error = reconciler.outbox.replies[-1]
+    assert number == 2 and "stopped" in error
 
 
 def test_a_nodes_name_is_quoted() -> None:

@@ -1,7 +1,7 @@
 """Tests for how often the promotion score is checked. test_reconciler.py covers how it is corrected."""
 
 import pytest
-from support.guardians import Guardians
+from unit.guardian.guardians import Guardians
 
 
 @pytest.mark.parametrize(("tool_s", "least", "most"), [(0.03, 28, 30), (1.0, 8, 12), (2.5, 3, 5)])

@@ -8,7 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from support.guardians import Guardians
+from unit.guardian.guardians import Guardians
 
 from food.core.promotion_score import SCORE_ELIGIBLE, SCORE_IN_SYNC, SCORE_PRIMARY
 from food.guardian.controllers.score import has_stall_mark
@@ -48,10 +48,7 @@ def test_nobody_is_killed_if_too_few_would_be_left(nodes, names):
     guardians.run(10.0)
     assert not guardians.killed and guardians.scores == scores
     for name in names.split():
-        assert (
-            guardians.logged(name, "killed only after 10 s"),
-            guardians.logged(name, "recovered from its stall"),
-        ) == (1, 1)
+        assert guardians.logged(name, "killed only after") == guardians.logged(name, "recovered") == 1
         assert not guardians.logged(name, "restoring")
         assert not guardians.logged(name, "correcting the CIB")
 

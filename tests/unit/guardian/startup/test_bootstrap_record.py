@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from food.conditions.catalog import Code
 from food.guardian.startup.bootstrap_record import WRITE_RETRY_S, BootstrapRecord
 from food.guardian.startup.store_location import record_location
 
@@ -92,7 +93,7 @@ def test_a_record_that_cannot_be_written_is_reported_kept_elsewhere_and_written_
     memory = machine.start()
     assert not memory.condition
     found(memory)
-    assert memory.condition.text.startswith(f"{machine.note} cannot be written (Not a directory): make it writable")
+    assert memory.condition == Code.BOOTSTRAP_RECORD_UNWRITABLE(file=machine.note, error="Not a directory")
     memory.persist_if_due(WRITE_RETRY_S - 1)
     assert not memory._writer.is_running
     assert machine.start().had_store, "until the next boot"

@@ -27,11 +27,11 @@ def complaints(directory: Path, before: str, after: str) -> list[Condition] | No
     last_good = LastGoodParameters(given | {"data_dir": str(data_dir)})
     parameters = last_good.start(given).parameters
     last_good.persist(parameters, 0.0)
-    last_good.on_child_exit(os.wait()[0], 0.0)
+    last_good.on_child_exit(os.waitpid(last_good._writer._pid, 0)[0], 0.0)
     config.write_text(after or config.read_text())
     check = StartCheck(last_good)
     check.begin_if_due(given, parameters, None, 1.0)
-    return check.on_child_exit(os.wait()[0])
+    return check.on_child_exit(os.waitpid(check._task._pid, 0)[0])
 
 
 def test_unchanged_file_raises_no_condition(tmp_path: Path) -> None:
@@ -57,5 +57,5 @@ def test_a_changed_secret_is_named(tmp_path: Path) -> None:
         write_secret(tmp_path / "secret", secret)
         check.expedite()
         check.begin_if_due(given, choice.parameters, keys, 1.0)
-        found = check.on_child_exit(os.wait()[0])
+        found = check.on_child_exit(os.waitpid(check._task._pid, 0)[0])
         assert [one.code for one in found] == complaints * [Code.SECRET_CHANGED]

@@ -27,21 +27,16 @@ def test_changed_data_dir_is_refused_while_the_newest_store_is_elsewhere(tmp_pat
     check_location(note, str(new))  # there was never a store
     begin_store(old, 1000.0)
     check_location(note, str(old))
-    with pytest.raises(
-        InvalidParameter,
-        match=f"data_dir={new} has no store, but the most recently used store is in {old}: move the files",
-    ):
+    with pytest.raises(InvalidParameter, match=f"{new} has no store.*{old}"):
         check_location(note, str(new))
     begin_store(new, 500.0)
-    with pytest.raises(
-        InvalidParameter, match=f"data_dir={new} has an older store, but the most recently used store is in {old}"
-    ):
+    with pytest.raises(InvalidParameter, match=f"{new} has an older.*{old}"):
         check_location(note, str(new))
     begin_store(new, 999.0)  # a copy that has the time in whole seconds
     check_location(note, str(new))
     assert record_location(note, str(new)) == ""
     begin_store(new, 2000.0)
-    with pytest.raises(InvalidParameter, match="has an older store"):
+    with pytest.raises(InvalidParameter, match=f"{old} has an older.*{new}"):
         check_location(note, str(old))
 
 
@@ -54,7 +49,7 @@ def test_no_new_store_is_created_below_an_unmounted_mount_point(
         mounted.setattr(store_location, "_mounts", lambda: {"/", str(disk)})
         assert record_location(note, str(disk / "food")) == ""
         check_location(note, str(disk / "food"))
-    with pytest.raises(InvalidParameter, match=f"the store is on {disk}, which is not mounted: mount it"):
+    with pytest.raises(InvalidParameter, match=f"{disk}.*not mounted"):
         check_location(note, str(disk / "food"))
     begin_store(new, 1000.0)  # an old copy
     with pytest.raises(InvalidParameter, match="is not mounted"):

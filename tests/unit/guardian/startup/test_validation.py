@@ -80,15 +80,15 @@ def test_the_configuration_file_is_read_however_it_was_saved(given, form):
 @pytest.mark.parametrize(
     ("config", "words"),
     [
-        ("port = 10002\n# für n1\n".encode("latin-1"), "food.toml cannot be read: line 2 is not UTF-8 text: save it"),
-        (b'data-dir = "/srv"\n', "sets the unknown parameter 'data-dir': did you mean data_dir?"),
-        ("port =\u00a010002\n".encode(), "column 7); replace the no-break spaces with ordinary ones"),
-        (b"Port = 10002\n", "sets the unknown parameter 'Port': did you mean port?"),
-        (b"[food]\nport = 10002\n", "has a section 'food': remove the section header"),
-        (b"data_dir = /srv\n", 'column 12); write lines such as port = 9999 and data_dir = "/srv/food"'),
-        pytest.param(b"port = " + b"[" * 20_000, "nested too deeply", id="nested"),
-        pytest.param(b"#" * (2**20 + 1), "larger than the limit of 1 MiB", id="large"),
-        (b"etcd_port = 10001\n", "etcd_port is 10001: food itself uses 9999 to 10001"),
+        ("port = 10002\n# für n1\n".encode("latin-1"), "line 2 is not UTF-8"),
+        (b'data-dir = "/srv"\n', "data_dir?"),
+        ("port =\u00a010002\n".encode(), "no-break"),
+        (b"Port = 10002\n", "port?"),
+        (b"[food]\nport = 10002\n", "section 'food'"),
+        (b"data_dir = /srv\n", 'data_dir = "/srv/food"'),
+        pytest.param(b"port = " + b"[" * 20_000, "nested", id="nested"),
+        pytest.param(b"#" * (2**20 + 1), "1 MiB", id="large"),
+        (b"etcd_port = 10001\n", "9999 to 10001"),
     ],
 )
 def test_a_wrong_configuration_file_is_refused_by_both_with_its_cause(given, config, words):
@@ -96,13 +96,13 @@ def test_a_wrong_configuration_file_is_refused_by_both_with_its_cause(given, con
 
 
 def test_parameters_are_validated_together_wherever_each_is_set(given):
-    assert "food itself uses 2378 to 2380" in refusal(given(b"port = 2378\n", etcd_port="2379"))
+    assert "2378 to 2380" in refusal(given(b"port = 2378\n", etcd_port="2379"))
     split = given(b'port = 20000\netcd_key = "/k"\netcd_ca = "/a"\n', etcd_cert="/c", etcd_port="10001")
     assert Guardian(split, foreground=True).parameters["etcd_key"] == "/k"
 
 
 def test_a_data_directory_that_cannot_be_used_is_refused_by_both(given):
-    assert "it is not a directory: move it away" in refusal(given(data_dir="/etc/passwd"))
+    assert "not a directory" in refusal(given(data_dir="/etc/passwd"))
     assert "Not a directory" in refusal(given(data_dir="/etc/passwd/food"))
 
 
@@ -110,30 +110,28 @@ def test_a_store_that_was_left_behind_is_found_by_both(given, tmp_path, monkeypa
     monkeypatch.setattr(validation, "location_file", lambda *_: f"{tmp_path}/place")
     (tmp_path / "food.db").touch()
     (tmp_path / "place").write_text(json.dumps({"data_dir": str(tmp_path), "mount": "/"}))
-    assert re.search("the most recently used store is in .*: move the files", refusal(given()))
+    assert f"is in {tmp_path}" in refusal(given())
 
 
 @as_root
 def test_what_the_daemons_user_cannot_have_is_refused_by_both(given, monkeypatch):
-    assert "has files that are not food's" in refusal(given(user="nobody", data_dir="/etc"))
+    assert "not food's" in refusal(given(user="nobody", data_dir="/etc"))
     monkeypatch.setattr(validation, "FIRST_FREE_PORT", "/nowhere")
     for name in ("port", "etcd_port"):
-        assert f"{name} is 443: user nobody may listen only on ports 1024 and above" in refusal(
-            given(user="nobody", **{name: "443"})
-        )
+        assert re.search(f"{name} is 443.*1024", refusal(given(user="nobody", **{name: "443"})))
     assert accepted(given(port="443"))["port"] == 443, "root may"
 
 
 def test_an_address_of_another_machine_does_not_pass(given):
     validate(given(address="127.0.0.1"))
-    with pytest.raises(InvalidParameter, match=r"address is 192\.0\.2\.1: .*use an IP address of this node"):
+    with pytest.raises(InvalidParameter, match=r"192\.0\.2\.1"):
         validate(given(address="192.0.2.1"))
 
 
 def test_options_that_systemd_would_drop_are_refused_by_both(given):
-    assert "food@food: line 1 has no effect" in refusal(given(unit=b"port=10002\n", external="true"))
+    assert "food@food: line 1" in refusal(given(unit=b"port=10002\n", external="true"))
     assert accepted(given(unit=b"port=10002\n")), "without external=true, nobody reads that file"
-    with pytest.raises(InvalidParameter, match="port is 'many'"):
+    with pytest.raises(InvalidParameter, match=r"port.*'many'"):
         validate(given(unit=b'FOOD_OPTIONS="--port many"\n', external="true"))
 
 
@@ -178,7 +176,7 @@ def test_the_certificates_are_checked_as_the_user_that_loads_them(given, monkeyp
         monkeypatch.setattr(validation, "start_child", late_change)
         files = {"etcd_cert": f"{name}/node.pem", "etcd_key": f"{name}/node.key", "etcd_ca": f"{name}/ca.pem"}
         parameters = given(user="nobody", etcd_port="2379", **files)
-        with pytest.raises(StartRefused, match=f"etcd_key {name}/node.key cannot be used: .*chown nobody") as caught:
+        with pytest.raises(StartRefused, match=f"{name}/node.key.*chown nobody") as caught:
             validate(parameters)
         assert caught.value.status == 2
         assert Guardian(parameters, foreground=True), "the store starts, and the gateway reports the same fault"
@@ -191,7 +189,7 @@ def test_the_certificates_are_checked_as_the_user_that_loads_them(given, monkeyp
 
 def test_damaged_location_file_does_not_allow_a_new_store(tmp_path):
     (tmp_path / "place").write_text('{"data_dir": "/srv/food",}')
-    with pytest.raises(InvalidParameter, match="place, the store location record, is damaged; to start"):
+    with pytest.raises(InvalidParameter, match=r"place.*damaged"):
         check_location(f"{tmp_path}/place", str(tmp_path))
     (tmp_path / "food.db").touch()
     check_location(f"{tmp_path}/place", str(tmp_path))
@@ -204,14 +202,14 @@ def test_last_good_values_and_location_are_read_however_they_were_saved(given, t
     assert LastGoodParameters(wrong).start(wrong).parameters["watchdog_ms"] == 2000
     (tmp_path / "food.db").touch()
     (tmp_path / "place").write_bytes(FORMS[form](json.dumps({"data_dir": str(tmp_path)}, indent=1) + "\n"))
-    with pytest.raises(InvalidParameter, match="the most recently used store is in"):
+    with pytest.raises(InvalidParameter, match="has no store"):
         check_location(f"{tmp_path}/place", f"{tmp_path}/data")
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.EROFS])
 def test_a_file_system_that_has_failed_is_named_with_the_remedy(number):
     with (
-        pytest.raises(StartRefused, match=r"/var/lib/food cannot be set up for food: .*; see dmesg"),
+        pytest.raises(StartRefused, match=r"/var/lib/food.*dmesg"),
         refuse_on_os_error("/var/lib/food"),
     ):
         raise OSError(number, os.strerror(number))

@@ -1,9 +1,11 @@
-"""Simulate several guardians' reconcilers around one CIB, in virtual time and without subprocesses."""
+"""Several guardians' reconcilers around the simulator's CIB and CLI tools, without daemons and without Pacemaker."""
 
 from __future__ import annotations
 
+from simulator.shell.cli import SCORE, NodeState, run_command
+
 from food.guardian.controllers.base import Job
-from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
+from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 
 STEP_S = 0.01
@@ -19,15 +21,13 @@ class Guardians:
         self.lag_s = 0.02  # until the CIB shows a score
         self.failing: set[str] = set()  # kinds of jobs, or "KIND NAME"
         self.hanging: set[str] = set()  # kinds of jobs
-        self.scores: dict[str, int | None] = {}
+        self.cib = {name: NodeState(role="backup") for name in self.names}
         self.crm_mon_output = "<pacemaker-result/>"  # what crm_mon prints
-        self.default_scores: dict[str, str] = {}
-        self.attributes: dict[tuple[str, str], str] = {}
         self.jobs: list[tuple[float, str, str]] = []  # when, on which node, which
         self.killed: dict[str, float] = {}
         self._stalls: dict[str, float] = {}  # by node: when its daemon's pause ends
         self._running_jobs: list[tuple[float, str, Job]] = []
-        self._writes: list[tuple[float, str, int | None]] = []
+        self._writes: list[tuple[float, str, list[str]]] = []
         self.of = {name: Reconciler(0.0, watchdog_ms, Instance("food", name)) for name in self.names}
         members = self.names[: voters or nodes]
         for name, reconciler in self.of.items():
@@ -38,6 +38,20 @@ class Guardians:
             reconciler.role_changed("primary" if name == "n1" else "backup", 0.0)
             reconciler.request_score(1, 1000 if name == "n1" else 100 if name in members else None, "", False, 0.0)
 
+    @property
+    def scores(self) -> dict[str, int | None]:
+        return {name: node.score if SCORE in node.attributes else None for name, node in self.cib.items()}
+
+    @property
+    def default_scores(self) -> dict[str, str]:
+        return {name: node.default_score for name, node in self.cib.items() if node.default_score}
+
+    @property
+    def attributes(self) -> dict[tuple[str, str], str]:
+        """The node attributes other than the score, by node and name."""
+        pairs = ((name, *pair) for name, node in self.cib.items() for pair in node.attributes.items())
+        return {(name, key): value for name, key, value in pairs if key != SCORE}
+
     def stall(self, seconds: float, *names: str) -> None:
         self._stalls |= dict.fromkeys(names, self.now + seconds)
 
@@ -45,7 +59,7 @@ class Guardians:
         for _ in range(round(seconds / STEP_S)):
             self.now += STEP_S
             while self._writes and self._writes[0][0] <= self.now:
-                _, name, self.scores[name] = self._writes.pop(0)
+                run_command(self.cib, *self._writes.pop(0)[1:])
             for entry in [entry for entry in self._running_jobs if entry[0] <= self.now]:
                 self._running_jobs.remove(entry)
                 self._finish_job(*entry[1:])
@@ -69,31 +83,13 @@ class Guardians:
             self._running_jobs.append((self.now + (3.0 if job.kind in self.hanging else self.cli_s), name, job))
 
     def _finish_job(self, name: str, job: Job) -> None:
+        argv, status, output, error = self.of[name].command(job), 0, "", ""
         if {job.kind, f"{job.kind} {job.name}"} & (self.failing | self.hanging):
-            self.of[name].on_job_done(job, 1, "", "tool: broken", self.now)
-            return
-        found = self._execute(name, job)
-        self.of[name].on_job_done(job, EXIT_NO_SUCH if found is None else 0, f"{found}\n", "", self.now)
-
-    def _execute(self, name: str, job: Job) -> object:
-        match job.kind:
-            case "list_nodes":
-                line = "nodelist.node.{0}.name (str) = {1}\nnodelist.node.{0}.ring0_addr (str) = 10.0.0.{0}\n"
-                return "".join(line.format(number, node) for number, node in enumerate(self.names, 1))
-            case "get_score" | "get_mark" | "get_other_score":
-                return self.scores.get(job.name or name)
-            case "get_bans" | "get_other_ban":
-                return self.crm_mon_output
-            case "get_default_score":
-                return self.default_scores.get(job.name)
-            case "get_attribute":
-                return self.attributes.get((name, job.name))
-            case "set_score" | "delete_score":
-                self._writes.append((self.now + self.lag_s, name, None if job.value is None else int(job.value)))
-            case "set_default_score":
-                self.default_scores[job.name] = "-INFINITY"
-            case "set_attribute":
-                self.attributes[name, job.name] = str(job.value)
-            case "delete_attribute":
-                self.attributes.pop((name, job.name), None)
-        return ""
+            status, error = 1, "tool: broken"
+        elif job.kind in ("set_score", "delete_score"):
+            self._writes.append((self.now + self.lag_s, name, argv))
+        elif argv[0] == "crm_mon":
+            output = self.crm_mon_output
+        else:
+            status, output = run_command(self.cib, name, argv)
+        self.of[name].on_job_done(job, status, output, error, self.now)
