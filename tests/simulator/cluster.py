@@ -8,6 +8,7 @@ report a success that did not happen.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple
@@ -76,7 +77,7 @@ class Cluster:
     def __init__(self, sim: Simulation, seed: int) -> None:
         self._sim = sim
         self._rng = Random(seed)  # a separate generator, so that the rest of the run is unaffected
-        self._views: dict[tuple[str, str], NodeView] = {}  # by observer and node
+        self._views: dict[tuple[str, str], NodeView] = defaultdict(NodeView)  # by observer and node
         self.runs_peer_checks = True  # False if the caller provides the results of peer checks itself
         self._fencings = 0
         self._running_checks: dict[
@@ -90,7 +91,7 @@ class Cluster:
         self.false_reports: list[FalseFencing] = []
 
     def _view(self, observer: str, name: str) -> NodeView:
-        return self._views.setdefault((observer, name), NodeView())
+        return self._views[observer, name]
 
     def _others(self, name: str) -> list[NodeView]:
         return [self._view(other, name) for other in self._sim.names if other != name]

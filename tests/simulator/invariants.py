@@ -174,11 +174,12 @@ class Invariants:
     def on_iteration_end(self, node: Node) -> None:
         """Check that memory and disk agree after a loop iteration, and that the invariants of the node's role hold."""
         replica, local, disk = node.running, node.running.local, node.disk
+        last = local.log.last
         must(disk.promise == local.promise, rules.PROMISE_DURABLE)
-        must(disk.last == local.log.last, rules.DISK_IS_MEMORY)
+        must(disk.last == last, rules.DISK_IS_MEMORY)
         self._check_progress(node)
         self._check_counted_ahead(node)
-        must(local.state.applied <= local.commit <= local.log.last.index, rules.APPLIED_COMMIT)
+        must(local.state.applied <= local.commit <= last.index, rules.APPLIED_COMMIT)
         if backup := replica.backup:
             must(local.commit <= backup.matched, rules.COMMIT_MATCHED, local.commit)
         must(bool(self.flipped) or not replica.divergence.differing, rules.STATES_AGREE)
@@ -188,7 +189,7 @@ class Invariants:
 
     def on_publish(self, node: Node, message: Message) -> None:
         primary = node.running.primary
-        assert isinstance(message, Append | Heartbeat)
+        assert isinstance(message, (Append, Heartbeat))
         must(primary is not None and primary.epoch == message.epoch, rules.ONLY_PRIMARY_PUBLISHES)
         assert primary is not None
         self._check_leadership(node, primary)
@@ -230,7 +231,7 @@ class Invariants:
 
     def on_send(self, node: Node, message: Message) -> None:
         disk = node.disk
-        if isinstance(message, Seal | Sealed | Ack):
+        if isinstance(message, (Seal, Sealed, Ack)):
             must(disk.promise >= message.epoch, rules.PROMISE_FIRST)
         if isinstance(message, Sealed):
             must(self._same_or_later(node, message.last), rules.SEALED_IS_DURABLE, message.last.index)
@@ -578,12 +579,8 @@ class Invariants:
         """Check that a page of keys matches the state at a single index, no older than the start of the read."""
         self._check_progress(node)
         self._check_serving(node)
-        later = {v.index for key, history in self.model.history.items() if key >= start for v in history}
-        moments = [since, *(index for index in later if index > since)]
-        must(
-            any(self.model.keys_at(start, index) == page for index in moments),
-            rules.READ_LATEST,
-        )
+        moments = range(self.model.index, since - 1, -1)
+        must(any(self.model.keys_at(start, index) == page for index in moments), rules.READ_LATEST)
 
     def on_stale_reply(self, node: Node, key: bytes, value: Any) -> None:
         self._check_progress(node)

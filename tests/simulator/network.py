@@ -57,11 +57,10 @@ class Network:
         if chance < quality.loss:
             self.lost += 1
             return []
-        copies = 1
         if chance < quality.loss + quality.double:
             self.doubled += 1
-            copies = 2
-        return [self._delay(quality) for _ in range(copies)]
+            return [self._delay(quality), self._delay(quality)]
+        return [self._delay(quality)]
 
     def published(self, source: str, target: str, now_ms: int) -> list[int]:
         """Return the delay of each copy of a published message, allowing for a subscriber that does not read."""

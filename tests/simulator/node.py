@@ -234,7 +234,9 @@ class Node:
                 replica.step(item[0], item[1], now)
             if self.sim.now >= self._tick_due_ms:
                 self._tick_due_ms = self.sim.now + TICK_MS
-                self.change_environment(no_space=NO_SPACE if self.sim.now < self.low_space_until_ms else "")
+                no_space = NO_SPACE if self.sim.now < self.low_space_until_ms else ""
+                if no_space != replica.environment.no_space:
+                    self.change_environment(no_space=no_space)
                 replica.tick(now)
                 self.sim.cluster.peer_check_if_due(self)
             self.sim.invariants.on_stepped(self)

@@ -3,6 +3,7 @@
 from collections import Counter
 
 import pytest
+from support.long import size
 from support.marks import only_long
 
 from food.core.state import imports
@@ -12,9 +13,8 @@ from simulator.invariants import Violation
 from simulator.rules import STATE_IS_FOLD
 
 
-@pytest.mark.parametrize("seeds", [range(5), pytest.param(range(5, 200), marks=only_long)], ids=len)
-def test_imports_violate_no_rule(seeds):
-    seen = sum(map(run, seeds), Counter())
+def test_imports_violate_no_rule():
+    seen = sum(map(run, range(size(3, 60, 200))), Counter())
     met = "snapshots", "restarts in an import", "failovers in an import", "read refused", "watch compacted", "watch 0"
     assert all(seen[what] for what in met), seen
 

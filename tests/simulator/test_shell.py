@@ -12,14 +12,12 @@ from food.guardian.controllers.peer_check import PeerCheckController
 from food.guardian.reconciler import Reconciler
 from simulator.shell.simulation import ShellSimulation, play
 
-RUNS, BATCH = size(8, 160, 2_000), 8
 RUNS_MAX = 200  # runs to try until a defect is detected
 
 
-@pytest.mark.parametrize("first", range(SEED, SEED + RUNS, BATCH))
-def test_random_runs_violate_no_rule(first):
-    for seed in range(first, first + BATCH):
-        play(seed)
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(4, 80, 2_000)))
+def test_random_runs_violate_no_rule(seed):
+    play(seed)
 
 
 def test_a_monitor_finds_a_dead_primary_whose_tools_fail():

@@ -80,10 +80,10 @@ def test_catch_up_adapts_to_the_link(by, kbit_per_s, delay_ms, values, value_byt
             sim.flow("n1", "n2")
         sim.propose("n1", b"last")
         sim.run(1_500, "n1", "n2")
-        link, goal = Link(sim, kbit_per_s / 8, delay_ms, lost), sim.node("n1").running.local.commit
+        link, goal = Link(sim, kbit_per_s / 8, delay_ms, lost), sim.replica("n1").local.commit
         transfer_ms, value_ms = values * value_bytes / link.bytes_per_ms, value_bytes / link.bytes_per_ms
         deadline_ms = sim.now + 3 * transfer_ms + 30 * delay_ms + (1 + len(lost)) * (value_ms + 1_000)
-        while sim.node("n3").running.local.commit < goal:
+        while sim.replica("n3").local.commit < goal:
             assert sim.now < deadline_ms, link.replies
             if sim.now // TICK_MS % 10 == 0:  # then a snapshot that begins anew is a different one
                 sim.propose("n1", b"%d" % sim.now)

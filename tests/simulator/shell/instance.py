@@ -18,6 +18,7 @@ class Nothing:
     """A null object for files, processes and sockets: every call does nothing, and every attribute is false."""
 
     def __getattr__(self, name):
+        setattr(self, name, self)  # a failed lookup is slow, and each iteration has many
         return self
 
     def __call__(self, *args, **more):
@@ -95,10 +96,10 @@ class Instance(Guardian):
         if self.reconciler.daemon_alive:
             self.recover("killed", self.sim.now)
 
-    def send_action(self, action):
+    def send_action(self, action, timeout_s):
         """Send an action as the agent does. Return a function that returns the exit status, or None until known."""
         replies = []
-        request = {"v": 1, "action": action, "timeout_ms": int(1000 * self.sim.timeout_s)}
+        request = {"v": 1, "action": action, "timeout_ms": int(1000 * timeout_s)}
         self.daemon.requests.handle(pack(request), replies.append, self.node.now)
         return lambda: unpack(replies[0], 1 << 16)["rc"] if replies else None
 
