@@ -30,6 +30,7 @@ PACEMAKER_LOG = "/var/log/pacemaker/pacemaker.log"
 FOOD_LOG = f"/var/log/food/{RESOURCE}.log"
 DATA = f"/var/lib/food/{RESOURCE}"
 PACEMAKER = "^(pacemakerd|/usr/lib(exec)?/pacemaker/)"  # matches all of its daemons
+MONITOR_INTERVALS = "10s", "11s"  # of the promoted instance and of the others, as the agent advises
 FIRST_ACKS = 20
 RATE = 10  # requests per client and second; at 50, a cluster takes half a core
 WAIT_S = 120.0  # Pacemaker itself may wait for an action's timeout and a cluster-delay of 60 s
@@ -267,20 +268,24 @@ class Cluster(Operator):
         return self.with_property("batch-limit", "1")
 
     @contextlib.contextmanager
-    def rarely_monitored(self) -> Iterator[None]:
-        """Monitor the clone only every ten hours, so that Pacemaker learns of failures only from food's reports."""
+    def monitored_every(self, promoted: str, unpromoted: str) -> Iterator[None]:
+        """Change the intervals of the clone's two monitors during the body."""
 
-        def set_intervals(unit: str) -> None:
-            for number in (10, 11):
-                operation = f'<op id="{self.resource}-monitor-interval-{number}s" interval="{number}{unit}"/>'
+        def set_intervals(*intervals: str) -> None:
+            for default, interval in zip(MONITOR_INTERVALS, intervals, strict=True):
+                operation = f'<op id="{self.resource}-monitor-interval-{default}" interval="{interval}"/>'
                 self.operator("cibadmin", "--modify", "--xml-text", operation)
             self.settle()
 
-        set_intervals("h")
+        set_intervals(promoted, unpromoted)
         try:
             yield
         finally:
-            set_intervals("s")
+            set_intervals(*MONITOR_INTERVALS)
+
+    def rarely_monitored(self) -> contextlib.AbstractContextManager[None]:
+        """Monitor the clone only every ten hours, so that Pacemaker learns of failures only from food's reports."""
+        return self.monitored_every("10h", "11h")
 
     # --- Status ---
 

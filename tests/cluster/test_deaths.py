@@ -103,15 +103,8 @@ def test_stalled_primary_is_replaced(settled: Cluster) -> None:
 @pytest.fixture
 def often_monitored(settled: Cluster) -> Iterator[Cluster]:
     """Monitor so often that a monitor is always running when the primary hangs."""
-
-    def interval(text: str) -> None:
-        words = ["op", "monitor", "role=Promoted", f"interval={text}", "timeout=20s"]
-        settled.operator("pcs", "resource", "update", RESOURCE, *words)
-
-    interval("1s")
-    settled.settle()
-    yield settled
-    interval("10s")
+    with settled.monitored_every("1s", "11s"):
+        yield settled
 
 
 @only_long

@@ -82,10 +82,11 @@ class Postgres:
         (commands,) = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.S)
         self.cluster.operator("sh", "-ec", f"mkdir -p /etc/patroni; echo SECRET >/etc/patroni/password\n{commands}")
 
-    def bootstrap(self) -> None:
-        """Set the store up and start Patroni on both nodes. Its leader is the node without food's primary."""
+    def bootstrap(self, leader_with_primary: bool = False) -> None:
+        """Set the store up and start Patroni on both nodes. By default its leader is on food's backup node."""
         self.prepare()
-        for node in (*self.cluster.backups(), self.cluster.primary()):
+        nodes = [*self.cluster.backups(), self.cluster.primary()]
+        for node in reversed(nodes) if leader_with_primary else nodes:
             self.configure(node)
             self.start(node)
             self.cluster.wait(self.leader, "a leader", BOOTSTRAP_S)
@@ -359,9 +360,9 @@ class Moving(PostgresWithEtcd):
 
 
 @contextmanager
-def running(postgres: Postgres) -> Iterator[Postgres]:
+def running(postgres: Postgres, leader_with_primary: bool = False) -> Iterator[Postgres]:
     try:
-        postgres.bootstrap()
+        postgres.bootstrap(leader_with_primary)
         yield postgres
     finally:
         postgres.stop()
@@ -497,8 +498,10 @@ def test_patroni_keeps_its_leader_through_a_failover_of_food_and_keeps_its_token
     postgres.wait_in_sync()
 
 
-def test_postgresql_fails_over(postgres: Postgres) -> None:
-    fail_over(postgres, lambda *_: None)
+def test_postgresql_fails_over(settled_pair: Cluster) -> None:
+    """The plain run saves the switchover before the power loss, and the node's return after it."""
+    with running(Postgres(settled_pair), leader_with_primary=not LONG) as postgres:
+        fail_over(postgres, lambda *_: None, returns=LONG)
 
 
 @only_release
@@ -510,15 +513,15 @@ def test_postgresql_fails_over_with_the_timeouts_of_the_pages_table(kind: Any, t
             fail_over(postgres, figures)
 
 
-def fail_over(postgres: Postgres, figures: Any) -> None:
-    """Switch over, power the new leader's node off, and check that no committed transaction is lost.
+def fail_over(postgres: Postgres, figures: Any, returns: bool = True) -> None:
+    """Switch over to the node of food's primary, power it off, and check that no committed transaction is lost.
 
     The store's leader loses power too. Its replacement gives Patroni's lease its full TTL again. food's store is full
-    by then. Except in the plain run, the lost node then returns as a standby.
+    by then. If `returns` is set, the lost node then returns as a standby.
     """
     cluster, lab = postgres.cluster, postgres.lab
-    first = postgres.wait_in_sync()
-    second = next(node for node in cluster.hosts if node != first)
+    leader = postgres.wait_in_sync()
+    (first,), second = cluster.backups(), cluster.primary()
     postgres.sql("CREATE TABLE t (n int)")
     committed = cluster.directory / f"committed-{postgres.store}"
     writers, judged = [], 0
@@ -543,22 +546,17 @@ def fail_over(postgres: Postgres, figures: Any) -> None:
             writers.append(lab.popen(layout.CLIENT, argv, env=env, stdout=log, stderr=subprocess.DEVNULL))
         postgres.processes += writers  # so that they also end after a failure
         pause_ms()
-        lab.run(
-            first, ["patronictl", "-c", CONFIG, "switchover", "--candidate", second, "--force"], timeout_s=FAILOVER_S
-        )
-        assert postgres.wait_in_sync() == second
-        figures(f"Patroni with {postgres.store}, switchover: no commit", pause_ms())
+        if leader != second:
+            cluster.operator("patronictl", "-c", CONFIG, "switchover", "--candidate", second, "--force", node=first)
+            assert postgres.wait_in_sync() == second
+            figures(f"Patroni with {postgres.store}, switchover: no commit", pause_ms())
         postgres.lead_store(second)
         postgres.fill_store()
         cluster.wait_failover_ready()
-        logged = len(postgres.log(first).read_text())
         lab.kill(second)
-        cluster.wait(
-            lambda: "promoted self to leader" in postgres.log(first).read_text()[logged:], "a promotion", FAILOVER_S
-        )
         cluster.wait(lambda: postgres.leader() == first, "another leader", FAILOVER_S)
         figures(f"Patroni with {postgres.store}, the leader's node loses power: no commit", pause_ms())
-        if LONG:
+        if returns:
             began = time.monotonic()
             lab.start(second)
             postgres.start(second)

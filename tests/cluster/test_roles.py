@@ -157,8 +157,8 @@ def test_reloadable_parameters_take_effect_without_a_restart(settled: Cluster, r
         settled.lab.cut(primary, links="food")
         time.sleep(STOOD_STILL_S)
         assert monitor_if_degraded(settled, primary) == 8, "degraded=true is still in force"
-        assert settled.states()[primary].startswith("primary, epoch")
-        assert "isolated" not in settled.states()[primary], "isolation_ms is not in force"
+        state = settled.states()[primary]
+        assert state.startswith("primary, epoch") and "isolated" not in state, "isolation_ms is not in force"
         settled.lab.heal(primary)
         wait_served(settled, load)
         reload(settled, isolation_ms="")
