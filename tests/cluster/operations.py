@@ -8,19 +8,19 @@ from __future__ import annotations
 import contextlib
 import datetime
 import json
-import math
 import os
 import re
 import string
-import subprocess
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from lab import Lab, LabError, layout, packages
 from lab.clone import RESOURCE, Operator
-from support import load
+from support import history
 from support.foodctl import Result
+from support.load_process import LoadProcess as Load
 
 from food.conditions.catalog import Code
 
@@ -34,8 +34,6 @@ MONITOR_INTERVALS = "10s", "11s"  # of the promoted instance and of the others, 
 FIRST_ACKS = 20
 RATE = 10  # requests per client and second; at 50, a cluster takes half a core
 WAIT_S = 120.0  # Pacemaker itself may wait for an action's timeout and a cluster-delay of 60 s
-LOAD_S_MAX = 7 * 24 * 3600  # the test ends its load, and a soak may take many hours
-LOAD_STOP_TIMEOUT_S = 240.0
 LOG_LINES_SHOWN = 40
 REPORTED = "Simulated failure"  # Pacemaker's fixed exit reason for crm_resource --fail
 THROTTLE_LINES = 2_000  # of Pacemaker's log: one or two minutes of a failover
@@ -68,53 +66,19 @@ class Verdict(NamedTuple):
         )
 
 
-class Load:
-    """One run of the load. `history` may be read while it runs."""
-
-    def __init__(self, path: Path, process: subprocess.Popen[Any], name: str):
-        self.path = path
-        self.name = name
-        self._process = process
-
-    def history(self) -> load.History:
-        return load.read_history(self.path)[0]
-
-    def acknowledged(self, since: float = 0.0, until: float = math.inf) -> int:
-        """Count the writes that began and were acknowledged between two monotonic times, up to 100 ms ago.
-
-        Writes in flight at `since` do not count: a busy machine may deliver an old reply at any time.
-        """
-        writes = self.history().writes
-        return sum(write.outcome == "ack" and since <= write.start and write.end < until for write in writes)
-
-    def gap_ms(self, event: float) -> int:
-        return round(load.write_gap_ms(self.history(), event))
-
-    def end(self) -> None:
-        self._process.terminate()
-        try:
-            self._process.wait(LOAD_STOP_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
-        if self._process.returncode not in (0, 1):
-            log = self.path.with_suffix(".log").read_text()[-500:]
-            raise LabError(f"load {self.name} exited with code {self._process.returncode}: {log}")
-
-
 def check_loads(*loads: Load, skipped_revisions: int = 0) -> Verdict:
     """Check the histories of stopped loads. `skipped_revisions` is by how much food raised its revision."""
-    final, histories = load.Final(), []
+    final, histories = history.Final(), []
     for one in loads:
-        history, rest = load.read_history(one.path)
+        recorded, rest = history.read_history(one.path)
         if rest is None:
             raise LabError(f"load {one.name} did not read the final state")
-        histories.append(history)
+        histories.append(recorded)
         final.rows |= rest.rows
         final.span = rest.span if len(loads) == 1 else None
     if final.span:
         final.span = final.span[0] + skipped_revisions, final.span[1]
-    found = load.check(load.merge(histories), final)
+    found = history.check(history.merge(histories), final)
     wrong = found["lost"], found["duplicated"] + found["phantom"] + found["out_of_order"], found["stale_reads"]
     return Verdict(found["acknowledged"], found["unknown"], *wrong, found["reads"], found["problems"])
 
@@ -235,20 +199,11 @@ class Cluster(Operator):
         path = self.directory / f"{name}.jsonl"
         addresses = [at] if at else [self.lab.address(node) for node in nodes or self.hosts]
         endpoints = ",".join(f"{address}:{self.client_port}" for address in addresses)
-        argv = [packages.PYTHON, str(load.__file__), "--endpoints", endpoints, "--name", name, "--out", str(path)]
-        argv += ["--seconds", str(LOAD_S_MAX), "--writers", str(writers), "--readers", str(readers)]
-        argv += ["--rate", str(rate), *more]
-        path.touch()
-        with path.with_suffix(".log").open("w") as log:
-            process = self.lab.popen(host, argv, env=self.client_env(self.directory), stdout=log, stderr=log)
-            running = Load(path, process, name)
-            try:
-                self.wait(lambda: running.acknowledged() > FIRST_ACKS, f"{name}'s first writes")
-                yield running
-            except BaseException:
-                process.kill()
-                process.wait()
-                raise
+        options = "--writers", writers, "--readers", readers, "--rate", rate, *more
+        start = partial(self.lab.popen, host, env=self.client_env(self.directory))
+        with Load(path, endpoints, *options, start=start, python=packages.PYTHON) as running:
+            self.wait(lambda: running.acknowledged() > FIRST_ACKS, f"{name}'s first writes")
+            yield running
             running.end()
 
     @contextlib.contextmanager

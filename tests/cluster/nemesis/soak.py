@@ -22,7 +22,7 @@ from cluster.nemesis.faults import CLEANED_UP, POWER_CYCLED, Fault, Faults
 from cluster.operations import FOOD_LOG, PACEMAKER_LOG, Cluster, Load, Verdict, check_loads
 from lab import LabError, layout, packages, plot
 from support import linearizability as linear
-from support import load
+from support.history import History, Write, read_history
 
 WRITERS, WRITES_A_SECOND = 8, 20
 READERS = 2
@@ -82,7 +82,7 @@ class Gaps:
     def _read(self) -> None:
         for line in self._lines():
             if line.startswith('["w"'):
-                write = load.Write(*json.loads(line)[1:])
+                write = Write(*json.loads(line)[1:])
                 if write.outcome == "ack":
                     self._gap(self._last.get(write.writer, self._begin), write.end)
                     self._last[write.writer] = write.end
@@ -280,7 +280,7 @@ class Soak:
     def check_results(self, running: Load, observed: Path) -> None:
         report = self.report
         report.verdict = check_loads(running)
-        found = load.read_history(running.path)[0]
+        found = read_history(running.path)[0]
         report.observed = applications.check_records(map(json.loads, observed.read_text().splitlines()), changed(found))
         touches = found.touches
         report.touches = Counter(touch.op for touch in touches)
@@ -306,7 +306,7 @@ class Soak:
                     shutil.copy(path, directory / f"{node}-{path.name}")
 
 
-def changed(history: load.History) -> Iterator[tuple[int, applications.Changes]]:
+def changed(history: History) -> Iterator[tuple[int, applications.Changes]]:
     """Yield (revision, changes) for each acknowledged change of the load."""
     for write in history.writes:
         if write.outcome == "ack":
@@ -368,7 +368,7 @@ def svg_plot(path: Path, report: Report) -> str:
         f"Acknowledged writes through {pluralize(report.failovers, 'failover')}",
         f"food on {report.nodes} Pacemaker nodes, {WRITERS} writers of {WRITES_A_SECOND} a second each (shown) and "
         f"{CONTENDERS} other clients; seed {report.seed}",
-        [write.end for write in load.read_history(path)[0].writes if write.outcome == "ack"],
+        [write.end for write in read_history(path)[0].writes if write.outcome == "ack"],
         marks,
         ["Red: the round's first fault; shaded: the longest time that one writer waited between two acknowledgements."],
     )
