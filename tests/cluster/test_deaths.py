@@ -163,7 +163,7 @@ def back_to_health(cluster: Cluster, node: str) -> None:
 
 
 @only_long
-@pytest.mark.parametrize("of_pacemaker", ["pacemaker-attrd", "pacemaker-controld"])
+@pytest.mark.parametrize("of_pacemaker", ["pacemaker-attrd", pytest.param("pacemaker-controld", marks=only_release)])
 def test_scores_are_restored_after_a_pacemaker_daemon_is_killed(settled: Cluster, of_pacemaker: str) -> None:
     """The scores are lost with it. food's guardian sets them again, and the role does not stay away."""
     primary, pid = settled.primary(), settled.lab.pid_of(settled.primary(), of_pacemaker)

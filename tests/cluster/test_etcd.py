@@ -158,7 +158,7 @@ def test_watches_and_a_mirror_continue_while_all_nodes_restart(served: Cluster) 
         return lab.popen(first, argv, env=ETCD, **streams)
 
     with watchers(start, f"127.0.0.1:{PORT}", served.directory, "/var/cache/mirror") as watching:
-        for nodes in (served.hosts, *([node] for node in served.hosts)):
+        for nodes in (served.hosts, *([node] for node in served.hosts[: size(1, 1, 3)])):
             before = [served.daemon(node) for node in nodes]
             if len(nodes) > 1:
                 with served.with_meta("target-role", "Stopped"):

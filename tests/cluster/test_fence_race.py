@@ -14,7 +14,7 @@ from support.marks import only_long
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-RACES = int(os.environ.get("FOOD_RACES") or size(2, 2, 4))
+RACES = int(os.environ.get("FOOD_RACES") or size(1, 1, 4))
 # The survivor is the next DC. In this order, each node is the primary both as the DC and while it must elect itself.
 PRIMARIES = ("n1", "n2", "n2", "n1")
 FENCE_DEVICE_S = 2

@@ -62,7 +62,7 @@ def frozen(cluster: Cluster, node: str) -> Iterator[None]:
 
 
 @only_long
-@pytest.mark.parametrize("nodes", [2, 3])
+@pytest.mark.parametrize("nodes", [2, pytest.param(3, marks=only_release)])
 @pytest.mark.parametrize("busy", [pytest.param(False, marks=only_release), True], ids=["idle", "busy"])
 def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluster, busy: bool) -> None:
     cluster = on_a_disk_of_its_own

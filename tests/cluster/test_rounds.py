@@ -21,7 +21,8 @@ from support.marks import only_long
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-ROUNDS = int(os.environ.get("FOOD_ROUNDS") or size(0, 3, 20))
+ROUNDS = int(os.environ.get("FOOD_ROUNDS") or size(0, 3, 20))  # three give each victim a turn
+MOVES = int(os.environ.get("FOOD_ROUNDS") or size(0, 1, 20))
 NAME, PORT = "rounds", 9200
 ROUND_LIMIT_S = 120
 KILL_WITHIN_S = 1.5  # of the beginning of `pcs resource move`: until its last action has begun
@@ -48,7 +49,7 @@ def test_a_kill_at_any_instant_of_an_action(settled: Cluster) -> None:
 def test_a_kill_at_any_instant_of_a_move(settled: Cluster) -> None:
     """With Pacemaker: whatever dies while the role moves, the cluster recovers by itself."""
     chance = random.Random(SEED)
-    for number in range(ROUNDS):
+    for number in range(MOVES):
         old = settled.primary()
         new = chance.choice(settled.backups())
         node, victims = chance.choice([old, new]), chance.choice(rounds.VICTIMS)
