@@ -131,10 +131,13 @@ def test_printed_command_starts_food(pair: Cluster, mistake: str, name: str, has
 
 
 @only_long
-def test_the_daemons_command_lifts_a_ban_of_the_primitive(pair: Cluster) -> None:
+def test_check_and_the_doctor_print_the_command_that_lifts_a_ban_of_the_primitive(pair: Cluster) -> None:
+    """Unlike a ban of the clone, it is not found in a CIB file without a status section."""
     pair.operator("crm_resource", "--ban", "--promoted", "--node", pair.backups()[0], "--resource", RESOURCE)
-    text = wait_check(pair, "n1", WARNING, "pcs constraint delete")["text"]
-    pair.operator("sh", "-ec", re.findall(r"pcs constraint delete [\w-]+", text)[0])
+    command = doctor.wait_finding(pair, "left-by-move").command
+    assert command
+    wait_check(pair, "n1", WARNING, command)
+    pair.operator("sh", "-ec", command)
     assert "cli-ban" not in configuration(pair)
 
 

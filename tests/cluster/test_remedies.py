@@ -57,7 +57,6 @@ MISTAKES = {
     "quorum ignored": like("quorum is ignored"),
     "a ban by pcs": like("a ban"),
     "a ban by crmsh, with a lifetime": Mistake("crm resource ban food-clone n2 PT1H", "left-by-move", disturbs=True),
-    "a ban of the primitive": Mistake("crm_resource --ban --promoted --resource food --node n2", "left-by-move"),
     "a preference": Mistake("pcs constraint location food-clone prefers n2=5", "preference"),
     "a ban": Mistake("pcs constraint location food-clone avoids n2", "ban", disturbs=True),
     "a remote node": Mistake(
@@ -110,7 +109,7 @@ def test_command_ends_its_finding_and_disturbs_nothing(files: CibFiles, name: st
         cibs, found = [healthy, broken], findings(facts, has_pcs)
         for _ in range(ROUNDS_MAX):
             finding = next((one for one in found if one.name == mistake.finding), None)
-            assert finding, (found, cibs[-1])
+            assert finding, found
             assert finding.command and (has_pcs or "pcs " not in finding.command), finding.line()
             cibs.append(files.run(cibs[-1], filled_in(finding.command)))
             found = findings(examine(cibs[-1], members=MEMBERS), has_pcs)
