@@ -150,7 +150,11 @@ def test_doctor_reports_unknown_setting_that_prevents_failover(tmp_path: Path) -
 def test_the_remedy_lets_pacemaker_fail_over(name: str, tmp_path: Path) -> None:
     cluster = cluster_with([name], 2, tmp_path)
     [found] = dangers(cluster)
-    if "--cleanup" not in found.command:  # which needs a running cluster
+    if name == "an attribute that no node has":  # a rule may have other purposes, so the remedy is only described
+        assert (found.name, found.command) == ("ban", "")
+        cluster.remove_preferences()
+        assert dangers(cluster) == []
+    elif "--cleanup" not in found.command:  # which needs a running cluster
         run_cli(cluster, found.command)
         assert dangers(cluster) == []
 
