@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 from types import SimpleNamespace
 
 from hpack import Decoder, Encoder
@@ -150,11 +149,6 @@ class Waiter:
     async def _respond_once(self, requests):
         yield {"created": True}
         await self._wait(None)
-
-
-def running(test):
-    """Wrap a coroutine function as a synchronous test."""
-    return functools.wraps(test)(lambda **given: asyncio.run(test(**given)))
 
 
 async def run_ready_tasks():

@@ -1,8 +1,9 @@
-"""An asyncio event loop whose clock jumps to the next timer, and waits that tolerate a busy machine."""
+"""An asyncio event loop whose clock jumps to the next timer, and other helpers for tests with asyncio."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import selectors
 
 from support.waiting import HANG_TIMEOUT_S
@@ -26,6 +27,27 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def time(self):
         return self._clock.now
+
+
+def running(test):
+    """Wrap a coroutine function as a synchronous test that runs in real time, and fails instead of hanging."""
+
+    async def limited(**fixtures):
+        async with asyncio.timeout(2 * HANG_TIMEOUT_S):
+            await test(**fixtures)
+
+    return functools.wraps(test)(lambda **fixtures: asyncio.run(limited(**fixtures)))
+
+
+def virtually(test):
+    """Wrap a coroutine function as a synchronous test that runs in virtual time."""
+
+    @functools.wraps(test)
+    def run(**fixtures):
+        with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+            runner.run(test(**fixtures))
+
+    return run
 
 
 def now():

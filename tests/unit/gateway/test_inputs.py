@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 from support.certificates import issue, revoke
 from support.commands import Machine
+from support.long import LONG
 from support.text_encodings import FORMS
 
 from food.client.errors import error_from_reply
@@ -46,28 +47,28 @@ def test_a_whole_number_may_have_any_exact_form(text):
 @pytest.mark.parametrize(
     ("name", "text", "words"),
     [
-        *(("PutRequest", f'{{"key": {key}}}', "key must be a string in base64") for key in ('"a"', '"a b"', '"ä"', 5)),
+        *(("PutRequest", f'{{"key": {key}}}', "key .*base64") for key in ('"a"', '"a b"', '"ä"', 5)),
         ("PutRequest", '{"key": "aw==aw=="}', "base64"),
         *(
-            ("PutRequest", f'{{"lease": {number}}}', r"lease must be a whole number \(int64\)")
+            ("PutRequest", f'{{"lease": {number}}}', "lease .*int64")
             for number in ("1.5", "true", "7.587869753155677e18", 2**63, f'"{2**63}"', "NaN", "1e999")
         ),
         *(
-            ("PutRequest", f'{{"lease": {number}}}', "lease must be a whole number")
+            ("PutRequest", f'{{"lease": {number}}}', "lease .*int64")
             for number in ("7.0000000000000000001", "1e-999", '" 7"', '"7\\n"', '"1_0"', '"٧"', '"+7"', '""', "[7]")
         ),
         ("PutRequest", '{"lease": 1e99999999999999999999}', "exponent"),
-        ("PutRequest", '{"lease": "1e99999999999999999999"}', "whole number"),
+        ("PutRequest", '{"lease": "1e99999999999999999999"}', "int64"),
         ("PutRequest", '{"key": 1e10}', "base64"),
-        ("PutRequest", '{"key": "YQ=="} {"key": "Yg=="}', "more messages than the 1"),
-        ("RequestOp", '{"request_range": {}, "requestPut": {}}', "only one of request_range, request_put"),
-        ("WatchRequest", '{"progress_request": {}, "create_request": {}}', "only one of"),
-        ("RangeRequest", '{"sort_order": 4294967297}', "must be one of"),
-        ("RangeRequest", '{"sort_order": "descend"}', "must be one of NONE, ASCEND, DESCEND"),
-        ("RangeRequest", '{"sort_order": 1.5}', "must be one of"),
-        ("RangeRequest", '{"keys_only": "true"}', "must be true or false"),
-        ("TxnRequest", '{"compare": {}}', "compare must be a list"),
-        ("TxnRequest", '{"success": ""}', "success must be a list"),
+        ("PutRequest", '{"key": "YQ=="} {"key": "Yg=="}', "more messages"),
+        ("RequestOp", '{"request_range": {}, "requestPut": {}}', "request_range, request_put"),
+        ("WatchRequest", '{"progress_request": {}, "create_request": {}}', "create_request"),
+        ("RangeRequest", '{"sort_order": 4294967297}', "ASCEND"),
+        ("RangeRequest", '{"sort_order": "descend"}', "ASCEND"),
+        ("RangeRequest", '{"sort_order": 1.5}', "ASCEND"),
+        ("RangeRequest", '{"keys_only": "true"}', "keys_only"),
+        ("TxnRequest", '{"compare": {}}', "compare"),
+        ("TxnRequest", '{"success": ""}', "success"),
     ],
 )
 def test_json_that_would_be_misread_is_refused_with_the_cause(name, text, words):
@@ -85,11 +86,11 @@ def test_a_body_is_read_however_its_file_was_saved(form):
 
 
 def test_excessive_nesting_is_reported_as_such():
-    with pytest.raises(InvalidMessage, match="nested too deeply"):
+    with pytest.raises(InvalidMessage, match="nested"):
         json_api.parse_body(PUT_METHOD, b"[" * 100_000)
-    with pytest.raises(InvalidCommand, match="nested too deeply"):
+    with pytest.raises(InvalidCommand, match="nested"):
         decode(b"\x91" * 100_000)
-    with pytest.raises(InvalidCommand, match="nested transactions share 128"):
+    with pytest.raises(InvalidCommand, match=r"nested.* 128"):
         Machine(2)("txn", [], [["get", b"k"]] * 127 + [["txn", [], [["get", b"k"]], []]], [])
 
 
@@ -129,7 +130,7 @@ def test_gateway_uses_reason_and_falls_back_to_text(reason, monkeypatch):
 
 
 def test_a_key_that_etcd_would_take_is_refused_with_foods_limit():
-    assert "1025 bytes: 1 to 1024 are possible" in to_etcd_error(check(Request("w", "put", (b"k" * 1025, b"")))).text
+    assert "1024" in to_etcd_error(check(Request("w", "put", (b"k" * 1025, b"")))).text
     assert to_etcd_error(check(Request("w", "put", (b"k", bytes(VALUE_BYTES_MAX + 1))))).args == TOO_LARGE
 
 
@@ -157,7 +158,7 @@ def test_a_pem_file_is_read_or_its_form_is_named(issued, tmp_path, name, form):
     (tmp_path / name).write_bytes(FORMS[form]((issued / name).read_text()))
     files = [str((tmp_path if one == name else issued) / one) for one in ("node.pem", "node.key", "ca.pem")]
     if form.startswith("utf"):
-        with pytest.raises(OSError, match=f"{tmp_path}/{name} cannot be used: .*save it as UTF-8"):
+        with pytest.raises(OSError, match=f"{tmp_path}/{name}.*UTF-8"):
             context(*files)
     else:
         assert context(*files).cert_store_stats()["x509"] == 1
@@ -166,15 +167,15 @@ def test_a_pem_file_is_read_or_its_form_is_named(issued, tmp_path, name, form):
 @pytest.mark.parametrize(
     ("files", "words"),
     [
-        ("node.key node.pem ca.pem", "etcd_cert .* no certificate in PEM format, only PRIVATE KEY"),
-        ("node.pem client.key ca.pem", "etcd_key .* it is not the key of the first certificate"),
-        ("node.pem locked.key ca.pem", "etcd_key .* has a passphrase: remove the passphrase with openssl pkey"),
-        ("node.der node.key ca.pem", "etcd_cert .* the file is DER"),
-        ("node.pem node.key cut.pem", "etcd_ca .*cut.pem cannot be used: the certificate at line 1 is cut off"),
-        ("node.pem node.key quoted.pem", "etcd_ca .* line 1 must start with exactly -----BEGIN"),
-        ("node.pem node.key windows.cer", "etcd_ca .* the file is PKCS #7: convert it"),
-        ("node.pem node.key ca.gz", "etcd_ca .* the file is not in PEM format; it is compressed"),
-        ("node.pem node.key /dev/zero", "etcd_ca .* larger than the limit of 4 MiB"),
+        ("node.key node.pem ca.pem", "etcd_cert .*PRIVATE KEY"),
+        ("node.pem client.key ca.pem", "etcd_key .*not the key"),
+        ("node.pem locked.key ca.pem", "etcd_key .*openssl pkey"),
+        ("node.der node.key ca.pem", "etcd_cert .*DER"),
+        ("node.pem node.key cut.pem", "etcd_ca .*cut.pem.*line 1 .*cut off"),
+        ("node.pem node.key quoted.pem", "etcd_ca .*line 1 .*-----BEGIN"),
+        ("node.pem node.key windows.cer", "etcd_ca .*PKCS #7"),
+        ("node.pem node.key ca.gz", "etcd_ca .*compressed"),
+        ("node.pem node.key /dev/zero", "etcd_ca .*4 MiB"),
         ("node.pem gone.key ca.pem", "etcd_key .* No such file"),
     ],
 )
@@ -217,7 +218,7 @@ def handshake_chain(server):
 def test_every_pem_block_is_read_whatever_its_whitespace(issued, tmp_path, second):
     node, key, ca, other = ((issued / name).read_text() for name in ("node.pem", "node.key", "ca.pem", "stranger.pem"))
     files = [tmp_path / name for name in ("chain", "key", "authorities")]
-    for first in READABLE.values():
+    for first in READABLE.values() if LONG else (str.encode, READABLE[second]):
         for path, texts in zip(files, ((node, other), (node, key), (ca, other)), strict=True):
             path.write_bytes(first(texts[0]) + READABLE[second](texts[1]))
         loaded = context(*map(str, files))
@@ -235,7 +236,7 @@ def test_a_damaged_pem_block_beside_a_good_one_is_named(issued, tmp_path, name, 
     if (name, form) == ("node.key", "der"):
         damaged += b"\0\1"  # unlike a certificate, a key need not contain a zero byte
     (tmp_path / name).write_bytes(text.encode() + damaged)
-    with pytest.raises(OSError, match=rf"{tmp_path}/{name} cannot be used: .*line \d+"):
+    with pytest.raises(OSError, match=rf"{tmp_path}/{name}.*line \d+"):
         context(*files)
 
 

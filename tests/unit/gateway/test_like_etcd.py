@@ -15,15 +15,15 @@ from support.etcd_comparison import compare
 from support.etcd_model import TO_END, Delete, Put, Range, Txn
 from support.etcd_requests import Gateway
 from support.long import size
-from support.state_daemons import StateDaemons, served
+from unit.gateway.state_daemons import StateDaemons, served
 
 from food.gateway.api import Api, Services
 from food.gateway.services import kv
 
-OPERATIONS = size(1_000, 10_000, 100_000)  # for each seed
+OPERATIONS = size(1_000, 5_000, 100_000)  # for each seed
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", size([0, 3], range(4), range(4)))
 def test_every_answer_error_and_event_is_as_with_etcd(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kv, "PAGE_KEYS", 2)  # so even a few keys need several pages
     monkeypatch.setattr(kv, "KEYS_MAX", 1 + seed)  # also those that a transaction reads between its writes

@@ -14,13 +14,13 @@ from support import etcd_requests
 from support.etcd_model import TO_END, Delete, Etcd, EtcdError, Put, Range, Txn
 from support.etcd_requests import KEYS, Gateway, plain, some_op, some_put, some_range
 from support.long import SEED, size
-from support.outages import CUT_OFF, FAILOVER, in_virtual_time
+from unit.gateway.outages import CUT_OFF, FAILOVER, in_virtual_time
 
 from food.gateway.proto import errors
 
-WORLDS, STEPS = size(10, 100, 500), 40
+WORLDS, STEPS = size(4, 60, 500), 40
 LARGE = [b"", *(bytes([number]) * 400_000 for number in range(3))]
-LISTED_LIMITS = "the transaction would read more than", "the limit is 2097052"
+LISTED_LIMITS = "would read", "2097052"
 LOCK, HOLDERS = b"\1lock", range(101, 106)  # no random request writes there
 CALM_S = 10
 

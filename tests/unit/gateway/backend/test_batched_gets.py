@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from support.http2_wire import run_ready_tasks
-from support.state_daemons import served
+from unit.gateway.state_daemons import served
 
 from food.core.state import commands
 from food.gateway.backend import batched_gets as gets

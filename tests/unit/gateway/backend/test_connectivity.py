@@ -5,8 +5,8 @@ import json
 
 import pytest
 from support.http2_wire import Socket, Wire
-from support.outages import CUT_OFF, FAILOVER, in_virtual_time
 from support.virtual_time import now
+from unit.gateway.outages import CUT_OFF, FAILOVER, in_virtual_time
 
 from food.client.status import parse
 from food.gateway.transport.http1 import Http1

@@ -1,36 +1,24 @@
-"""Tests for what a gateway reports about its cluster, and for its open file limit."""
+"""Tests for what a gateway reports about its cluster."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-import resource
 
 import pytest
-from support.state_daemons import StateDaemons, served
+from unit.gateway.state_daemons import StateDaemons, served
 
-from food.client.status import NodeStatus, parse
+from food.client.status import parse
 from food.gateway.api import Services
-from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError
-from food.gateway.serve import raise_open_file_limit
 
 
-def test_the_members_stay_known_while_the_daemon_does_not_answer() -> None:
-    async def run() -> None:
-        state = StateDaemons()
-        identity = Identity(state.as_daemons())
-        await identity.wait_for_cluster()
-
-        async def no_status() -> NodeStatus:
-            return parse(None)
-
-        state.status = no_status  # type: ignore[method-assign]  # replaced
-        before = await identity.members(lambda node, address: address, {})
-        await identity.refresh()
-        assert await identity.members(lambda node, address: address, {}) == before and before["members"]
-
-    asyncio.run(run())
+@served
+async def test_the_members_stay_known_while_the_daemon_does_not_answer(services, state):
+    identity, state.status = services.identity, lambda: asyncio.sleep(0, parse(None))
+    before = await identity.members(lambda node, address: address, {})
+    await identity.refresh()
+    assert await identity.members(lambda node, address: address, {}) == before and before["members"]
 
 
 @served
@@ -67,16 +55,6 @@ async def test_the_hash_changes_with_the_state(services: Services, state: StateD
         await state.write("put", b"k", value)
         hashes.add((await services.identity.hash({}))["hash"])
     assert len(hashes) == 4 and max(hashes) < 2**32
-
-
-def test_open_file_limit_is_raised_to_hard_limit() -> None:
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft, 1024), hard))
-        raise_open_file_limit()
-        assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == hard
-    finally:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
 @served

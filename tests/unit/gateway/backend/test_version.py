@@ -1,10 +1,10 @@
 """The version of etcd that the gateway announces, and what that number promises by etcd's changelog.
 
 3.5.17  a transaction that fails is not applied in part          here
-3.5.18  a watch from a compaction's revision gets its deletion   here, and test_watches.py where the history ends
-3.5.22  a watch from a future revision hears nothing before it   test_watches.py
+3.5.18  a watch from a compaction's revision gets its deletion   here, and test_service.py where the history ends
+3.5.22  a watch from a future revision hears nothing before it   services/watch/test_service.py
 3.5.23  a revoked lease is not renewed                           here, and core/test_leases.py while it is being revoked
-3.5.24  a watch from a negative revision is cancelled            test_watches.py
+3.5.24  a watch from a negative revision is cancelled            services/watch/test_service.py
 3.5.28  a paused leader answers no read with old data            the simulator
         each call needs a login                                  test_logins.py
         nested transactions need rights, too                     core/test_access.py, test_random_users.py
@@ -12,20 +12,12 @@
 """
 
 import pytest
-from support.state_daemons import served
+from support.etcd_requests import only
+from unit.gateway.state_daemons import message, served
 
 from food.gateway.api import unknown_method_error
 from food.gateway.backend.identity import VERSION
 from food.gateway.proto.errors import UNIMPLEMENTED, EtcdError
-from food.gateway.proto.messages import SCHEMAS
-
-
-def message(name, **fields):
-    return SCHEMAS[name].defaults | fields
-
-
-async def only(request):
-    yield request
 
 
 def watch(services, **fields):

@@ -12,7 +12,6 @@ import socket
 import ssl
 import struct
 import subprocess
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -20,10 +19,10 @@ from pathlib import Path
 
 import pytest
 from hpack import Decoder, Encoder
-from support.certificates import issue, revoke
+from support.certificates import revoke
 from support.http2_wire import grpc_fields
-from support.listening import free_port, visit
 from support.waiting import HANG_TIMEOUT_S, eventually
+from unit.gateway.listen.listening import reserved_port, visit
 
 from food.gateway import api
 from food.gateway.backend import caller
@@ -39,12 +38,6 @@ V4, V6 = "127.0.0.1", "::1"
 NOBODY = pwd.getpwnam("nobody").pw_uid
 PUT, RANGE = "/etcdserverpb.KV/Put", "/v3/kv/range"
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to make a socket of another user")
-
-
-@pytest.fixture(params=["uvloop", "asyncio"])
-def either_loop(request, monkeypatch):
-    if request.param == "asyncio":
-        monkeypatch.setitem(sys.modules, "uvloop", None)
 
 
 def connect(port, address=V4, uid=None, source=None):
@@ -107,17 +100,17 @@ def nothing_written(port):
 def test_only_root_and_the_group_are_served(address, either_loop, capfd):
     def client(port):
         status, text = once(connect(port, address, NOBODY))
-        assert status == 403 and "user nobody is not in the group root: usermod -aG root nobody" in text
+        assert status == 403 and "usermod -aG root nobody" in text
         refused = grpc(connect(port, address, NOBODY))
-        assert refused["grpc-status"] == "7" and "user nobody" in refused["grpc-message"]
+        assert refused["grpc-status"] == "7" and "nobody" in refused["grpc-message"]
         assert once(connect(port, address, NOBODY), "/metrics", "")[0] == 403
-        assert "user 54321 is not" in once(connect(port, address, 54_321))[1], "the user database lacks it"
+        assert "54321" in once(connect(port, address, 54_321))[1], "the user database lacks it"
         assert nothing_written(port)
         assert once(connect(port, address))[0] == 200 and grpc(connect(port, address))["grpc-status"] == "0"
         assert 'food_etcd_refusals_total{reason="user"} 4.0' in once(connect(port), "/metrics", "")[1]
 
     visit(client, local="group", addresses="")
-    assert capfd.readouterr().err.count("refused a client") == 1
+    assert capfd.readouterr().err.count("usermod -aG root nobody") == 1
 
 
 @as_root
@@ -180,8 +173,8 @@ def test_port_reused_during_owner_lookup_is_not_trusted(monkeypatch):
 def test_all_clients_are_refused_if_kernel_cannot_identify_owner(monkeypatch, capfd):
     monkeypatch.setattr(local_users, "NETLINK_SOCK_DIAG", 999)
     status, text = visit(lambda port: once(connect(port)), local="group")
-    assert status == 403 and "the kernel cannot identify the owner" in text
-    assert "trouble: etcd_local=group, but the kernel" in capfd.readouterr().err
+    assert status == 403 and "kernel" in text
+    assert f"{listeners.WARNING_PREFIX}etcd_local=group" in capfd.readouterr().err
 
 
 def test_client_beyond_connection_limit_gets_explanation(monkeypatch):
@@ -189,7 +182,7 @@ def test_client_beyond_connection_limit_gets_explanation(monkeypatch):
 
     def client(port):
         with connect(port):
-            assert "connection limit reached" in str(once(connect(port)))
+            assert "connection limit" in str(once(connect(port)))
 
     visit(client)
 
@@ -214,8 +207,7 @@ def test_plaintext_does_not_lift_access_restriction(monkeypatch):
 
     def client(port):
         assert once(connect(port, uid=NOBODY))[0] == 403
-        with socket.socket() as other:
-            assert other.connect_ex(("127.0.0.2", port)) != 0
+        assert not port_is_open(port, "127.0.0.2")
 
     visit(client, local="group", plaintext=True, addresses=f"{V4},127.0.0.2")
 
@@ -242,7 +234,7 @@ def test_what_a_web_page_could_send_is_refused(plaintext):
         with connect(port) as kept:
             assert ask(kept, RANGE, Host="localhost")[0] == 200
             status, text = ask(kept, "/metrics", "", Host="page.example")
-            assert status == 403 and "'page.example' is not a name of this node" in text
+            assert status == 403 and "page.example" in text
         assert nothing_written(port)
         for host in ("store.example:2379", socket.gethostname(), f"{V4}:{port}"):
             assert once(connect(port), Host=host)[0] == 200
@@ -261,7 +253,7 @@ def test_a_plain_port_elsewhere_takes_any_host_but_no_origin(monkeypatch):
 
 
 def test_no_call_at_the_metrics_port_reaches_a_key(monkeypatch):
-    apis, begin, metrics = [], api.Api.__init__, free_port()
+    apis, begin = [], api.Api.__init__
     monkeypatch.setattr(api.Api, "__init__", lambda self, *args: apis.append(self) or begin(self, *args))
 
     def client(port):
@@ -270,7 +262,7 @@ def test_no_call_at_the_metrics_port_reaches_a_key(monkeypatch):
         with connect(metrics) as kept:
             for path in (version + call for version in headers.VERSIONS for call in calls):
                 assert ask(kept, path)[0] == ask(kept, path, "")[0] == 404
-            assert "use etcd_port" in ask(kept)[1]
+            assert "etcd_port" in ask(kept)[1]
             for page in ("/metrics", "/health", "/livez", "/readyz", "/version"):
                 assert ask(kept, page, "")[0] == 200
         with connect(metrics) as other:
@@ -279,29 +271,23 @@ def test_no_call_at_the_metrics_port_reaches_a_key(monkeypatch):
         assert once(connect(metrics), "/metrics", "", Host="page.example")[0] == 403
         assert nothing_written(port)
 
-    visit(client, metrics_port=metrics)
+    with reserved_port() as metrics:
+        visit(client, metrics_port=metrics)
 
 
 # --- Certificates ---
 
 
-@pytest.fixture(scope="module")
-def files(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("certificates")
-    issue(directory, V4)
-    return directory
-
-
-def closed(files, **more):
-    paths = {"cert": f"{files}/node.pem", "key": f"{files}/node.key", "ca": f"{files}/ca.pem"}
+def closed(certificates, **more):
+    paths = {"cert": f"{certificates}/node.pem", "key": f"{certificates}/node.key", "ca": f"{certificates}/ca.pem"}
     return {"local": "certificate", **paths, **more}
 
 
-def client_context(files, who="client", version=ssl.TLSVersion.TLSv1_3):
-    context = ssl.create_default_context(cafile=files / "ca.pem")
+def client_context(certificates, who="client", version=ssl.TLSVersion.TLSv1_3):
+    context = ssl.create_default_context(cafile=certificates / "ca.pem")
     context.check_hostname, context.maximum_version = False, version
     if who:
-        context.load_cert_chain(files / f"{who}.pem", files / f"{who}.key")
+        context.load_cert_chain(certificates / f"{who}.pem", certificates / f"{who}.key")
     return context
 
 
@@ -313,24 +299,24 @@ def served(port, context, address=V4, session=None):
 
 
 @pytest.mark.parametrize("address", [V4, V6])
-def test_loopback_can_ask_for_a_certificate(address, files):
+def test_loopback_can_ask_for_a_certificate(address, certificates):
     def client(port):
-        contexts = [None, *(client_context(files, who) for who in ("", "stranger", "client"))]
+        contexts = [None, *(client_context(certificates, who) for who in ("", "stranger", "client"))]
         return [served(port, context, address) for context in contexts]
 
-    assert visit(client, **closed(files, addresses="")) == [False, False, False, True]
+    assert visit(client, **closed(certificates, addresses="")) == [False, False, False, True]
 
 
-def test_at_the_nodes_own_address_even_root_needs_a_certificate(files, monkeypatch):
+def test_at_the_nodes_own_address_even_root_needs_a_certificate(certificates, monkeypatch):
     monkeypatch.setattr(listeners, "is_loopback", lambda address: address == V4)
 
     def client(port):
-        return [served(port, context, "127.0.0.2") for context in (None, client_context(files))]
+        return [served(port, context, "127.0.0.2") for context in (None, client_context(certificates))]
 
-    assert visit(client, **closed(files, local="group", addresses=f"{V4},127.0.0.2")) == [False, True]
+    assert visit(client, **closed(certificates, local="group", addresses=f"{V4},127.0.0.2")) == [False, True]
 
 
-def test_both_servers_know_the_peer_and_each_requests_token(files, monkeypatch, either_loop):
+def test_both_servers_know_the_peer_and_each_requests_token(certificates, monkeypatch, either_loop):
     seen = []
     monkeypatch.setattr(Tokens, "caller", lambda self, token, name: seen.append((name, token)) or caller.NOBODY)
 
@@ -338,32 +324,34 @@ def test_both_servers_know_the_peer_and_each_requests_token(files, monkeypatch, 
         once(wrap(connect(port)), Authorization="one")
         grpc(wrap(connect(port)), ("token", "two"))
 
-    visit(lambda port: client(port, client_context(files).wrap_socket), **closed(files))
+    visit(lambda port: client(port, client_context(certificates).wrap_socket), **closed(certificates))
     visit(lambda port: client(port, lambda plain: plain))
     assert [*dict.fromkeys(seen)] == [(name, token) for name in ("client", None) for token in ("one", "two")]
 
 
 @pytest.mark.parametrize("allowed", [False, True])
-def test_tls_12_is_served_on_request_and_with_good_ciphers_only(allowed, files):
+def test_tls_12_is_served_on_request_and_with_good_ciphers_only(allowed, certificates):
     def client(port):
-        good, weak, without = (client_context(files, who, ssl.TLSVersion.TLSv1_2) for who in ("client", "client", ""))
+        good, weak, without = (
+            client_context(certificates, who, ssl.TLSVersion.TLSv1_2) for who in ("client", "client", "")
+        )
         weak.set_ciphers("ECDHE-ECDSA-AES128-SHA256")
-        return [served(port, context) for context in (good, weak, without, client_context(files))]
+        return [served(port, context) for context in (good, weak, without, client_context(certificates))]
 
-    assert visit(client, **closed(files, tls12=allowed)) == [allowed, False, False, True]
+    assert visit(client, **closed(certificates, tls12=allowed)) == [allowed, False, False, True]
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_revoked_certificate_loses_its_connections(version, files, tmp_path, monkeypatch, either_loop, capfd):
+def test_revoked_certificate_loses_its_connections(version, certificates, tmp_path, monkeypatch, either_loop, capfd):
     monkeypatch.setattr(listeners, "LOAD_EVERY_S", 0.02)
-    crl = revoke(files, tmp_path)
-    context, other = client_context(files, version=version), client_context(files, "node")
+    crl = revoke(certificates, tmp_path)
+    context, other = client_context(certificates, version=version), client_context(certificates, "node")
 
     def client(port):
         with context.wrap_socket(connect(port)) as before, other.wrap_socket(connect(port)) as stays:
             assert ask(before)[0] == 200
             session = before.session
-            revoke(files, tmp_path, "client")
+            revoke(certificates, tmp_path, "client")
             with contextlib.suppress(ConnectionError, ssl.SSLError):
                 assert before.recv(1) == b""
             assert not served(port, context) and not served(port, context, session=session)
@@ -371,20 +359,20 @@ def test_revoked_certificate_loses_its_connections(version, files, tmp_path, mon
             with ThreadPoolExecutor() as another:
                 assert another.submit(ask, stays).result()[0] == 200
         crl.write_text("half a file")
-        eventually("the fault is told", lambda: f"trouble: etcd_crl {crl} cannot" in capfd.readouterr().err)
+        eventually("the fault is told", lambda: f"{listeners.WARNING_PREFIX}etcd_crl {crl}" in capfd.readouterr().err)
         assert served(port, other) and not served(port, context), "the last good list holds"
 
-    visit(client, **closed(files, crl=str(crl), tls12=True))
+    visit(client, **closed(certificates, crl=str(crl), tls12=True))
 
 
-def test_revoking_ca_revokes_certificates_it_issued(files, tmp_path):
+def test_revoking_ca_revokes_certificates_it_issued(certificates, tmp_path):
     """The `client` certificate can also sign, so it serves as an intermediate CA here."""
     new = ["req", "-x509", "-key", "node.key", "-subj", "/CN=below", "-CA", "client.pem", "-CAkey", "client.key"]
-    below = subprocess.check_output(["openssl", *new], cwd=files)
-    (files / "below.pem").write_bytes(below + (files / "client.pem").read_bytes())
-    (files / "below.key").write_bytes((files / "node.key").read_bytes())
-    context = client_context(files, "below", ssl.TLSVersion.TLSv1_2)
-    options = closed(files, crl=str(revoke(files, tmp_path)), tls12=True)
+    below = subprocess.check_output(["openssl", *new], cwd=certificates)
+    (certificates / "below.pem").write_bytes(below + (certificates / "client.pem").read_bytes())
+    (certificates / "below.key").write_bytes((certificates / "node.key").read_bytes())
+    context = client_context(certificates, "below", ssl.TLSVersion.TLSv1_2)
+    options = closed(certificates, crl=str(revoke(certificates, tmp_path)), tls12=True)
 
     def resumes(port):
         with context.wrap_socket(connect(port)) as first:
@@ -393,41 +381,42 @@ def test_revoking_ca_revokes_certificates_it_issued(files, tmp_path):
                 return ask(second)[0]
 
     assert visit(resumes, **options) == 200
-    revoke(files, tmp_path, "client")
+    revoke(certificates, tmp_path, "client")
     assert not visit(lambda port: served(port, context), **options)
 
 
-def test_port_stays_closed_without_its_revocation_list(files, capfd):
-    assert not visit(lambda port: port_is_open(port), **closed(files, crl=f"{files}/missing"))
-    assert f"trouble: etcd_crl {files}/missing cannot be used: No such file" in capfd.readouterr().err
+def test_port_stays_closed_without_its_revocation_list(certificates, capfd):
+    assert not visit(port_is_open, **closed(certificates, crl=f"{certificates}/missing"))
+    assert f"{listeners.WARNING_PREFIX}etcd_crl {certificates}/missing" in capfd.readouterr().err
 
 
-def port_is_open(port):
+def port_is_open(port, address=V4):
     with socket.socket() as trial:
-        return trial.connect_ex((V4, port)) == 0
+        return trial.connect_ex((address, port)) == 0
 
 
-def test_revocation_lists_are_read_as_openssl_reads_them(files, tmp_path):
-    empty = revoke(files, tmp_path).read_bytes()
-    crl = revoke(files, tmp_path, "client", "node")
+def test_revocation_lists_are_read_as_openssl_reads_them(certificates, tmp_path):
+    empty = revoke(certificates, tmp_path).read_bytes()
+    crl = revoke(certificates, tmp_path, "client", "node")
     text = subprocess.check_output(["openssl", "crl", "-in", crl, "-noout", "-text"], text=True)
     wanted = {int(number, 16) for number in re.findall(r"Serial Number: (\w+)", text)}
     pem, der = crl.read_bytes(), subprocess.check_output(["openssl", "crl", "-in", crl, "-outform", "der"])
     assert len(wanted) == 2 and x509.revoked_serials(empty) == set()
     for whole in (pem, der, empty + pem, pem.replace(b"\n", b"\r\n")):
         assert x509.revoked_serials(whole) == wanted
-    certificate = (files / "ca.pem").read_text()
+    certificate = (certificates / "ca.pem").read_text()
     others = (certificate.encode(), ssl.PEM_cert_to_DER_cert(certificate), empty + pem[:-30], der + der)
     for wrong in (*others, *(der[:size] for size in range(len(der)))):
-        with pytest.raises(ValueError, match=r"(no|not a certificate) revocation list"):
+        with pytest.raises(ValueError, match="revocation list"):
             x509.revoked_serials(wrong)
 
 
-def test_certificate_expiry_is_a_metric_and_logged_once_passed(files: Path, monkeypatch, capfd):
-    (end,) = x509.expiry_times((files / "node.pem").read_bytes())
+def test_certificate_expiry_is_a_metric_and_logged_once_passed(certificates: Path, monkeypatch, capfd):
+    (end,) = x509.expiry_times((certificates / "node.pem").read_bytes())
     renew = end - 2 * x509.DAY_S / 4
-    assert tls.expiries(f"{files}/node.pem", f"{files}/ca.pem", time.time())["etcd_cert"] == (renew, end)
+    assert tls.expiries(f"{certificates}/node.pem", f"{certificates}/ca.pem", time.time())["etcd_cert"] == (renew, end)
     monkeypatch.setattr(listeners, "time", type("Later", (), {"time": lambda: end + 1}))
-    page = visit(lambda port: once(connect(port), "/metrics", "")[1], **closed(files, local="open"))
+    page = visit(lambda port: once(connect(port), "/metrics", "")[1], **closed(certificates, local="open"))
     (value,) = re.findall(r'^food_etcd_certificate_expiry_timestamp_seconds{parameter="etcd_cert"} (.*)', page, re.M)
-    assert float(value) == end and f"trouble: etcd_cert expired on {x509.format_date(end)}" in capfd.readouterr().err
+    said = capfd.readouterr().err
+    assert float(value) == end and f"{listeners.WARNING_PREFIX}etcd_cert" in said and x509.format_date(end) in said

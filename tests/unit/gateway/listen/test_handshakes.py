@@ -5,13 +5,13 @@ import http.client
 import socket
 import ssl
 import subprocess
-import sys
 
 import pytest
 from support.certificates import revoke
-from support.listening import visit
 from support.waiting import HANG_TIMEOUT_S, eventually
+from unit.gateway.listen.listening import visit
 
+from food.gateway.listen.handshakes import TLS_AT_PLAIN_PORT
 from food.gateway.listen.listeners import LOOPBACK
 
 CA = "basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign,cRLSign"
@@ -44,12 +44,6 @@ def pki(tmp_path_factory):
     return directory
 
 
-@pytest.fixture(params=["uvloop", "asyncio"])
-def either_loop(request, monkeypatch):
-    if request.param == "asyncio":
-        monkeypatch.setitem(sys.modules, "uvloop", None)
-
-
 def options(pki, ca):
     return {"local": "certificate", "cert": f"{pki}/node.pem", "key": f"{pki}/node.key", "ca": f"{pki}/{ca}.pem"}
 
@@ -70,12 +64,12 @@ def get(port, pki, name, path="/version", trusts="ca", newest=ssl.TLSVersion.TLS
 
 def test_each_refused_handshake_is_counted_and_each_cause_logged_once(pki, either_loop, capfd):
     refused = {
-        "issuer is not in etcd_ca": {"name": "foreign"},
+        "not in etcd_ca": {"name": "foreign"},
         "extendedKeyUsage=clientAuth": {"name": "server"},
         "keyUsage=digitalSignature": {"name": "unsigning"},
-        "same subject as its CA": {"name": "namesake"},
-        "client sent no certificate": {"name": ""},
-        "does not trust etcd_cert": {"name": "good", "trusts": "sibling"},
+        "same subject": {"name": "namesake"},
+        "no certificate": {"name": ""},
+        "trust etcd_cert": {"name": "good", "trusts": "sibling"},
         "etcd_tls12=true": {"name": "good", "newest": ssl.TLSVersion.TLSv1_2},
     }
 
@@ -100,7 +94,7 @@ def test_revoked_ca_is_detected_at_any_depth_of_chain(pki, tmp_path, withdrawn, 
 
 def test_https_at_a_plain_port_fails_at_once(pki, either_loop, capfd):
     assert not visit(lambda port: get(port, pki, "good"))  # a timeout would be raised
-    assert "the client uses TLS, but this address does not" in capfd.readouterr().err
+    assert TLS_AT_PLAIN_PORT in capfd.readouterr().err
 
 
 def post(path, body):

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.virtual_time import VirtualLoop, settled
+from support.virtual_time import settled, virtually
 
 from food.gateway.memory import budget
 from food.gateway.memory.budget import MIB, Account, Budget
@@ -12,11 +12,10 @@ from food.shared.memory import UNLIMITED, Limits, MemoryUsage
 
 
 @pytest.fixture
-def run(monkeypatch):
-    """Yield a function that runs a test in virtual time, with a budget of 32 MiB and 200 MiB of available memory."""
+def shared(monkeypatch):
+    """Return a budget of 32 MiB, on a machine with 200 MiB of available memory."""
     monkeypatch.setattr(budget.memory, "current_usage", lambda: MemoryUsage(0, 0, 0))
-    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-        yield lambda test: runner.run(test(Budget(Limits(256 * MIB, UNLIMITED, UNLIMITED), lambda: 56 * MIB)))
+    return Budget(Limits(256 * MIB, UNLIMITED, UNLIMITED), lambda: 56 * MIB)
 
 
 class Connection:
@@ -46,26 +45,22 @@ async def holding(shared, *sizes, connection=None):
     return task
 
 
-def test_calls_share_budget_one_may_exceed_it_and_small_ones_are_free(run):
-    async def test(shared):
-        calls = [await holding(shared, MIB) for _ in range(10)]
-        assert [call.done() and call.result() for call in calls] == [False] * 9 + [budget.BUSY]
-        assert not (await holding(shared, budget.FREE_BYTES)).done()
-        for call in calls:
-            call.cancel()
-        await settled()
-        assert shared.bytes == 0 and (await holding(shared, *[MIB] * 67)).result() == budget.TOO_LARGE
-        assert not (await holding(shared, *[MIB] * 66)).done()
-
-    run(test)
+@virtually
+async def test_calls_share_budget_one_may_exceed_it_and_small_ones_are_free(shared):
+    calls = [await holding(shared, MIB) for _ in range(10)]
+    assert [call.done() and call.result() for call in calls] == [False] * 9 + [budget.BUSY]
+    assert not (await holding(shared, budget.FREE_BYTES)).done()
+    for call in calls:
+        call.cancel()
+    await settled()
+    assert shared.bytes == 0 and (await holding(shared, *[MIB] * 67)).result() == budget.TOO_LARGE
+    assert not (await holding(shared, *[MIB] * 66)).done()
 
 
-def test_connection_that_never_reads_its_response_is_aborted(run):
-    async def test(shared):
-        connection = Connection()
-        await holding(shared, 20 * MIB, connection=connection)
-        for waited_s in (0, budget.STUCK_S + 1):
-            await asyncio.sleep(waited_s)
-            assert (await holding(shared, 20 * MIB)).result() == budget.BUSY and connection.is_aborted == bool(waited_s)
-
-    run(test)
+@virtually
+async def test_connection_that_never_reads_its_response_is_aborted(shared):
+    connection = Connection()
+    await holding(shared, 20 * MIB, connection=connection)
+    for waited_s in (0, budget.STUCK_S + 1):
+        await asyncio.sleep(waited_s)
+        assert (await holding(shared, 20 * MIB)).result() == budget.BUSY and connection.is_aborted == bool(waited_s)

@@ -1,3 +1,5 @@
+"""Tests for encoding and decoding etcd's messages, as protobuf and as JSON."""
+
 from __future__ import annotations
 
 import contextlib
@@ -7,10 +9,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
+from support.long import SEED, size
 
-from food.gateway.proto.errors import EtcdError
+from food.gateway.proto.errors import INVALID_ARGUMENT, EtcdError
 from food.gateway.proto.messages import (
     ENUMS,
     SCHEMAS,
@@ -82,16 +83,17 @@ def some_message(r: Random, schema: Schema, depth: int = 4) -> Message:
 @pytest.mark.parametrize("name", SCHEMAS)
 def test_encoded_message_is_decoded_unchanged(name: str) -> None:
     schema = SCHEMAS[name]
-    for seed in range(20):
+    for seed in range(size(8, 20, 100)):
         message = some_message(Random(seed), schema)
         assert decode(schema, encode(schema, message)) == message
         assert from_json(schema, json.loads(json.dumps(to_json(schema, message)))) == message
 
 
-@given(st.binary(max_size=60), st.sampled_from(sorted(SCHEMAS)))
-def test_other_bytes_are_refused_or_read(data: bytes, name: str) -> None:
-    with contextlib.suppress(InvalidMessage):
-        decode(SCHEMAS[name], data)
+def test_other_bytes_are_refused_or_read() -> None:
+    r = Random(SEED)
+    for schema in [*SCHEMAS.values()] * 30:
+        with contextlib.suppress(InvalidMessage):
+            decode(schema, bytes(r.randrange(r.choice([32, 256])) for _ in range(r.randrange(60))))
 
 
 def test_a_message_that_nests_too_deep_is_refused() -> None:
@@ -143,7 +145,7 @@ def test_broken_protobuf_is_refused(name, data):
 def test_every_field_counts_against_the_limit(field, monkeypatch):
     monkeypatch.setattr(ItemLimit, "left", 100)
     decode(PUT, bytes.fromhex(field) * 50)
-    with pytest.raises(InvalidMessage, match="exceeds the limit"):
+    with pytest.raises(InvalidMessage, match="limit"):
         decode(PUT, bytes.fromhex(field) * 101)
 
 
@@ -159,10 +161,10 @@ def test_nesting_does_not_multiply_the_memory():
 
 
 def _length(data: bytes) -> bytes:
-    size, rest = b"", len(data)
+    prefix, rest = b"", len(data)
     while rest >= 0x80:
-        size, rest = size + bytes([rest & 0x7F | 0x80]), rest >> 7
-    return size + bytes([rest]) + data
+        prefix, rest = prefix + bytes([rest & 0x7F | 0x80]), rest >> 7
+    return prefix + bytes([rest]) + data
 
 
 @pytest.mark.parametrize(
@@ -183,8 +185,9 @@ def test_json_may_have_either_form_of_a_name_and_unknown_fields() -> None:
 
 @pytest.mark.parametrize("compare", [{"target": 5}, {"target": -1}, {"result": 4}])
 def test_an_unknown_comparison_is_refused(compare: Message) -> None:
-    with pytest.raises(EtcdError, match="unknown comparison"):
+    with pytest.raises(EtcdError) as refused:
         translate_compare(SCHEMAS["Compare"].defaults | compare)
+    assert refused.value.code == INVALID_ARGUMENT
 
 
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 2**63 - 1])

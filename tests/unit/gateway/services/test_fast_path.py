@@ -1,15 +1,17 @@
 """Tests for the fast path, which serves calls without a task. test_like_etcd.py compares it with the normal path."""
 
 import asyncio
+import time
+from unittest import mock
 
 from support.http2_wire import Wire, run_ready_tasks
-from support.state_daemons import served
+from unit.gateway.state_daemons import served
 
 from food.gateway.api import Api
 from food.gateway.backend import batched_gets as gets
 from food.gateway.backend import daemons
 from food.gateway.proto.messages import SCHEMAS, decode, encode, encode_put
-from food.gateway.transport import frames
+from food.gateway.transport import frames, grpc_calls
 from food.gateway.transport.http2_streams import FLUSH_BYTES
 
 RANGE, PUT, TXN = (f"/etcdserverpb.KV/{name}" for name in ("Range", "Put", "Txn"))
@@ -59,7 +61,8 @@ async def test_write_is_cancelled_with_its_stream(services, state):
     state.start = lambda request, done: lambda: cancelled.append(request.op)
     wire.call(1, PUT, KEY)
     wire.connection.receive(frames.frame(frames.RST_STREAM, 0, 1, frames.NUMBER.pack(frames.CANCEL)))
-    wire.call(3, PUT, KEY, ("grpc-timeout", "1m"))
+    with mock.patch.object(grpc_calls, "monotonic", return_value=time.monotonic()):  # or it might never begin
+        wire.call(3, PUT, KEY, ("grpc-timeout", "1m"))
     assert (await wire.answer())["grpc-status"] == "4" and cancelled == ["put", "put"]
 
 

@@ -6,20 +6,15 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from support.state_daemons import StateDaemons, refusal, served
+from unit.gateway.state_daemons import StateDaemons, message, refusal, served
 
 from food.core.state import transaction
 from food.gateway.api import Services
 from food.gateway.proto.errors import COMPACTED, DENIED, NO_LEADER, TIMED_OUT, EtcdError, refuse_if
-from food.gateway.proto.messages import SCHEMAS, Message
 from food.gateway.services import kv
 from food.gateway.services.kv import PAGE_KEYS
 
 ALL = {"key": b"k", "range_end": b"l"}
-
-
-def request(name: str, **fields: Any) -> Message:
-    return SCHEMAS[name].defaults | fields
 
 
 def compacted_after_each_page(state: StateDaemons, times: int) -> None:
@@ -33,7 +28,7 @@ def compacted_after_each_page(state: StateDaemons, times: int) -> None:
             await state.write("compact", await state.write("put", b"other", b""))
         return found
 
-    state.read = read_and_compact  # type: ignore[method-assign]  # replaced
+    state.read = read_and_compact
 
 
 @served
@@ -41,13 +36,13 @@ async def test_read_restarts_after_compaction_between_pages(services: Services, 
     for number in range(PAGE_KEYS + 1):
         revision = await state.write("put", b"k%05d" % number, b"")
     compacted_after_each_page(state, 2)
-    assert (await services.kv.range(request("RangeRequest", **ALL)))["count"] == PAGE_KEYS + 1
+    assert (await services.kv.range(message("RangeRequest", **ALL)))["count"] == PAGE_KEYS + 1
     compacted_after_each_page(state, 1)
-    only_reads = [{"request_range": request("RangeRequest", **ALL)}]
-    found = await services.kv.txn(request("TxnRequest", success=only_reads))
+    only_reads = [{"request_range": message("RangeRequest", **ALL)}]
+    found = await services.kv.txn(message("TxnRequest", success=only_reads))
     assert found["responses"][0]["response_range"]["count"] == PAGE_KEYS + 1
     with pytest.raises(EtcdError) as caught:
-        await services.kv.range(request("RangeRequest", **ALL, revision=revision))
+        await services.kv.range(message("RangeRequest", **ALL, revision=revision))
     assert caught.value.args == COMPACTED
 
 
@@ -59,9 +54,9 @@ async def test_executed_write_is_not_reported_as_unexecuted(services: Services, 
     async def no_primary(op: str, *args: Any, stale: bool = False) -> Any:
         raise EtcdError(*NO_LEADER)
 
-    state.read = no_primary  # type: ignore[method-assign]  # replaced
+    state.read = no_primary
     with mock.patch.object(kv, "KEYS_MAX", 2), pytest.raises(EtcdError) as caught:
-        await services.kv.delete_range(request("DeleteRangeRequest", **ALL, prev_kv=True))
+        await services.kv.delete_range(message("DeleteRangeRequest", **ALL, prev_kv=True))
     assert caught.value.args == TIMED_OUT and not state.state.rows
 
 
@@ -70,12 +65,12 @@ async def test_deleted_values_are_returned_without_separate_read(services, state
     for number in range(4):
         await state.write("put", b"k%d" % number, bytes(1_000_000))
     state.read = None
-    assert len((await services.kv.delete_range(request("DeleteRangeRequest", **ALL, prev_kv=True)))["prev_kvs"]) == 4
+    assert len((await services.kv.delete_range(message("DeleteRangeRequest", **ALL, prev_kv=True)))["prev_kvs"]) == 4
 
 
 def compare_and_get(*serializable):
-    gets = [{"request_range": request("RangeRequest", **ALL, serializable=one)} for one in serializable]
-    return request("TxnRequest", compare=[request("Compare", key=b"k")], success=gets[:1], failure=gets[1:])
+    gets = [{"request_range": message("RangeRequest", **ALL, serializable=one)} for one in serializable]
+    return message("TxnRequest", compare=[message("Compare", key=b"k")], success=gets[:1], failure=gets[1:])
 
 
 @served
@@ -120,13 +115,13 @@ async def test_a_large_deletion_is_done_in_parts(services: Services, state: Stat
     read = state.read
 
     async def read_and_put(op: str, *args: Any, stale: bool = False) -> Any:
-        state.read = read  # type: ignore[method-assign]  # replaced
+        state.read = read
         found = await read(op, *args, stale=stale)
         await put_keys(state, range(50))
         return found
 
-    state.read = read_and_put  # type: ignore[method-assign]  # replaced
-    found = await services.kv.delete_range(request("DeleteRangeRequest", **ALL))
+    state.read = read_and_put
+    found = await services.kv.delete_range(message("DeleteRangeRequest", **ALL))
     assert found["deleted"] == 100 and [*state.state.rows] == [b"l"]
     assert found["header"]["revision"] == state.state.revision
 
@@ -135,7 +130,7 @@ async def test_a_large_deletion_is_done_in_parts(services: Services, state: Stat
 async def test_partial_large_deletion_is_not_reported_as_unexecuted(services: Services, state: StateDaemons) -> None:
     await put_keys(state, range(50))
     with pytest.raises(EtcdError, match="do it in parts"):
-        await services.kv.delete_range(request("DeleteRangeRequest", **ALL, prev_kv=True))
+        await services.kv.delete_range(message("DeleteRangeRequest", **ALL, prev_kv=True))
     write = state.write
 
     async def write_first_part(op: str, *args: Any) -> Any:
@@ -143,12 +138,12 @@ async def test_partial_large_deletion_is_not_reported_as_unexecuted(services: Se
             raise EtcdError(*NO_LEADER)
         return await write(op, *args)
 
-    state.write = write_first_part  # type: ignore[method-assign]  # replaced
+    state.write = write_first_part
     with pytest.raises(EtcdError) as caught:
-        await services.kv.delete_range(request("DeleteRangeRequest", **ALL))
+        await services.kv.delete_range(message("DeleteRangeRequest", **ALL))
     assert caught.value.args == TIMED_OUT and len(state.state.rows) == 30
-    state.write = write  # type: ignore[method-assign]  # replaced
-    found = await services.kv.delete_range(request("DeleteRangeRequest", **ALL))
+    state.write = write
+    found = await services.kv.delete_range(message("DeleteRangeRequest", **ALL))
     assert found["deleted"] == 30 and not state.state.rows
 
 
@@ -164,8 +159,8 @@ async def test_a_serializable_read_shows_what_this_gateway_has_written(services,
         return await read(op, *args)
 
     async def written_and_read(value):
-        await services.kv.put(request("PutRequest", key=b"k", value=value))
-        return (await services.kv.range(request("RangeRequest", key=b"k", serializable=True)))["kvs"][0]["value"]
+        await services.kv.put(message("PutRequest", key=b"k", value=value))
+        return (await services.kv.range(message("RangeRequest", key=b"k", serializable=True)))["kvs"][0]["value"]
 
     state.read = at_a_backup
     assert await written_and_read(b"first") == b"first"

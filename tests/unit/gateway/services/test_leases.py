@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from support.state_daemons import StateDaemons, served
+from unit.gateway.state_daemons import StateDaemons, served
 
 from food.gateway.api import Services
 from food.gateway.proto.messages import InvalidMessage

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import contextmanager
 from typing import Any
 from unittest import mock
 
 import pytest
-from support.state_daemons import StateDaemons, served
+from support.etcd_requests import only
 from support.virtual_time import settled, until
+from unit.gateway.state_daemons import StateDaemons, served
 
 from food.client.errors import Compacted
 from food.gateway.api import Services
 from food.gateway.proto.errors import DENIED, NO_LEADER, STOPPED, TIMED_OUT, EtcdError
-from food.gateway.proto.messages import Message
 from food.gateway.services import locks as locks_module
 from food.gateway.services.locks import Locks
 
@@ -69,7 +69,7 @@ async def test_waiter_cancelled_at_last_moment_leaves_queue(locks: Locks, state:
             await asyncio.Event().wait()
         return await read(op, *args, stale=stale)
 
-    state.read = stand_still  # type: ignore[method-assign]  # replaced
+    state.read = stand_still
     gives_up = asyncio.create_task(locks.lock({"name": b"l", "lease": 1}))
     await last_read.wait()
     gives_up.cancel()
@@ -114,10 +114,6 @@ async def test_an_election_is_observed(locks: Locks, state: StateDaemons) -> Non
     with pytest.raises(EtcdError, match="not leader"):
         await locks.proclaim({"leader": one, "value": b"again"})
     observer.cancel()
-
-
-async def only(message: Message) -> AsyncIterator[Message]:
-    yield message
 
 
 @with_locks
@@ -168,7 +164,7 @@ async def test_waiter_reads_again_after_compaction(locks: Locks, state: StateDae
             raise Compacted("", 99)
         return await known(*args, timeout_s=timeout_s)
 
-    state.watch = watch  # type: ignore[method-assign]  # replaced
+    state.watch = watch
     await state.write("put", b"other", b"")
     original = locks._watches.history.start_revision
 
@@ -176,7 +172,7 @@ async def test_waiter_reads_again_after_compaction(locks: Locks, state: StateDae
         await state.write("put", b"other", b"")
         return await original(**how)
 
-    locks._watches.history.start_revision = later  # type: ignore[method-assign]  # replaced
+    locks._watches.history.start_revision = later
     second = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
     await lost.wait()
     await locks.unlock({"key": first["key"]})

@@ -12,10 +12,11 @@ from types import SimpleNamespace
 import pytest
 from prometheus_client import CollectorRegistry, Histogram
 from simulator.scripted import paired
-from support.state_daemons import StateDaemons
 from support.statuses import report
+from unit.gateway.state_daemons import StateDaemons
 
 from food.client.status import parse
+from food.conditions.catalog import Code
 from food.conditions.refusals import ConnectionRefusal
 from food.core.environment import Environment
 from food.core.log import Log, pack_members
@@ -96,8 +97,7 @@ def test_only_the_primary_says_whether_a_failover_would_work(transport: Transpor
     sim.power_off("n2", "n1")
     assert failover("n1") == {
         "food_failover_ready": 0,
-        'food_failover_blocked{lost="n1",why="only n1 has the newest writes,'
-        ' so no node can take over until n2 has rejoined"}': 1,
+        f'food_failover_blocked{{lost="n1",why="{Code.BLOCKED_ALONE(node="n1", peers="n2")}"}}': 1,
     }
 
 

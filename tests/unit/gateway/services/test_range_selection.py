@@ -8,11 +8,10 @@ from itertools import product
 from unittest import mock
 
 import pytest
-from support.state_daemons import refusal, served
 from support.virtual_time import settled
+from unit.gateway.state_daemons import message, refusal, served
 
 from food.gateway.proto.errors import FUTURE_REVISION, EtcdError
-from food.gateway.proto.messages import SCHEMAS
 from food.gateway.services import kv, range_selection
 
 DESCEND = 2
@@ -26,10 +25,6 @@ NEWEST_THREE = {"sort_order": DESCEND, "sort_target": BY_MODIFICATION, "limit": 
 def small_pages(monkeypatch):
     monkeypatch.setattr(kv, "PAGE_KEYS", PAGE_KEYS)
     monkeypatch.setattr(kv, "KEYS_MAX", PAGE_KEYS)
-
-
-def message(name, **fields):
-    return SCHEMAS[name].defaults | fields
 
 
 def range_request(**fields):

@@ -16,9 +16,8 @@ from support.http2_wire import (
     grpc_fields,
     prefixed,
     run_ready_tasks,
-    running,
 )
-from support.virtual_time import until
+from support.virtual_time import running, until
 
 from food.gateway.transport import http2, http2_streams
 from food.gateway.transport.frames import (

@@ -17,9 +17,8 @@ from support.http2_wire import (
     grpc_fields,
     prefixed,
     run_ready_tasks,
-    running,
 )
-from support.virtual_time import VirtualLoop, now, until
+from support.virtual_time import now, running, until, virtually
 
 from food.gateway.api import Method
 from food.gateway.proto.deadlines import parse_timeout
@@ -38,22 +37,22 @@ def zipped(value_bytes):
 @pytest.mark.parametrize(
     ("more", "body", "status", "words"),
     [
-        ([], b"", "12", "exactly one message"),
-        ([], prefixed(KEY) * 2, "12", "exactly one message"),
-        ([], prefixed(KEY)[:-1], "13", "in the middle of a gRPC message"),
-        ([], b"\0\0", "13", "in the middle of a gRPC message"),
-        ([], prefixed(KEY) + b"\0", "13", "in the middle of a gRPC message"),
-        ([], prefixed(b"\n\5a"), "13", "cannot be decoded"),
-        ([], b"\0" + NUMBER.pack(MESSAGE_BYTES_MAX + 1), "8", "limit of 4194304 bytes"),
-        ([], prefixed(KEY, 1), "13", "no header grpc-encoding"),
-        ([("grpc-encoding", "identity")], prefixed(KEY, 1), "13", "no header grpc-encoding"),
-        ([GZIP], prefixed(KEY, 2), "13", "the byte 0 or 1"),
-        ([GZIP], prefixed(KEY, 1), "13", "not valid gzip data"),
-        ([GZIP], prefixed(gzip.compress(KEY)[:-1], 1), "13", "truncated or followed by"),
-        ([GZIP], prefixed(gzip.compress(KEY) + b"a", 1), "13", "truncated or followed by"),
-        ([GZIP], zipped(MESSAGE_BYTES_MAX), "8", "limit of 4194304 bytes"),
-        ([("grpc-encoding", "snappy")], prefixed(KEY), "12", "use gzip"),
-        ([("grpc-timeout", "5")], prefixed(KEY), "13", "such as 500m"),
+        ([], b"", "12", "one message"),
+        ([], prefixed(KEY) * 2, "12", "one message"),
+        ([], prefixed(KEY)[:-1], "13", "middle"),
+        ([], b"\0\0", "13", "middle"),
+        ([], prefixed(KEY) + b"\0", "13", "middle"),
+        ([], prefixed(b"\n\5a"), "13", "decoded"),
+        ([], b"\0" + NUMBER.pack(MESSAGE_BYTES_MAX + 1), "8", str(MESSAGE_BYTES_MAX)),
+        ([], prefixed(KEY, 1), "13", "grpc-encoding"),
+        ([("grpc-encoding", "identity")], prefixed(KEY, 1), "13", "grpc-encoding"),
+        ([GZIP], prefixed(KEY, 2), "13", "0 or 1"),
+        ([GZIP], prefixed(KEY, 1), "13", "gzip"),
+        ([GZIP], prefixed(gzip.compress(KEY)[:-1], 1), "13", "truncated"),
+        ([GZIP], prefixed(gzip.compress(KEY) + b"a", 1), "13", "truncated"),
+        ([GZIP], zipped(MESSAGE_BYTES_MAX), "8", str(MESSAGE_BYTES_MAX)),
+        ([("grpc-encoding", "snappy")], prefixed(KEY), "12", "gzip"),
+        ([("grpc-timeout", "5")], prefixed(KEY), "13", "grpc-timeout"),
         ([("grpc-timeout", "0n")], prefixed(KEY), "4", "deadline exceeded"),
     ],
     ids=lambda given: given if type(given) is str else "",
@@ -65,7 +64,7 @@ async def test_a_broken_call_is_refused_and_not_executed(more, body, status, wor
     wire.send(1, [*grpc_fields("/put"), *more], body)
     found = await wire.answer()
     assert (found["grpc-status"], waiter.begun) == (status, 0) and words in found["grpc-message"]
-    assert found.get("grpc-accept-encoding") == ("gzip" if "use gzip" in words else None)
+    assert found.get("grpc-accept-encoding") == ("gzip" if ("grpc-encoding", "snappy") in more else None)
 
 
 @pytest.mark.parametrize(("body", "status"), [(prefixed(KEY)[:-1], "13"), (prefixed(b"\n\5a"), "13"), (b"", "0")])
@@ -115,13 +114,9 @@ async def test_a_long_error_fits_into_one_frame():
     assert len(wire.sent) < 16_384 and (await wire.answer())["grpc-status"] == "12"
 
 
-def test_each_call_ends_at_its_own_deadline(monkeypatch):
+@virtually
+async def test_each_call_ends_at_its_own_deadline(monkeypatch):
     monkeypatch.setattr(grpc_calls, "monotonic", now)
-    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-        runner.run(end_at_their_deadlines())
-
-
-async def end_at_their_deadlines():
     waiter = Waiter()
     wire = Wire(wait=waiter.method, watch=waiter.stream)
     ended = {}

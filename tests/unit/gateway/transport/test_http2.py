@@ -11,8 +11,8 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from support.http2_wire import EVENTS, PUT, UNARY, Wire, echo, run_ready_tasks, running
-from support.virtual_time import until
+from support.http2_wire import EVENTS, PUT, UNARY, Wire, echo, run_ready_tasks
+from support.virtual_time import running, until
 from support.waiting import HANG_TIMEOUT_S
 
 from food.gateway.api import Method, convert_response

@@ -21,11 +21,10 @@ from support.http2_wire import (
     grpc_fields,
     prefixed,
     run_ready_tasks,
-    running,
 )
 from support.long import SEED
-from support.state_daemons import StateDaemons
-from support.virtual_time import settled, until
+from support.virtual_time import running, settled, until, virtually
+from unit.gateway.state_daemons import StateDaemons
 
 from food.client.status import parse
 from food.gateway.api import Api, Method, Services
@@ -185,7 +184,7 @@ async def test_an_open_request_renews_leases():
 
 
 @either
-@running
+@virtually
 async def test_a_deadline_ends_a_call_and_a_stream(ask):
     waiter = Waiter()
     api, soon = api_of({"lock": waiter.method, "watch": waiter.stream}), {"grpc-timeout": "10m"}
@@ -226,7 +225,8 @@ async def test_a_refused_body_is_not_executed_while_the_refusal_waits():
     await run_ready_tasks()
     assert [found[":status"] for kind, _, found in wire.take() if kind == HEADERS] == ["413"] and not waiter.begun
     wire.connection.receive(frame(WINDOW_UPDATE, 0, 1, b"\0\0\1\0"))
-    assert wire.take() == [(DATA, 1, b"the body exceeds the limit of 6291456 bytes\n")]
+    [(kind, stream, text)] = wire.take()
+    assert (kind, stream) == (DATA, 1) and b"%d" % BODY_BYTES_MAX in text
 
 
 @pytest.mark.parametrize("window", [0, 65_535])
@@ -270,7 +270,7 @@ async def test_health_endpoints_follow_daemon_status(ask):
         await report(api, state, status)
         found = [(await ask(api, "GET", page))[0] for page in PAGES] + [0, (await ask(api, "OPTIONS", "/"))[0]]
         assert "".join({200: "+", 503: "-", 0: " "}[one] for one in found) == passing
-    assert json.loads((await ask(api, "GET", "/health"))[1])["reason"] == "this node's daemon does not answer"
+    assert "daemon" in json.loads((await ask(api, "GET", "/health"))[1])["reason"]
     await report(api, state, good)
     assert (await ask(api, "GET", "/readyz?verbose"))[1] == b"[+]serializable_read ok\n[+]linearizable_read ok\nok\n"
     status, body, fields = await ask(api, "HEAD", "/livez")

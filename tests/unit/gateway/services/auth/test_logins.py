@@ -4,7 +4,7 @@ import asyncio
 from unittest import mock
 
 import pytest
-from support.state_daemons import served
+from unit.gateway.state_daemons import served
 
 from food.gateway.proto.errors import LOGIN_FAILED, UNAVAILABLE, EtcdError
 from food.gateway.services.auth import logins

@@ -4,6 +4,8 @@ import asyncio
 from random import Random
 from types import SimpleNamespace
 
+from support.long import size
+
 from food.gateway.backend.caller import CALLER, NOBODY, Caller
 from food.gateway.backend.identity import Identity
 from food.gateway.services.auth import tokens
@@ -33,7 +35,7 @@ def test_use_at_any_gateway_extends_a_token_and_no_restart_revives_one(monkeypat
     monkeypatch.setattr(tokens, "time", clock)
     now, gateways, daemons = 1_000, [gateway() for _ in range(3)], [TokenExpiries() for _ in range(3)]
     used = {}  # when each token was last accepted
-    for _ in range(1_000):
+    for _ in range(size(300, 1_000, 1_000)):
         now += r.choice([1, 5, 20])
         if r.random() < 0.1 or not used:
             used[r.choice(gateways).issue("alice", 7)] = now

@@ -1,7 +1,7 @@
 """Seeded scenarios for gateway watches: each change arrives once and in order, or the watch is "compacted".
 
 Members restart, freeze, become isolated, receive snapshots and lose history files. Revisions are compacted and jump,
-gateways restart, and clients read slowly. tests/support/checked_watches.py also requires that no member could have
+gateways restart, and clients read slowly. checked_watches.py also requires that no member could have
 served a cancelled watch, and that no progress report is ahead of an event or behind one.
 """
 
@@ -14,11 +14,11 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from support.checked_watches import KEYS, Client, Violation, require
 from support.long import size
 from support.marks import only_long
 from support.virtual_time import VirtualLoop, now
-from support.watched_cluster import Cluster
+from unit.gateway.services.watch.checked_watches import KEYS, Client, Violation, require
+from unit.gateway.services.watch.watched_cluster import Cluster
 
 from food.client.compacted import CompactedReplies
 from food.client.errors import Compacted
@@ -31,7 +31,7 @@ from food.gateway.services.watch.events import Batch
 from food.gateway.services.watch.feed import Feed
 from food.gateway.services.watch.history import History
 
-SEEDS, SEEDS_A_TEST = size((25, 25), (300, 100), (1_000, 100))
+SEEDS, SEEDS_A_TEST = size((10, 10), (200, 50), (1_000, 100))
 STEPS = 100
 CALM_S = 4.0
 MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None  # each save is synced

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.state_daemons import StateDaemons, served
 from support.virtual_time import settled, until
+from unit.gateway.state_daemons import StateDaemons, served
 
 from food.client.errors import Compacted, Unavailable
 from food.core import watches as core_watches

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from support.state_daemons import CLUSTER, StateDaemons
 from support.virtual_time import VirtualLoop, now
+from unit.gateway.state_daemons import CLUSTER, StateDaemons
 
 from food.client.errors import Unavailable
 from food.client.status import parse
@@ -61,9 +61,7 @@ class Outages(StateDaemons):
         try:
             reply = await super().write(op, *args)
         finally:
-            retries_forever = (
-                hasattr(daemons, "RETRY_UNTIL_KNOWN") and daemons.RETRY_UNTIL_KNOWN.get()
-            )  # releases run here, too
+            retries_forever = daemons.RETRY_UNTIL_KNOWN.get()
             await self._served_within(None if retries_forever else daemons.TIMEOUT_S, EtcdError(*TIMED_OUT))
         return [*reply[:2], None] if op == "txn" and len(pack(reply[2])) > RESULT_BYTES_MAX else reply
 

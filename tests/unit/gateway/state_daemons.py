@@ -23,6 +23,7 @@ from food.gateway.backend.caller import Caller, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError, to_etcd_error
+from food.gateway.proto.messages import SCHEMAS, Message
 from food.shared.codec import pack, unpack
 
 CLUSTER = "c"
@@ -122,6 +123,10 @@ class StateDaemons:
         if result.status != 0:
             raise refusal(result.status, result.value)
         return unpack(pack(result.value), 1 << 24)
+
+
+def message(name: str, **fields: Any) -> Message:
+    return SCHEMAS[name].defaults | fields
 
 
 def refusal(code: str | int, fields: dict[str, Any]) -> EtcdError:
