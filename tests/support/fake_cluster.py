@@ -19,6 +19,8 @@ from food.core.state.leases import LeaseClock
 from food.core.state.machine import Result, State
 from food.shared.codec import InvalidFrame, pack, pack_batch, unpack
 
+POLL_MS = 5  # how soon a change of `stopped` takes effect
+
 
 class FakeCluster:
     """A fake cluster in which each read or write that reaches the primary consumes the next of `faults`.
@@ -77,10 +79,13 @@ class FakeCluster:
 
     def _serve(self) -> None:
         poller = zmq.Poller()
-        for socket in self._sockets:
-            poller.register(socket, zmq.POLLIN)
         while not self._stopping.is_set():
-            events = dict(poller.poll(5))
+            for node, socket in enumerate(self._sockets):  # unread messages would make each poll return at once
+                poller.register(socket, 0 if node in self.stopped else zmq.POLLIN)
+            if not poller.sockets:
+                self._stopping.wait(POLL_MS / 1000)
+                continue
+            events = dict(poller.poll(POLL_MS))
             for node, socket in enumerate(self._sockets):
                 if socket in events and node not in self.stopped:
                     self._drain(node, socket)

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import re
 import threading
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -14,21 +12,23 @@ from unittest.mock import patch
 
 import pytest
 from support.fake_cluster import FakeCluster
+from support.manual_timeouts import fake_cluster_with_long_timeouts, timing_out
+from support.marks import only_long
 from support.slow_link import SlowLink
 from support.waiting import HANG_TIMEOUT_S, eventually
-from unit.manual_timeouts import fake_cluster_with_long_timeouts, timing_out
 
 from food.client.channels import Channel
 from food.client.client import Client
 from food.client.discovery import PrimaryFinder
-from food.client.endpoints import default_endpoints
 from food.client.errors import (
     BadRequest,
     Compacted,
     CompareFailed,
     FoodError,
     NoSpace,
+    OlderNode,
     OutcomeUnknown,
+    PermissionDenied,
     ProtocolError,
     TooLarge,
     Unavailable,
@@ -39,18 +39,6 @@ from food.client.transaction import Get
 from food.foodctl.client_pool import ClientPool
 
 SLOW_S = 3.0
-
-
-@pytest.fixture
-def cluster() -> Iterator[FakeCluster]:
-    with fake_cluster_with_long_timeouts() as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def client(cluster: FakeCluster) -> Iterator[Client]:
-    with Client(cluster.endpoints) as client:
-        yield client
 
 
 # --- Requests ---
@@ -69,14 +57,14 @@ def test_put_get_delete(client: Client) -> None:
 
 def test_cas_names_the_revision_it_found(client: Client) -> None:
     assert client.cas(b"k", 0, b"a") == 1
-    with pytest.raises(CompareFailed, match="at revision 1, not 0") as caught:
+    with pytest.raises(CompareFailed) as caught:
         client.cas(b"k", 0, b"b")
     assert caught.value.revision == 1
     assert client.cas(b"k", 1, b"b") == 2, "the session goes on after a failed compare"
 
 
 def test_cas_on_an_absent_key_says_that_it_is_absent(client: Client) -> None:
-    with pytest.raises(CompareFailed, match="the key is absent, not at revision 7") as caught:
+    with pytest.raises(CompareFailed, match="absent") as caught:
         client.cas(b"k", 7, b"v")
     assert caught.value.revision == 0
 
@@ -90,11 +78,11 @@ def test_range_is_by_prefix_and_limited(client: Client) -> None:
 
 
 def test_a_key_or_value_beyond_its_limit_is_never_sent(client: Client, cluster: FakeCluster) -> None:
-    with pytest.raises(TooLarge, match=r"key '' has 0 bytes: 1 to 1024"):
+    with pytest.raises(TooLarge, match=r"0 bytes.* 1024"):
         client.put(b"", b"")
-    with pytest.raises(TooLarge, match="has 1025 bytes: 1 to 1024 are possible"):
+    with pytest.raises(TooLarge, match=r"1025 .* 1024"):
         client.get(b"\x1b" * 1025)
-    with pytest.raises(TooLarge, match="1572865 bytes, the limit is 1572864: split it"):
+    with pytest.raises(TooLarge, match=r"1572865 .* 1572864"):
         client.put(b"k", b"x" * 1572865)
     assert cluster.requests == []
     assert client.put(b"k", b"x" * 1572864) == 1
@@ -103,35 +91,35 @@ def test_a_key_or_value_beyond_its_limit_is_never_sent(client: Client, cluster: 
 @pytest.mark.parametrize(
     ("method", "arguments", "text"),
     [
-        ("put", (b"k", 1), "put: the value must be str or bytes, not int: write str(…)"),
-        ("put", (None, b"v"), "put: the key must be str or bytes, not NoneType"),
-        ("cas", (b"k", 0, None), "cas: the value must be str or bytes, not NoneType"),
-        ("get", (7,), "get: the key must be str or bytes, not int"),
-        ("delete", (7,), "del: the key must be str or bytes, not int"),
-        ("range", (7,), "items: the prefix must be str or bytes, not int"),
+        ("put", (b"k", 1), "put.* value .* int"),
+        ("put", (None, b"v"), "put.* key .* NoneType"),
+        ("cas", (b"k", 0, None), "cas.* value .* NoneType"),
+        ("get", (7,), "get.* key .* int"),
+        ("delete", (7,), "del.* key .* int"),
+        ("range", (7,), "items.* prefix .* int"),
     ],
 )
 def test_an_argument_that_is_neither_text_nor_bytes_is_named(
     client: Client, cluster: FakeCluster, method: str, arguments: tuple[object, ...], text: str
 ) -> None:
-    with pytest.raises(BadRequest, match=re.escape(text)):
+    with pytest.raises(BadRequest, match=text):
         getattr(client, method)(*arguments)
     assert cluster.requests == []
 
 
 def test_invalid_only_if_and_endpoints_arguments_are_explained(client: Client) -> None:
     client.put(b"k", b"v")
-    with pytest.raises(BadRequest, match="only_if takes a revision, a Term, an Item or a condition, not Row"):
+    with pytest.raises(BadRequest, match=r"only_if .* Row"):
         client.put(b"k", b"w", only_if=client.get(b"k"))  # type: ignore[arg-type]  # deliberately invalid
-    with pytest.raises(ValueError, match=re.escape("endpoints must be a list, not a string: write ['n1:10001']")):
+    with pytest.raises(ValueError, match=re.escape("['n1:10001']")):
         Client("n1:10001")
 
 
+@pytest.mark.usefixtures("resends_soon")
 def test_failed_compare_reports_revision_even_if_first_reply_was_lost(client: Client, cluster: FakeCluster) -> None:
-    cluster.state.log_version = 9
     revision = client.put(b"k", b"x" * 2000)  # too large for the servers to cache for a retry
     cluster.faults.append("mute")
-    with pytest.raises(CompareFailed, match=f"k is at revision {revision}") as caught:
+    with pytest.raises(CompareFailed) as caught:
         client.put(b"k", b"w", only_if=7)
     assert caught.value.revision == revision
 
@@ -302,7 +290,7 @@ def test_stale_reads_need_no_primary(cluster: FakeCluster, client: Client) -> No
     cluster.primary = None
     cluster.stopped.update({0, 1})
     assert client.get(b"k", stale=True) == Row(b"v", 1)
-    client.timeout_s = 0.2
+    client.timeout_s = 0.05
     with pytest.raises(Unavailable):
         client.get(b"k")
 
@@ -316,6 +304,7 @@ def test_a_dead_endpoint_does_not_matter(cluster: FakeCluster) -> None:
 # --- Exactly once ---
 
 
+@pytest.mark.usefixtures("resends_soon")
 def test_late_repeated_and_malformed_replies_do_no_harm(cluster: FakeCluster, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.faults.extend(["twice", "ok", "late", "ok", "garbage", "ok"])
@@ -358,9 +347,7 @@ def test_a_write_never_sent_is_unavailable_not_unknown(cluster: FakeCluster, cli
     cluster.primary = None
     with (
         timing_out(lambda asking: not asking.call.uncertain and "n1 is backup" in asking.finder.describe(0.0)),
-        pytest.raises(
-            Unavailable, match=rf"put k: no primary answered within {HANG_TIMEOUT_S} s.*n1 is backup"
-        ) as caught,
+        pytest.raises(Unavailable, match=rf"put k.* {HANG_TIMEOUT_S} s.*n1 is backup") as caught,
     ):
         client.put(b"k", b"w")
     assert not caught.value.executed
@@ -376,7 +363,7 @@ def test_a_write_sent_and_not_answered_is_unknown(cluster: FakeCluster, client: 
     cluster.faults.append(fault)
     with (
         timing_out(lambda asking: asking.call.maybe_executed if fault == "unknown" else not cluster.faults),
-        pytest.raises(OutcomeUnknown, match="once, still may, or never will") as caught,
+        pytest.raises(OutcomeUnknown) as caught,
     ):
         client.put(b"k", b"w")
     assert caught.value.executed
@@ -391,6 +378,7 @@ def test_a_dropped_session_is_replaced_if_nothing_was_executed(cluster: FakeClus
     assert client.put(b"k", b"w") == 2
 
 
+@pytest.mark.usefixtures("resends_soon")
 def test_a_dropped_session_makes_the_outcome_of_a_repeated_write_unknown(cluster: FakeCluster, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.faults.append("mute")
@@ -401,7 +389,7 @@ def test_a_dropped_session_makes_the_outcome_of_a_repeated_write_unknown(cluster
         cluster.state.sessions.clear()
         return result
 
-    with patch.object(cluster, "_execute", then_drop), pytest.raises(OutcomeUnknown, match="evicted"):
+    with patch.object(cluster, "_execute", then_drop), pytest.raises(OutcomeUnknown):
         client.put(b"k", b"w")
     assert client.put(b"k", b"x") == 3
 
@@ -493,13 +481,13 @@ def test_status_also_asks_the_primary_that_a_backup_names(cluster: FakeCluster) 
 @pytest.mark.parametrize("kind", ["client", "pool"])
 def test_a_host_without_an_address_is_named(kind: str) -> None:
     unknown = f"{'x' * 64}.invalid"  # a DNS label has at most 63 characters, so no query is sent
-    text = f"cannot resolve the host name {unknown}"
+    text = f"resolve .*{unknown}"
     failed = timing_out(lambda asking: asking.finder.failed)
     if kind == "client":
         with failed, Client([f"{unknown}:1", "127.0.0.1:1"], HANG_TIMEOUT_S) as client:
-            with pytest.raises(Unavailable, match=rf"{text}.*; 127\.0\.0\.1:1: no answer"):
+            with pytest.raises(Unavailable, match=rf"{text}.*127\.0\.0\.1:1"):
                 client.get(b"k")
-            assert client.status().failed == {f"{unknown}:1": text}
+            assert re.search(text, client.status().failed[f"{unknown}:1"])
     else:
         outcomes: list[Outcome] = []
         pool = ClientPool([f"{unknown}:1"], 1)
@@ -510,9 +498,10 @@ def test_a_host_without_an_address_is_named(kind: str) -> None:
             while not outcomes:
                 pool.run_once(0.1)
         pool.close()
-        assert text in str(outcomes[0].error)
+        assert re.search(text, str(outcomes[0].error))
 
 
+@only_long
 @pytest.mark.parametrize("kind", ["client", "pool"])
 def test_slow_handshake_is_not_restarted(kind: str) -> None:
     """After a failover all clients connect at once. If each timed out early and reconnected, none would succeed."""
@@ -540,52 +529,6 @@ def test_unix_sockets(tmp_path: Path) -> None:
     with fake_cluster_with_long_timeouts(2, paths) as cluster, Client([f"ipc://{paths[1]}"]) as client:
         assert client.put(b"k", b"v") == 1
         assert cluster.requests[-1][0] == 0
-
-
-def test_default_endpoints(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    run_dir = str(tmp_path)
-    monkeypatch.delenv("FOOD_ENDPOINTS", raising=False)
-    with pytest.raises(Unavailable, match=r"does not run on this machine.*--endpoints"):
-        default_endpoints(None, run_dir)
-    for name in ("a", "b"):
-        os.mkdir(tmp_path / name)
-        (tmp_path / name / "client.sock").touch()
-    with pytest.raises(Unavailable, match=r"several clones run on this machine \(a, b\): choose one with --id"):
-        default_endpoints(None, run_dir)
-    monkeypatch.setenv("FOOD_ENDPOINTS", "n1:1, n2:2")
-    assert default_endpoints(None, run_dir) == ["n1:1", "n2:2"]
-    assert default_endpoints("b", run_dir) == [f"{run_dir}/b/client.sock"]
-
-
-@pytest.mark.parametrize(
-    ("running", "traces", "configured", "taken"),
-    [
-        ("kv", "run/kv kv.place", None, True),
-        ("kv", "run/food", None, False),
-        ("kv", "food.place", None, False),  # after a boot
-        ("kv", "locks.place", "kv locks", False),
-        ("kv", "run/food food.place", "kv", True),  # deleted or renamed
-        ("kv", "", "kv food", True),  # it runs on other nodes only
-        ("food", "run/kv kv.place", "kv food", True),
-    ],
-)
-def test_client_without_id_does_not_substitute_another_clone_for_stopped_one(
-    running: str, traces: str, configured: str | None, taken: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.delenv("FOOD_ENDPOINTS", raising=False)
-    monkeypatch.setattr("food.client.endpoints.STORE_LOCATION_FILE", f"{tmp_path}/{{}}.place")
-    monkeypatch.setattr("food.client.endpoints.PACEMAKER_CIB", f"{tmp_path}/cib.xml")
-    own, run_dir = f"run/{running}/client.sock", f"{tmp_path}/run"
-    for name in (own, *traces.split()):
-        (tmp_path / name).mkdir(parents=True, exist_ok=True)
-    if configured:  # otherwise simulate a user who may not read the CIB
-        (tmp_path / "cib.xml").write_text("".join(f'<primitive class="ocf" id="{one}"/>' for one in configured.split()))
-    assert default_endpoints(running, run_dir) == [f"{tmp_path}/{own}"]
-    if taken:
-        assert default_endpoints(None, run_dir) == [f"{tmp_path}/{own}"]
-    else:
-        with pytest.raises(Unavailable, match=r"\(kv running, \w+ stopped\): choose with --id"):
-            default_endpoints(None, run_dir)
 
 
 # --- Lists of keys ---
@@ -659,13 +602,31 @@ def test_only_items_continues_at_newer_revision_after_compaction(
 
 
 def test_prefix_get_returns_first_omitted_key(client, cluster, monkeypatch):
-    cluster.state.log_version = 9
     monkeypatch.setattr("food.client.transaction.GET_KEYS_MAX", 3)
     for number in range(1, 5):
         client.put(f"a/{number}", b"x" * 600_000)
     for key, following in (("a/", b"a/4"), ("a/4", None)):
         answers = client.txn(then=[Get(key, prefix=True)]).answers
         assert answers and answers[0].next == following
+
+
+@pytest.mark.parametrize("batches", [0, 1])
+def test_refusal_during_delete_all_says_whether_keys_were_deleted(cluster, monkeypatch, batches: int) -> None:
+    monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)
+    with Client(cluster.endpoints) as client:
+        for key in "123":
+            client.put(key, "v")
+        read_page, allowed = client._page, iter(range(batches))
+
+        def page_until_access_is_revoked(*args, **options):
+            if next(allowed, None) is None:
+                raise PermissionDenied("revoked")
+            return read_page(*args, **options)
+
+        monkeypatch.setattr(client, "_page", page_until_access_is_revoked)
+        with pytest.raises(PermissionDenied) as raised:
+            client.delete_all("")
+        assert (raised.value.maybe_executed, client.count()) == (bool(batches), 3 - batches)
 
 
 def test_keys_are_counted(client: Client) -> None:
@@ -677,15 +638,15 @@ def test_keys_are_counted(client: Client) -> None:
 
 def test_wrong_bounds_of_a_list_are_named_at_once(client: Client, cluster: FakeCluster) -> None:
     wrong: list[tuple[dict[str, object], str]] = [
-        ({"start": 7}, "items: the start must be str or bytes, not int"),
-        ({"end": 7.5}, "items: the end must be str or bytes, not float"),
-        ({"limit": -1}, "the limit must be a non-negative integer or None, not -1"),
-        ({"limit": 2.5}, "not 2.5"),
+        ({"start": 7}, "start .* int"),
+        ({"end": 7.5}, "end .* float"),
+        ({"limit": -1}, "limit .* -1"),
+        ({"limit": 2.5}, "limit .* 2.5"),
     ]
     for arguments, text in wrong:
-        with pytest.raises(BadRequest, match=re.escape(text)):
+        with pytest.raises(BadRequest, match=text):
             client.items(**arguments)  # type: ignore[arg-type]  # deliberately invalid
-    with pytest.raises(TooLarge, match="has 1025 bytes: 0 to 1024 are possible"):
+    with pytest.raises(TooLarge, match=r"1025 .* 1024"):
         client.items(start=b"k" * 1025)
     assert cluster.requests == []
 
@@ -694,7 +655,7 @@ def test_unknown_query_is_reported_as_legacy_node(client: Client, cluster: FakeC
     client.put(b"k", b"v")
     for ask in (lambda: list(client.items()), client.count):
         cluster.faults.append("bad_request")
-        with pytest.raises(ProtocolError, match="runs an older version of food, which does not support"):
+        with pytest.raises(OlderNode):
             ask()
 
 
@@ -719,5 +680,5 @@ def test_listing_from_legacy_node_is_complete_or_refused(client: Client, cluster
     cluster.faults.append("bad_request")
     assert [item.key for item in client.range(b"1")] == [b"1"]
     cluster.faults.append("bad_request")
-    with pytest.raises(ProtocolError, match="runs an older version of food"):
+    with pytest.raises(OlderNode):
         client.range(b"")

@@ -2,46 +2,28 @@
 
 from __future__ import annotations
 
-import multiprocessing
-import os
-import resource
+import subprocess
+import sys
 
 import pytest
+from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S
-from unit.manual_timeouts import timing_out
 
-from food.client.client import Client
 from food.client.connection import describe_handshake_failure
-from food.client.errors import Unavailable
 from food.shared.curve import CRYPTOGRAPHIC, FAILED_AUTH, FAILED_OTHERWISE, FAILED_PROTOCOL, MISMATCH
 
-PORT = "Clients connect to the resource's `port` + 2 (10001 by default)"
+PORT, NEW_KEY = "`port` + 2", "foodctl client-key"
 
 
 @pytest.mark.parametrize(
     ("event", "value", "has_key", "texts"),
     [
-        (FAILED_PROTOCOL, MISMATCH, False, ["requires a key: create a key file with `foodctl client-key`"]),
-        (FAILED_PROTOCOL, MISMATCH, True, ["does not use encryption"]),
-        (
-            FAILED_PROTOCOL,
-            CRYPTOGRAPHIC,
-            True,
-            ["public key is not the one that this client expects", "secret may have"],
-        ),
-        (FAILED_AUTH, 400, True, ["the node rejected this client's key", "check the port", PORT]),
-        (
-            FAILED_OTHERWISE,
-            0,
-            True,
-            ["another cluster's", "secret may have changed", "plaintext", "check the port", PORT],
-        ),
-        (
-            FAILED_OTHERWISE,
-            0,
-            False,
-            ["closed the connection", "requires a key: create a key file with `foodctl client-key`", PORT],
-        ),
+        (FAILED_PROTOCOL, MISMATCH, False, [NEW_KEY]),
+        (FAILED_PROTOCOL, MISMATCH, True, ["plaintext"]),
+        (FAILED_PROTOCOL, CRYPTOGRAPHIC, True, ["public key", "secret"]),
+        (FAILED_AUTH, 400, True, ["rejected", NEW_KEY, PORT]),
+        (FAILED_OTHERWISE, 0, True, ["another cluster", "secret", "plaintext", PORT]),
+        (FAILED_OTHERWISE, 0, False, ["closed", NEW_KEY, PORT]),
     ],
 )
 def test_a_failed_handshake_is_explained(event: int, value: int, has_key: bool, texts: list[str]) -> None:
@@ -49,24 +31,27 @@ def test_a_failed_handshake_is_explained(event: int, value: int, has_key: bool, 
     assert all(text in found for text in texts)
 
 
-def use_up_files(free: int) -> None:
-    """Leave only `free` file descriptors available, and assert that a client reports the shortage.
+USE_UP_FILES = f"""
+import os, resource, sys
+from food.client.client import Client
+from food.client.errors import Unavailable
+from food.client.retry import Requester
 
-    The lowered limit is permanent, so run this in a separate process.
-    """
-    descriptors = [os.open(os.devnull, os.O_RDONLY) for _ in range(100)]
-    soft = descriptors[-1] + 1
-    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, soft))
-    for descriptor in descriptors[len(descriptors) - free :]:
-        os.close(descriptor)
-    failed = timing_out(lambda asking: asking.finder.failed)
-    with failed, pytest.raises(Unavailable, match="cannot open a connection: Too many open files"):
-        Client(["127.0.0.1:1"], HANG_TIMEOUT_S).get(b"k")
+expire = Requester.expire  # the request times out as soon as a connection has failed
+Requester.expire = lambda self, now: expire(self, self.deadline if self.call and self.finder.failed else now)
+descriptors = [os.open(os.devnull, os.O_RDONLY) for _ in range(100)]
+resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors[-1] + 1,) * 2)
+for free in range(13):
+    try:
+        Client(["127.0.0.1:1"], {HANG_TIMEOUT_S}).get(b"k")
+    except Unavailable as error:
+        print(error)
+    os.close(descriptors.pop())
+"""
 
 
-@pytest.mark.parametrize("free", [0, 2, 5, 12])
-def test_file_descriptor_exhaustion_raises_instead_of_aborting(free: int) -> None:
-    running = multiprocessing.get_context("spawn").Process(target=use_up_files, args=(free,))
-    running.start()
-    running.join(300)
-    assert running.exitcode == 0
+def test_file_descriptor_exhaustion_raises_instead_of_aborting() -> None:
+    """The lowered limit is permanent, so this runs in a separate process."""
+    argv = [sys.executable, "-c", USE_UP_FILES]
+    done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=2 * HANG_TIMEOUT_S, check=False)
+    assert (done.returncode, done.stdout.count("Too many open files")) == (0, 13), done

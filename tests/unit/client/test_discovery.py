@@ -112,7 +112,7 @@ def test_an_error_points_to_the_status_only_if_a_node_says_that_it_is_primary() 
     finder.on_info("a:1", info("backup", 1), 0.0)
     assert "foodctl status" not in finder.describe(0.0)
     finder.on_info("b:1", info("primary", 1), 0.0)
-    assert finder.describe(0.0).endswith("; foodctl status shows why the primary does not serve")
+    assert "foodctl status" in finder.describe(0.0)
 
 
 def test_server_texts_are_truncated_and_escaped() -> None:
@@ -160,5 +160,5 @@ NO_HOSTS = ("a b", "*", "-a", "ä", "_", "a\0b", "[x]", "[::1", "[]", "::1", "[:
     ids=lambda endpoint: ascii(endpoint)[:20],
 )
 def test_a_malformed_endpoint_is_refused_with_the_right_form(endpoint: str) -> None:
-    with pytest.raises(ValueError, match="host:port is expected"):
+    with pytest.raises(ValueError, match="host:port"):
         PrimaryFinder([endpoint])

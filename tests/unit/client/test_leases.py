@@ -5,16 +5,15 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
 import pytest
 from support.fake_cluster import FakeCluster
-from support.virtual_time import until
-from support.waiting import HANG_TIMEOUT_S, eventually
-from unit.manual_timeouts import fake_cluster_with_long_timeouts, timing_out
+from support.manual_timeouts import timing_out
+from support.virtual_time import running, until
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
 from food import Client, Compacted, LeaseLost, OutcomeUnknown, Unavailable, aio
 from food.client import leases
@@ -22,25 +21,26 @@ from food.client.leases import Lease, Term
 from food.client.listing import Changes, LeaseInfo
 from food.client.transaction import Txn
 
-HOUR_S = 3600.0
-
 
 class OpenClient:
+    """A client whose leases last an hour, and hold the key "leader"."""
+
+    timeout_s = 5.0
+
     def _why_unusable(self) -> str:
         return ""
 
+    def grant(self, ttl_s: float) -> int:
+        return 7
 
-@pytest.fixture
-def cluster() -> Iterator[FakeCluster]:
-    with fake_cluster_with_long_timeouts() as cluster:
-        cluster.state.log_version = 9  # every member knows leases and transactions
-        yield cluster
+    def renew(self, lease: Lease, timeout_s: float) -> float:
+        return HOUR_S
 
+    def revoke(self, lease: int, timeout_s: float) -> int:
+        return 1
 
-@pytest.fixture
-def client(cluster: FakeCluster) -> Iterator[Client]:
-    with Client(cluster.endpoints) as client:
-        yield client
+    def lease_info(self, lease: Lease) -> LeaseInfo:
+        return LeaseInfo(HOUR_S, HOUR_S, [b"leader"])
 
 
 @pytest.fixture
@@ -55,15 +55,6 @@ def test_a_lease_outlives_a_request_that_nobody_answers() -> None:
     class Food(OpenClient):
         timeout_s = 0.0
         looks = 0
-
-        def grant(self, ttl_s: float) -> int:
-            return 7
-
-        def renew(self, lease: Lease, timeout_s: float) -> float:
-            return HOUR_S
-
-        def revoke(self, lease: int, timeout_s: float) -> int:
-            return 1
 
         def lease_info(self, lease: Lease) -> LeaseInfo:
             self.looks += 1
@@ -88,19 +79,11 @@ def test_a_lease_that_was_seen_as_lost_stays_lost(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(leases, "now_s", lambda: time.monotonic() + slept_s[0])
 
     class Food(OpenClient):
-        timeout_s = 5.0
-
-        def grant(self, ttl_s: float) -> int:
-            return 7
-
         def renew(self, number: Lease, timeout_s: float) -> float:
             if not seen:
                 slept_s[0] += HOUR_S  # the machine is suspended while the reply is in flight
                 seen.append(lease.held)
             return HOUR_S
-
-        def lease_info(self, lease: Lease) -> LeaseInfo:
-            return LeaseInfo(HOUR_S, HOUR_S, [b"leader"])
 
     food: Any = Food()
     lease = Lease(food, HOUR_S)
@@ -131,29 +114,24 @@ def test_lock_is_freed_later_if_release_failed(client: Client, cluster: FakeClus
         eventually("nobody can have the lock as long as this process lives", lambda: client.get("backup") is None)
 
 
-def test_a_cancelled_task_leaves_no_lock_behind(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+@running
+async def test_a_cancelled_task_leaves_no_lock_behind(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", HOUR_S)
-
-    async def main() -> None:
-        async with aio.Client(cluster.endpoints) as food, food.lease(ttl_s=60) as lease:
-            cluster.faults.append("mute")
-            taking = asyncio.create_task(food.lock("backup", lease).__aenter__())
-            await until(lambda: cluster.state.rows)
-            assert taking.cancel()
-            await until(lambda: not cluster.state.rows)
-
-    asyncio.run(main())
+    async with aio.Client(cluster.endpoints) as food, food.lease(ttl_s=60) as lease:
+        cluster.faults.append("mute")
+        taking = asyncio.create_task(food.lock("backup", lease).__aenter__())
+        await until(lambda: cluster.state.rows)
+        assert taking.cancel()
+        await until(lambda: not cluster.state.rows)
 
 
-def test_polling_a_term_lets_other_tasks_run(cluster: FakeCluster) -> None:
-    async def main() -> None:
-        async with aio.Client(cluster.endpoints) as food, food.lease(HOUR_S) as lease, food.lock("a", lease) as term:
-            other = asyncio.create_task(asyncio.sleep(0))
-            for _ in range(10):
-                assert await term.wait(0)
-            assert other.done()
-
-    asyncio.run(main())
+@running
+async def test_polling_a_term_lets_other_tasks_run(cluster: FakeCluster) -> None:
+    async with aio.Client(cluster.endpoints) as food, food.lease(HOUR_S) as lease, food.lock("a", lease) as term:
+        other = asyncio.create_task(asyncio.sleep(0))
+        for _ in range(10):
+            assert await term.wait(0)
+        assert other.done()
 
 
 def test_lock_held_by_another_thread_under_same_lease_is_not_freed(client: Client) -> None:
@@ -232,21 +210,16 @@ def test_leader_that_leaves_election_by_exception_keeps_leading(client: Client) 
         assert tokens[0] == tokens[1] and term.held
 
 
-def test_a_task_that_left_an_election_is_elected_again_at_once(cluster: FakeCluster) -> None:
+@running
+async def test_a_task_that_left_an_election_is_elected_again_at_once(cluster: FakeCluster) -> None:
     """asyncio finalizes the abandoned generator only later, when the next campaign is already waiting."""
-
-    async def main() -> list[int]:
-        tokens = list[int]()
-        async with aio.Client(cluster.endpoints) as food, food.lease(ttl_s=60) as lease:
-            for _ in range(2):
-                async with asyncio.timeout(HANG_TIMEOUT_S):
-                    async for term in food.elect("leader", "me", lease):
-                        tokens.append(term.token)
-                        break
-        return tokens
-
-    first, second = asyncio.run(main())
-    assert first == second
+    tokens = list[int]()
+    async with aio.Client(cluster.endpoints) as food, food.lease(ttl_s=60) as lease:
+        for _ in range(2):
+            async for term in food.elect("leader", "me", lease):
+                tokens.append(term.token)
+                break
+    assert tokens[0] == tokens[1]
 
 
 def test_lease_ended_during_grant_is_revoked(
@@ -297,20 +270,13 @@ def test_local_error_does_not_end_unexpired_lease() -> None:
     errors = [Unavailable("too few file descriptors")] * 3
 
     class Food(OpenClient):
-        timeout_s = 5.0
         renewed = 0
-
-        def grant(self, ttl_s: float) -> int:
-            return 7
 
         def renew(self, lease: Lease, timeout_s: float) -> float:
             if errors:
                 raise errors.pop()
             self.renewed += 1
             return HOUR_S
-
-        def revoke(self, lease: int, timeout_s: float) -> int:
-            return 1
 
     food: Any = Food()
     with Lease(food, HOUR_S) as lease:
@@ -332,18 +298,11 @@ def test_a_job_is_done_even_if_the_first_answer_was_lost(client: Client, cluster
             job.done()
 
 
-def test_a_job_that_is_given_back_is_offered_again(client: Client) -> None:
-    queue = client.queue("mail")
-    queue.add("hello")
-    with client.lease(ttl_s=60) as lease:
-        next(iter(queue.jobs(lease))).give_back()
-        assert next(iter(queue.jobs(lease))).text == "hello"
-
-
-def test_a_job_may_be_any_bytes(client: Client) -> None:
+def test_a_job_of_any_bytes_that_is_given_back_is_offered_again(client: Client) -> None:
     queue = client.queue("mail")
     queue.add(b"\xff\x00")
     with client.lease(ttl_s=60) as lease:
+        next(iter(queue.jobs(lease))).give_back()
         assert next(iter(queue.jobs(lease))).value == b"\xff\x00"
 
 

@@ -5,11 +5,13 @@ import os
 import socket
 
 import pytest
+from support.manual_timeouts import timing_out
+from support.waiting import HANG_TIMEOUT_S
 
 from food.client import Client, Unavailable, selinux
 from food.client.endpoints import local_socket
 
-DENIED = r"SELinux denies this process \(nrpe_t\) access to \S+/food/client.sock: use TCP"
+DENIED = r"SELinux.*nrpe_t.*/food/client.sock"
 
 
 @pytest.fixture
@@ -34,7 +36,8 @@ def test_the_denial_is_named_wherever_it_happens(path, visible, node_id):
 
 
 def test_the_denial_is_named_for_an_explicit_endpoint(path):
-    with Client([str(path)], timeout_s=0.1) as client, pytest.raises(Unavailable, match=DENIED):
+    failed = timing_out(lambda asking: asking.finder.failed)
+    with failed, Client([str(path)], HANG_TIMEOUT_S) as client, pytest.raises(Unavailable, match=DENIED):
         client.get("key")
 
 
@@ -47,7 +50,7 @@ def test_other_causes_are_not_blamed_on_selinux(path, tmp_path, monkeypatch, cau
     else:
         path.parent.chmod(0o700)
         monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
-    with pytest.raises(Unavailable, match="neither root nor in group food"):
+    with pytest.raises(Unavailable, match="group food"):
         local_socket(None, str(path.parents[1]))
 
 

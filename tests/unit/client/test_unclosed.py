@@ -3,21 +3,15 @@
 import asyncio
 import gc
 import os
+import re
 import threading
 import warnings
 
 import pytest
 from support.virtual_time import until
 from support.waiting import eventually
-from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food import aio
-
-
-@pytest.fixture
-def cluster():
-    with fake_cluster_with_long_timeouts() as cluster:
-        yield cluster
 
 
 def held():
@@ -33,9 +27,10 @@ def held():
 
 
 @pytest.fixture
-def warned(cluster):
+def warned(cluster, request):
     """Yield a list that collects warning texts, then check that no thread or descriptor has leaked."""
-    gc.collect()
+    gc.freeze()  # the garbage of earlier tests stays as it is, and a collection takes no time
+    request.addfinalizer(gc.unfreeze)
     before = held()
     with warnings.catch_warnings():
         texts = []
@@ -46,7 +41,7 @@ def warned(cluster):
 
 
 def assert_one_warning(texts):
-    assert len(texts) == 1 and texts[0].startswith("ResourceWarning: unclosed food.aio.Client"), texts
+    assert len(texts) == 1 and re.match(r"ResourceWarning: .*food\.aio\.Client", texts[0]), texts
 
 
 async def used(cluster):

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.fake_cluster import FakeCluster
 from support.waiting import HANG_TIMEOUT_S
 
 from food import Client, Unavailable
@@ -17,11 +16,9 @@ from food.client.retry import Request
 
 
 @pytest.fixture
-def client() -> Iterator[Client]:
-    with FakeCluster() as cluster, Client(cluster.endpoints, HANG_TIMEOUT_S) as client:
-        cluster.state.log_version = 9  # every member knows leases and transactions
-        client.put("lock", "another one")
-        yield client
+def client(client: Client) -> Client:
+    client.put("lock", "another one")
+    return client
 
 
 def fail_after(took_s: float, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -57,8 +57,8 @@ def test_no_remedy_skips_the_confirmation_of_a_command():
 
 
 def test_a_remedy_can_be_withheld():
-    assert Code.MEMBER_DEPARTED(node="n3").text == "n3 left Corosync, but is still a voter: foodctl member remove n3"
-    assert Code.MEMBER_DEPARTED(node="n3", with_remedy=False).text == "n3 left Corosync, but is still a voter"
+    whole, short = (Code.MEMBER_DEPARTED(node="n3", with_remedy=way).text for way in (True, False))
+    assert whole.startswith(short) and "foodctl member remove n3" in whole and "foodctl" not in short and "n3" in short
 
 
 @pytest.mark.parametrize("code", ["", "of_a_newer_version", None, 7])

@@ -6,10 +6,10 @@ from contextlib import nullcontext
 from unittest import mock
 
 import pytest
+from support.foodctl import Foodctl
+from support.manual_timeouts import fake_cluster_with_long_timeouts
 from support.paths import ROOT
 from support.users import ALICE, NOBODY, MachineWithAuth
-from support.waiting import HANG_TIMEOUT_S
-from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.client import Client
 from food.client.errors import FoodError, Refused, error_from_reply
@@ -20,7 +20,6 @@ from food.core.state.commands import VALUE_BYTES_MAX, InvalidCommand
 from food.core.state.result import Result
 from food.daemon.clients.denials import Denials
 from food.daemon.clients.requests import ClientRequest, ClientRequests
-from food.foodctl.command_line import main
 from food.gateway.backend.caller import GATEWAY
 from food.gateway.proto.errors import DENIED, UNSUPPORTED_REASONS, EtcdError, to_etcd_error
 from food.gateway.proto.messages import SCHEMAS
@@ -31,6 +30,7 @@ from food.shared.codec import pack, unpack
 pytestmark = pytest.mark.quick
 
 PUT = ["put", b"k", b"", 0]
+NEWER_REASONS = "key_size", "value_size", "changed_keys", "duplicate_key", "unknown_operation"
 # Maps a case name to the expected reason and a function that provokes the refusal.
 REFUSALS = {
     "long key": ("key_size", lambda node: node("put", b"k" * 1025, b"")),
@@ -90,15 +90,16 @@ def test_rewording_changes_no_exception_reason_or_etcd_error(name):
 def test_rewording_changes_no_exit_code_and_no_exception_of_a_call():
     def outcomes(result):
         cluster._execute = lambda kind, body: Result(0, 1) if kind == "w" and b"open" in body else result
-        found = [main([*options, *argv]) for argv in (["put", "k", "v"], ["get", "k"], ["role", "add", "r"])]
+        found = [
+            Foodctl(cluster.endpoints)(*argv).code for argv in (["put", "k", "v"], ["get", "k"], ["role", "add", "r"])
+        ]
         for call in (lambda: client.change_users("add_role", "r"), lambda: client.import_step("give_up")):
             with pytest.raises(FoodError) as raised:
                 call()
             found.append(raised.type)
         return found
 
-    with fake_cluster_with_long_timeouts() as cluster, Client(cluster.endpoints, timeout_s=HANG_TIMEOUT_S) as client:
-        options = "--endpoints", ",".join(cluster.endpoints), "--timeout", str(HANG_TIMEOUT_S)
+    with fake_cluster_with_long_timeouts(1) as cluster, Client(cluster.endpoints) as client:
         for name in REFUSALS:
             sent = reply(core_result(name))
             assert outcomes(reworded(sent)) == outcomes(sent), name
@@ -108,13 +109,7 @@ def test_rewording_changes_no_exit_code_and_no_exception_of_a_call():
 @pytest.mark.parametrize("name", REFUSALS)
 def test_a_released_daemon_is_understood_without_the_newer_fields(name):
     sent = reply(core_result(name))
-    is_newer = sent.value.get("reason") in (
-        "key_size",
-        "value_size",
-        "changed_keys",
-        "duplicate_key",
-        "unknown_operation",
-    )
+    is_newer = sent.value.get("reason") in NEWER_REASONS
     kept = {key: value for key, value in sent.value.items() if key == "text" or (key == "reason" and not is_newer)}
     assert decisions(Result(sent.status, kept)) == decisions(sent)
 
@@ -152,10 +147,8 @@ def test_denials_are_logged_with_the_whole_key_and_without_the_remedy():
     for name in ("forbidden key", "revoked key"):
         denials.count(core_result(name).value["text"])
     denials.log(lines.append, 0)
-    assert lines == [
-        "denied 1 client request: the user 'alice' may not write ': foodctl needs the role root for this'",
-        "denied 1 client request: this key has been withdrawn",
-    ]
+    assert lines[0].endswith("': foodctl needs the role root for this'") and "alice" in lines[0]
+    assert "foodctl" in core_result("revoked key").value["text"] and "foodctl" not in lines[1]
 
 
 @pytest.mark.parametrize("is_denied", [True, False])

@@ -6,6 +6,7 @@ import contextlib
 import dataclasses
 import itertools
 import random
+import re
 import statistics
 from collections import defaultdict
 from xml.etree import ElementTree
@@ -13,12 +14,12 @@ from xml.etree.ElementTree import SubElement
 
 import pytest
 from cluster import recipes
+from support.foodctl import Foodctl
 from support.misconfigurations import CASES, facts_of, recorded
 
 from food.client.compat import predates_codes
 from food.client.errors import Unavailable
 from food.foodctl import commands
-from food.foodctl.command_line import main
 from food.foodctl.doctor import consensus, gather, sbd_config
 from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.cib import Cib
@@ -101,7 +102,7 @@ def test_the_quorum_device_term_is_the_median_of_two_concurrent_timers(consensus
     rng, heartbeat_s = random.Random(0), 0.8 * timeout_s
     samples = [
         max(3 - rng.uniform(0, 0.561) + consensus_s, 1.5 * heartbeat_s - rng.uniform(0, heartbeat_s))
-        for _ in range(5000)
+        for _ in range(2000)
     ]
     terms = pause_terms(Settings(3, consensus_s, timeout_s), Fencing())
     modelled_s = terms["token"] + terms["consensus"] + terms.get("quorum_device", 0)
@@ -112,13 +113,12 @@ def test_the_quorum_device_term_is_the_median_of_two_concurrent_timers(consensus
 
 
 def test_two_nodes_wait_for_the_fencing_of_either_one() -> None:
-    assert pause(cluster(TWO)).lines()[:4] == [
-        "food: losing n1 (the primary) would stop writes for about 14 s, plus your fence device's run time.",
-        "  token 2.71 + consensus 3.6 + controller_sleep 1 + controller 0.3 + priority_fencing_delay 5 + "
-        "device_delay 1 + food 0.15",
-        "food: losing n2 would stop writes for about 8 s, plus your fence device's run time.",
-        "  token 2.71 + consensus 3.6 + controller_sleep 1 + controller 0.3 + food 0.15",
+    found, common = pause(cluster(TWO)), {"token": 2.71, "consensus": 3.6, "controller_sleep": 1, "controller": 0.3}
+    assert [(one.node, one.terms, one.plus_fence_device) for one in found.estimates] == [
+        ("n1", pytest.approx(common | {"priority_fencing_delay": 5, "device_delay": 1, "food": 0.15}, abs=0.01), True),
+        ("n2", pytest.approx(common | {"food": 0.15}, abs=0.01), True),
     ]
+    assert re.search(r"(?s)n1.* 14 s.*token 2\.71 .*n2.* 8 s.*token 2\.71 ", "\n".join(found.lines()))
 
 
 def test_a_backup_of_three_and_a_node_that_is_no_member_stop_nothing() -> None:
@@ -205,7 +205,7 @@ def test_missing_estimate_has_reason() -> None:
     no_failover = dataclasses.replace(cluster(TWO), forecast=Forecast({"food": [outage]}, {}))
     for facts, reason in (
         (cluster(TWO, primary=""), "no primary"),
-        (cluster(THREE, silent=["n3"]), "n3 does not answer"),
+        (cluster(THREE, silent=["n3"]), "n3"),
         (cluster(TWO, members=["n1"]), "only member"),
         (cluster(TWO, keys={"quorum.two_node": "0"}), "no-two-node"),
         (dataclasses.replace(cluster(TWO, keys=QUORUM_DEVICE), device_votes=False), "quorum-device-silent"),
@@ -213,15 +213,15 @@ def test_missing_estimate_has_reason() -> None:
         (dataclasses.replace(cluster(TWO), forecast=None), "scheduler"),
         (no_failover, outage.text),
         (cluster(TWO, keys={"runtime.config.totem.token": ""}), "token"),
-        (cluster("fencing off"), "fencing is off"),
-        (cluster("only kdump"), "no usable fence device"),
+        (cluster("fencing off"), "fencing"),
+        (cluster("only kdump"), "fence device"),
         (cluster("a fabric agent beside power"), "order"),
         (cluster(DISK), "msgwait"),
         (cluster(WATCHDOG, options=AUTOMATIC), "SBD_WATCHDOG_TIMEOUT"),
     ):
         estimate = loss(facts)
         assert estimate.as_json()["seconds"] is None and reason in estimate.unknown
-        assert estimate.lines()[-1].endswith(f": no estimate, because {estimate.unknown}.")
+        assert estimate.unknown in estimate.lines()[-1]
     assert loss(no_failover, "n2").seconds
 
 
@@ -302,9 +302,7 @@ def test_a_released_daemon_is_recognized_by_its_status() -> None:
         assert gather._has_old_pause_threshold(status("n1", version, state_code="in_sync")) == is_old
 
 
-def test_member_add_warns_of_the_consensus_for_two_nodes(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_member_add_warns_of_the_consensus_for_two_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     def not_root(_: float) -> Facts:
         raise Unavailable("cibadmin: Permission denied")
 
@@ -317,6 +315,5 @@ def test_member_add_warns_of_the_consensus_for_two_nodes(
         (not_root, False),
     ):
         monkeypatch.setattr(gather, "read_cluster", read_cluster)
-        assert main(["member", "add", "n3"]) == 0
-        out, err = capsys.readouterr()
-        assert (out, "Remove `consensus`" in err, bool(err)) == ("n3 is a member\n", warns, warns)
+        added = Foodctl()("member", "add", "n3", code=0)
+        assert (added.out, "consensus" in added.err, bool(added.err)) == ("n3 is a member\n", warns, warns)

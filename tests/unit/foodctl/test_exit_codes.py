@@ -13,10 +13,10 @@ from unittest.mock import patch
 
 import pytest
 from support.fake_cluster import FakeCluster
+from support.foodctl import Foodctl
 from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S
-from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.client import Client
 from food.client.errors import PermissionDenied, Unavailable
@@ -25,22 +25,21 @@ from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.foodctl import __main__, bench, commands
 from food.foodctl.backups import commands as backup_commands
-from food.foodctl.command_line import main
 from food.shared.encryption_keys import KEY_BYTES, ClientKeys
 from food.shared.restore_leases import RESTORE_LEASES
 
 UNCHANGED, UNKNOWN = 3, 4
+foodctl = Foodctl()  # it finds the cluster by FOOD_ENDPOINTS
 
 
 @pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
-    with fake_cluster_with_long_timeouts(1) as cluster:
-        monkeypatch.setenv("FOOD_ENDPOINTS", cluster.endpoints[0])
-        monkeypatch.setattr(commands, "local_socket", str)
-        monkeypatch.setattr(commands, "request_keys", lambda *_: ClientKeys(bytes(KEY_BYTES), bytes(KEY_BYTES)))
-        monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)
-        reset(cluster, "")
-        yield cluster
+def cluster(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
+    monkeypatch.setenv("FOOD_ENDPOINTS", cluster.endpoints[0])
+    monkeypatch.setattr(commands, "local_socket", str)
+    monkeypatch.setattr(commands, "request_keys", lambda *_: ClientKeys(bytes(KEY_BYTES), bytes(KEY_BYTES)))
+    monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)
+    reset(cluster, "")
+    return cluster
 
 
 def reset(cluster: FakeCluster, contents: str) -> None:
@@ -80,7 +79,7 @@ def outages(cluster: FakeCluster, contents: str, words: list[str], error: type =
             patch.object(Client, "_run", failing(Client._run)),
             patch.object(backup_commands, "ClientPool", failing(backup_commands.ClientPool)),
         ):
-            code = main(words)
+            code = foodctl(*words).code
         yield code
         if next(requests) <= served:
             return
@@ -104,7 +103,7 @@ def test_exit_code_3_means_that_nothing_was_changed(
 ) -> None:
     reset(cluster, "keys")
     for kind in ("food", "etcd"):
-        assert main(["backup", "--format", kind, str(tmp_path / kind)]) == 0
+        foodctl("backup", "--format", kind, str(tmp_path / kind), code=0)
     codes = []
     for code in outages(cluster, contents, shlex.split(command.format(directory=tmp_path))):
         assert code != UNCHANGED or contents_of(cluster) == cluster.before, f"after {len(codes)} requests"
@@ -116,7 +115,7 @@ def test_exit_code_3_means_that_nothing_was_changed(
 def test_an_outage_between_two_benchmarks_is_not_reported_as_unchanged(cluster: FakeCluster) -> None:
     pools = [bench.ClientPool(cluster.endpoints, 1), Unavailable("the test refuses")]
     with patch.object(bench, "ClientPool", side_effect=pools):
-        assert main(["bench", "--clients", "1,1", "--seconds", "0.01"]) == UNKNOWN
+        foodctl("bench", "--clients", "1,1", "--seconds", "0.01", code=UNKNOWN)
 
 
 def test_a_deletion_that_is_refused_halfway_is_not_reported_as_refused(cluster: FakeCluster) -> None:
@@ -141,12 +140,12 @@ def test_a_failed_release_does_not_change_the_exit_code(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(Client, "_run", until_the_command_runs)
     monkeypatch.setattr(Lease, "remaining_s", property(lambda one: 1 if os.path.exists("lost") else remaining_s(one)))
-    assert main(["lock", "--ttl", "3600", "name", "sh", "-c", f"touch begun; {ending}"]) == code
+    foodctl("lock", "--ttl", "3600", "name", "sh", "-c", f"touch begun; {ending}", code=code)
 
 
 def test_ctrl_c_during_the_release_does_not_change_the_exit_code(cluster: FakeCluster) -> None:
     with patch.object(Term, "end", side_effect=KeyboardInterrupt):
-        assert main(["lock", "--ttl", "3600", "name", "sh", "-c", "exit 7"]) == 7
+        foodctl("lock", "--ttl", "3600", "name", "sh", "-c", "exit 7", code=7)
 
 
 def test_a_crash_is_not_reported_as_a_missing_key(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:

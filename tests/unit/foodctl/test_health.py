@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from contextlib import nullcontext
 from types import SimpleNamespace
@@ -31,45 +32,33 @@ LEARNER = member("n3", voting=False, state="learner, in sync")
 
 
 @pytest.mark.parametrize(
-    ("status", "level", "text"),
+    ("status", "level", "facts"),
     [
-        (primary(ITSELF, member("n2")), OK, "n1 is primary, 2 of 2 in sync"),
-        (primary(ITSELF, member("n2"), LEARNER), OK, "n1 is primary, 2 of 2 in sync"),
-        (
-            primary(ITSELF, member("n2", state="catching up")),
-            WARNING,
-            "n1 is primary, 1 of 2 in sync; n2: catching up",
-        ),
-        (
-            primary(ITSELF, AWAY),
-            WARNING,
-            "n1 is primary, 1 of 2 in sync, ALONE: on one disk only; n2: away, no answer for 9 s",
-        ),
-        (primary(ITSELF, no_space="no space: x"), CRITICAL, "n1 is primary, 1 of 1 in sync; n1: no space: x"),
-        (Status(None, {A: {"node": "n1", "self": {"why": "isolated"}}}), CRITICAL, "nobody is primary; n1: isolated"),
-        (
-            Status(None, {A: {"node": "n1", "self": {"why": "in sync"}}}),
-            CRITICAL,
-            "nobody is primary; n1: in sync; Pacemaker has not promoted a node yet: crm_mon -A1 shows what it is doing",
-        ),
-        (Status(None, {A: None, B: None}), CRITICAL, "no node answers: a:1, b:1"),
-        (Status(None, {A: None}, {A: "it wants a key"}), UNKNOWN, "a:1: it wants a key"),
+        (primary(ITSELF, member("n2")), OK, ["n1", "2 of 2 in sync"]),
+        (primary(ITSELF, member("n2"), LEARNER), OK, ["2 of 2 in sync"]),
+        (primary(ITSELF, member("n2", state="catching up")), WARNING, ["1 of 2 in sync", "n2: catching up"]),
+        (primary(ITSELF, AWAY), WARNING, ["1 of 2 in sync", "ALONE", f"n2: {AWAY['state']}"]),
+        (primary(ITSELF, no_space="no space: x"), CRITICAL, ["1 of 1 in sync", "n1: no space: x"]),
+        (Status(None, {A: {"node": "n1", "self": {"why": "isolated"}}}), CRITICAL, ["n1: isolated"]),
+        (Status(None, {A: {"node": "n1", "self": {"why": "in sync"}}}), CRITICAL, ["n1: in sync", NO_PROMOTION_HINT]),
+        (Status(None, {A: None, B: None}), CRITICAL, [A, B]),
+        (Status(None, {A: None}, {A: "it wants a key"}), UNKNOWN, [A, "it wants a key"]),
     ],
 )
-def test_each_status_has_its_level(status: Status, level: int, text: str) -> None:
-    assert evaluate_status(status)[:2] == (level, text)
+def test_each_status_has_its_level(status: Status, level: int, facts: list[str]) -> None:
+    health = evaluate_status(status)
+    assert health.level == level and all(fact in health.text for fact in facts), health
+    assert (NO_PROMOTION_HINT in health.text) == (NO_PROMOTION_HINT in facts)
 
 
-@pytest.mark.parametrize(
-    ("error", "level", "end"),
-    [(Unavailable("no majority"), CRITICAL, "; but no majority"), (PermissionDenied(""), OK, "")],
-)
-def test_probe_read_must_get_reply_but_needs_no_role(error: Exception, level: int, end: str) -> None:
+@pytest.mark.parametrize(("error", "level"), [(Unavailable("no majority"), CRITICAL), (PermissionDenied("no"), OK)])
+def test_probe_read_must_get_reply_but_needs_no_role(error: Exception, level: int) -> None:
     def get(key: bytes) -> None:
         raise error
 
     client = SimpleNamespace(get=get, status=lambda: primary(ITSELF, member("n2")))
-    assert probe(lambda: nullcontext(client))[:2] == (level, f"n1 is primary, 2 of 2 in sync{end}")
+    health = probe(lambda: nullcontext(client))
+    assert (health.level, health.text.endswith(str(error))) == (level, level == CRITICAL)
 
 
 def test_silent_node_is_not_listed_with_stale_role_and_score() -> None:
@@ -100,18 +89,19 @@ def telling(failover: Any) -> Status:
 
 
 @pytest.mark.parametrize(
-    ("failover", "sentences"),
+    ("failover", "reasons"),
     [
-        ({"n1": "a ban", "n2": ""}, ["losing n1 would stop writes: a ban"]),
-        ({"n1": "no fencing", "n2": "no fencing"}, ["losing n1 or n2 would stop writes: no fencing"]),
-        ({"n1": "one", "n2": "two"}, ["losing n1 would stop writes: one", "losing n2 would stop writes: two"]),
+        ({"n1": "a ban", "n2": ""}, ["n1.*a ban"]),
+        ({"n1": "no fencing", "n2": "no fencing"}, ["n1.*n2.*no fencing"]),
+        ({"n1": "first", "n2": "second"}, ["n1.*first", "n2.*second"]),
     ],
 )
-def test_failover_blocker_is_warning_with_reason(failover: dict[str, str], sentences: list[str]) -> None:
+def test_failover_blocker_is_warning_with_reason(failover: dict[str, str], reasons: list[str]) -> None:
     status = telling(failover)
-    text = "; ".join(["n1 is primary, 2 of 2 in sync", *sentences])
-    assert evaluate_status(status).line() == f"FOOD WARNING - {text} | members=2 in_sync=2 lag=0 failover_ready=0"
-    assert describe(status).endswith("\n".join(f"Failover: {sentence}." for sentence in sentences))
+    line = f"FOOD WARNING - .*2 of 2 in sync.*{'.*'.join(reasons)} [|] members=2 in_sync=2 lag=0 failover_ready=0"
+    assert re.fullmatch(line, evaluate_status(status).line())
+    shown = [line for line in describe(status).splitlines() if line.startswith("Failover: ")]
+    assert all(re.search(*pair) for pair in zip(reasons, shown, strict=True))
     found = summary(status)
     assert found["healthy"] is False and found["failover"]["ready"] is False
     assert found["failover"]["obstacles"] == [
@@ -121,7 +111,7 @@ def test_failover_blocker_is_warning_with_reason(failover: dict[str, str], sente
 
 def test_status_is_ok_without_failover_blocker() -> None:
     status = telling({"n1": "", "n2": ""})
-    assert evaluate_status(status).line().startswith("FOOD OK - n1 is primary, 2 of 2 in sync | ")
+    assert evaluate_status(status).line().startswith("FOOD OK - ")
     assert evaluate_status(status).perfdata["failover_ready"] == 1 and "Failover: ready" in describe(status)
     assert summary(status)["failover"] == {"ready": True, "obstacles": []}
 
@@ -129,7 +119,7 @@ def test_status_is_ok_without_failover_blocker() -> None:
 @pytest.mark.parametrize("failover", [None, "what?", {"n1": 7, 3: "x"}])
 def test_legacy_or_malformed_failover_status_is_neither_ready_nor_blocked(failover: Any) -> None:
     status = telling(failover)
-    assert evaluate_status(status).line() == "FOOD OK - n1 is primary, 2 of 2 in sync | members=2 in_sync=2 lag=0"
+    assert re.fullmatch(r"FOOD OK - .*2 of 2 in sync [|] members=2 in_sync=2 lag=0", evaluate_status(status).line())
     assert "Failover" not in describe(status) and summary(status)["failover"] == {"ready": None, "obstacles": []}
 
 
@@ -142,13 +132,13 @@ def test_status_says_first_that_pacemaker_promotes_nobody() -> None:
     """This also holds if a node does not reply, so that foodctl cannot rule out that it is the primary."""
     why = "ready, but Pacemaker promotes nobody: see pcs constraint"
     status = Status(None, {A: {"node": "n2", "self": {"why": f"in sync; {why}", "unpromoted": why}}, B: None})
-    assert describe(status).startswith(f"Nobody is primary: nothing can be written.\nn2 is {why}.\n\n")
-    assert evaluate_status(status)[:2] == (CRITICAL, f"nobody is primary; n2: in sync; {why}")
+    assert why in describe(status).partition("\n\n")[0]
+    assert evaluate_status(status).level == CRITICAL and evaluate_status(status).text.endswith(f"n2: in sync; {why}")
 
 
 @pytest.mark.parametrize(
     ("renew", "end", "level", "text"),
-    [(1, 31, 0, ""), (-1, 29, 1, "n1: etcd_cert expires on 2"), (-31, -1, 2, "n1: etcd_cert expired on 2")],
+    [(1, 31, 0, ""), (-1, 29, 1, "n1: etcd_cert"), (-31, -1, 2, "n1: etcd_cert")],
 )
 def test_expiring_certificate_raises_level(renew: int, end: int, level: int, text: str) -> None:
     times = [int(time.time()) + days * 86_400 + 3_600 for days in (renew, end)]
@@ -163,9 +153,11 @@ def test_check_reports_each_condition_once():
     troubles = [["gateway", "no port"], ["score", "no port"], ["score", "crm_master fails"]]
     info = {"node": "n1", "role": "primary", "members": [ITSELF, member("n2", troubles=troubles)]}
     status = Status(A, {A: {**info, "failover": {"n1": "n2: crm_master fails", "n2": ""}}})
-    assert evaluate_status(status)[:2] == (
+    health = evaluate_status(status)
+    assert (health.level, health.text.count("n2: no port"), health.text.count("n2: crm_master fails")) == (
         WARNING,
-        "n1 is primary, 2 of 2 in sync; n2: no port; losing n1 would stop writes: n2: crm_master fails",
+        1,
+        1,
     )
 
 

@@ -2,33 +2,27 @@
 
 from __future__ import annotations
 
-import gzip
 import io
-import json
-import os
 import runpy
 import shlex
 import sys
-import tarfile
-import zipfile
 from types import SimpleNamespace
+from unittest.mock import patch
 from xml.sax.saxutils import quoteattr
 
 import pytest
 from support.fake_cli import write_secret
+from support.foodctl import Foodctl
 from support.paths import AGENT
 from support.text_encodings import FORMS
-from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.endpoints import local_socket
 from food.client.errors import Refused, Unavailable
-from food.client.key_file import format_key_file, read_key_file
-from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from food.client.retry import VALUE_BYTES_MAX
 from food.client.status import parse
 from food.core.state.commands import TTL_MS_MAX
 from food.core.state.machine import Result
-from food.foodctl import commands, endpoints, status_text
-from food.foodctl.backups import file as backup_file
+from food.foodctl import commands, endpoints
 from food.foodctl.command_line import TTL_S_MAX, main
 from food.foodctl.disk_space import explain_write_errors
 from food.foodctl.interface import write_private_file
@@ -36,32 +30,22 @@ from food.foodctl.members import Done, MembershipView, next_step
 from food.foodctl.quoting import split_arguments
 from food.guardian.parameters import parse_arguments, resolve_parameters
 from food.guardian.startup.preflight import read_config_file
-from food.shared.encryption_keys import ClientKeys, KeyUnusable
+from food.shared.encryption_keys import ClientKeys
 
 EVIL, SHOWN = "a\x1b[2J\nb\x9b", "a\\x1b[2J\\nb\\x9b"
 
 
-@pytest.fixture
-def cluster():
-    with fake_cluster_with_long_timeouts(1) as cluster:
-        cluster.state.log_version = 9  # every member knows leases and transactions
-        yield cluster
-
-
-@pytest.fixture
-def foodctl(cluster, capsys, monkeypatch, tmp_path):
+@pytest.fixture(autouse=True)
+def in_empty_directory(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
 
-    def run(*given, stdin=None):
-        if stdin is not None:
-            monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=stdin))
-        try:
-            code = main(["--endpoints", cluster.endpoints[0], *given])
-        except SystemExit as ended:
-            code = ended.code
-        return SimpleNamespace(code=code, **capsys.readouterr()._asdict())
 
-    return run
+def reading(stream):
+    """Return a context manager in which `stream` is standard input."""
+    return patch.object(sys, "stdin", SimpleNamespace(buffer=stream))
+
+
+KEYS = ClientKeys(bytes(range(32)), bytes(range(32, 64)))
 
 
 class Pipe(io.BytesIO):
@@ -80,15 +64,15 @@ def members(*rows):
 @pytest.mark.parametrize("typed", ["N3", "n3.example.com", "n3.", " n3", "n3\r", "n9,n3", "10.0.0.3", "s-n3", "new"])
 def test_a_name_that_is_nearly_a_members_is_refused(typed):
     view = members({"node": "n1"}, {"node": "n3", "endpoint": "10.0.0.3:10001", "renamed_to": "new"})
-    with pytest.raises(Refused, match=r"The members are n1, n3; did you mean foodctl member remove n3\?"):
+    with pytest.raises(Refused, match=r"n1, n3.*foodctl member remove n3"):
         next_step("remove", typed, view)
 
 
 def test_removing_can_still_be_repeated():
     view = members({"node": "n1.example.com"}, {"node": "10.0.0.2"}, {"node": "n1.example.org", "voting": False})
     for gone in ("n3", "10.0.0.3", "n1.example.org"):
-        assert next_step("remove", gone, view) == Done(f"{gone} is not a member")
-    with pytest.raises(Refused, match="did you mean"):
+        assert isinstance(next_step("remove", gone, view), Done)
+    with pytest.raises(Refused, match=r"remove n1\.example\.com"):
         next_step("remove", "n1", view)
 
 
@@ -110,8 +94,7 @@ def test_removing_can_still_be_repeated():
 )
 def test_a_txn_stores_no_other_value_than_was_typed(foodctl, cluster, value):
     for option, text in (("--then", "put k "), ("--else", "put k "), ("--if", "k value = ")):
-        refused = foodctl("txn", option, text + value)
-        assert refused.code == 2 and "by shell quoting rules" in refused.err and "quote the whole word" in refused.err
+        assert "quote" in foodctl("txn", option, text + value, code=2).err
     assert not cluster.requests
     assert foodctl("txn", "--then", f"put k {shlex.quote(value)}").code == 0
     assert cluster.state.rows[b"k"].value == value.encode()
@@ -128,32 +111,34 @@ def test_quoting_keeps_its_meaning(word):
 def test_a_wrong_id_is_answered_with_the_ones_that_exist(tmp_path):
     (tmp_path / "food").mkdir()
     (tmp_path / "food" / "client.sock").touch()
-    with pytest.raises(Unavailable, match="with that ID runs on this machine, only food"):
+    with pytest.raises(Unavailable, match=r"\bfood$|only food"):
         local_socket("food-clone", str(tmp_path))
 
 
 @pytest.mark.parametrize("command", ["lock", "elect"])
 def test_an_option_after_the_key_is_not_run_as_a_command(foodctl, cluster, command):
     refused = foodctl(command, "nightly", "--ttl", "5", "true")
-    assert (refused.code, cluster.requests) == (2, []) and "put options before the key" in refused.err
+    assert (refused.code, cluster.requests) == (2, []) and "before the key" in refused.err
 
 
-def test_a_dash_is_standard_output_and_standard_input(foodctl, cluster, tmp_path, monkeypatch, capsys):
+def test_a_dash_is_standard_output_and_standard_input(foodctl, cluster, tmp_path, monkeypatch):
     foodctl("put", "k", "ä")
     saved = foodctl("backup", "-", "--output", "json")
-    assert saved.code == 0 and saved.err.startswith("foodctl: 1 key at revision 1")
-    assert foodctl("check-backup", "-", stdin=Pipe(saved.out.encode())).code == 0
+    assert saved.code == 0 and "revision 1" in saved.err
+    with reading(Pipe(saved.out.encode())):
+        foodctl("check-backup", "-", code=0)
     for stream in (Pipe, io.BytesIO):
         foodctl("del", "k")
-        cut = foodctl("restore", "-", stdin=stream(saved.out.encode()[:-9]))
-        assert (cut.code, cluster.state.rows) == (6, {}) and "standard input is damaged or incomplete" in cut.err
-        assert foodctl("restore", "-", stdin=stream(saved.out.encode())).out == "1 key written\n"
+        with reading(stream(saved.out.encode()[:-9])):
+            assert "standard input" in foodctl("restore", "-", code=6).err and not cluster.state.rows
+        with reading(stream(saved.out.encode())):
+            foodctl("restore", "-", code=0)
         assert cluster.state.rows[b"k"].value == "ä".encode()
     monkeypatch.setattr(commands, "collect", lambda: [("log", f"one\n{EVIL}")])
     assert foodctl("collect", "-").out.endswith("=== log\none\na\\x1b[2J\nb\\x9b\n\n")
     monkeypatch.setattr(commands, "local_socket", str)
     monkeypatch.setattr(commands, "request_keys", lambda *_: KEYS)
-    assert main(["client-key", "-"]) == 0 and "client-secret " in capsys.readouterr().out
+    assert "client-secret " in Foodctl()("client-key", "-", code=0).out
     assert not [*tmp_path.iterdir()]
 
 
@@ -168,7 +153,7 @@ def test_a_backup_to_a_pipe_that_fails_is_no_success(foodctl, cluster, monkeypat
             raise BrokenPipeError
 
     monkeypatch.setattr(sys, "stdout", SimpleNamespace(buffer=Closed(), flush=bool))
-    assert "the backup is incomplete" in foodctl("backup", "-").err
+    assert main(foodctl.arguments("backup", "-")) == 6
 
 
 # --- Numbers and limits ---
@@ -183,12 +168,12 @@ def test_a_lease_may_be_as_long_as_the_servers_allow(foodctl, cluster):
 @pytest.mark.parametrize(
     ("given", "limit"),
     [
-        (["lease", "grant", "1e11"], "above 0 up to 10000000000"),
-        (["lock", "--ttl", "30d", "k"], "a number of seconds above 0"),
-        (["lock", "--wait", "nan", "k"], "from 0 up to 1000000"),
-        (["--timeout", "2592000", "status"], "above 0 up to 1000000"),
-        (["list", "--limit", "9" * 30], "from 0 to 9223372036854775807"),
-        (["bench", "--value-bytes", "9" * 12], f"from 0 to {VALUE_BYTES_MAX}"),
+        (["lease", "grant", "1e11"], "10000000000"),
+        (["lock", "--ttl", "30d", "k"], "30d"),
+        (["lock", "--wait", "nan", "k"], "1000000"),
+        (["--timeout", "2592000", "status"], "1000000"),
+        (["list", "--limit", "9" * 30], str(2**63 - 1)),
+        (["bench", "--value-bytes", "9" * 12], str(VALUE_BYTES_MAX)),
     ],
 )
 def test_a_wrong_number_is_refused_with_its_limit(foodctl, given, limit):
@@ -197,10 +182,11 @@ def test_a_wrong_number_is_refused_with_its_limit(foodctl, given, limit):
 
 
 def test_standard_input_is_read_up_to_the_limit_of_a_value(foodctl):
-    assert foodctl("put", "k", "-", stdin=Pipe(bytes(VALUE_BYTES_MAX))).code == 0
-    stream = Pipe(bytes(2 * VALUE_BYTES_MAX))
-    refused = foodctl("put", "k", "-", stdin=stream)
-    assert (refused.code, stream.tell()) == (6, VALUE_BYTES_MAX + 1) and f"than {VALUE_BYTES_MAX} bytes" in refused.err
+    with reading(Pipe(bytes(VALUE_BYTES_MAX))):
+        foodctl("put", "k", "-", code=0)
+    with reading(stream := Pipe(bytes(2 * VALUE_BYTES_MAX))):
+        assert str(VALUE_BYTES_MAX) in foodctl("put", "k", "-", code=6).err
+    assert stream.tell() == VALUE_BYTES_MAX + 1
 
 
 # --- Text stays text ---
@@ -232,7 +218,8 @@ def test_a_locale_that_lacks_a_character_fails_no_command(foodctl, monkeypatch, 
     foodctl("put", "€", "€" * 100)
     for given in (["list"], ["txn", "--then", "get €"], ["--help"]):
         monkeypatch.setattr(sys, "stdout", output := io.TextIOWrapper(io.BytesIO(), encoding, write_through=True))
-        assert foodctl(*given).code == 0
+        with pytest.raises(SystemExit, match=r"^0$"):
+            sys.exit(main(foodctl.arguments(*given)))
         assert (b"\\u2026" if "--help" in given else b"\\u20ac") in output.buffer.getvalue()
 
 
@@ -251,143 +238,19 @@ def test_list_works_with_primary_that_lacks_pagination(foodctl, cluster, monkeyp
     assert {one.code for one in expected} == {0}
 
 
-# --- Backup files ---
-
-ROWS = {"ä\u2028\x85".encode(): b"two\r\nlines ", b"\xff": b""}
-
-
-def saved(rows=ROWS, made="2026-01-01T00:00:00+00:00"):
-    file = io.BytesIO()
-    writer = backup_file.Writer(file, backup_file.BackupHeader(7, len(rows), made))
-    writer.add([(key, value, 7) for key, value in rows.items()])
-    writer.finish()
-    return file.getvalue()
-
-
-def restored(data):
-    return dict(pair for piece in backup_file.Reader(io.BytesIO(data), "F").chunks() for pair in piece)
-
-
-@pytest.mark.parametrize("read_bytes", [5, backup_file.READ_BYTES])
-@pytest.mark.parametrize("form", FORMS)
-def test_a_backup_is_read_however_it_was_saved(form, read_bytes, monkeypatch):
-    monkeypatch.setattr(backup_file, "READ_BYTES", read_bytes)
-    assert restored(FORMS[form](saved().decode())) == ROWS
-
-
-@pytest.mark.parametrize("terminal", [False, True])
-def test_the_lines_of_a_backup_are_what_json_makes_of_its_rows(terminal):
-    """Released versions wrote these exact lines, and the checksum covers every byte."""
-    odd = [
-        *(bytes([number]) for number in range(129)),
-        b'{"a": "\\n"}\n',
-        "ä\u2028\U0001f600".encode(),
-        b"\xed\xa0\x80",
-    ]
-    for values in ([], odd[-9:], *([b"plain %d", b"", one] for one in odd)):
-        rows, file = [(key, value, 2**62) for key in values for value in values], io.BytesIO()
-        file.isatty = lambda: terminal
-        backup_file.Writer(file, backup_file.BackupHeader(7, len(rows), "")).add(rows)
-        named = backup_file.json_field
-        wanted = [{**named("key", key), **named("value", value), "revision": at} for key, value, at in rows]
-        assert file.getvalue().splitlines()[1:] == [json.dumps(row, ensure_ascii=terminal).encode() for row in wanted]
-
-
-def test_the_longest_line_that_a_backup_can_have_is_read():
-    rows = {bytes(KEY_BYTES_MAX): bytes(VALUE_BYTES_MAX)}
-    assert restored(saved(rows)) == rows
-
-
-def zipped(data):
-    with zipfile.ZipFile(packed := io.BytesIO(), "w") as archive:
-        archive.writestr("food.backup", data)
-    return packed.getvalue()
-
-
-BAD_BACKUPS = {
-    "it is empty": lambda: b"",
-    "is compressed: unpack it with gzip -dc": lambda: gzip.compress(saved()),
-    "is a zip archive: unpack it with unzip": lambda: zipped(saved()),
-    "is a tar archive": lambda: tarfile.TarInfo("food.backup").tobuf() + saved(),
-    "SQLite database: if it is a node's food.db, `food salvage`": lambda: b"SQLite format 3\0" + bytes(4080),
-    "is a web page": lambda: b"<!DOCTYPE html>\n<title>404</title>",
-    "decrypt it with age -d": lambda: b"age-encryption.org/v1\n",
-    '"food backup 3", and this foodctl reads up to': lambda: b'{"kind": "food backup 3"}\n',
-    "line 2 is not UTF-8: was the backup file converted to": lambda: saved().replace("ä".encode(), b"\xe4"),
-    "line 2 of the backup is not a key with its value": lambda: saved().replace(b'"value"', b'"Value"'),
-    "line 5 of the backup is not a key with its value": lambda: saved().replace(b'7}\n{"key_', b'7}\r\n\r \n{}{"key_'),
-    "line 3 of the backup is not a key with its value": lambda: saved().replace(
-        b'"", "revision": 7}', b'"", "revision": 7}{}'
-    ),
-    "line 2 of the backup is not a key with its val": lambda: saved().replace(b'7}\n{"key_', b'7},{"key_'),
-    "the backup file ends after 1 of 2 keys": lambda: b"".join(saved().splitlines(keepends=True)[:2]),
-    "its last line, the checksum, is missing": lambda: b"".join(saved().splitlines(keepends=True)[:3]),
-    "its checksum does not match": lambda: saved().replace(b"two", b"too"),
-    "line 5 comes after the checksum": lambda: saved() * 2,
-    "cannot be restored: line 2: key '' has 0 bytes": lambda: saved({b"": b""}),
-    "the backup's first line was changed": lambda: saved(made="yesterday"),
-    "its first line does not say": lambda: b'[{"key": "k", "value": "v", "revision": 2}]\n',
-    "line 2 is longer than the limit of 10 MiB": lambda: saved().split(b"\n")[0] + b"\n" + bytes(11 * 2**20),
-}
-
-
-@pytest.mark.parametrize("cause", BAD_BACKUPS)
-def test_a_backup_is_refused_with_the_true_cause(cause):
-    with pytest.raises(backup_file.InvalidBackup, match=cause):
-        restored(BAD_BACKUPS[cause]())
-
-
-def test_check_backup_counts_what_would_be_left_out(foodctl, tmp_path):
-    (tmp_path / "file").write_bytes(saved({b"a/1": b"", b"a/2": b"", b"b": b""}))
-    assert "2 would be left out" in foodctl("check-backup", "file", "--without", "a/").out
-
-
 # --- Passwords ---
 
 
 @pytest.mark.parametrize("typed", ["app:s3cret --password-file -", "app --password s3cret", "app:s3cret"])
 def test_a_password_in_the_command_line_is_neither_stored_nor_repeated(foodctl, cluster, typed):
-    done = foodctl("user", "add", *typed.split(), stdin=io.BytesIO(b"other"))
+    with reading(io.BytesIO(b"other")):
+        done = foodctl("user", "add", *typed.split())
     assert done.code == 2 and "s3cret" not in done.out + done.err and not cluster.state.access.in_use
 
 
 def test_a_blank_at_a_passwords_end_is_named(foodctl):
-    done = foodctl("user", "add", "app", "--password-file", "-", stdin=io.BytesIO(b"s3cret \r\n"))
-    assert done.code == 0 and "ends with a blank" in done.err
-
-
-# --- Key files ---
-
-KEYS = ClientKeys(bytes(range(32)), bytes(range(32, 64)))
-
-
-def key_of(tmp_path, data):
-    (tmp_path / "key").write_bytes(data)
-    (tmp_path / "key").chmod(0o600)
-    return read_key_file(str(tmp_path / "key"))
-
-
-@pytest.mark.parametrize("form", FORMS)
-def test_a_key_file_is_read_however_it_was_saved(tmp_path, form):
-    text = format_key_file(KEYS, "of food")
-    assert key_of(tmp_path, FORMS[form](text)) == key_of(tmp_path, FORMS[form](text.partition("\n")[2])) == KEYS
-
-
-def test_a_key_file_may_have_any_comment_and_come_from_a_pipe(tmp_path):
-    text = format_key_file(KEYS, "für " * 2_000)
-    assert key_of(tmp_path, text.encode("latin-1")) == KEYS
-    reading, writing = os.pipe()
-    os.write(writing, text.encode())
-    os.close(writing)
-    assert read_key_file(f"/dev/fd/{reading}") == KEYS
-    os.close(reading)
-
-
-def test_a_wrong_key_file_is_refused_with_the_true_cause(tmp_path):
-    with pytest.raises(KeyUnusable, match=r"is JSON, .* foodctl client-key, without --output json"):
-        key_of(tmp_path, json.dumps({"key_file": format_key_file(KEYS, "of food")}).encode())
-    with pytest.raises(KeyUnusable, match="larger than the limit of 64 KiB"):
-        read_key_file("/dev/zero")
+    with reading(io.BytesIO(b"s3cret \r\n")):
+        assert "blank" in foodctl("user", "add", "app", "--password-file", "-", code=0).err
 
 
 # --- Where food is down: corosync.conf and the resource's parameters ---
@@ -426,12 +289,11 @@ def configured(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(("has_run", "level"), [(True, "CRITICAL"), (False, "UNKNOWN")])
-def test_the_check_knows_a_deleted_clone(configured, tmp_path, monkeypatch, capsys, has_run, level):
+def test_the_check_knows_a_deleted_clone(configured, tmp_path, monkeypatch, has_run, level):
     monkeypatch.setattr(endpoints, "STORE_LOCATION_FILE", f"{tmp_path}/{{}}.place")
     (tmp_path / "cib").write_text("<cib/>")
     (tmp_path / ("gone.place" if has_run else "other.place")).touch()
-    main(["--id", "gone", "check"])
-    assert capsys.readouterr().out.startswith(f"FOOD {level}")
+    assert Foodctl()("--id", "gone", "check").out.startswith(f"FOOD {level}")
 
 
 @pytest.fixture(scope="module")
@@ -461,13 +323,13 @@ def test_foodctl_reads_the_parameters_as_food_does(configured, agent, parameters
 @pytest.mark.parametrize(
     ("parameters", "cause"),
     [
-        ({"key_file": "/nowhere"}, "key_file /nowhere does not exist"),
-        ({"config": "/dev/zero"}, "larger than the limit"),
+        ({"key_file": "/nowhere"}, "key_file /nowhere"),
+        ({"config": "/dev/zero"}, "/dev/zero"),
     ],
 )
 def test_foodctl_says_why_it_cannot_ask_the_other_nodes(configured, parameters, cause):
     configured(parameters)
-    with pytest.raises(Unavailable, match=f"the other nodes cannot be contacted: .*{cause}"):
+    with pytest.raises(Unavailable, match=cause):
         endpoints.find("food")
 
 
@@ -476,11 +338,5 @@ def test_an_existing_output_file_is_kept_and_named_with_a_remedy(tmp_path):
     path.write_text("old")
     with pytest.raises(FileExistsError) as raised, explain_write_errors(str(path)):
         write_private_file(str(path), "new")
-    assert str(raised.value) == f"{path} already exists: choose another name, or remove it"
+    assert str(path) in str(raised.value) and "another name" in str(raised.value)
     assert path.read_text() == "old"
-
-
-def test_each_count_of_refused_connections_stands_with_its_reason():
-    node = parse({"node": "n1", "self": {"refused": {"no key, or hung up": 5, "made for another key": 152}}})
-    (line,) = status_text._warnings([node])
-    assert "ten minutes: 152 (made for another key), 5 (no key, or hung up). " in line

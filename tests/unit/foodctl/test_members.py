@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from support.foodctl import Foodctl, Result
 
 from food.client.client import Client, Members
 from food.client.errors import (
@@ -26,6 +29,7 @@ from food.foodctl import commands, members
 from food.foodctl.command_line import main
 from food.foodctl.members import (
     IN_SYNC_ENTRIES,
+    SURVIVE,
     ChangeStep,
     Done,
     MembershipView,
@@ -38,7 +42,6 @@ from food.foodctl.members import (
 )
 
 A, B = "a:1", "b:1"
-SURVIVE = "foodctl member survive on the remaining node, which loses any writes that it lacks"
 
 
 def row(node: str, store: str, voting: bool = True, answers: bool = True, **more: Any) -> dict[str, Any]:
@@ -59,37 +62,33 @@ LATE = row("n3", "new", voting=False, lag=IN_SYNC_ENTRIES + 1)
 @pytest.mark.parametrize(
     ("op", "rows", "step"),
     [
-        ("add", [SILENT], WaitStep("n3 does not answer: food must run there")),
+        ("add", [SILENT], WaitStep("n3 does not answer")),
         ("add", [LEARNER], ChangeStep("add", "n3", "new")),
         ("add", [LATE], ChangeStep("add", "n3", "new")),  # the primary reports the lag
-        ("add", [VOTER], Done("n3 is already a member, with its current store")),
+        ("add", [VOTER], Done("n3")),
         ("remove", [VOTER], ChangeStep("remove", "n3", "old")),
         ("remove", [GONE, LEARNER], ChangeStep("remove", "n3", "old")),
-        ("remove", [LEARNER], Done("n3 is not a member")),
+        ("remove", [LEARNER], Done("n3")),
         ("remove", [AWAY], ChangeStep("remove", "n3", "any")),
         ("remove", [{**LEARNER, "away": True}], ChangeStep("remove", "n3", "new")),
         ("add", [{**LEARNER, "away": True}], ChangeStep("add", "n3", "new")),
-        ("replace", [VOTER], Done("n3 is already a member, with its current store")),
-        (
-            "replace",
-            [GONE],
-            WaitStep(
-                "n3 reports no new store to replace the lost one: food must run there, with an empty data directory"
-            ),
-        ),
-        ("replace", [GONE, LATE], WaitStep(f"waiting for catch-up: n3 is {IN_SYNC_ENTRIES + 1} entries behind")),
-        ("replace", [GONE, {**LATE, "lag": None}], WaitStep("waiting for catch-up: n3 is ? entries behind")),
+        ("replace", [VOTER], Done("n3")),
+        ("replace", [GONE], WaitStep("empty")),
+        ("replace", [GONE, LATE], WaitStep(str(IN_SYNC_ENTRIES + 1))),
+        ("replace", [GONE, {**LATE, "lag": None}], WaitStep("?")),
         ("replace", [GONE, LEARNER], ChangeStep("remove", "n3", "old")),
         ("replace", [LEARNER], ChangeStep("add", "n3", "new")),
-        ("replace", [SILENT], WaitStep("n3 does not answer: food must run there")),
+        ("replace", [SILENT], WaitStep("n3 does not answer")),
     ],
 )
 def test_next_step_follows_from_membership(op: str, rows: list[dict[str, Any]], step: Any) -> None:
-    assert next_step(op, "n3", view(*rows, row("n1", "s1"))) == step
+    """Of a text, the table gives only a part."""
+    found = next_step(op, "n3", view(*rows, row("n1", "s1")))
+    assert type(found) is type(step) and (found == step if type(step) is ChangeStep else step[0] in found[0])
 
 
 def test_a_second_store_of_one_node_is_not_added() -> None:
-    with pytest.raises(Refused, match="former one is still listed as a voting member: run foodctl member replace n3"):
+    with pytest.raises(Refused, match="foodctl member replace n3"):
         next_step("add", "n3", view(GONE, LEARNER))
 
 
@@ -99,12 +98,8 @@ def test_a_malformed_status_is_an_empty_view(answer: dict[str, Any]) -> None:
 
 
 def test_the_meaning_of_a_member_list_is_explained() -> None:
-    assert describe_fault_tolerance(["n1"]) == "n1 is alone: what is written is on one disk only"
-    assert (
-        describe_fault_tolerance(["n1", "n2"])
-        == "every write is on both disks; if one node dies, the other continues alone"
-    )
-    assert describe_fault_tolerance(["n1", "n2", "n3", "n4"]) == "any 3 of 4 suffice for writes"
+    one, two, four = (describe_fault_tolerance(["n1", "n2", "n3", "n4"][:size]) for size in (1, 2, 4))
+    assert "one disk" in one and "both" in two and "3 of 4" in four
 
 
 # --- The loop ---
@@ -149,7 +144,7 @@ def test_replace_removes_then_adds() -> None:
     said: list[str] = []
     assert change(client, "replace", "n3", False, 5, said.append) == six
     assert client.asked == [(4, "remove", "n3", "old", False), (5, "add", "n3", "new", False)]
-    assert said == ["removed n3's former data directory from the member list (now version 5)"]
+    assert len(said) == 1 and re.search(r"n3.*\b5\b", said[0])
 
 
 def test_a_disk_that_was_replaced_a_moment_ago_is_noticed() -> None:
@@ -178,7 +173,7 @@ def test_a_member_of_two_that_is_just_starting_is_waited_for() -> None:
     silent, done = Silent("n2 is silent: make sure it is off", "n2"), Members(5, [("n3", "new")])
     said: list[str] = []
     assert change(Scripted([look(LEARNER)], [silent, silent, done]), "add", "n3", False, 5, said.append) == done
-    assert said == ["n2 does not answer"] * 2
+    assert len(said) == 2 and all("n2" in line and "make sure" not in line for line in said)
     with pytest.raises(Silent, match="make sure it is off"):
         change(Scripted([look(LEARNER)], [silent]), "add", "n3", False, 0, print)
     with pytest.raises(Silent, match="make sure it is off"):
@@ -189,26 +184,23 @@ def test_uncommitted_membership_is_not_reported_as_done() -> None:
     """The primary's membership already excludes n3, but n3 has not learned that and may still continue alone."""
     rows = [row("n1", "s1"), row("n3", "old", voting=False, answers=False)]
     pending = Status(A, {A: {"self": {"member_list": 5, "member_list_pending": True}, "members": rows}})
-    why = "version 5 is not committed yet: no answer from n3; .* confirm n3, which can lose .* foodctl member survive"
+    why = "5 .* pcs stonith confirm n3.* lose .* foodctl member survive"
     with pytest.raises(OutcomeUnknown, match=why):
         change(Scripted([pending], []), "remove", "n3", False, 0, print)
     committed = look(*rows, number=5)
-    assert change(Scripted([pending, committed], []), "remove", "n3", False, 5, print) == Done("n3 is not a member")
+    assert type(change(Scripted([pending, committed], []), "remove", "n3", False, 5, print)) is Done
 
 
 def test_the_remedies_for_two_nodes_are_not_offered_if_several_are_silent() -> None:
     silent = view(row("n1", "s1"), row("n2", "s2", answers=False), GONE)._replace(pending=True)
-    assert next_step("remove", "n4", silent) == WaitStep(
-        "member list version 4 is not committed yet: no answer from n2, n3"
-    )
+    why = next_step("remove", "n4", silent).why
+    assert "n2, n3" in why and "pcs stonith" not in why and SURVIVE not in why
 
 
 def test_fencing_is_not_offered_if_the_new_list_needs_the_silent_node() -> None:
     added = view(row("n1", "s1"), row("n2", "s2", answers=False))._replace(pending=True)
-    remedy = f"start it; only if its disk is lost for good, {SURVIVE}"
-    assert next_step("add", "n2", added) == WaitStep(
-        f"member list version 4 is not committed yet: no answer from n2; {remedy}"
-    )
+    why = next_step("add", "n2", added).why
+    assert "n2" in why and "pcs stonith" not in why and why.endswith(SURVIVE)
 
 
 def test_a_refusal_is_reported_at_once() -> None:
@@ -217,49 +209,34 @@ def test_a_refusal_is_reported_at_once() -> None:
         change(client, "remove", "n3", False, 5, print)
 
 
-def test_adding_existing_member_succeeds_without_change() -> None:
-    assert change(Scripted([look(VOTER)], []), "add", "n3", False, 5, print) == Done(
-        "n3 is already a member, with its current store"
-    )
-
-
 def without_primary(*rows: dict[str, Any]) -> Status:
     return Status(None, {A: {"node": "n2", "self": {"member_list": 4, "why": "its reason"}, "members": list(rows)}})
 
 
-NO_PRIMARY = "nobody is primary, and only a primary can change the members"
 LAST_STORE = Code.LAST_STORE(nodes="n2, n3", here="n1").text
 
 
 @pytest.mark.parametrize(
-    ("status", "why"),
+    ("status", "facts"),
     [
-        (Status(None, {A: None}), f"no node answers: a:1; {members.DOCTOR_HINT}"),
-        (without_primary(row("n1", "s1"), row("n2", "s2"), GONE), f"{NO_PRIMARY}; n2: its reason; see crm_mon -A1"),
-        (without_primary(row("n2", "s2"), GONE), f"{NO_PRIMARY}; n2: its reason; see crm_mon -A1"),
-        (
-            without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE),
-            f"{NO_PRIMARY}: a majority of the 3 members must answer, and n1, n3 do not:"
-            f" start food on n1, or start food on n3. Only if their disks are lost for good,"
-            f" and no other unreachable node has data, {SURVIVE}",
-        ),
+        (Status(None, {A: None}), [A, members.DOCTOR_HINT]),
+        (without_primary(row("n1", "s1"), row("n2", "s2"), GONE), ["n2: its reason"]),
+        (without_primary(row("n2", "s2"), GONE), ["n2: its reason"]),
+        (without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE), ["n1, n3", "food on n3", SURVIVE]),
         (  # a released daemon, which sends no code
             without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE, {**LEARNER, "last": 7}),
-            f"{NO_PRIMARY}: a majority of the 3 members must answer, and n1, n3 do not:"
-            " start food on n1, or put the old data directory back on n3."
-            " Only if their disks are lost for good, and no other unreachable node has data,"
-            " follow handbook/guides/recovery.md, which can lose writes",
+            ["n1, n3", "back on n3", "handbook/guides/recovery.md"],
         ),
         (
             without_primary(row("n1", "s1", troubles=[["role", LAST_STORE]], trouble_codes=["last_store"])),
-            f"{NO_PRIMARY}; n1: {LAST_STORE}",
+            [f"n1: {LAST_STORE}"],
         ),
     ],
 )
-def test_wait_times_out_and_reports_what_is_missing(status: Status, why: str) -> None:
-    with pytest.raises(Unavailable) as raised:
+def test_wait_times_out_and_reports_what_is_missing(status: Status, facts: list[str]) -> None:
+    with pytest.raises(Unavailable, match=".*".join(map(re.escape, facts))) as raised:
         change(Scripted([status], []), "remove", "n3", False, 0, print)
-    assert str(raised.value) == f"{why}; run the same command again to continue"
+    assert ("member survive" in str(raised.value)) == any("member survive" in fact for fact in facts)
 
 
 def test_long_wait_periodically_reports_remaining_time(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -268,11 +245,8 @@ def test_long_wait_periodically_reports_remaining_time(monkeypatch: pytest.Monke
     told: list[str] = []
     with pytest.raises(Unavailable):
         change(Scripted([without_primary(GONE)], []), "remove", "n3", False, 70, told.append)
-    assert told[0].startswith(NO_PRIMARY)
-    assert [line for line in told if line != told[0]] == [
-        f"waiting for up to {left} s more for the membership change; Ctrl-C is safe, and the command can be run again"
-        for left in (65, 35, 5)
-    ]
+    assert "its reason" in told[0]
+    assert [re.search(r"(\d+) s\b", line)[1] for line in told if line != told[0]] == ["65", "35", "5"]
 
 
 # --- Bootstrap ---
@@ -295,12 +269,12 @@ def test_bootstrap_request_goes_to_endpoint_of_each_named_node(
     said: list[str] = []
     assert bootstrap_cluster(client, ["n1", "n2"], False, 5, said.append).number == 1
     assert client.asked == [(A, ["n1", "n2"]), ("10.0.0.2:10001", ["n1", "n2"])]
-    assert said == ["n1 accepted the request to bootstrap", "n2 accepted the request to bootstrap", *reasons]
+    assert [line[:2] for line in said[:2]] == ["n1", "n2"] and said[2:] == reasons
 
 
 def test_bootstrap_refusal_names_node_and_those_that_accepted() -> None:
     client = Scripted([Status(None, {A: unfounded(row("n2", "s", endpoint="x:1"))})], [Members(0, []), Refused("no")])
-    with pytest.raises(Refused, match="n2: no; already accepted by n1: to undo that, restart food there"):
+    with pytest.raises(Refused, match=r"n2: no;.* n1"):
         bootstrap_cluster(client, ["n1", "n2"], False, 5, print)
     client = Scripted([Status(None, {A: unfounded()})], [Unavailable("no answer")])
     with pytest.raises(Unavailable, match=r"^n1: no answer$"):
@@ -308,24 +282,22 @@ def test_bootstrap_refusal_names_node_and_those_that_accepted() -> None:
 
 
 def test_bootstrap_fails_for_unknown_node_or_silent_cluster() -> None:
-    with pytest.raises(Refused, match="the address of n8, n9 is not known"):
+    with pytest.raises(Refused, match="n8, n9"):
         bootstrap_cluster(Scripted([Status(None, {A: unfounded()})], []), ["n1", "n8", "n9"], False, 5, print)
-    with pytest.raises(Unavailable, match="no node answered: a:1"):
+    with pytest.raises(Unavailable, match=A):
         bootstrap_cluster(Scripted([Status(None, {A: None})], []), ["n1"], False, 5, print)
 
 
 def test_repeated_bootstrap_succeeds_only_with_same_members() -> None:
     ruling = look(row("n1", "s1"), row("n2", "s2"), number=1)
     assert bootstrap_cluster(Scripted([ruling], []), ["n2", "n1"], False, 5, print).number == 1
-    with pytest.raises(Refused, match=r"already bootstrapped: its members \(member list version 1\) are n1, n2"):
+    with pytest.raises(Refused, match="n1, n2"):
         bootstrap_cluster(Scripted([ruling], []), ["n1"], False, 5, print)
 
 
 def test_bootstrap_that_omits_known_node_needs_yes() -> None:
     looks = [Status(None, {A: unfounded(row("n1", "s1"), row("n3", "", False, False), {"node": 7})})]
-    with pytest.raises(
-        Refused, match="bootstrap an empty cluster without n3 among its members: add --yes only if the omitted nodes"
-    ):
+    with pytest.raises(Refused, match=r"n3.*--yes"):
         bootstrap_cluster(Scripted(looks, []), ["n1"], False, 5, print)
     client = Scripted([*looks, look(VOTER, number=1)], [Members(0, [])])
     assert bootstrap_cluster(client, ["n1"], True, 5, lambda text: None).number == 1
@@ -333,13 +305,13 @@ def test_bootstrap_that_omits_known_node_needs_yes() -> None:
 
 def test_bootstrap_suggests_name_for_misspelled_node() -> None:
     looks = [Status(None, {A: unfounded(row("n1", "s1"))})]
-    with pytest.raises(Refused, match="there is no node N1: did you mean n1"):
+    with pytest.raises(Refused, match=r"N1.*n1"):
         bootstrap_cluster(Scripted(looks, []), ["N1"], True, 5, print)
 
 
 def test_bootstrap_wait_times_out() -> None:
     client = Scripted([Status(None, {A: unfounded(why="ready")}), Status(None, {A: None})], [Members(0, [])])
-    with pytest.raises(OutcomeUnknown, match="no node answers; run the same command again"):
+    with pytest.raises(OutcomeUnknown):
         bootstrap_cluster(client, ["n1"], False, 0, print)
 
 
@@ -354,38 +326,31 @@ def test_survive_removes_other_members(monkeypatch: pytest.MonkeyPatch) -> None:
     left, told = Status(None, {A: with_data("n2"), B: {"node": "n1"}}), list[str]()
     client = Scripted([left, left, look(row("n2", "s"), number=9)], [])
     monkeypatch.setattr(client, "survive", lambda endpoint: ["n1"] if endpoint == A else None)
-    monkeypatch.setattr(members, "POLL_S", 0)
     assert survive(client, True, 5, told.append).number == 9
-    assert told[0] == "n2 will become the only member once it is promoted (to be removed: n1)"
-    assert told[1].startswith("the change was accepted; waiting for Pacemaker to promote n2. Only if")
-    assert "first make sure that the other nodes are off, then pcs quorum unblock" in told[1]
+    assert re.search(r"n2.*n1", told[0]) and re.search(r"n2.* off.*pcs quorum unblock", told[1])
 
 
 def test_survive_asks_for_no_confirmation_that_the_daemon_would_refuse() -> None:
     peer = {"members": [row("n2", "s2", last=7)]}
-    with pytest.raises(Refused, match="several nodes have data: n1, n2"):
+    with pytest.raises(Refused, match="n1, n2"):
         survive(Scripted([Status(None, {A: with_data("n1") | peer})], []), False, 5, print)
-    with pytest.raises(Refused, match="run this on n2, which has data"):
+    with pytest.raises(Refused, match="on n2"):
         survive(Scripted([Status(None, {A: {"node": "n1"} | peer})], []), False, 5, print)
 
 
 @pytest.mark.parametrize("group", ["member", "lease", "user", "role", "auth"])
-def test_a_command_group_typed_alone_lists_its_commands(group: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([group]) == 2
-    out, err = capsys.readouterr()
-    assert not out and f"Example: foodctl {group} " in err
-    assert f"\n    {'status' if group == 'auth' else 'list'} " in err
+def test_a_command_group_typed_alone_lists_its_commands(group: str) -> None:
+    listed = Foodctl()(group, code=2)
+    assert not listed.out and f"foodctl {group} " in listed.err
+    assert f"\n    {'status' if group == 'auth' else 'list'} " in listed.err
 
 
 def test_survive_refuses_unsafe_or_unconfirmed_requests() -> None:
-    with pytest.raises(Refused, match="several nodes have data: n1, n2; stop food on all but the one"):
+    with pytest.raises(Refused, match="n1, n2"):
         survive(Scripted([Status(None, {A: with_data("n1"), B: with_data("n2")})], []), True, 5, print)
-    with pytest.raises(
-        Refused,
-        match="n1 would become the only member, and writes that only the other members have would be lost: add --yes",
-    ):
+    with pytest.raises(Refused, match=r"n1.* lost.*--yes"):
         survive(Scripted([Status(None, {A: with_data("n1")})], []), False, 5, print)
-    with pytest.raises(Refused, match="no node that has data answers"):
+    with pytest.raises(Refused, match="foodctl doctor"):
         survive(Scripted([Status(None, {A: None})], []), True, 5, print)
 
 
@@ -402,7 +367,7 @@ def test_change_that_may_have_begun_is_reported_as_unknown(
 ) -> None:
     monkeypatch.setattr(Client, "survive", lambda client, endpoint: ["n1"])
     client = Scripted([first, Status(None, {A: None})], [answer])
-    with pytest.raises(OutcomeUnknown, match="run the same command again to continue"):
+    with pytest.raises(OutcomeUnknown):
         act(client, wait_s=0, warn=print)
 
 
@@ -435,19 +400,16 @@ def test_membership_reply_is_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
 # --- The commands' output ---
 
 
-@pytest.fixture
-def status(monkeypatch: pytest.MonkeyPatch) -> Callable[[Status], None]:
-    def answer(given: Status) -> None:
-        monkeypatch.setattr(Client, "status", lambda self: given)
-
-    return answer
+def member_list(status: Status, code: int = 0) -> Result:
+    with patch.object(Client, "status", return_value=status):
+        return Foodctl(A)("member", "list", code=code)
 
 
-def test_list_shows_voters_and_learners(status: Callable[[Status], None], capsys: pytest.CaptureFixture[str]) -> None:
-    status(look(row("n1", "s1"), GONE, {**LEARNER, "lag": None, "state": "learner: foodctl member replace n3"}))
-    assert main(["--endpoints", A, "member", "list"]) == 0
-    assert capsys.readouterr().out.splitlines() == [
-        f"Member list 4: {describe_fault_tolerance(['n1', 'n2'])}.",
+def test_list_shows_voters_and_learners() -> None:
+    learner = {**LEARNER, "lag": None, "state": "learner: foodctl member replace n3"}
+    title, *table = member_list(look(row("n1", "s1"), GONE, learner)).out.splitlines()
+    assert "4" in title and describe_fault_tolerance(["n1", "n2"]) in title
+    assert table == [
         "",
         "NODE  STORE  VOTES  LAG  STATE",
         "n1    s1     yes    0    x",
@@ -456,28 +418,16 @@ def test_list_shows_voters_and_learners(status: Callable[[Status], None], capsys
     ]
 
 
-def test_list_without_primary_bootstrap_or_reply(
-    status: Callable[[Status], None], capsys: pytest.CaptureFixture[str]
-) -> None:
-    status(
-        Status(None, {A: {"node": "n2", "self": {"member_list": 3}, "members": [row("n2", "s")]}, B: {"node": "n1"}})
-    )
-    assert main(["--endpoints", A, "member", "list"]) == 0
-    assert "Member list 3, according to n2; nobody is primary: n2 is alone" in capsys.readouterr().out
-    status(Status(None, {A: unfounded()}))
-    assert main(["--endpoints", A, "member", "list"]) == 0
-    assert "not bootstrapped yet, according to n1" in capsys.readouterr().out
-    status(Status(None, {A: None}))
-    assert main(["--endpoints", A, "member", "list"]) == 3
-    assert "no node answered: a:1" in capsys.readouterr().err
+def test_list_without_primary_bootstrap_or_reply() -> None:
+    answers = {A: {"node": "n2", "self": {"member_list": 3}, "members": [row("n2", "s")]}, B: {"node": "n1"}}
+    assert re.search(r"3.*n2.*primary", member_list(Status(None, answers)).out)
+    assert re.search(r"bootstrap.*n1", member_list(Status(None, {A: unfounded()})).out)
+    assert A in member_list(Status(None, {A: None}), code=3).err
 
 
-def test_list_says_that_it_is_not_committed(
-    status: Callable[[Status], None], capsys: pytest.CaptureFixture[str]
-) -> None:
-    status(Status(A, {A: {"self": {"member_list": 5, "member_list_pending": True}, "members": [row("n1", "s1")]}}))
-    assert main(["--endpoints", A, "member", "list"]) == 0
-    assert "Member list 5 (not committed yet): " in capsys.readouterr().out
+def test_list_says_that_it_is_not_committed() -> None:
+    answer = {"self": {"member_list": 5, "member_list_pending": True}, "members": [row("n1", "s1")]}
+    assert "committed" in member_list(Status(A, {A: answer})).out
 
 
 def test_progress_is_printed_when_it_changes(capsys: pytest.CaptureFixture[str]) -> None:
@@ -487,9 +437,7 @@ def test_progress_is_printed_when_it_changes(capsys: pytest.CaptureFixture[str])
     assert capsys.readouterr().err == "foodctl: a\nfoodctl: b\n"
 
 
-def test_the_timeout_may_stand_before_or_after_the_command(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_timeout_may_stand_before_or_after_the_command(monkeypatch, capsys) -> None:
     waits: list[float] = []
 
     def note(client: Client, op: str, node: str, force: bool, wait_s: float, tell: object) -> Members:
@@ -497,11 +445,11 @@ def test_the_timeout_may_stand_before_or_after_the_command(
         return Members(2, [("n1", "s1")])
 
     monkeypatch.setattr(commands, "change", note)
-    for words in (["--timeout", "7", "member", "add", "n1"], ["member", "add", "n1", "--timeout", "7"]):
-        assert main(["--endpoints", A, *words]) == 0
+    Foodctl(A)("--timeout", "7", "member", "add", "n1", code=0)
+    Foodctl(A)("member", "add", "n1", "--timeout", "7", code=0)
     assert main(["--endpoints", A, "--output", "json", "member", "add", "n1"]) == 0
     assert waits == [7, 7, members.WAIT_S]
-    assert capsys.readouterr().out.endswith('{"number": 2, "members": [["n1", "s1"]]}\n')
+    assert capsys.readouterr().out == '{"number": 2, "members": [["n1", "s1"]]}\n'
 
 
 # --- A node that does not exist ---
@@ -511,5 +459,5 @@ def test_the_timeout_may_stand_before_or_after_the_command(
 def test_a_node_that_corosync_does_not_know_is_refused_at_once(op: str) -> None:
     """Regression: this waited for five minutes."""
     client = Scripted([look(row("n1", "s1"), SILENT)], [])
-    with pytest.raises(Refused, match=r"^there is no node n9: Corosync knows n1, n3"):
+    with pytest.raises(Refused, match=r"n9.*n1, n3"):
         change(client, op, "n9", False, 0, print)

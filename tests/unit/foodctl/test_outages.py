@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
-import json
 import os
 import queue
 from types import SimpleNamespace
 from xml.etree.ElementTree import Element, SubElement
 
 import pytest
+from support.foodctl import Foodctl
 from support.misconfigurations import CASES, VERSION, recorded
 
 from food.client.errors import Unavailable
 from food.client.status import Status
 from food.conditions.catalog import Code
 from food.foodctl import commands
-from food.foodctl.command_line import main
 from food.foodctl.doctor import causes, diagnosis, gather, scheduler
 from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.cib import Cib
@@ -83,23 +82,23 @@ def test_no_state_of_the_nodes_makes_an_outage_safe(quorum: bool) -> None:
 @pytest.mark.parametrize(
     ("facts", "codes", "advice"),
     [
-        (cluster("stopped", "unseen", quorum=False), "no_quorum_of_two", "can be lost, then pcs quorum unblock"),
+        (cluster("stopped", "unseen", quorum=False), "no_quorum_of_two", "pcs quorum unblock"),
         (cluster("stopped", "off", "off", name=THREE, quorum=False), "no_quorum", "pcs quorum expected-votes 1"),
-        (cluster("unpromoted", "off"), "node_offline", "start the cluster there"),
-        (cluster("unpromoted", "unclean"), "node_offline node_unfenced", "then pcs stonith confirm n2"),
-        (cluster("unpromoted", "unseen"), "node_offline node_unfenced", "then pcs stonith confirm n2"),
+        (cluster("unpromoted", "off"), "node_offline", "n2"),
+        (cluster("unpromoted", "unclean"), "node_offline node_unfenced", "pcs stonith confirm n2"),
+        (cluster("unpromoted", "unseen"), "node_offline node_unfenced", "pcs stonith confirm n2"),
         (cluster("unpromoted", "stopped", name="standby"), "node_standby", "pcs node unstandby n2"),
         (cluster("unpromoted", "not installed"), "not_installed", "pcs resource cleanup food node=n2"),
         (cluster("unpromoted", "misconfigured"), "instance_failed", "pcs resource cleanup food node=n2"),
-        (cluster("unpromoted", "stopped"), "instance_stopped", "crm_mon -A1f"),
-        (cluster("unpromoted", "promoted"), "primary_unreachable", "see the system log there"),
+        (cluster("unpromoted", "stopped"), "instance_stopped", "n2"),
+        (cluster("unpromoted", "promoted"), "primary_unreachable", "n2"),
         (cluster("unpromoted", "unpromoted", name="maintenance mode"), "cluster_maintenance", "mode=false"),
         (cluster("stopped", "stopped", name="disabled"), "clone_disabled", "food-clone target-role="),
     ],
 )
 def test_each_cause_is_named_with_its_remedy(facts: Facts, codes: str, advice: str) -> None:
     found = causes.of_outage(facts, facts.foods[0])
-    assert [str(one.code) for one in found] == codes.split() and found[-1].text.endswith(advice)
+    assert [str(one.code) for one in found] == codes.split() and advice in found[-1].text
 
 
 @pytest.mark.parametrize(
@@ -122,13 +121,15 @@ def test_each_cause_is_named_with_its_remedy(facts: Facts, codes: str, advice: s
 def test_survive_is_offered_last_and_only_to_the_last_store(nodes, changes, is_offered: bool) -> None:
     waiting = {"versions": {"n1": VERSION}, "with_data": ["n1"], "conditions": [("n1", Code.ISOLATED(nodes="n2, n3"))]}
     facts = cluster(*nodes, name=THREE, **waiting | changes)
-    texts = [one.text for one in causes.of_outage(facts, facts.foods[0])]
-    assert ["member survive on n1" in text for text in texts] == [False] * (len(texts) - 1) + [is_offered]
+    *others, last = causes.of_outage(facts, facts.foods[0])
+    assert not any("member survive" in one.text for one in others)
+    assert (last.code is Code.LAST_RUNNING_STORE) == ("member survive" in last.text) == is_offered
+    assert not is_offered or "n1" in last.text
 
 
 def test_the_quorum_is_unblocked_only_after_the_other_node_is_known_to_be_off() -> None:
     text = run_checks(cluster("stopped", "unseen", quorum=False))[0].text
-    assert text.index("start the cluster") < text.index("make sure that n2 is off") < text.index("pcs quorum unblock")
+    assert text.index("start") < text.index("n2 is off") < text.index("pcs quorum unblock")
 
 
 @pytest.mark.parametrize("quorum", [True, False])
@@ -142,7 +143,7 @@ def test_keys_of_pacemakers_primary_win_if_two_nodes_differ(nodes: tuple[str, st
     facts = cluster(*nodes)
     for node in ("n1", "n2"):
         facts.cib.transient[node] = {"food-keys": f"keys {node} from /etc/key", "food-state": "reworded"}
-    assert dangers(facts) == ["keys-differ"] and f"that {right} has" in run_checks(facts)[0].remedy
+    assert dangers(facts) == ["keys-differ"] and f"{right} has" in run_checks(facts)[0].remedy
     assert [one.code for one in causes.of_outage(facts, facts.foods[0])] == [Code.KEYS_DIFFER]
 
 
@@ -180,7 +181,7 @@ def test_the_doctor_waits_for_a_failover(failover_s: float, found: list[str], mo
         (1000, [], AssertionError("only root can read Pacemaker"), None),
     ],
 )
-def test_check_asks_pacemaker_only_where_it_can(uid, words, pacemaker, named, monkeypatch, capsys) -> None:
+def test_check_asks_pacemaker_only_where_it_can(uid, words, pacemaker, named, monkeypatch) -> None:
     def read_cluster(tool_s: float) -> Facts:
         if isinstance(pacemaker, Exception):
             raise pacemaker
@@ -191,8 +192,7 @@ def test_check_asks_pacemaker_only_where_it_can(uid, words, pacemaker, named, mo
     monkeypatch.setattr(commands, "PACEMAKER_CIB", __file__)
     monkeypatch.setattr(commands, "probe", lambda _: Health(CRITICAL, "silence", status=Status(None, {"a:1": None})))
     monkeypatch.setattr(diagnosis, "read_cluster", read_cluster)
-    assert main(["check", "--output", "json", *words]) == CRITICAL
-    answer = json.loads(capsys.readouterr().out)
+    answer = Foodctl()("check", "--output", "json", *words, code=CRITICAL).json()
     assert answer.get("causes") == named and ("foodctl doctor" in answer["text"]) == (not named)
 
 

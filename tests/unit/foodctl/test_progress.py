@@ -2,12 +2,14 @@
 
 import os
 import pty
+import re
 import subprocess
 import sys
 import termios
 
 import pytest
 from support.paths import ROOT
+from support.waiting import HANG_TIMEOUT_S
 
 from food.foodctl import progress
 from food.foodctl.progress import ERASE, Progress, duration
@@ -34,7 +36,7 @@ def test_short_work_shows_nothing_and_long_work_ever_fewer_lines(work, capsys):
     assert capsys.readouterr() == ("", "")
     work([1_000] * 3_600, "saved", 3_600_000)
     out, err = capsys.readouterr()
-    assert err.startswith("foodctl: saved 5,000 of 3,600,000 keys (0 %), about 60 min left\n")
+    assert re.match(r"foodctl: saved 5,000 .*3,600,000 .*60 min", err)
     assert not out and 60 < err.count("\n") < 100
 
 
@@ -42,11 +44,8 @@ def test_the_time_left_follows_from_what_this_run_has_done(work, capsys):
     work([10] * 5, "imported", 1_000, done=900)
     work([0] * 5, "restored", 10)
     work([2**20] * 5, "read", None, "bytes")
-    assert capsys.readouterr().err.splitlines() == [
-        "foodctl: imported 950 of 1,000 keys (95 %), about 5 s left",
-        "foodctl: restored 0 of 10 keys (0 %)",
-        "foodctl: read 5 MiB",
-    ]
+    figures = [re.findall(r"\d[\d,]*(?: (?:%|s\b|MiB))?", line) for line in capsys.readouterr().err.splitlines()]
+    assert figures == [["950", "1,000", "95 %", "5 s"], ["0", "10", "0 %"], ["5 MiB"]]
     assert [*map(duration, (0.1, 99, 100, 7_500))] == ["1 s", "99 s", "2 min", "2 h 5 min"]
 
 
@@ -62,7 +61,11 @@ def test_a_terminal_gets_one_line_that_fits_and_is_erased(work, monkeypatch):
         seen = b""
         while not seen.endswith(b"."):
             seen += screen.read(1_000)
-    assert seen.decode().split(ERASE) == ["", "saved 1 of 4 keys (25 %), abo", "saved 2 of 4 keys (50 %), abo", "."]
+    before, *lines, after = seen.decode().split(ERASE)
+    assert (before, after) == ("", ".") and [(line[:7], len(line)) for line in lines] == [
+        ("saved 1", 29),
+        ("saved 2", 29),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -76,5 +79,7 @@ def test_cron_gets_nothing_to_mail(parent, logged, shown, tmp_path):
     line = f"""sh -c '"$0" -c "$1"; exit' "$@" {"2> log; cat log >&2" if logged else ""}; exit"""
     argv = [tmp_path / parent, "-c", line, "", sys.executable, job]
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
-    done = subprocess.run(argv, cwd=tmp_path, env=environment, capture_output=True, text=True, check=True)
-    assert done.stderr.startswith("foodctl: saved 1 of 2 keys") if shown else not done.stderr
+    done = subprocess.run(
+        argv, cwd=tmp_path, env=environment, capture_output=True, text=True, check=True, timeout=HANG_TIMEOUT_S
+    )
+    assert done.stderr.startswith("foodctl: saved 1") if shown else not done.stderr

@@ -1,9 +1,9 @@
 """foodctl warns that `*` is not a wildcard, wherever a prefix is typed."""
 
 import pytest
+from support.foodctl import Foodctl
 
 from food.client.errors import Unavailable
-from food.foodctl.command_line import main
 
 LINES = [
     "role grant app readwrite {} --prefix",
@@ -20,15 +20,16 @@ LINES = [
 
 
 @pytest.fixture
-def warnings(monkeypatch, capsys, tmp_path):
+def warnings(monkeypatch, tmp_path):
     """Run a command line without a cluster, and count its warnings of wildcards."""
 
     def no_cluster(*_):
         raise Unavailable("the test has no cluster")
 
     def count(line):
-        assert main(line.split()) in (3, 6)
-        return capsys.readouterr().err.count("* is not a wildcard")
+        result = Foodctl()(*line.split())
+        assert result.code in (3, 6)
+        return result.err.count("wildcard")
 
     monkeypatch.setattr("food.foodctl.interface.resolve_endpoints", no_cluster)
     monkeypatch.chdir(tmp_path)

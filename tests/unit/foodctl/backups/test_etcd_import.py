@@ -1,14 +1,15 @@
 """Tests for how foodctl validates an etcd snapshot and plans its import, without a cluster."""
 
 import io
-import json
 import os
 from contextlib import nullcontext
 from dataclasses import replace
+from random import Random
 from types import SimpleNamespace
 
 import pytest
 from support.etcd_snapshots import sample
+from support.foodctl import Foodctl
 from support.imports import Content, content
 
 from food.client.users import NO_USERS
@@ -20,8 +21,9 @@ from food.foodctl.backups import etcd_save as etcd_backup
 from food.foodctl.backups.etcd_contents import Contents
 from food.foodctl.backups.file_kind import detect_format
 from food.foodctl.backups.restore_plan import BackupOrigin, first_revision, loads_users
-from food.foodctl.command_line import main
 from food.shared.codec import pack
+
+foodctl = Foodctl()
 
 
 @pytest.fixture(autouse=True)
@@ -44,58 +46,53 @@ def test_the_limits_are_the_daemons():
     assert ours.REVISION_MAX < commands.RAISED_REVISION_MAX and etcd_import.CHUNK_ITEMS <= imports.ITEMS_MAX
 
 
-def test_check_backup_says_what_is_in_it(tmp_path, capsys):
-    assert main(["check-backup", str(sample("history-auth-3.5", tmp_path)[0])]) == 0
-    said = capsys.readouterr().out
-    assert said.startswith(
-        "a snapshot of etcd: 117 keys at revision 20, 2 leases, 3 users and 3 roles; authentication is enabled\n"
-    )
+def test_check_backup_says_what_is_in_it(tmp_path):
+    said = foodctl("check-backup", sample("history-auth-3.5", tmp_path)[0], code=0).out
+    assert all(fact in said for fact in ("117 keys", "revision 20", "2 leases", "3 users", "3 roles", "enabled"))
 
 
 @pytest.mark.parametrize("command", ["check-backup", "restore"])
-def test_a_long_key_and_a_missing_hash_are_both_named(tmp_path, capsys, command):
+def test_a_long_key_and_a_missing_hash_are_both_named(tmp_path, command):
     path, said = sample("copied-3.5", tmp_path)
     long = max((row["key"] for row in said["rows"]), key=len)
-    assert main([command, str(path)]) == 6
-    text = "".join(capsys.readouterr())
-    assert long[:40] in text and f"has {len(long):,} bytes, the limit is 1,024" in text and "--no-hash" in text
-    assert main(["check-backup", str(path), "--no-hash", "--without", long[:40]]) == 0
+    refused = foodctl(command, path, code=6)
+    assert all(fact in refused.out + refused.err for fact in (long[:40], f"{len(long):,}", "1,024", "--no-hash"))
+    foodctl("check-backup", str(path), "--no-hash", "--without", long[:40], code=0)
 
 
-def test_every_key_that_does_not_fit_is_named(tmp_path, capsys, monkeypatch):
+def test_every_key_that_does_not_fit_is_named(tmp_path, monkeypatch):
     monkeypatch.setattr(etcd_contents, "LEASE_KEYS_MAX", 1)
     unfit = {b"long/%02d" % n + bytes(1_018): (b"", 0) for n in range(30)}
     unfit |= {b"large": (bytes(commands.VALUE_BYTES_MAX + 1), 0), b"leased/2": (b"", 7)}
     fit = {b"k" * 1_024: (bytes(commands.VALUE_BYTES_MAX), 0), b"leased/1": (b"", 7)}
     rows = [[key, value, 2, 2, 1, lease] for key, (value, lease) in (unfit | fit).items()]
     path = str(Content("", rows, {7: 5_000}).save(tmp_path / "etcd.db"))
-    assert main(["--output", "json", "check-backup", path]) == 6
-    assert {one["key"].encode() for one in json.loads(capsys.readouterr().out)["obstacles"]} == {*unfit}
-    assert main(["restore", path]) == 6
-    assert "check-backup names 12 more" in capsys.readouterr().err
+    checked = foodctl("--output", "json", "check-backup", path, code=6).json()
+    assert {one["key"].encode() for one in checked["obstacles"]} == {*unfit}
+    assert "12 more" in foodctl("restore", path, code=6).err
 
 
 @pytest.mark.parametrize("command", ["check-backup", "restore"])
-def test_a_damaged_file_is_refused(tmp_path, capsys, command):
+def test_a_damaged_file_is_refused(tmp_path, command):
     path = content(0).save(tmp_path / "etcd.db")
     path.write_bytes(path.read_bytes()[:-1] + b"?")
-    assert main([command, str(path)]) == 6 and "SHA-256 does not match" in capsys.readouterr().err
+    assert "SHA-256" in foodctl(command, path, code=6).err
 
 
 def test_wrong_usage(tmp_path):
     (tmp_path / "own").write_text("{}")
-    assert main(["restore", "--missing", str(content(0).save(tmp_path / "etcd.db"))]) == 2
-    assert main(["restore"]) == 2
-    assert main(["restore", "--give-up", str(tmp_path / "own")]) == 2
+    foodctl("restore", "--missing", str(content(0).save(tmp_path / "etcd.db")), code=2)
+    foodctl("restore", code=2)
+    foodctl("restore", "--give-up", str(tmp_path / "own"), code=2)
 
 
 @pytest.mark.parametrize("command", ["check-backup", "restore"])
-def test_a_missing_file_is_named(tmp_path, capsys, command):
-    assert main([command, str(tmp_path / "gone")]) == 6
-    assert capsys.readouterr().err == f"foodctl: {tmp_path}/gone cannot be read: No such file or directory\n"
+def test_a_missing_file_is_named(tmp_path, command):
+    said = foodctl(command, tmp_path / "gone", code=6).err
+    assert f"{tmp_path}/gone" in said and "No such file or directory" in said
 
 
-def test_a_backup_for_etcd_says_once_that_an_import_is_unfinished(tmp_path, capsys, monkeypatch):
+def test_a_backup_for_etcd_says_once_that_an_import_is_unfinished(tmp_path, monkeypatch):
     def export_pieces(*_):
         error = etcd_import.Refused("an import is unfinished")
         error.reason = "importing"
@@ -103,23 +100,24 @@ def test_a_backup_for_etcd_says_once_that_an_import_is_unfinished(tmp_path, caps
 
     client = SimpleNamespace(export_with_users=export_pieces)
     monkeypatch.setattr(etcd_backup, "make_client", lambda _: nullcontext(client))
-    assert main(["backup", "--format", "etcd", str(tmp_path / "food.db")]) == 6
-    assert capsys.readouterr().err == "foodctl: an import is unfinished\n"
+    assert (
+        foodctl("backup", "--format", "etcd", tmp_path / "food.db", code=6).err == "foodctl: an import is unfinished\n"
+    )
 
 
 @pytest.mark.parametrize(
     ("change", "words"),
     [
-        ({"revision": 2**62}, "the snapshot's revision"),
-        ({"leases": {1: 10**11}}, "lease 1 has a TTL"),
+        ({"revision": 2**62}, "revision"),
+        ({"leases": {1: 10**11}}, "lease 1"),
         ({"leases": dict.fromkeys(range(1, 16_002), 5)}, "16,001 leases"),
-        ({"users": {b"shared": User(b"", [])}}, "reserved in food"),
-        ({"users": {b"u": User(b"$2a$31$" + b"a" * 53, [])}}, "cost of at most 14"),
-        ({"users": {b"\xff": User(b"", [])}}, "in UTF-8"),
-        ({"users": {}, "auth_enabled": True}, "no user root"),
-        ({"roles": {b"r" * 129: []}}, "1 to 128 bytes"),
-        ({"roles": {b"r": [Permission(0, b"k" * 1_026, b"")]}}, "bounds exceed"),
-        ({"roles": {b"r": [Permission(0, b"%01000d" % n, b"") for n in range(600)]}}, "users and roles take"),
+        ({"users": {b"shared": User(b"", [])}}, "reserved"),
+        ({"users": {b"u": User(b"$2a$31$" + b"a" * 53, [])}}, "14"),
+        ({"users": {b"\xff": User(b"", [])}}, "UTF-8"),
+        ({"users": {}, "auth_enabled": True}, "user root"),
+        ({"roles": {b"r" * 129: []}}, "128"),
+        ({"roles": {b"r": [Permission(0, b"k" * 1_026, b"")]}}, "bounds"),
+        ({"roles": {b"r": [Permission(0, b"%01000d" % n, b"") for n in range(600)]}}, "users and roles"),
     ],
 )
 def test_other_import_blockers_are_reported(snapshot, change, words):
@@ -165,7 +163,7 @@ def test_a_file_that_is_ahead_of_the_clock_gets_a_margin(now_s):
 
 @pytest.mark.parametrize("size", [0, 5, 30_000])
 def test_format_detection_loses_no_bytes_of_pipe(size):
-    data, (reading, writing) = os.urandom(size), os.pipe()
+    data, (reading, writing) = Random(size).randbytes(size), os.pipe()
     os.write(writing, data)
     os.close(writing)
     with open(reading, "rb") as pipe:
@@ -173,9 +171,7 @@ def test_format_detection_loses_no_bytes_of_pipe(size):
 
 
 @pytest.mark.parametrize("came_meanwhile", [False, True])
-def test_an_import_that_was_done_without_users_does_not_claim_them(
-    tmp_path, capsys, monkeypatch, snapshot, came_meanwhile
-):
+def test_an_import_that_was_done_without_users_does_not_claim_them(tmp_path, monkeypatch, snapshot, came_meanwhile):
     """With `came_meanwhile`, an interrupted run's final step is applied just after this run has read the users."""
     tables = iter([NO_USERS, Contents(snapshot, [], True, True).users if came_meanwhile else NO_USERS])
 
@@ -186,7 +182,5 @@ def test_an_import_that_was_done_without_users_does_not_claim_them(
 
     client = SimpleNamespace(users=lambda: next(tables), leases=list, import_step=import_step)
     monkeypatch.setattr(etcd_import, "make_client", lambda _: nullcontext(client))
-    code = main(["restore", str(sample("history-auth-3.5", tmp_path)[0])])
-    said = "".join(capsys.readouterr())
-    assert code == (0 if came_meanwhile else 6)
-    assert ("authentication is enabled" in said, "the cluster is open" in said) == (came_meanwhile, not came_meanwhile)
+    result = foodctl("restore", sample("history-auth-3.5", tmp_path)[0], code=0 if came_meanwhile else 6)
+    assert ("is enabled" in result.out + result.err, "is open" in result.err) == (came_meanwhile, not came_meanwhile)

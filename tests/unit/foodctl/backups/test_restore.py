@@ -1,30 +1,20 @@
 """Tests for foodctl restore: it batches keys, overwrites none, and resumes after an interruption."""
 
-import json
 from itertools import count
 
 import pytest
-from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.client import Client
 from food.foodctl.backups import restore, restore_throttle
 from food.foodctl.backups.file import BackupHeader, Writer
 from food.foodctl.backups.restore_throttle import KEY_BYTES, ROUND_BYTES_MAX, RestoreThrottle
-from food.foodctl.command_line import main
 from food.shared.codec import FRAME_BYTES_MAX
 
 ROWS = [(b"%04d" % number, b"value %d" % number) for number in range(600)]
 
 
 @pytest.fixture
-def cluster():
-    with fake_cluster_with_long_timeouts() as cluster:
-        cluster.state.log_version = 2
-        yield cluster
-
-
-@pytest.fixture
-def run(cluster, tmp_path, capsys):
+def run(foodctl, tmp_path):
     """Return a function that restores a backup of the given rows and returns the exit code and the JSON output."""
 
     def run(rows, *words):
@@ -32,8 +22,8 @@ def run(cluster, tmp_path, capsys):
             writer = Writer(file, BackupHeader(7, len(rows), "2026-01-01T00:00:00+00:00"))
             writer.add([(*row, 7) for row in rows])
             writer.finish()
-        code = main(["--endpoints", ",".join(cluster.endpoints), "--output", "json", "restore", file.name, *words])
-        return code, json.loads(capsys.readouterr().out)
+        result = foodctl("--output", "json", "restore", file.name, *words)
+        return result.code, result.json()
 
     return run
 

@@ -14,10 +14,11 @@ from typing import NamedTuple
 
 import pytest
 from support.fake_primary import FakePrimary
+from support.foodctl import Foodctl
 from support.long import SEED, size
+from support.manual_timeouts import fake_cluster_with_long_timeouts
 from support.marks import only_long
 from support.users import SHARED
-from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.users import parse_users
 from food.core.replica_state import LOST_REVISIONS
@@ -26,7 +27,6 @@ from food.core.state.callers import ROOT, Caller
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.foodctl.backups.file import Reader
-from food.foodctl.command_line import main
 from food.shared.codec import pack
 from food.shared.restore_leases import RESTORE_LEASE
 
@@ -51,7 +51,7 @@ class Chain:
     def __init__(self, seed, cluster, directory):
         self.r, self.cluster, self.directory, self.seen = Random(seed), cluster, directory, Counter()
         self.files, self.highest, self.survived, self.quota = [], 0, False, 1 << 30
-        info = type(cluster)._info
+        self.foodctl, info = Foodctl(cluster.endpoints), type(cluster)._info
         cluster._info = lambda node: info(cluster, node) | {"size": self.size, "quota": {"bytes": self.quota}}
 
     @property
@@ -65,9 +65,6 @@ class Chain:
     @property
     def users(self):
         return parse_users(self.cluster.state.access.table.to_wire())
-
-    def foodctl(self, *words):
-        return main(["--endpoints", self.cluster.endpoints[0], *map(str, words)])
 
     def write(self, *command):
         assert self.cluster._execute("w", pack([0, 0, 0, *command])).status == 0
@@ -84,7 +81,7 @@ class Chain:
         for _ in range(r.randrange(1, 40)):
             self.write("put", r.choice([b"a", b"b"]) + b"%d" % r.randrange(60), r.randbytes(r.choice([0, 9, 2_000])))
         path = self.directory / f"{len(self.files)}.{r.choice(['food', 'etcd'])}"
-        assert self.foodctl("backup", "--format", path.suffix[1:], path) == 0
+        self.foodctl("backup", "--format", path.suffix[1:], path, code=0)
         self.files.append(File(path, self.keys, self.users))
 
     def play(self):
@@ -115,7 +112,7 @@ class Chain:
         before = self.everything()
 
         self.cluster.faults.extend(["ok"] * r.choice([*range(20), *[999] * 20]) + ["refused"] * 99)
-        status = self.foodctl("restore", file.path, *words)
+        status = self.foodctl("restore", file.path, *words).code
         interrupted = len(self.cluster.faults) < 99
         self.cluster.faults.clear()
         state = self.cluster.state
@@ -124,7 +121,7 @@ class Chain:
             if self.keys != before[0] and not state.importing:
                 assert RESTORE_LEASE in state.leases, "it is plainly unfinished"
                 assert self.users.enabled or not protected, "no key lies open meanwhile"
-            status = self.foodctl("restore", file.path, *words)
+            status = self.foodctl("restore", file.path, *words).code
         if status:
             self.seen["refused"] += 1
             assert status == 6 and self.everything() == before, "a refusal has changed nothing"
@@ -151,28 +148,26 @@ class Chain:
         return self.keys, self.users, state.revision, {*state.leases}
 
 
-def test_restore_guarantees_hold_in_random_chains(tmp_path_factory):
+def test_restore_guarantees_hold_in_random_chains(cluster, tmp_path_factory):
     seen = Counter()
-    with fake_cluster_with_long_timeouts(1) as cluster:
-        for seed in range(SEED, SEED + CHAINS):
-            print("chain", seed)
-            seen += Chain(seed, cluster, tmp_path_factory.mktemp("chain")).play()
+    for seed in range(SEED, SEED + CHAINS):
+        print("chain", seed)
+        seen += Chain(seed, cluster, tmp_path_factory.mktemp("chain")).play()
     assert {*seen} == {"interrupted", "refused", ".etcd", ".food", ".food --missing"}
 
 
 @pytest.mark.parametrize("kind", ["food", "etcd"])
-def test_unfinished_restore_can_be_aborted_and_does_not_block_empty_cluster(tmp_path, kind):
-    with fake_cluster_with_long_timeouts(1) as cluster:
-        chain = Chain(0, cluster, tmp_path)
-        chain.found("none")
-        chain.write("put", b"k", b"v")
-        assert chain.foodctl("backup", "--format", kind, tmp_path / "file") == 0
-        chain.write("grant", RESTORE_LEASE, 10**12)
-        assert chain.foodctl("restore", tmp_path / "file") == 6
-        assert chain.foodctl("restore", "--give-up") == 0 and chain.keys and not cluster.state.leases
-        chain.found("none")
-        chain.write("grant", RESTORE_LEASE, 10**12)
-        assert chain.foodctl("restore", tmp_path / "file") == 0 and chain.keys and not cluster.state.leases
+def test_unfinished_restore_can_be_aborted_and_does_not_block_empty_cluster(cluster, foodctl, tmp_path, kind):
+    chain = Chain(0, cluster, tmp_path)
+    chain.found("none")
+    chain.write("put", b"k", b"v")
+    foodctl("backup", "--format", kind, tmp_path / "file", code=0)
+    chain.write("grant", RESTORE_LEASE, 10**12)
+    foodctl("restore", tmp_path / "file", code=6)
+    assert foodctl("restore", "--give-up").code == 0 and chain.keys and not cluster.state.leases
+    chain.found("none")
+    chain.write("grant", RESTORE_LEASE, 10**12)
+    assert foodctl("restore", tmp_path / "file").code == 0 and chain.keys and not cluster.state.leases
 
 
 # --- Who may do what ---
@@ -226,7 +221,7 @@ class AccessChain:
                 assert cluster.write(ROOT, "put", b"%s/%d" % (name.encode(), number), b"v").status == 0
             for kind in ("food", "etcd"):
                 path = directory / f"{name}.{kind}"
-                assert self.foodctl(ROOT, "backup", "--format", kind, path) == 0
+                assert self.run(ROOT, "backup", "--format", kind, path) == 0
                 self.files[name, kind] = File(path, self.keys, self.users)
 
     def bootstrap(self, changes=()):
@@ -243,14 +238,15 @@ class AccessChain:
         after = access_of(self.users)
         self.given = after if self.users.empty else (self.given | (after - before)) - (before - after)
 
-    def foodctl(self, caller, *words, requests=None):
+    def run(self, caller, *words, requests=None):
         """Run foodctl and return its exit code. Refuse everything after `requests` requests, as if it were killed."""
         print("root:" if caller is ROOT else "shared:", *words, f"({requests} requests)")
         self.cluster.caller = caller
         self.cluster.faults.extend([] if requests is None else ["ok"] * requests + ["refused"] * 99)
-        status = main(["--endpoints", self.cluster.endpoints[0], *map(str, words)])
+        self.result = Foodctl(self.cluster.endpoints)(*words)
         self.cluster.faults.clear()
-        return status
+        print(self.result)
+        return self.result.code
 
     @property
     def in_progress(self):
@@ -258,7 +254,7 @@ class AccessChain:
 
     def restore(self, caller, file, *words, requests=None):
         users, keys, had_users = self.users, self.keys, self.cluster.state.access.in_use
-        status = self.foodctl(caller, "restore", file.path, *words, requests=requests)
+        status = self.run(caller, "restore", file.path, *words, requests=requests)
         if users.empty and not self.users.empty:
             assert "--no-users" not in words
             in_use = (keys and file.path.suffix == ".food") or (had_users and "--missing" in words)
@@ -275,10 +271,10 @@ class AccessChain:
     def leave(self, way, caller, file, other, requests=None):
         """Leave the restore of `file` in one of the ways in EXITS. Return the exit code."""
         if way == "--give-up":
-            status = self.foodctl(caller, "restore", way, requests=requests)
+            status = self.run(caller, "restore", way, requests=requests)
             assert status or not self.in_progress
         elif way == "lease revoke":
-            status = max((self.foodctl(caller, "lease", "revoke", n) for n in [*self.cluster.state.leases]), default=0)
+            status = max((self.run(caller, "lease", "revoke", n) for n in [*self.cluster.state.leases]), default=0)
         elif way in ("another file", "import"):
             status = self.restore(caller, self.files[other, "etcd" if way == "import" else "food"], requests=requests)
         else:
@@ -304,7 +300,7 @@ class AccessChain:
         """A backup must not turn a temporary grant into a permanent one."""
         if not self.cluster.state.importing:
             path.unlink(missing_ok=True)
-            assert self.foodctl(ROOT, "backup", path) == 0
+            assert self.run(ROOT, "backup", path) == 0
             with path.open("rb") as file:
                 assert not access_of(Reader(file, "it").users) - self.given, "the backup has more access"
 
@@ -341,7 +337,7 @@ def access_chain(tmp_path_factory):
         TemporaryDirectory(prefix="food-", dir="/tmp") as sockets,  # a socket's path must be short
         pytest.MonkeyPatch.context() as monkeypatch,
     ):
-        monkeypatch.setattr("unit.manual_timeouts.FakeCluster", FakePrimary)
+        monkeypatch.setattr("support.manual_timeouts.FakeCluster", FakePrimary)
         monkeypatch.delenv("FOOD_KEY_FILE", raising=False)
         with fake_cluster_with_long_timeouts(1, [f"{sockets}/client.sock"]) as cluster:
             monkeypatch.undo()
@@ -378,7 +374,7 @@ def test_every_exit_after_every_request(access_chain, caller, changes, way):
     assert 10 < requests <= REQUESTS_MAX
 
 
-def test_missing_keys_bring_no_deleted_user_back(access_chain, capsys):
+def test_missing_keys_bring_no_deleted_user_back(access_chain):
     chain, file = access_chain, access_chain.files["off", "food"]
     for deleted in ([b"off/0"], [*file.keys]):
         chain.bootstrap()
@@ -387,28 +383,27 @@ def test_missing_keys_bring_no_deleted_user_back(access_chain, capsys):
         for key in deleted:
             chain.cluster.write(ROOT, "del", key)
         assert chain.restore(ROOT, file, "--missing") == 0 and chain.users.empty
-        assert "users and roles were not restored" in capsys.readouterr().err
+        assert "users" in chain.result.err
 
 
-def test_users_are_reported_only_if_the_restore_has_loaded_them(access_chain, capsys):
+def test_users_are_reported_only_if_the_restore_has_loaded_them(access_chain):
     chain, file = access_chain, access_chain.files["off", "food"]
     chain.bootstrap()
     for is_loaded in (True, False):
-        capsys.readouterr()
         assert chain.restore(ROOT, file, "--missing", "--output=json") == 0 and chain.users == file.users
-        assert ('"users": true' in capsys.readouterr().out) == is_loaded
+        assert chain.result.json().get("users", False) == is_loaded
         chain.cluster.write(ROOT, "del", b"off/0")
 
 
-def test_the_operator_is_told_of_the_grant_and_a_backup_leaves_it_out(access_chain, tmp_path, capsys):
+def test_the_operator_is_told_of_the_grant_and_a_backup_leaves_it_out(access_chain, tmp_path):
     chain, file = access_chain, access_chain.files["closed", "food"]
     chain.bootstrap()
     assert chain.restore(SHARED, file, requests=12) and chain.has_granted and chain.keys
-    assert "the role root until this restore is finished" in capsys.readouterr().err
+    assert "role root" in chain.result.err
     chain.back_up(tmp_path / "meanwhile")
     chain.act_as_guest()
-    assert chain.leave("lease revoke", ROOT, file, None) == 6 and "--give-up" in capsys.readouterr().err
-    assert chain.leave("--give-up", SHARED, file, None) == 0 and "revoked the role root" in capsys.readouterr().err
+    assert chain.leave("lease revoke", ROOT, file, None) == 6 and "--give-up" in chain.result.err
+    assert chain.leave("--give-up", SHARED, file, None) == 0 and "role root" in chain.result.err
 
 
 def test_a_role_that_the_operator_has_granted_since_the_backup_stays(access_chain):

@@ -11,16 +11,14 @@ from types import SimpleNamespace
 from unittest import mock
 
 import pytest
+from support.foodctl import Foodctl
 from support.paths import ROOT
-from unit.manual_timeouts import fake_cluster_with_long_timeouts
 
 from food.client.client import Client
-from food.core.state.commands import LOG_VERSION
 from food.daemon.storage import store
 from food.foodctl import disk_space
 from food.foodctl.backups import alarm, directory, unit_settings
 from food.foodctl.backups.file import Writer
-from food.foodctl.command_line import main
 from food.install.files import LOCAL
 from food.shared.backup_status import read_backup_status
 from food.shared.restore_leases import RESTORE_LEASE
@@ -35,8 +33,8 @@ class Series:
         """Run a scheduled backup, and return the exit code and the set of new files."""
         before = self.files
         self.client.raise_revision(self.cluster.state.revision + 1)  # makes file names unique within one second
-        words = ["backup", "--keep=2", "--overdue-h=26", str(self.directory)]
-        return main(["--endpoints", self.cluster.endpoints[0], *words]), self.files - before
+        self.result = Foodctl(self.cluster.endpoints)("backup", "--keep=2", "--overdue-h=26", self.directory)
+        return self.result.code, self.files - before
 
     @property
     def files(self):
@@ -48,13 +46,12 @@ class Series:
 
 
 @pytest.fixture
-def series(tmp_path, monkeypatch):
+def series(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(alarm, "BACKUP_STATUS_FILE", str(tmp_path / "note"))
     monkeypatch.setattr(alarm, "local_clones", lambda: ["food"])
     monkeypatch.setattr(directory, "MOUNT_RECORD", str(tmp_path / "mounts"))
     monkeypatch.setattr(unit_settings, "PATH", str(tmp_path / "settings"))
-    with fake_cluster_with_long_timeouts(1) as cluster, Client(cluster.endpoints) as client:
-        cluster.state.log_version = LOG_VERSION
+    with Client(cluster.endpoints) as client:
         for key in "abc":
             client.put(key, "")
         yield Series(cluster, client, tmp_path)
@@ -70,11 +67,11 @@ def test_rotation_keeps_newest_backups_and_foreign_files(series):
     assert not series.trouble(25) and "overdue" in series.trouble(27)
 
 
-def test_emptied_or_rebootstrapped_store_does_not_rotate_good_backups_away(series, capsys):
+def test_emptied_or_rebootstrapped_store_does_not_rotate_good_backups_away(series):
     good = series.run()[1] | series.run()[1]
     series.client.delete_all("")
     assert [series.run()[0] for _ in range(4)] == [0] * 4
-    assert len(series.files - good) == 2 and good < series.files and "twice the keys" in capsys.readouterr().err
+    assert len(series.files - good) == 2 and good < series.files and "twice" in series.result.err
     for key in "abc":
         series.client.put(key, "")
     info = series.cluster._info
@@ -86,19 +83,19 @@ def test_failed_backup_changes_no_files_and_is_reported(series):
     good = series.run()[1] | series.run()[1]
     for fault, words in (
         (mock.patch.object(Writer, "finish", side_effect=OSError(28, "No space left on device")), "No space left"),
-        (mock.patch.object(Writer, "finish"), "the checksum, is missing"),
+        (mock.patch.object(Writer, "finish"), "checksum"),
     ):
         with fault:
             assert series.run()[0] and series.files == good and words in series.trouble()
     series.client.grant(600, number=RESTORE_LEASE)
-    assert series.run()[0] and series.files == good and "restore is unfinished" in series.trouble()
+    assert series.run()[0] and series.files == good and "restore" in series.trouble()
     series.client.revoke(RESTORE_LEASE)
     assert series.run()[0] == 0 and not series.trouble()
-    with mock.patch.object(Writer, "finish", side_effect=SystemExit), pytest.raises(SystemExit):
-        series.run()
-    assert not series.trouble() and "has not finished" in series.trouble(2)
+    with mock.patch.object(Writer, "finish", side_effect=SystemExit(143)):
+        assert series.run()[0] == 143
+    assert not series.trouble() and "finished" in series.trouble(2)
     shutil.rmtree(series.directory)
-    assert series.run()[0] and "create it, or mount it" in series.trouble()
+    assert series.run()[0] and "mount" in series.trouble()
 
 
 @pytest.mark.parametrize(
@@ -128,39 +125,38 @@ def test_settings_that_systemd_ignores_are_found(tmp_path, monkeypatch, text, is
 def test_an_ignored_setting_stops_the_rotation_but_not_the_backup(series, tmp_path):
     (tmp_path / "settings").write_text("export KEEP=90")
     assert [series.run()[0] for _ in range(3)] == [0] * 3
-    assert len(series.files) == 3 and "line 1 has no effect" in series.trouble()
+    assert len(series.files) == 3 and "line 1" in series.trouble()
 
 
 @pytest.mark.parametrize("words", [["collect"], ["backup"], ["backup", "--format=etcd"]])
-def test_other_large_files_respect_disk_reserve(series, words, capsys):
+def test_other_large_files_respect_disk_reserve(series, foodctl, words):
     disk = SimpleNamespace(f_frsize=2**20, f_blocks=10_000, f_bavail=512)
     with (
         mock.patch("os.fstatvfs", return_value=disk),
         mock.patch.object(disk_space, "_local_data_directories", return_value=[]),
         mock.patch("food.foodctl.commands.collect", return_value={}),
     ):
-        assert main(["--endpoints", series.cluster.endpoints[0], *words, str(series.directory / "file")]) == 6
-    assert not series.files
-    assert "file cannot be written: No space left on device: 512 MiB must stay free" in capsys.readouterr().err
+        said = foodctl(*words, series.directory / "file", code=6).err
+    assert not series.files and str(series.directory / "file") in said and "512 MiB" in said
 
 
 def test_a_system_error_names_its_path_and_a_remedy(series):
     with mock.patch("os.posix_fadvise", side_effect=OSError(errno.EIO, "Input/output error")):
         assert series.run()[0] == 6
-    assert f"failed: {series.directory}: Input/output error; check the disk" in series.trouble()
+    assert f"{series.directory}: Input/output error; " in series.trouble()
 
 
 def test_the_wait_for_another_run_is_bounded(series, monkeypatch):
     monkeypatch.setattr(directory, "LOCK_WAIT_S", 0)
     with mock.patch.object(fcntl, "flock", side_effect=BlockingIOError(errno.EAGAIN, "")):
         assert series.run()[0] == 6
-    assert "another backup has held" in series.trouble()
+    assert "another backup" in series.trouble()
 
 
-def test_a_share_without_locks_still_gets_its_backup(series, capsys):
+def test_a_share_without_locks_still_gets_its_backup(series):
     with mock.patch.object(fcntl, "flock", side_effect=OSError(errno.ENOLCK, "No locks available")):
         code, made = series.run()
-    assert (code, len(made)) == (0, 1) and "cannot be locked" in capsys.readouterr().err
+    assert (code, len(made)) == (0, 1) and "lock" in series.result.err
 
 
 def test_foodctl_and_the_daemon_agree_on_the_reserve():

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Any
 from unittest.mock import patch
 
+import pytest
 from support.fake_cluster import FakeCluster
 from support.waiting import HANG_TIMEOUT_S
 
@@ -20,7 +22,7 @@ from food.client.retry import Outcome, Requester
 def fake_cluster_with_long_timeouts(nodes: int = 3, endpoints: Sequence[str] = ()) -> Iterator[FakeCluster]:
     """Yield a FakeCluster, with client timeouts that do not depend on the machine's speed.
 
-    Default timeouts are raised so that they only detect hangs, and a status query waits for every node that is not
+    A client's default timeout is raised so that it only detects hangs. A status query waits for every node that is not
     stopped.
     """
     should_continue = StatusQuery.should_continue
@@ -29,16 +31,25 @@ def fake_cluster_with_long_timeouts(nodes: int = 3, endpoints: Sequence[str] = (
         finder = query._sockets.finder
         running = {_port(one) for node, one in enumerate(cluster.endpoints) if node not in cluster.stopped}
         replied = finder.replies_since(query._started)
+        assert time.monotonic() < query._started + HANG_TIMEOUT_S, "a node that runs does not answer"
         return should_continue(query) or any(_port(one) in running for one in finder.endpoints if one not in replied)
 
     with FakeCluster(nodes, endpoints) as cluster, ExitStack() as stack:
         stack.enter_context(patch.object(StatusQuery, "should_continue", until_all_have_replied))
-        stack.enter_context(patch("food.foodctl.command_line.TIMEOUT_S", HANG_TIMEOUT_S))
         for init in (keys.Keys.__init__, aio_keys.Keys.__init__):
             defaults = init.__defaults__ or ()
             init.__defaults__ = tuple(HANG_TIMEOUT_S if one == keys.TIMEOUT_S else one for one in defaults)
             stack.callback(setattr, init, "__defaults__", defaults)
         yield cluster
+
+
+def ignore_machine_speed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make clients of that cluster hardly wait for the status of stopped nodes, and not resend because it is slow.
+
+    A request that was sent twice would consume one more of the cluster's faults.
+    """
+    monkeypatch.setattr("food.client.channels.STATUS_WAIT_S", 0.02)
+    monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", HANG_TIMEOUT_S / 2)
 
 
 def _port(endpoint: str) -> str:

@@ -1,0 +1,101 @@
+"""Tests that a backup file is read however it was saved, or refused with the true cause."""
+
+import gzip
+import io
+import json
+import tarfile
+import zipfile
+
+import pytest
+from support.foodctl import Foodctl
+from support.text_encodings import FORMS
+
+from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from food.foodctl.backups import file as backup_file
+
+ROWS = {"ä\u2028\x85".encode(): b"two\r\nlines ", b"\xff": b""}
+
+
+def saved(rows=ROWS, made="2026-01-01T00:00:00+00:00"):
+    file = io.BytesIO()
+    writer = backup_file.Writer(file, backup_file.BackupHeader(7, len(rows), made))
+    writer.add([(key, value, 7) for key, value in rows.items()])
+    writer.finish()
+    return file.getvalue()
+
+
+def restored(data):
+    return dict(pair for piece in backup_file.Reader(io.BytesIO(data), "F").chunks() for pair in piece)
+
+
+@pytest.mark.parametrize("read_bytes", [5, backup_file.READ_BYTES])
+@pytest.mark.parametrize("form", FORMS)
+def test_a_backup_is_read_however_it_was_saved(form, read_bytes, monkeypatch):
+    monkeypatch.setattr(backup_file, "READ_BYTES", read_bytes)
+    assert restored(FORMS[form](saved().decode())) == ROWS
+
+
+@pytest.mark.parametrize("terminal", [False, True])
+def test_the_lines_of_a_backup_are_what_json_makes_of_its_rows(terminal):
+    """Released versions wrote these exact lines, and the checksum covers every byte."""
+    odd = [
+        *(bytes([number]) for number in range(129)),
+        b'{"a": "\\n"}\n',
+        "ä\u2028\U0001f600".encode(),
+        b"\xed\xa0\x80",
+    ]
+    for values in ([], odd[-9:], *([b"plain %d", b"", one] for one in odd)):
+        rows, file = [(key, value, 2**62) for key in values for value in values], io.BytesIO()
+        file.isatty = lambda: terminal
+        backup_file.Writer(file, backup_file.BackupHeader(7, len(rows), "")).add(rows)
+        named = backup_file.json_field
+        wanted = [{**named("key", key), **named("value", value), "revision": at} for key, value, at in rows]
+        assert file.getvalue().splitlines()[1:] == [json.dumps(row, ensure_ascii=terminal).encode() for row in wanted]
+
+
+def test_the_longest_line_that_a_backup_can_have_is_read():
+    rows = {bytes(KEY_BYTES_MAX): bytes(VALUE_BYTES_MAX)}
+    assert restored(saved(rows)) == rows
+
+
+def zipped(data):
+    with zipfile.ZipFile(packed := io.BytesIO(), "w") as archive:
+        archive.writestr("food.backup", data)
+    return packed.getvalue()
+
+
+NO_ROW = "not a key"
+BAD_BACKUPS = [
+    ("empty", b""),
+    ("gzip -dc", gzip.compress(saved(), mtime=0)),
+    ("unzip", zipped(saved())),
+    ("tar", tarfile.TarInfo("food.backup").tobuf() + saved()),
+    ("food salvage", b"SQLite format 3\0" + bytes(4080)),
+    ("web page", b"<!DOCTYPE html>\n<title>404</title>"),
+    ("age -d", b"age-encryption.org/v1\n"),
+    ("food backup 3", b'{"kind": "food backup 3"}\n'),
+    ("line 2 .*UTF-8", saved().replace("ä".encode(), b"\xe4")),
+    (f"line 2 .*{NO_ROW}", saved().replace(b'"value"', b'"Value"')),
+    (f"line 5 .*{NO_ROW}", saved().replace(b'7}\n{"key_', b'7}\r\n\r \n{}{"key_')),
+    (f"line 3 .*{NO_ROW}", saved().replace(b'"", "revision": 7}', b'"", "revision": 7}{}')),
+    (f"line 2 .*{NO_ROW}", saved().replace(b'7}\n{"key_', b'7},{"key_')),
+    ("1 of 2", b"".join(saved().splitlines(keepends=True)[:2])),
+    ("checksum.* missing", b"".join(saved().splitlines(keepends=True)[:3])),
+    ("checksum.* match", saved().replace(b"two", b"too")),
+    ("line 5 .*checksum", saved() * 2),
+    ("line 2.* 0 bytes", saved({b"": b""})),
+    ("first line.* changed", saved(made="yesterday")),
+    ("first line.* not", b'[{"key": "k", "value": "v", "revision": 2}]\n'),
+    ("line 2 .*10 MiB", saved().split(b"\n")[0] + b"\n" + bytes(11 * 2**20)),
+]
+
+
+@pytest.mark.parametrize(("cause", "data"), BAD_BACKUPS, ids=[cause for cause, _ in BAD_BACKUPS])
+def test_a_backup_is_refused_with_the_true_cause(cause, data):
+    with pytest.raises(backup_file.InvalidBackup, match=cause):
+        restored(data)
+
+
+def test_check_backup_counts_what_would_be_left_out(tmp_path):
+    (tmp_path / "file").write_bytes(saved({b"a/1": b"", b"a/2": b"", b"b": b""}))
+    assert Foodctl()("check-backup", tmp_path / "file", "--without", "a/", "--output=json").json()["left_out"] == 2

@@ -1,0 +1,25 @@
+"""Fixtures that run foodctl in the test's process, against a fake cluster.
+
+As in tests/conftest.py, fixtures import food when they are used.
+"""
+
+import pytest
+from support.foodctl import Foodctl
+
+
+@pytest.fixture
+def cluster(request, monkeypatch):
+    """Yield a fake cluster with the test module's number of NODES, or with one."""
+    from support.manual_timeouts import fake_cluster_with_long_timeouts, ignore_machine_speed
+
+    from food.core.state.commands import LOG_VERSION
+
+    ignore_machine_speed(monkeypatch)
+    with fake_cluster_with_long_timeouts(getattr(request.module, "NODES", 1)) as cluster:
+        cluster.state.log_version = LOG_VERSION
+        yield cluster
+
+
+@pytest.fixture
+def foodctl(cluster):
+    return Foodctl(cluster.endpoints)
