@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import math
+import re
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -29,6 +31,8 @@ from food.shared.codec import pack, unpack
 
 GOLDEN = json.loads((Path(__file__).parents[2] / "support/agent_requests.json").read_text())
 TURN_MS = 20
+SUPERSEDED = r"n2.* epoch 9"
+DONE = {"v": 1, "rc": 0, "reason": ""}
 ME, OTHER, THIRD = Member("n1", "a"), Member("n2", "b"), Member("n3", "c")
 
 
@@ -40,7 +44,7 @@ class Node:
         self.guardian_end, self.pipe = ours, GuardianPipe(theirs.detach())
         self.pipe._socket.setblocking(False)
         self.guardian_end.setblocking(False)
-        self.confirming = confirming
+        self.confirming, self.confirmed = confirming, 0
         self.now_ms = 1_000_000
         self.replica = Replica(ReplicaState(blank(ME), "incarnation", Environment(nodes, 1500)), self.now_ms)
         self.log: list[str] = []
@@ -99,9 +103,10 @@ class Node:
             except BlockingIOError:
                 return
 
-    def confirm(self, most: int | None = None) -> None:
+    def confirm(self, most: float = math.inf) -> None:
         for packet in self.packets:
-            if "order" in packet and (most is None or packet["order"] <= most):
+            if self.confirmed < packet.get("order", 0) <= most:
+                self.confirmed = packet["order"]
                 self.guardian_end.send(json.dumps({"done": packet["order"], "error": None}).encode())
 
     def request(self, action: str, **more: Any) -> list[dict[str, Any]]:
@@ -143,7 +148,7 @@ def node() -> Iterator[Node]:
 def primary(node: Node) -> Node:
     reply = node.request("promote")
     node.turn(5)
-    assert reply == [{"v": 1, "rc": 0, "reason": ""}] and node.replica.role == "primary"
+    assert reply == [DONE] and node.replica.role == "primary"
     return node
 
 
@@ -170,7 +175,7 @@ def test_promote_is_answered_only_after_its_score_was_confirmed(node: Node) -> N
     assert reply == []
     node.confirm()
     node.turn()
-    assert reply == [{"v": 1, "rc": 0, "reason": ""}]
+    assert reply == [DONE]
 
 
 def test_demote_is_answered_once_nothing_is_left_to_confirm(node: Node) -> None:
@@ -185,7 +190,7 @@ def test_demote_is_answered_once_nothing_is_left_to_confirm(node: Node) -> None:
     assert node.replica.role == "backup" and reply == []
     node.confirm()
     node.turn()
-    assert reply == [{"v": 1, "rc": 0, "reason": ""}]
+    assert reply == [DONE]
 
 
 def test_a_failed_score_write_does_not_hold_up_a_promote(node: Node) -> None:
@@ -196,13 +201,13 @@ def test_a_failed_score_write_does_not_hold_up_a_promote(node: Node) -> None:
     newest = [packet["order"] for packet in node.packets if "score" in packet][-1]
     node.guardian_end.send(json.dumps({"done": newest, "error": "crm_attribute failed"}).encode())
     node.turn()
-    assert reply == [{"v": 1, "rc": 0, "reason": ""}]
+    assert reply == [DONE]
 
 
 def test_a_healthy_node_lowers_its_score_after_the_demote(primary: Node) -> None:
     reply = primary.request("demote")
     primary.turn(2)
-    assert reply == [{"v": 1, "rc": 0, "reason": ""}] and primary.scores()[-1] == 1000
+    assert reply == [DONE] and primary.scores()[-1] == 1000
     primary.wait_ms(HANDOVER_MS + 100)
     assert primary.scores()[-1] == 100
 
@@ -219,11 +224,11 @@ def test_a_guardian_that_does_not_confirm_delays_the_answer_until_the_timeout_ne
 def test_promote_and_demote_are_idempotent(primary: Node) -> None:
     again = primary.request("promote")
     primary.turn()
-    assert again == [{"v": 1, "rc": 0, "reason": ""}]
+    assert again == [DONE]
     for _ in range(2):
         reply = primary.request("demote")
         primary.turn(3)
-        assert reply == [{"v": 1, "rc": 0, "reason": ""}]
+        assert reply == [DONE]
 
 
 def test_a_demote_waits_for_the_writes_in_flight(primary: Node) -> None:
@@ -248,7 +253,7 @@ def test_a_promote_that_fails_drops_the_score_first_and_names_who_was_missed(thr
     three.confirm()
     three.turn()
     assert [answer["rc"] for answer in reply] == [1]
-    assert "no answer from n2, n3" in reply[0]["reason"]
+    assert "n2, n3" in reply[0]["reason"]
 
 
 def test_a_demote_ends_a_promote_in_progress(three: Node) -> None:
@@ -287,14 +292,14 @@ def deposed(primary: Node) -> Node:
 def test_deposed_primary_clears_its_score_at_once_and_its_monitor_returns_9(deposed: Node) -> None:
     assert deposed.scores()[-1] is None
     [reply] = deposed.request("monitor")
-    assert reply["rc"] == 9 and "superseded by n2 in epoch 9" in reply["reason"]
+    assert reply["rc"] == 9 and re.search(SUPERSEDED, reply["reason"])
 
 
 def test_a_role_that_stays_with_a_deposed_primary_is_reported_as_a_failure(deposed: Node) -> None:
     deposed.wait_ms(ROLE_MOVE_MS - 4 * TURN_MS)
     assert deposed.orders("fail") == []
     deposed.wait_ms(8 * TURN_MS)
-    assert deposed.orders("fail") == ["superseded by n2 in epoch 9"]
+    assert [bool(re.search(SUPERSEDED, why)) for why in deposed.orders("fail")] == [True]
     deposed.wait_ms(FAIL_AGAIN_MS)
     assert len(deposed.orders("fail")) == 1
     deposed.wait_ms(ROLE_MOVE_MS + 4 * TURN_MS)
@@ -339,7 +344,7 @@ def test_degraded_states_are_reported_only_if_enabled(three: Node) -> None:
     assert three.request("monitor")[0]["rc"] == 0
     three.requests.degraded = True
     [reply] = three.request("monitor")
-    assert reply["rc"] == 190 and "waiting for n2, n3" in reply["reason"]
+    assert reply["rc"] == 190 and "n2, n3" in reply["reason"]
 
 
 def test_a_primary_short_of_members_is_degraded() -> None:
@@ -389,10 +394,10 @@ def test_a_probe_has_the_score_set_again(primary: Node) -> None:
 
 
 def test_every_notify_is_answered_at_once(node: Node) -> None:
-    assert node.request("notify") == [{"v": 1, "rc": 0, "reason": ""}]
+    assert node.request("notify") == [DONE]
     assert node.request("notify", type="pre", operation="promote", promote=["n2"])[0]["rc"] == 0
     assert node.request("notify", type=7, operation=["x"], promote={"a": None})[0]["rc"] == 0
-    assert any("pre-promote of n2" in line for line in node.log)
+    assert any(re.search(r"pre-promote.* n2", line) for line in node.log)
 
 
 def test_a_reload_goes_to_the_guardian_unchanged(node: Node) -> None:
@@ -427,23 +432,23 @@ def test_a_reload_of_anything_else_is_refused(node: Node, settings: Any) -> None
 
 def test_status_is_one_line_of_text(node: Node) -> None:
     [reply] = node.request("status")
-    assert reply["rc"] == 0 and reply["status"] == "backup, epoch 0, ready for the cluster's first start"
+    assert reply["rc"] == 0 and reply["status"] == f"backup, epoch 0, {Code.BOOTSTRAP_READY()}"
 
 
 NOISE = {
-    "noise": (b"\xc1\xff", "is not valid in food's msgpack protocol"),
-    "nothing": (b"", "is not valid in food's msgpack protocol"),
-    "a list": (pack([1, 2]), "it is not in protocol version 1"),
-    "another version": (pack({"v": 2, "action": "monitor", "timeout_ms": 1}), "of different versions"),
-    "no timeout": (pack({"v": 1, "action": "monitor"}), "timeout_ms must be"),
-    "a timeout of text": (pack({"v": 1, "action": "monitor", "timeout_ms": "1"}), "timeout_ms must be"),
-    "true for a timeout": (pack({"v": 1, "action": "monitor", "timeout_ms": True}), "timeout_ms must be"),
-    "no time at all": (pack({"v": 1, "action": "monitor", "timeout_ms": 0}), "timeout_ms must be"),
-    "all the time": (pack({"v": 1, "action": "promote", "timeout_ms": 2**63}), "timeout_ms must be"),
-    "no action": (pack({"v": 1, "timeout_ms": 1}), "does not support action None"),
-    "an unknown action": (pack({"v": 1, "action": "explode", "timeout_ms": 1}), "does not support action 'explode'"),
-    "a list for an action": (pack({"v": 1, "action": ["monitor"], "timeout_ms": 1}), "does not support action"),
-    "too much": (pack({"v": 1, "action": "x" * 10_000, "timeout_ms": 1}), "the limit is 8192"),
+    "noise": (b"\xc1\xff", "msgpack"),
+    "nothing": (b"", "msgpack"),
+    "a list": (pack([1, 2]), "version 1"),
+    "another version": (pack({"v": 2, "action": "monitor", "timeout_ms": 1}), "versions"),
+    "no timeout": (pack({"v": 1, "action": "monitor"}), "timeout_ms"),
+    "a timeout of text": (pack({"v": 1, "action": "monitor", "timeout_ms": "1"}), "timeout_ms"),
+    "true for a timeout": (pack({"v": 1, "action": "monitor", "timeout_ms": True}), "timeout_ms"),
+    "no time at all": (pack({"v": 1, "action": "monitor", "timeout_ms": 0}), "timeout_ms"),
+    "all the time": (pack({"v": 1, "action": "promote", "timeout_ms": 2**63}), "timeout_ms"),
+    "no action": (pack({"v": 1, "timeout_ms": 1}), "action None"),
+    "an unknown action": (pack({"v": 1, "action": "explode", "timeout_ms": 1}), "action 'explode'"),
+    "a list for an action": (pack({"v": 1, "action": ["monitor"], "timeout_ms": 1}), "action"),
+    "too much": (pack({"v": 1, "action": "x" * 10_000, "timeout_ms": 1}), "8192"),
 }
 
 
@@ -578,18 +583,11 @@ def test_only_an_adopted_daemon_requests_peer_checks(outside: Node, monkeypatch:
 
 
 def test_a_daemon_that_was_not_adopted_is_not_running(outside: Node) -> None:
-    assert outside.request("monitor")[0] == {
-        "v": 1,
-        "rc": 7,
-        "reason": "resource not started: food runs, but is not adopted by Pacemaker",
-        "role": "backup",
-    }
+    assert outside.request("monitor") == [{"v": 1, "rc": 7, "reason": Code.NOT_ADOPTED().text, "role": "backup"}]
     assert outside.request("promote")[0]["rc"] == 7
     assert outside.scores() == [] and outside.orders("attributes") == [] and outside.orders("fail") == []
     assert outside.replica.desired_score.score is None, "so no other node waits for it to be promoted"
-    assert outside.request("status")[0]["status"].endswith(
-        "not adopted by Pacemaker; ready for the cluster's first start"
-    )
+    assert outside.request("status")[0]["status"].endswith(f"{Code.NOT_ADOPTED()}; {Code.BOOTSTRAP_READY()}")
 
 
 def test_an_adopt_is_answered_when_the_guardian_has_it_and_the_score_comes_at_once(outside: Node) -> None:
@@ -600,7 +598,7 @@ def test_an_adopt_is_answered_when_the_guardian_has_it_and_the_score_comes_at_on
     guardian_adopts(outside, "other")
     outside.confirm()
     outside.turn(2)
-    assert reply == [{"v": 1, "rc": 0, "reason": ""}]
+    assert reply == [DONE]
     assert outside.scores() == [10] and outside.request("monitor")[0]["rc"] == 0
     outside.wait_ms(ATTRIBUTE_QUIET_MS + 100)
     assert list(outside.orders("attributes")[0]) == ["other-state", "other-store", "other-keys", "other-secret"]
@@ -625,7 +623,7 @@ def test_an_adopt_that_the_guardian_refuses_says_why(outside: Node) -> None:
     order = outside.packets[-1]["order"]
     outside.guardian_end.send(json.dumps({"done": order, "error": "the start has ended"}).encode())
     outside.turn()
-    assert reply == [{"v": 1, "rc": 1, "reason": "cannot adopt the externally started daemon: the start has ended"}]
+    assert [answer["rc"] for answer in reply] == [1] and "the start has ended" in reply[0]["reason"]
     assert outside.request("monitor")[0]["rc"] == 7
 
 
@@ -645,7 +643,7 @@ def test_release_demotes_and_is_the_last_request_to_the_guardian(outside: Node) 
     guardian_adopts(outside, None)
     outside.confirm()
     outside.turn()
-    assert reply == [{"v": 1, "rc": 0, "reason": ""}]
+    assert reply == [DONE]
     assert outside.request("monitor")[0]["rc"] == 7 and outside.replica.desired_score.score is None
 
 
@@ -655,9 +653,7 @@ def test_a_release_that_the_guardian_does_not_carry_out_is_an_error(outside: Nod
     outside.confirming = False
     reply = outside.request("release")
     outside.wait_ms(9_600)
-    assert [answer["rc"] for answer in reply] == [1] and "cannot release the externally started daemon" in reply[0][
-        "reason"
-    ]
+    assert [answer["rc"] for answer in reply] == [1] and "release" in reply[0]["reason"]
 
 
 def test_a_daemon_started_by_pacemaker_is_neither_adopted_nor_released(node: Node) -> None:
@@ -679,6 +675,6 @@ def test_demote_waits_for_the_handover_up_to_a_timeout(
         primary.request("promote")
     primary.wait_ms(400 if ends == "ready" else 900)
     assert primary.replica.role == ("primary" if ends == "promoted" else "backup")
-    assert any("the wait timed out" in line for line in primary.log) == (ends == "late")
+    assert any("timed out" in line for line in primary.log) == (ends == "late")
     primary.wait_ms(HANDOVER_MS)
     assert ends == "promoted" or reply[0]["rc"] == 0

@@ -5,17 +5,23 @@ from __future__ import annotations
 import pytest
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
-from food.daemon.cluster_status import IDLE_INTERVAL_MS, INTERVAL_MS, LONG_MS, ClusterStatus, ClusterStatusPoller
+from food.conditions.catalog import Code, Condition
+from food.daemon import cluster_status
+from food.daemon.cluster_status import INTERVAL_MS, ClusterStatus, ClusterStatusPoller
 
 IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban="")
 BANNED = IDLE._replace(ban="cli-ban-food-clone-on-n2")
-NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
-BAN_TEXT = (
-    "cli-ban-food-clone-on-n2 bans n2 from promotion, see pcs constraint;"
-    " to lift the ban: pcs constraint delete cli-ban-food-clone-on-n2"
-)
-UNMANAGED_TEXT = "food-clone is unmanaged or in maintenance, see pcs status"
+
+BAN = Code.BLOCKED_BANNED(constraint=BANNED.ban, node="n2", command=f"pcs constraint delete {BANNED.ban}")
+UNMANAGED = Code.BLOCKED_UNMANAGED(clone="food-clone")
 A_WHILE_MS = 8_000
+IDLE_INTERVAL_MS, LONG_MS = 2 * INTERVAL_MS, 6 * INTERVAL_MS  # a fraction of the real ones
+
+
+@pytest.fixture(autouse=True)
+def short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster_status, "IDLE_INTERVAL_MS", IDLE_INTERVAL_MS)
+    monkeypatch.setattr(cluster_status, "LONG_MS", LONG_MS)
 
 
 class Watched:
@@ -24,7 +30,7 @@ class Watched:
     def __init__(self, sim: ScriptedSimulation):
         self.sim, self.node = sim, sim.node("n2")
         self.surveys = ClusterStatusPoller(self.node.running, self.node.now)
-        self.said: set[str | None] = set()
+        self.said: set[Condition | None] = set()
 
     def run(self, ms: int, *answers: ClusterStatus | None) -> int:
         """Advance time, cycling through `answers` as poll results, and return the number of polls."""
@@ -34,7 +40,7 @@ class Watched:
             if self.surveys.due(self.node.now):
                 self.surveys.on_result(answers[count % len(answers)], self.node.now)
                 count += 1
-            self.said.add(self.surveys.unpromoted and self.surveys.unpromoted.text)
+            self.said.add(self.surveys.unpromoted)
         return count
 
 
@@ -47,32 +53,32 @@ def without_primary() -> Watched:
 @pytest.mark.parametrize(
     ("survey", "why"),
     [
-        (IDLE, "see pcs constraint, and the target-role of food-clone"),
-        (BANNED, BAN_TEXT),
-        (
-            IDLE._replace(ban="mine"),
-            "mine bans n2 from promotion, see pcs constraint; to lift the ban: change or delete that constraint",
-        ),
-        (IDLE._replace(quorum=False), "it has no quorum, see pcs quorum status"),
-        (IDLE._replace(managed=False, promoted=True, busy=True), UNMANAGED_TEXT),
+        (IDLE, Code.UNPROMOTED(clone="food-clone")),
+        (BANNED, Code.UNPROMOTED_BLOCKED(cause=BAN)),
+        (IDLE._replace(quorum=False), Code.UNPROMOTED_NO_QUORUM()),
+        (IDLE._replace(managed=False, promoted=True, busy=True), Code.UNPROMOTED_BLOCKED(cause=UNMANAGED)),
     ],
 )
-def test_a_ready_node_says_why_nobody_is_promoted_until_somebody_is(survey: ClusterStatus, why: str) -> None:
+def test_a_ready_node_says_why_nobody_is_promoted_until_somebody_is(survey: ClusterStatus, why: Condition) -> None:
     watched = without_primary()
     watched.run(A_WHILE_MS, survey)
-    assert watched.surveys.unpromoted.text == f"{NOBODY_PROMOTED}: {why}"
+    assert watched.surveys.unpromoted == why
     watched.sim.promote("n3")
     watched.run(500, survey)
     assert watched.surveys.unpromoted is None
 
 
+def test_no_command_deletes_a_ban_that_may_concern_other_resources() -> None:
+    watched = without_primary()
+    watched.run(A_WHILE_MS, IDLE._replace(ban="mine"))
+    why = watched.surveys.unpromoted
+    assert why.code is Code.UNPROMOTED_BLOCKED and "mine" in why.text and "pcs constraint delete" not in why.text
+
+
 def test_deliberate_ban_is_not_reported_as_a_problem() -> None:
     watched = without_primary()
     watched.run(A_WHILE_MS, IDLE._replace(ban="food-never-leads"))
-    assert (watched.said, watched.surveys.promotion_blocker.text) == (
-        {None},
-        "n2 is deliberately banned from promotion",
-    )
+    assert (watched.said, watched.surveys.promotion_blocker) == ({None}, Code.BLOCKED_NEVER_LEADS(node="n2"))
 
 
 @pytest.mark.parametrize(
@@ -87,7 +93,7 @@ def test_deliberate_ban_is_not_reported_as_a_problem() -> None:
 )
 def test_nothing_is_said_while_pacemaker_may_still_act(answers: list[ClusterStatus | None]) -> None:
     watched = without_primary()
-    assert watched.run(3 * A_WHILE_MS, *answers) > 3
+    assert watched.run(LONG_MS, *answers) > 3
     assert watched.said == {None}
 
 
@@ -101,7 +107,7 @@ def test_ordinary_failover_causes_no_poll() -> None:
 def test_a_node_without_a_majority_is_not_ready() -> None:
     watched = without_primary()
     watched.sim.node("n3").crash()
-    assert watched.run(2 * A_WHILE_MS, BANNED) == 0 and watched.said == {None}
+    assert watched.run(A_WHILE_MS, BANNED) == 0 and watched.said == {None}
 
 
 def test_member_of_two_is_ready_only_once_the_peers_termination_is_proven() -> None:
@@ -111,7 +117,7 @@ def test_member_of_two_is_ready_only_once_the_peers_termination_is_proven() -> N
     assert watched.node.running.desired_score.score and watched.said == {None}
     watched.sim.show_terminated("n2", "n1")
     watched.run(A_WHILE_MS, BANNED)
-    assert watched.surveys.unpromoted.text == f"{NOBODY_PROMOTED}: {BAN_TEXT}"
+    assert watched.surveys.unpromoted == Code.UNPROMOTED_BLOCKED(cause=BAN)
 
 
 def test_text_does_not_flap_and_polls_slow_down() -> None:
@@ -121,17 +127,17 @@ def test_text_does_not_flap_and_polls_slow_down() -> None:
     watched.said.clear()
     watched.run(LONG_MS, BANNED, BANNED._replace(busy=True))
     assert watched.run(2 * IDLE_INTERVAL_MS, BANNED) == 2
-    assert watched.said == {f"{NOBODY_PROMOTED}: {BAN_TEXT}"}
+    assert watched.said == {Code.UNPROMOTED_BLOCKED(cause=BAN)}
 
 
-@pytest.mark.parametrize(("survey", "why"), [(BANNED, BAN_TEXT), (IDLE._replace(managed=False), UNMANAGED_TEXT)])
+@pytest.mark.parametrize(("survey", "why"), [(BANNED, BAN), (IDLE._replace(managed=False), UNMANAGED)])
 @pytest.mark.parametrize("later", [IDLE, None])
 def test_a_backup_knows_beforehand_that_it_would_not_be_promoted(
-    survey: ClusterStatus, why: str, later: ClusterStatus | None
+    survey: ClusterStatus, why: Condition, later: ClusterStatus | None
 ) -> None:
     watched = Watched(bootstrapped(3))
     assert watched.run(IDLE_INTERVAL_MS, survey._replace(promoted=True)) == 1
-    assert watched.surveys.promotion_blocker.text == why and watched.said == {None}
+    assert watched.surveys.promotion_blocker == why and watched.said == {None}
     watched.run(INTERVAL_MS, later)
     assert watched.surveys.promotion_blocker is None
 

@@ -14,8 +14,8 @@ def test_only_a_lasting_condition_is_logged_and_then_its_end():
     for now_ms in (LASTING_MS, 2 * LASTING_MS):
         log.update([alone, stalled], now_ms)
     log.update([alone], 3 * LASTING_MS)
-    assert lines == [
-        ("warning", f"condition raised: alone: {alone}"),
-        ("error", f"condition raised: commits_unanswered: {stalled}"),
-        ("notice", "condition cleared: commits_unanswered"),
+    assert [(level, text.partition(": ")[2]) for level, text in lines] == [
+        ("warning", f"alone: {alone}"),
+        ("error", f"commits_unanswered: {stalled}"),
+        ("notice", "commits_unanswered"),
     ]

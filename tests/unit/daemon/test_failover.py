@@ -7,12 +7,14 @@ from typing import Any
 import pytest
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
-from food.conditions.catalog import Code
+from food.conditions.catalog import Code, Condition
 from food.core.environment import Environment
 from food.core.membership import IN_SYNC_ENTRIES
 from food.daemon.failover import failover_blockers
 
-NO_MAJORITY = "no majority would be left"
+
+def no_majority(*causes: Condition) -> str:
+    return Code.BLOCKED_NO_MAJORITY(causes="; ".join(map(str, causes))).text
 
 
 def blocked(sim: ScriptedSimulation, name: str = "n1") -> dict[str, str]:
@@ -46,9 +48,9 @@ def test_a_silent_member_of_three_makes_both_others_indispensable() -> None:
     sim = bootstrapped(3)
     sim.node("n3").crash()
     sim.run(2_000)
-    assert blocked(sim) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 does not answer")
+    assert blocked(sim) == dict.fromkeys(("n1", "n2"), no_majority(Code.BLOCKED_SILENT(node="n3")))
     change(sim, "n1", nodes=("n1", "n2"))
-    assert blocked(sim)["n1"] == f"{NO_MAJORITY}: n3 left Corosync, but is still a voter: foodctl member remove n3"
+    assert blocked(sim)["n1"] == no_majority(Code.BLOCKED_DEPARTED(node="n3"))
 
 
 def test_five_members_can_spare_one_more() -> None:
@@ -58,7 +60,8 @@ def test_five_members_can_spare_one_more() -> None:
     assert blocked(sim) == {}
     sim.node("n4").crash()
     sim.run(2_000)
-    assert blocked(sim) == dict.fromkeys(("n1", "n2", "n3"), f"{NO_MAJORITY}: n4 does not answer; n5 does not answer")
+    why = no_majority(Code.BLOCKED_SILENT(node="n4"), Code.BLOCKED_SILENT(node="n5"))
+    assert blocked(sim) == dict.fromkeys(("n1", "n2", "n3"), why)
 
 
 def test_a_new_disk_does_not_count_until_it_is_a_member() -> None:
@@ -66,7 +69,7 @@ def test_a_new_disk_does_not_count_until_it_is_a_member() -> None:
     sim.node("n3").wipe()
     sim.start("n3")
     sim.run(2_000)
-    why = f"{NO_MAJORITY}: n3 has a new data directory, so it is not a voting member yet: foodctl member replace n3"
+    why = no_majority(Code.BLOCKED_NEW_STORE(node="n3", command="foodctl member replace n3"))
     assert blocked(sim) == {"n1": why, "n2": why}
 
 
@@ -74,7 +77,7 @@ def test_a_member_whose_state_differs_does_not_count() -> None:
     sim = paired()
     sim.flip("n2")
     sim.run(3_000)
-    assert blocked(sim)["n1"] == "n2 does not vote, because its data has diverged: see its food-state in crm_mon -A1"
+    assert blocked(sim)["n1"] == Code.BLOCKED_DIVERGED(node="n2").text
 
 
 def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,17 +87,14 @@ def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch
     assert blocked(sim) == {}, "under load, every backup lacks some batches"
     peer = replica.peers.known["n3.1"]
     replica.peers.known["n3.1"] = peer._replace(reply=peer.reply._replace(matched=False))
-    assert blocked(sim) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 is still catching up")
+    assert blocked(sim) == dict.fromkeys(("n1", "n2"), no_majority(Code.BLOCKED_CATCHING_UP(node="n3")))
 
 
 @pytest.mark.parametrize(
     ("cause", "why"),
     [
-        ({"adopted": False}, "food on {0} runs, but Pacemaker has not started the resource there"),
-        (
-            {"no_space": "no space: 3 MiB are left"},
-            "{0} is out of disk space, and as primary would accept only deletes: free some space there",
-        ),
+        ({"adopted": False}, Code.BLOCKED_NOT_ADOPTED(node="{0}").text),
+        ({"no_space": "no space: 3 MiB are left"}, Code.BLOCKED_NO_SPACE(node="{0}").text),
         ({"promotion_blocker": Code.UNSPECIFIED(detail="it is banned")}, "it is banned"),
         ({"cib_update_error": Code.PACEMAKER_TOOL_FAILS(detail="its orders fail")}, "its orders fail"),
     ],
@@ -113,7 +113,7 @@ def test_legacy_peer_is_assessed_by_its_score() -> None:
     sim = paired()
     peers = sim.node("n1").running.peers.known
     peers["n2.1"] = peers["n2.1"]._replace(reply=peers["n2.1"].reply._replace(score=None, failover_blocker=""))
-    assert blocked(sim) == {"n1": "n2 has no promotion score: see its food-state in crm_mon -A1"}
+    assert blocked(sim) == {"n1": Code.BLOCKED_NO_SCORE(node="n2").text}
 
 
 def test_each_of_two_must_be_able_to_prove_the_peers_termination() -> None:
@@ -138,7 +138,7 @@ def test_one_of_two_that_was_renamed_really_cannot_continue_alone() -> None:
     sim.drop()
     sim.node("n1").update_node_list()
     sim.power_on("N2", "n1")
-    assert blocked(sim)["n1"] == "N2 cannot continue alone while it is listed as n2, its former name"
+    assert blocked(sim)["n1"] == Code.BLOCKED_RENAMED(node="N2", former="n2").text
     sim.power_off("n1", "N2")
     sim.run(3_000)
     assert renamed.running.desired_score.score is None
@@ -153,7 +153,7 @@ def test_full_disk_on_the_primary_is_no_failover_blocker() -> None:
 def test_a_node_that_is_alone_is_indispensable_until_the_peer_is_back() -> None:
     sim = paired()
     sim.power_off("n2", "n1")
-    assert blocked(sim) == {"n1": "only n1 has the newest writes, so no node can take over until n2 has rejoined"}
+    assert blocked(sim) == {"n1": Code.BLOCKED_ALONE(node="n1", peers="n2").text}
     sim.power_on("n2", "n1")
     sim.run(2_000)
     assert blocked(sim) == {}

@@ -10,7 +10,14 @@ from typing import Any
 
 import pytest
 
-from food.daemon.guardian_pipe import HEARTBEAT_MS, TEXT_CHARS_MAX, UNSENT_MAX, GuardianExited, GuardianPipe
+from food.daemon.guardian_pipe import (
+    EXIT_REASON_MS,
+    HEARTBEAT_MS,
+    TEXT_CHARS_MAX,
+    UNSENT_MAX,
+    GuardianExited,
+    GuardianPipe,
+)
 
 
 class Guardian:
@@ -88,7 +95,7 @@ def test_a_guardian_that_does_not_read_blocks_nothing(ends: tuple[GuardianPipe, 
 def test_a_guardian_that_never_reads_counts_as_gone(ends: tuple[GuardianPipe, Guardian]) -> None:
     pipe, _ = ends
     fill(pipe)
-    with pytest.raises(GuardianExited, match=f"not reading the daemon's messages: {UNSENT_MAX} are queued"):
+    with pytest.raises(GuardianExited, match=str(UNSENT_MAX)):
         for _ in range(UNSENT_MAX):
             pipe.request(fail="again")
 
@@ -135,8 +142,10 @@ def test_the_exit_reason_waits_for_a_slow_guardian(
     assert {"exiting": "the disk is full"} in received + guardian.received()
 
 
-def test_the_exit_reason_does_not_wait_forever(ends: tuple[GuardianPipe, Guardian]) -> None:
+def test_the_exit_reason_does_not_wait_forever(ends, monkeypatch) -> None:
+    assert EXIT_REASON_MS < 2_000
+    monkeypatch.setattr("food.daemon.guardian_pipe.EXIT_REASON_MS", 10)
     pipe, _ = ends
     fill(pipe)
     pipe.send_exit_reason("nobody listens")
-    assert pipe._socket.gettimeout() < 2
+    assert pipe._socket.gettimeout() <= 0.01

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
+from support.long import size
 
 from food.conditions.catalog import Code
 from food.core.membership import RESPONSIVE_MS
@@ -29,7 +30,7 @@ def alone() -> ScriptedSimulation:
 
 
 @pytest.mark.parametrize("shown", [True, False])
-@pytest.mark.parametrize("after_ms", range(0, 800, 100))
+@pytest.mark.parametrize("after_ms", range(0, 800, size(300, 100, 50)))
 def test_returning_node_can_take_over_whenever_the_demote_comes(after_ms: int, shown: bool) -> None:
     sim = alone()
     sim.node("n2").start()

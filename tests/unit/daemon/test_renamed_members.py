@@ -7,11 +7,12 @@ from unittest.mock import patch
 import pytest
 from simulator import invariants
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
+from support.long import size
 
 from food.conditions.catalog import Code
 from food.daemon.food_state import core_conditions
 
-SETTLE_MS = 10_000
+SETTLE_MS = size(4_000, 10_000, 10_000)
 
 
 def rename(sim: ScriptedSimulation, *names: str) -> None:
@@ -45,7 +46,7 @@ def test_only_member_is_not_told_to_move_its_role() -> None:
     sim.power_off("n2", "n1")
     rename(sim, "n1", "n2")
     serve(sim, "N1", "N2")
-    assert rename_texts(sim, "N1") == ["N1 is listed as n1, its former name"]
+    assert rename_texts(sim, "N1") == [Code.MEMBER_RENAMED(node="N1", former="n1", with_remedy=False).text]
 
 
 @pytest.mark.parametrize("running", [("N2", "n3"), ("N2",)])

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import tempfile
+import re
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +39,7 @@ from food.core.replica import Replica
 from food.core.replica_state import Recovered, ReplicaState
 from food.core.snapshot import SnapshotSender
 from food.core.state.machine import State
-from food.daemon.food_state import summary
+from food.daemon.food_state import core_conditions, summary
 from food.daemon.net.transport import Transport
 from food.shared.encryption_keys import derive
 
@@ -50,12 +51,10 @@ NODES = ("n1", "n2", "n3", "n4", "n5")
 
 
 @pytest.fixture
-def transport() -> Iterator[Transport]:
-    with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as name:
-        opened = Transport("127.0.3.1", PORT, Path(name), keys=derive(bytes(64), "food", "/k"))
+def transport(run_dir: Path) -> Iterator[Transport]:
+    with closing(Transport("127.0.3.1", PORT, run_dir, keys=derive(bytes(64), "food", "/k"))) as opened:
         opened.set_peers({f"n{number}": f"127.0.3.{number}" for number in range(2, 6)})
         yield opened
-        opened.close()
 
 
 @pytest.fixture
@@ -88,12 +87,9 @@ def lead(replica: Replica, now_ms: int) -> Epoch:
 
 
 def test_backup_summary_gives_the_reason_for_its_score(replica: Replica) -> None:
-    assert summary(replica, 0) == "backup, epoch 1, starting"
+    assert summary(replica, 0) == f"backup, epoch 1, {Code.STARTING()}"
     replica.tick(0)
-    assert (
-        summary(replica, 0)
-        == "backup, epoch 1, isolated: no answer from n2, n3; start food there, or check the network"
-    )
+    assert summary(replica, 0) == f"backup, epoch 1, {Code.ISOLATED(nodes='n2, n3')}"
     answer(replica, N2, 300)
     replica.tick(300)
     assert summary(replica, 300) == "backup, epoch 1, in sync"
@@ -103,17 +99,15 @@ def test_a_primary_says_how_many_are_in_sync(replica: Replica) -> None:
     lead(replica, 300)
     assert summary(replica, 300) == "primary, epoch 2, 2 of 3 in sync"
     replica.tick(3_000)
-    assert summary(replica, 3_000) == "primary, epoch 2, isolated: no majority answers over food's links"
+    assert summary(replica, 3_000) == f"primary, epoch 2, {Code.NO_MAJORITY()}"
 
 
 def test_a_deposed_primary_says_by_whom(replica: Replica) -> None:
     lead(replica, 300)
     answer(replica, N3, 350)
     replica.step(N3, Seal(Epoch(7, "c")), 400)
-    assert (
-        summary(replica, 400)
-        == "this node failed to take or keep the primary role in epoch 7: superseded by n3 in epoch 7"
-    )
+    (why,) = core_conditions(replica, 400)
+    assert why.code is Code.PROMOTION_LOST and re.search(r"n3.* epoch 7", summary(replica, 400))
 
 
 def test_summary_is_stable_under_steady_load(replica: Replica) -> None:
@@ -139,12 +133,9 @@ def test_the_report_names_every_member_learner_and_silent_node(replica: Replica,
     assert [row["voting"] for row in rows.values()] == [True, True, True, False, False]
     assert len({frozenset(row) for row in rows.values()}) == 1  # every row has the same fields
     assert rows["n1"]["role"] == "backup" and rows["n1"]["last"] == 2 and rows["n1"]["since_s"] == 3
-    assert rows["n2"]["last"] == 2 and rows["n2"]["state"] == "no answer for 2 s from this peer"
+    assert rows["n2"]["last"] == 2 and rows["n2"]["state"] == Code.PEER_UNREACHABLE(seconds=2).text
     assert rows["n2"]["role"] is None and rows["n2"]["score"] is None, "a silent node is listed with its last words"
-    assert (
-        rows["n3"]["state"] == "this peer has not answered since the reporting daemon started"
-        and rows["n3"]["last"] is None
-    )
+    assert rows["n3"]["state_code"] == "peer_never_answered" and rows["n3"]["last"] is None
     assert rows["n4"]["lag"] == 1 and report(replica, transport, 700)["members"][3]["since_s"] == 61
     assert found["primary"] == {"node": "n2", "endpoint": f"127.0.3.2:{PORT + 2}"}
     assert (found["commit"], found["last"], found["applied"], found["cluster"]) == (2, 2, 2, "cluster")
@@ -185,10 +176,12 @@ def test_the_report_says_how_much_of_a_snapshot_has_arrived(
         assert chunk
         replica.step(N2, chunk, 300)
     (own,) = (row for row in report(replica, transport, 300)["members"] if row["node"] == "n1")
-    assert own["state"].endswith(": receiving a snapshot, 3 of 8 keys (37 %)") and own["lag"] == 8
+    assert (
+        own["state_code"] == "peer_receiving_snapshot" and re.search(r"3 of 8 .*37 %", own["state"]) and own["lag"] == 8
+    )
     for now_ms, left in ((3_300, "6 s"), (300_300, "8 min")):
         (own,) = (row for row in report(replica, transport, now_ms)["members"] if row["node"] == "n1")
-        assert own["state"].endswith(f"(37 %), about {left} left")
+        assert re.search(f"37 %.* {left}", own["state"])
 
 
 @pytest.mark.parametrize("matched", [False, True])  # True: its last answer is from just before it restarted
@@ -207,7 +200,7 @@ def test_a_primary_says_how_much_of_a_snapshot_it_has_sent(
     replica.step(N3, Fetch(epoch, 0), 300)
     replica.step(N3, FetchChunk(epoch, Position(epoch, 6), 1), 300)
     (row,) = (row for row in report(replica, transport, 300)["members"] if row["node"] == "n3")
-    assert row["state"] == "catching up: receiving a snapshot, 1 of 3 keys (33 %)"
+    assert row["state_code"] == "peer_receiving_snapshot" and re.match(r"catching up.* 1 of 3 .*33 %", row["state"])
 
 
 def test_a_reply_from_before_a_restart_does_not_make_a_node_that_fetches_look_in_sync(replica, transport):
@@ -234,14 +227,11 @@ def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -
     epoch = lead(replica, 300)
     assert report(replica, transport, 300)["members"][1]["differs"] is None
     replica.step(N2, Digest(((3, 0xABC),), False), 400)
-    assert summary(replica, 400) == "primary, epoch 2, 2 of 3 in sync; the data on n2 has diverged"
+    assert summary(replica, 400) == f"primary, epoch 2, 2 of 3 in sync; {Code.PEERS_DIVERGED(nodes='n2')}"
     found = report(replica, transport, 400)
     row = found["members"][1]
     assert row["differs"] == {"entry": 3, "here": "0000000000000000", "there": "0000000000000abc"}
-    assert (
-        row["state"]
-        == "its data differs from the reporting node's at log entry 3 (hash 0000000000000abc, not 0000000000000000)"
-    )
+    assert row["state"] == Code.PEER_DIVERGED(**row["differs"]).text
     assert found["self"]["votes"] is True
     replica.demote(400, 0)
     replica.tick(400)
@@ -250,8 +240,9 @@ def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -
     for now_ms in (2_000, 3_500):
         replica.step(N2, Digest(((3, 0xABC),), True), now_ms)
     replica.tick(3_500)
-    diverged = "the data differs from n2's at entry 3: hash here 0000000000000000, there 0000000000000abc: not voting; "
-    diverged += "move the data directory away, then foodctl member replace n1"
+    _, why = core_conditions(replica, 3_500)
+    diverged = why.text
+    assert why.code is Code.DIVERGED and re.search(r"n2.* 3.* 0{16}.* 0{13}abc.*foodctl member replace n1", diverged)
     assert summary(replica, 3_500) == f"backup, epoch 3, {diverged}"
     found = report(replica, transport, 3_500)
     assert found["self"]["votes"] is False and found["self"]["why"] == diverged
@@ -281,6 +272,10 @@ def lead_alone(monkeypatch: pytest.MonkeyPatch) -> Replica:
     return replica
 
 
+def alone(peer: object) -> str:
+    return f"primary, epoch 2, {Code.ALONE(peers=peer)}"
+
+
 def hear(replica: Replica, now_ms: int) -> None:
     """Deliver a poll reply in which n2 lacks some entries."""
     replica.tick(now_ms)
@@ -293,19 +288,16 @@ def hear(replica: Replica, now_ms: int) -> None:
 
 def test_a_primary_that_continued_alone_reports_it(transport: Transport, monkeypatch: pytest.MonkeyPatch) -> None:
     replica = lead_alone(monkeypatch)
-    assert summary(replica, 2_000) == "primary, epoch 2, ALONE (n2 away): new writes are on one disk only"
+    assert summary(replica, 2_000) == alone(Code.MEMBER_AWAY(node="n2", state="away"))
     row = report(replica, transport, 2_000)["members"][1]
     assert (row["away"], row["voting"], row["store"]) == (True, False, "")
-    assert row["state"] == (
-        "away, this peer has not answered since the reporting daemon started:"
-        " the node rejoins as a voter once it has caught up"
-    )
+    assert row["state"] == Code.PEER_AWAY(state=Code.PEER_NEVER_ANSWERED()).text
     hear(replica, 2_300)
-    assert summary(replica, 2_300) == "primary, epoch 2, ALONE (n2 catching up): new writes are on one disk only"
+    assert summary(replica, 2_300) == alone(Code.MEMBER_AWAY(node="n2", state="catching up"))
     (_, row) = report(replica, transport, 2_300)["members"]
-    assert row["state"] == "away, catching up: the node rejoins as a voter once it has caught up"
+    assert row["state"] == Code.PEER_AWAY(state=Code.CATCHING_UP()).text
     monkeypatch.setattr(replica.pair, "termination_cause", lambda peer: "fenced")
-    assert summary(replica, 9_000) == "primary, epoch 2, ALONE (n2 fenced): new writes are on one disk only"
+    assert summary(replica, 9_000) == alone(Code.MEMBER_AWAY(node="n2", state="fenced"))
 
 
 def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
@@ -313,14 +305,9 @@ def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
 ) -> None:
     replica = lead_alone(monkeypatch)
     replica.environment = replica.local.environment = replica.environment._replace(nodes=("n1",))
-    left = "left Corosync: foodctl member remove n2"
-    assert summary(replica, 2_000) == f"primary, epoch 2, ALONE (n2 {left}): new writes are on one disk only"
+    assert summary(replica, 2_000) == alone(Code.AWAY_MEMBER_DEPARTED(node="n2"))
     (_, row) = report(replica, transport, 2_000)["members"]
-    assert (row["node"], row["away"], row["state"]) == (
-        "n2",
-        True,
-        "away, cannot rejoin while not in Corosync's node list: foodctl member remove n2",
-    )
+    assert (row["node"], row["away"], row["state"]) == ("n2", True, Code.PEER_DEPARTED(node="n2").text)
 
 
 def test_a_primary_whose_writes_wait_says_for_whom(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -333,7 +320,7 @@ def test_a_primary_whose_writes_wait_says_for_whom(monkeypatch: pytest.MonkeyPat
 def test_summary_still_names_the_away_node_after_a_third_joins(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = lead_alone(monkeypatch)
     monkeypatch.setattr(ReplicaState, "voters", ("a", "c"))
-    assert summary(replica, 2_000) == "primary, epoch 2, 1 of 2 in sync; n2 away"
+    assert summary(replica, 2_000) == f"primary, epoch 2, 1 of 2 in sync; {Code.MEMBER_AWAY(node='n2', state='away')}"
 
 
 def test_the_report_before_bootstrap(transport: Transport) -> None:

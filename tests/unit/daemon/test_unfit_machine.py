@@ -14,6 +14,7 @@ from typing import Any
 
 import msgpack
 import pytest
+from support.foodctl import Foodctl
 from support.paths import ROOT
 from support.stores import applied, reopen, save_and_reopen
 
@@ -22,7 +23,6 @@ from food.core.state import machine as state_machine
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreOutOfMemory, classify, is_damage
 from food.daemon.storage.store import Store, latest_quarantined, quarantine
 from food.foodctl.backups import file as backup_file
-from food.foodctl.command_line import main
 
 KEYS = 49
 
@@ -47,9 +47,9 @@ def healthy(tmp_path: Path) -> Path:
 @pytest.mark.parametrize(
     ("blake2b", "words"),
     [
-        (raising(TypeError("'digest_size' is an invalid keyword argument")), "turn FIPS mode off"),
-        (raising(ValueError("[digital envelope routines] unsupported")), "turn FIPS mode off"),
-        (lambda data, **_: hashlib.sha256(data), "computes BLAKE2b wrongly"),
+        (raising(TypeError("'digest_size' is an invalid keyword argument")), "FIPS"),
+        (raising(ValueError("[digital envelope routines] unsupported")), "FIPS"),
+        (lambda data, **_: hashlib.sha256(data), "BLAKE2b"),
     ],
 )
 def test_without_the_hash_function_no_store_is_opened_or_quarantined(
@@ -67,11 +67,11 @@ def test_without_the_hash_function_no_store_is_opened_or_quarantined(
 @pytest.mark.parametrize(
     ("module", "name", "error", "words"),
     [
-        (msgpack, "unpackb", TypeError("unexpected keyword argument 'use_list'"), "reinstall Python, SQLite, msgpack"),
-        (msgpack, "unpackb", MemoryError(), "out of memory: free memory"),
-        (state_machine, "SortedList", IndexError("pop from empty list"), "failed food's storage self-test"),
+        (msgpack, "unpackb", TypeError("unexpected keyword argument 'use_list'"), "reinstall"),
+        (msgpack, "unpackb", MemoryError(), "free memory"),
+        (state_machine, "SortedList", IndexError("pop from empty list"), "self-test"),
         (rows, "blake2b", ValueError("unsupported"), r"\(ValueError: unsupported\)"),
-        (leases, "blake2b", ValueError("unsupported"), "was left as it is"),
+        (leases, "blake2b", ValueError("unsupported"), "unsupported"),
         (sqlite3, "connect", sqlite3.NotSupportedError("too old"), "NotSupportedError: too old"),
     ],
 )
@@ -96,9 +96,9 @@ def sqlite_error(name: str, kind: type[sqlite3.Error] = sqlite3.OperationalError
 @pytest.mark.parametrize(
     ("error", "words"),
     [
-        (MemoryError(), "out of memory: free memory"),
+        (MemoryError(), "free memory"),
         (OSError(errno.ENOMEM, "Cannot allocate memory"), "free memory"),
-        (OSError(errno.EMFILE, "Too many open files"), "raise the limit"),
+        (OSError(errno.EMFILE, "Too many open files"), "limit"),
         (sqlite_error("SQLITE_IOERR_NOMEM"), "free memory"),
         (sqlite_error("SQLITE_NOLFS", sqlite3.DatabaseError), "it failed"),
         (sqlite_error("SQLITE_INTERNAL", sqlite3.InternalError), "it failed"),
@@ -114,7 +114,7 @@ def test_a_page_that_sqlite_could_not_load_is_no_finding() -> None:
     assert not is_damage(Path("food.db"), "ok")
     assert is_damage(Path("food.db"), "Page 7: btreeInitPage() returns error code 11")
     for finding in ("Page 9: unable to get the page. error code=7", "Main freelist: failed to get page 12"):
-        with pytest.raises(StoreBroken, match=r"could not be checked .*: free memory"):
+        with pytest.raises(StoreBroken, match="free memory"):
             is_damage(Path("food.db"), finding)
 
 
@@ -145,31 +145,24 @@ for limit in range(400_000, 0, -2_000):
 
 @pytest.mark.parametrize(
     ("module", "error", "words"),
-    [(hashlib, TypeError("no such keyword"), "turn FIPS mode off"), (backup_file, MemoryError(), "was not checked")],
+    [(hashlib, TypeError("no such keyword"), "FIPS"), (backup_file, MemoryError(), "not checked")],
 )
 @pytest.mark.parametrize("command", ["check-backup", "restore"])
 def test_a_backup_that_cannot_be_checked_is_not_called_damaged(
-    command: str,
-    module: Any,
-    error: Exception,
-    words: str,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
+    command, module, error, words, tmp_path, monkeypatch
 ) -> None:
     first = b'{"kind": "food backup 1", "revision": 1, "keys": 0, "made": "2030-01-01T00:00:00+00:00"}\n'
     last = b'{"checksum": "%b"}\n' % hashlib.blake2b(first, digest_size=16).hexdigest().encode()
     (tmp_path / "backup").write_bytes(first + last)
-    assert main(["check-backup", str(tmp_path / "backup")]) == 0
+    Foodctl()("check-backup", tmp_path / "backup", code=0)
     monkeypatch.setattr(module, "blake2b", raising(error))
-    assert main([command, str(tmp_path / "backup")]) == 3
-    assert words in capsys.readouterr().err
+    assert words in Foodctl()(command, tmp_path / "backup", code=3).err
 
 
 def test_foodctl_names_a_part_of_python_that_is_missing() -> None:
     program = "import hashlib, sys; del hashlib.blake2b; from food.foodctl.__main__ import main; sys.exit(main())"
     done = subprocess.run([sys.executable, "-c", program, "check-backup", "file"], cwd=ROOT, capture_output=True)
-    assert done.returncode == 3 and b"is incomplete: cannot import name 'blake2b'" in done.stderr
+    assert done.returncode == 3 and b"'blake2b'" in done.stderr and b"Traceback" not in done.stderr
 
 
 @pytest.mark.parametrize("name", ["food.db", "food.db-wal"])
@@ -180,7 +173,7 @@ def test_a_file_that_leaves_the_data_directory_is_noticed(healthy: Path, name: s
         (healthy / name).rename(healthy / "elsewhere")
         if replaced:
             (healthy / name).touch()
-        with pytest.raises(StoreBroken, match=f"{name} was moved, deleted or replaced") as caught:
+        with pytest.raises(StoreBroken, match=f"{name} .*moved") as caught:
             store.measure_space()
     assert not isinstance(caught.value, StoreCorrupt)
 

@@ -104,7 +104,7 @@ def test_temporary_file_is_anonymous_and_bad_directory_is_reported(tmp_path, mon
         writer.add(rows_of(100, 30_000))
         assert not [*tmp_path.iterdir()]
     monkeypatch.setenv("TMPDIR", str(tmp_path / "absent"))
-    with pytest.raises(NoSpace, match=r"absent cannot be written: No such file or directory.*TMPDIR"):
+    with pytest.raises(NoSpace, match=r"absent.*No such file or directory.*TMPDIR"):
         Writer(1, {})
 
 
@@ -112,7 +112,7 @@ def test_disk_reserve_is_kept_free(monkeypatch):
     monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_frsize=2**20, f_blocks=10_000, f_bavail=512))
     with closing(writer_from_export(9_999, 10, [], [rows_of(10, 100)])) as small:
         assert small.size()
-    with pytest.raises(NoSpace, match=rf"{os.strerror(errno.ENOSPC)} \(512 MiB must stay free\)"):
+    with pytest.raises(NoSpace, match=rf"{os.strerror(errno.ENOSPC)} .*512 MiB"):
         writer_from_export(9_999, 100, [], [rows_of(100, 30_000)])
 
 

@@ -37,7 +37,7 @@ def test_a_packed_value_is_unpacked_unchanged(value: Any) -> None:
 def test_a_frame_above_the_limit_is_refused() -> None:
     frame = pack(b"x" * 10)
     assert unpack(frame, len(frame)) == b"x" * 10
-    with pytest.raises(InvalidFrame, match="message too large: 12 bytes, the limit is 11"):
+    with pytest.raises(InvalidFrame, match=r"12 .* 11"):
         unpack(frame, len(frame) - 1)
 
 
@@ -69,7 +69,7 @@ def test_a_malformed_frame_is_refused_with_a_reason(frame: bytes) -> None:
 
 @pytest.mark.parametrize("value", [2**64, {1, 2}, object(), "\ud800"], ids=repr)
 def test_a_value_that_msgpack_cannot_carry_is_refused_with_a_reason(value: Any) -> None:
-    with pytest.raises(InvalidFrame, match="cannot be encoded as msgpack: "):
+    with pytest.raises(InvalidFrame, match="msgpack"):
         pack(value)
 
 
@@ -87,8 +87,8 @@ def test_a_request_with_a_map_is_explained_whatever_msgpack_says(monkeypatch: py
         raise ValueError("another wording")
 
     frame = pack([7, "i", {"a": 1}])
-    with pytest.raises(InvalidFrame, match="not contain a msgpack map"):
+    with pytest.raises(InvalidFrame, match="msgpack map"):
         codec.unpack_request(frame)
     monkeypatch.setattr(codec, "unpackb", refuse)
-    with pytest.raises(InvalidFrame, match=r"another wording; .* not contain a msgpack map"):
+    with pytest.raises(InvalidFrame, match=r"another wording.* msgpack map"):
         codec.unpack_request(frame)

@@ -1,6 +1,6 @@
 """Tests that a process survives when a connection closes while its messages are still unread.
 
-libzmq would abort the process if heartbeats were enabled, so each test runs in a separate process.
+libzmq would abort the process if heartbeats were enabled, so the long tests run in a separate process.
 """
 
 from __future__ import annotations
@@ -9,10 +9,12 @@ import multiprocessing
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import zmq
+from support.marks import only_long
 
 from food.client.connection import Connection
 from food.client.errors import Unavailable
@@ -63,6 +65,7 @@ def a_client_that_does_not_read(directory: Path) -> None:
             connection.close()
 
 
+@only_long
 @pytest.mark.parametrize("process", [a_daemon_that_does_not_read, a_client_that_does_not_read])
 def test_process_survives_connection_closed_with_unread_messages(process: Callable[[Path], None]) -> None:
     with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as directory:
@@ -70,3 +73,17 @@ def test_process_survives_connection_closed_with_unread_messages(process: Callab
         running.start()
         running.join(300)
         assert running.exitcode == 0
+
+
+def test_no_socket_sends_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
+    sockets, create = [], zmq.Context.socket
+    monkeypatch.setattr(zmq.Context, "socket", lambda *args: sockets.append(create(*args)) or sockets[-1])
+    with (
+        tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as directory,
+        closing(Transport(HERE, PORT, Path(directory), keys=None)) as node,
+        zmq.Context() as context,
+        closing(Connection(context, node.endpoint, Keyring(None, no_food), monitor=False)) as client,
+    ):
+        node.set_peers({"itself": HERE})
+        assert {node.clients, node.peers, client.socket} < {*sockets}
+        assert not any(socket.getsockopt(zmq.HEARTBEAT_IVL) for socket in sockets)

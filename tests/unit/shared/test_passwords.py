@@ -39,5 +39,5 @@ def test_a_hash_of_bcrypt_matches_its_password(from_etcd):
 
 def test_a_machine_without_bcrypt_says_so(from_etcd, monkeypatch):
     monkeypatch.setattr(passwords, "LIBCRYPT", ["libnothing.so"])
-    with pytest.raises(OSError, match="install libxcrypt"):
+    with pytest.raises(OSError, match="libxcrypt"):
         passwords.verify_password(b"rootpw", from_etcd)

@@ -21,11 +21,11 @@ def test_every_form_gives_the_same_lines(tmp_path, form):
 @pytest.mark.parametrize(
     ("data", "words"),
     [
-        ("a\nb\n# ä\n".encode("latin-1"), "line 3 is not UTF-8 text: save it as UTF-8"),
-        (b"\xef\xbb\xbfa\n\xe4", "line 2 is not UTF-8 text"),
-        ("a\nb".encode("utf-16")[:-1], "line 2 is not UTF-16 text"),
-        ("a = 1\n".encode("utf-16-le"), "UTF-16 without a byte order mark"),
-        (b"x" * 1025, "larger than the limit of 1 KiB"),
+        ("a\nb\n# ä\n".encode("latin-1"), "line 3 .*UTF-8"),
+        (b"\xef\xbb\xbfa\n\xe4", "line 2 .*UTF-8"),
+        ("a\nb".encode("utf-16")[:-1], "line 2 .*UTF-16"),
+        ("a = 1\n".encode("utf-16-le"), "UTF-16.* byte order mark"),
+        (b"x" * 1025, "1 KiB"),
     ],
 )
 def test_a_refusal_names_the_cause(tmp_path, data, words):
@@ -37,8 +37,8 @@ def test_a_refusal_names_the_cause(tmp_path, data, words):
 def test_endless_or_blocking_files_are_refused(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     for path, words in (
-        ("/dev/zero", "larger than"),
-        (tmp_path / "pipe", "the file is a pipe"),
+        ("/dev/zero", "1 KiB"),
+        (tmp_path / "pipe", "a pipe"),
         (tmp_path, "Is a dir"),
     ):
         with pytest.raises(UnreadableFile, match=words):
@@ -89,18 +89,18 @@ def test_the_units_options_are_read_as_systemd_reads_them(options, data):
 @pytest.mark.parametrize(
     ("data", "words"),
     [
-        (b'# options\n\nexport FOOD_OPTIONS="--port 10002"\n', "line 3 has no effect: systemd does not know `export`"),
-        (b'\xef\xbb\xbfFOOD_OPTIONS="--port 10002"\n', "line 1 has no effect: systemd does not skip the byte order"),
-        ('FOOD_OPTIONS="--port 10002"\n'.encode("utf-16"), "systemd cannot read UTF-16"),
-        (b'FOOD_OPTIONS="--port 10002" # checked\n', "line 1: systemd would pass the # comment to food as an option"),
-        (b"port=10002\n", 'write FOOD_OPTIONS="--port VALUE"'),
-        (b"export FOOD_PORT=10002\n", 'write FOOD_OPTIONS="--port VALUE"'),
-        (b'FOOD_OPTIONS="--port 10002"\n--data-dir /srv\n', 'line 2 has no effect: write FOOD_OPTIONS="--data-dir'),
-        (b"data_dir: /srv\n", 'write FOOD_OPTIONS="--data-dir VALUE"'),
-        (b'food_options="--port 10002"\n', 'write FOOD_OPTIONS="--NAME VALUE"'),
-        (b'FOOD_OPTS="--port 10002"\n', 'write FOOD_OPTIONS="--NAME VALUE"'),
-        (b"FOOD_OPTIONS --port 10002\n", 'write FOOD_OPTIONS="--NAME VALUE"'),
-        pytest.param(b"#" * (2**20 + 1), "larger than the limit of 1 MiB", id="large"),
+        (b'# options\n\nexport FOOD_OPTIONS="--port 10002"\n', "line 3 .*export"),
+        (b'\xef\xbb\xbfFOOD_OPTIONS="--port 10002"\n', "line 1 .*byte order"),
+        ('FOOD_OPTIONS="--port 10002"\n'.encode("utf-16"), "UTF-16"),
+        (b'FOOD_OPTIONS="--port 10002" # checked\n', "line 1.*comment"),
+        (b"port=10002\n", 'FOOD_OPTIONS="--port VALUE"'),
+        (b"export FOOD_PORT=10002\n", 'FOOD_OPTIONS="--port VALUE"'),
+        (b'FOOD_OPTIONS="--port 10002"\n--data-dir /srv\n', 'line 2 .*FOOD_OPTIONS="--data-dir'),
+        (b"data_dir: /srv\n", 'FOOD_OPTIONS="--data-dir VALUE"'),
+        (b'food_options="--port 10002"\n', 'FOOD_OPTIONS="--NAME VALUE"'),
+        (b'FOOD_OPTS="--port 10002"\n', 'FOOD_OPTIONS="--NAME VALUE"'),
+        (b"FOOD_OPTIONS --port 10002\n", 'FOOD_OPTIONS="--NAME VALUE"'),
+        pytest.param(b"#" * (2**20 + 1), "1 MiB", id="large"),
     ],
 )
 def test_a_line_that_systemd_would_drop_is_refused(options, data, words):

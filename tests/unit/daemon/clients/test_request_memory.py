@@ -5,23 +5,12 @@ from food.daemon.clients.request_memory import KEPT_MS, RequestMemory
 
 def test_reservation_lasts_until_its_command_arrives_or_it_expires():
     memory, one, other = RequestMemory(100), object(), object()
-    assert [memory.try_reserve(one, 60, 0), memory.try_reserve(other, 60, 0), memory.try_reserve(other, 40, 0)] == [
-        True,
-        False,
-        True,
-    ]
+    assert memory.try_reserve(one, 60, 0) and not memory.try_reserve(other, 60, 0) and memory.try_reserve(other, 40, 0)
     memory.on_command(other, 60)
     assert not memory.try_reserve(other, 60, 1)
     memory.on_command(one, 60)
-    assert [
-        memory.try_reserve(other, 60, 1),
-        memory.try_reserve(one, 40, KEPT_MS - 1),
-        memory.try_reserve(one, 40, KEPT_MS),
-    ] == [
-        True,
-        False,
-        True,
-    ]
+    assert memory.try_reserve(other, 60, 1)
+    assert not memory.try_reserve(one, 40, KEPT_MS - 1) and memory.try_reserve(one, 40, KEPT_MS)
     assert memory.try_reserve(one, 500, 2 * KEPT_MS), "alone, any command fits"
 
 

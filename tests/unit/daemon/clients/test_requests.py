@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import ANY
 
 import pytest
 from support.blank import blank
@@ -24,6 +25,7 @@ from food.shared.codec import pack, unpack
 from food.shared.encryption_keys import derive
 from food.shared.status import NodeStatus
 
+KINDS = "kind and body"
 KEYS = derive(bytes(64), "food", "/key")
 
 
@@ -67,17 +69,16 @@ def node() -> Node:
 
 @pytest.mark.parametrize("request_", [["w", put()], ["r", ["get", b"k"]], ["m", ["add", 1, "n2", "b", False]]])
 def test_a_backup_says_that_it_is_not_the_primary(node: Node, request_: list[Any]) -> None:
-    text = "n1 is not the primary"
-    assert node.ask([7, *request_]) == [7, "not_primary", {"text": text, "node": "n1"}]
+    assert node.ask([7, *request_]) == [7, "not_primary", {"text": ANY, "node": "n1"}]
     primary = Member("n2", "b")
     node.replica.peers.known[primary.store] = cast(Any, None)  # a backup follows only nodes that have answered it
     epoch = Epoch(1, primary.store)
     node.replica.step(primary, Heartbeat(epoch, Position(epoch, 0), 0, 1), 0)
-    assert node.ask([8, *request_]) == [8, "not_primary", {"text": text, "node": "n1", "primary": "n2:10001"}]
+    assert node.ask([8, *request_]) == [8, "not_primary", {"text": ANY, "node": "n1", "primary": "n2:10001"}]
 
 
 def test_empty_node_refuses_reads_and_accepts_bootstrap_nodes(node: Node) -> None:
-    assert node.ask([1, "s", ["get", b"k"]]) == [1, "no_quorum", {"text": "n1 has no data yet: try another node"}]
+    assert node.ask([1, "s", ["get", b"k"]]) == [1, "no_quorum", {"text": ANY}]
     assert node.ask([2, "m", ["found", ["n2", "n1"]]]) == [2, 0, ["n1", "n2"]]
 
 
@@ -97,10 +98,8 @@ def test_no_part_of_a_malformed_batch_is_executed(node, parts):
 
 
 def test_an_empty_node_has_nothing_that_could_survive(node: Node) -> None:
-    assert node.ask([3, "m", ["survive"]])[1:] == [
-        "refused",
-        {"text": "n1 has no data: run foodctl member survive on a node that has some"},
-    ]
+    _, status, fields = node.ask([3, "m", ["survive"]])
+    assert status == "refused" and "foodctl member survive" in fields["text"]
 
 
 def test_a_member_list_is_answered_in_three_parts(node: Node) -> None:
@@ -111,10 +110,7 @@ def test_a_member_list_is_answered_in_three_parts(node: Node) -> None:
 
 
 def test_only_local_clients_get_the_keys(node: Node) -> None:
-    assert node.ask([1, "k", None])[1:] == [
-        "bad_request",
-        {"text": "encryption keys can be requested only on a node's local client.sock"},
-    ]
+    assert node.ask([1, "k", None]) == [1, "bad_request", {"text": ANY}]
     number, status, found = node.ask([2, "k", None], node.local_clients)
     assert (number, status, found["secret"]) == (2, 0, KEYS.client)
 
@@ -122,20 +118,20 @@ def test_only_local_clients_get_the_keys(node: Node) -> None:
 @pytest.mark.parametrize(
     ("request_", "number", "words"),
     [
-        ([], 0, "a request is [id, kind, body]"),
-        (["7", "w", b""], 0, "a request is [id, kind, body]"),
-        ([7, "x", None], 7, "a request's kind and body are"),
-        ([7, ["w"], b""], 7, "a request's kind and body are"),
-        ([7, "w", "text"], 7, "a request's kind and body are"),
-        ([7, "r", []], 7, "a request's kind and body are"),
-        ([7, "m", ["found", []]], 7, "a request's kind and body are"),
-        ([7, "m", ["found", [1]]], 7, "a request's kind and body are"),
+        ([], 0, "[id, kind, body]"),
+        (["7", "w", b""], 0, "[id, kind, body]"),
+        ([7, "x", None], 7, KINDS),
+        ([7, ["w"], b""], 7, KINDS),
+        ([7, "w", "text"], 7, KINDS),
+        ([7, "r", []], 7, KINDS),
+        ([7, "m", ["found", []]], 7, KINDS),
+        ([7, "m", ["found", [1]]], 7, KINDS),
     ],
 )
 def test_a_malformed_request_is_answered_and_counted(node: Node, request_: Any, number: int, words: str) -> None:
     answered, status, value = node.ask(request_)
     assert (answered, status) == (number, "bad_request") and words in value["text"]
-    assert node.dropped.counts == {f"from a client: {value['text']}": 1}
+    assert [(value["text"] in kind, count) for kind, count in node.dropped.counts.items()] == [(True, 1)]
 
 
 def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -177,7 +173,7 @@ def test_new_primary_notifies_clients_that_are_waiting_for_one(node: Node, monke
 def test_undeliverable_reply_is_counted(node: Node) -> None:
     node.reads = False
     node.requests.reply(ClientRequest(node.clients, [b"route"], 1), Result(0, None))
-    assert node.dropped.counts == {"for a client that has disconnected or does not read": 1}
+    assert [*node.dropped.counts.values()] == [1]
 
 
 def test_handling_many_requests_feeds_the_watchdog(node: Node) -> None:

@@ -4,44 +4,35 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 import zmq
+from support.long import size
 from support.waiting import eventually
 
 from food.conditions.refusals import ConnectionRefusal
 from food.daemon.net import authenticator
 from food.daemon.net.authenticator import encrypt_listener
-from food.daemon.net.transport import RECONNECT_MS, Transport, receive
+from food.daemon.net.transport import Transport, receive
 from food.shared.curve import client_keys, encrypt_connection, public_key_of
 from food.shared.encryption_keys import ClientKeys, DaemonKeys, derive
 
 PORT = 19_930
+RECONNECT_MS = 100
 HERE, THERE = "127.0.2.5", "127.0.2.6"
 KEYS, OTHER = derive(bytes(range(64)), "food", "/key"), derive(bytes(range(64)), "other", "/key")
 LOG, PEERS, CLIENTS = 0, 1, 2
-PORTS = {LOG: "log port", PEERS: "peers' port", CLIENTS: "clients' port"}
-
-
-@pytest.fixture
-def run_dir() -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as name:
-        for part in ("a", "b"):
-            (Path(name) / part).mkdir()
-        yield Path(name)
+PORTS = {LOG: "log", PEERS: "peers", CLIENTS: "clients"}
 
 
 @contextlib.contextmanager
 def opened(run_dir: Path, address: str = HERE, keys: DaemonKeys | None = KEYS) -> Iterator[Transport]:
-    node = Transport(address, PORT, run_dir / ("a" if address == HERE else "b"), keys=keys)
-    try:
+    (run_dir / address).mkdir()
+    with contextlib.closing(Transport(address, PORT, run_dir / address, keys=keys)) as node:
         yield node
-    finally:
-        node.close()
 
 
 def until(condition: Callable[[], object], *nodes: Transport) -> None:
@@ -110,18 +101,16 @@ def test_wrong_keys_are_refused_and_counted(run_dir: Path, port: int, keys: Clie
             return bool(node.authenticator.recent_refusals)
 
         until(refused, node)
-        end = time.monotonic() + 0.3  # later attempts fail as well
+        end = time.monotonic() + size(0.05, 0.3, 0.3)  # later attempts fail as well
         until(lambda: refused() and time.monotonic() > end, node)
         assert not any(got_in)
         assert set(node.authenticator.recent_refusals) == {kind}
         (text,) = {
             text.replace(authenticator.UNKNOWN, HERE).replace("127.0.0.1", HERE) for text in node.authenticator.refused
         }
-        if kind == ConnectionRefusal.NOT_ADMITTED:
-            whose = ", with the client key" if keys == CLIENT else ""
-            assert text == f"from {HERE} on the {'clients' if port == CLIENTS else 'peers'}' ports{whose}: {kind}"
-        else:
-            assert text == f"from {HERE} on the {PORTS[port]}: {kind}"
+        # The authenticator cannot tell the log port from the peers' port.
+        named = PEERS if (port, kind) == (LOG, ConnectionRefusal.NOT_ADMITTED) else port
+        assert HERE in text and PORTS[named] in text and kind in text and ("client key" in text) == (keys == CLIENT)
 
 
 @pytest.mark.parametrize(
@@ -149,16 +138,13 @@ def test_many_refused_addresses_take_bounded_memory(run_dir: Path) -> None:
         for number in range(3 * authenticator.KINDS_MAX):
             node.authenticator._count(ConnectionRefusal.NO_KEY, f"from 10.0.0.{number} on the log port")
         assert len(node.authenticator.refused) == authenticator.KINDS_MAX + 1
-        assert (
-            node.authenticator.refused[f"from other addresses: {ConnectionRefusal.NO_KEY}"]
-            == 2 * authenticator.KINDS_MAX
-        )
+        assert max(node.authenticator.refused.values()) == 2 * authenticator.KINDS_MAX
         assert node.authenticator.recent_refusals == {ConnectionRefusal.NO_KEY: 3 * authenticator.KINDS_MAX}
 
 
 def test_local_clients_need_no_key_and_tcp_on_loopback_does(run_dir: Path) -> None:
     with opened(run_dir) as node, zmq.Context() as context, context.socket(zmq.DEALER) as asking:
-        asking.connect(f"ipc://{run_dir}/a/client.sock")
+        asking.connect(f"ipc://{run_dir}/{HERE}/client.sock")
         asking.send(b"hello")
         until(lambda: [frames[-1] for frames in receive(node.local_clients)] == [b"hello"], node)
         assert not list(receive(node.clients)), "the socket tells who may ask for keys"
@@ -193,9 +179,10 @@ def pair(
 
 @pytest.mark.parametrize(("before", "after"), [(KEYS, OTHER), (None, KEYS), (KEYS, None)])
 def test_keys_are_changed_one_node_after_the_other(
-    run_dir: Path, before: DaemonKeys | None, after: DaemonKeys | None
+    run_dir: Path, before: DaemonKeys | None, after: DaemonKeys | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Between the two changes the nodes refuse each other. Then they connect again, although ZeroMQ does not retry."""
+    monkeypatch.setattr("food.daemon.net.transport.RECONNECT_MS", RECONNECT_MS)
     with pair(run_dir, before, before) as (one, two):
         until(connected(one, two), one, two)
         assert one.change_keys(after) == []
@@ -233,7 +220,7 @@ def test_without_an_authenticator_nobody_is_admitted(run_dir: Path) -> None:
         encrypt_listener(bare, KEYS, authenticator.CLIENTS)
         bare.bind(f"tcp://{HERE}:{PORT + CLIENTS}")
         with connecting(CLIENTS, CLIENT):
-            assert not bare.poll(500)
+            assert not bare.poll(size(100, 500, 500))
 
 
 def test_only_recent_refusals_are_shown(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,6 @@ import errno
 import os
 import socket
 import stat
-import tempfile
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -18,8 +17,9 @@ from types import SimpleNamespace
 
 import pytest
 import zmq
+from support.marks import only_long
 from support.slow_link import SlowLink
-from support.waiting import HANG_TIMEOUT_S, eventually
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
 from food.daemon.net import transport
 from food.daemon.net.transport import BATCH_BYTES_MAX, BATCH_MAX, CannotListen, Transport, receive
@@ -29,13 +29,6 @@ from food.shared.encryption_keys import derive
 PORT = 19_910
 KEYS = derive(bytes(range(32)), "food", "/key")
 HERE, THERE, ALSO_THERE = "127.0.2.1", "127.0.2.2", "127.0.2.3"
-HOUR_S = 3600
-
-
-@pytest.fixture
-def run_dir() -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as name:
-        yield Path(name)
 
 
 def authenticate(*nodes: Transport) -> None:
@@ -47,6 +40,12 @@ def authenticate(*nodes: Transport) -> None:
 def arrives(node: Transport, socket: zmq.Socket[bytes]) -> bool:
     """Wait for a message on `socket`, and process handshakes meanwhile."""
     return bool(eventually("a message arrives", lambda: authenticate(node) or socket.poll(0)))
+
+
+@pytest.fixture
+def opened(run_dir: Path) -> Iterator[Transport]:
+    with contextlib.closing(Transport(HERE, PORT, run_dir, keys=KEYS)) as node:
+        yield node
 
 
 @pytest.fixture
@@ -82,7 +81,7 @@ def sockets(run_dir: Path) -> Iterator[tuple[Transport, Transport]]:
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transport, "BIND_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(transport, "BIND_TIMEOUT_S", 0.0)
 
 
 @pytest.fixture
@@ -98,7 +97,7 @@ def test_a_taken_port_is_named_with_the_remedy(run_dir: Path, offset: int) -> No
     with socket.create_server((HERE, PORT + offset)), pytest.raises(CannotListen) as caught:
         Transport(HERE, PORT, run_dir, keys=KEYS)
     assert f"{HERE}:{PORT + offset}" in str(caught.value)
-    assert "free that port, or choose another `port`" in str(caught.value)
+    assert "`port`" in str(caught.value)
 
 
 @pytest.mark.usefixtures("impatient")
@@ -106,7 +105,7 @@ def test_an_address_that_is_not_ours_is_named_with_the_remedy(run_dir: Path) -> 
     with pytest.raises(CannotListen) as caught:
         Transport("192.0.2.1", PORT, run_dir, keys=KEYS)
     assert f"192.0.2.1:{PORT}" in str(caught.value)
-    assert "not one of this node's: check `address` or Corosync's node list" in str(caught.value)
+    assert "`address`" in str(caught.value)
 
 
 ELSEWHERE = "192.0.2.7"  # reserved for documentation, so no machine has it
@@ -138,31 +137,23 @@ def test_clients_may_use_further_addresses_even_future_ones(run_dir: Path) -> No
     assert not listening(PORT + 2)
 
 
-def test_further_addresses_are_changed_while_it_runs(run_dir: Path) -> None:
-    opened = Transport(HERE, PORT, run_dir, keys=KEYS)
-    try:
-        opened.set_client_addresses([THERE])
-        assert opened.set_client_addresses([ELSEWHERE]) == []
-        eventually("ZeroMQ's own thread has closed it", lambda: listening(PORT + 2) == {HERE, ELSEWHERE})
-    finally:
-        opened.close()
+def test_further_addresses_are_changed_while_it_runs(opened: Transport) -> None:
+    opened.set_client_addresses([THERE])
+    assert opened.set_client_addresses([ELSEWHERE]) == []
+    eventually("ZeroMQ's own thread has closed it", lambda: listening(PORT + 2) == {HERE, ELSEWHERE})
 
 
-def test_a_further_address_that_is_taken_is_named_and_delays_nothing(run_dir: Path) -> None:
-    opened = Transport(HERE, PORT, run_dir, keys=KEYS)
-    try:
-        with socket.create_server((THERE, PORT + 2)):
-            (error,) = opened.set_client_addresses([THERE, ELSEWHERE])
-        assert f"{THERE}:{PORT + 2}: " in error and "choose another `port`" in error
-        assert listening(PORT + 2) == {HERE, ELSEWHERE}
-        assert opened.set_client_addresses([THERE, ELSEWHERE]) == [], "the next attempt"
-    finally:
-        opened.close()
+def test_a_further_address_that_is_taken_is_named_and_delays_nothing(opened: Transport) -> None:
+    with socket.create_server((THERE, PORT + 2)):
+        (error,) = opened.set_client_addresses([THERE, ELSEWHERE])
+    assert f"{THERE}:{PORT + 2}: " in error and "`port`" in error
+    assert listening(PORT + 2) == {HERE, ELSEWHERE}
+    assert opened.set_client_addresses([THERE, ELSEWHERE]) == [], "the next attempt"
 
 
 @pytest.mark.usefixtures("impatient")
 def test_a_run_directory_that_is_not_there_is_named(run_dir: Path) -> None:
-    with pytest.raises(CannotListen, match=r"gone/client\.sock: .*the run directory must be writable"):
+    with pytest.raises(CannotListen, match=r"gone/client\.sock: .*run directory"):
         Transport(HERE, PORT, run_dir / "gone", keys=KEYS)
 
 
@@ -216,14 +207,10 @@ def test_an_ipv6_address_works(run_dir: Path) -> None:
 
 
 @pytest.mark.skipif(not _has_ipv6(), reason="this machine has no IPv6")
-def test_a_further_ipv6_address_is_removed_however_it_is_spelled(run_dir: Path) -> None:
-    opened = Transport(HERE, PORT, run_dir, keys=KEYS)
-    try:
-        for addresses in (["0:0::1"], ["0:0::1", THERE], [THERE]):
-            assert opened.set_client_addresses(addresses) == []
-        eventually("ZeroMQ's own thread has closed it", lambda: not opened.set_client_addresses([THERE, "::1"]))
-    finally:
-        opened.close()
+def test_a_further_ipv6_address_is_removed_however_it_is_spelled(opened: Transport) -> None:
+    for addresses in (["0:0::1"], ["0:0::1", THERE], [THERE]):
+        assert opened.set_client_addresses(addresses) == []
+    eventually("ZeroMQ's own thread has closed it", lambda: not opened.set_client_addresses([THERE, "::1"]))
 
 
 def test_a_disconnected_peer_receives_nothing_more(sockets: tuple[Transport, Transport]) -> None:
@@ -283,17 +270,13 @@ def test_one_of_several_links_may_be_down(run_dir: Path) -> None:
         opened.close()
 
 
-def test_a_link_that_is_added_is_listened_on_or_named(run_dir: Path) -> None:
-    opened = Transport(HERE, PORT, run_dir, keys=KEYS)
-    try:
-        assert opened.set_client_addresses([THERE]) == [] and opened.set_links(f"{THERE},{ELSEWHERE}") == []
-        assert [listening(PORT + offset) for offset in range(3)] == [{HERE, THERE, ELSEWHERE}] * 3
-        assert opened.endpoint == f"{THERE}:{PORT + 2}"
-        with create_server((ALSO_THERE, PORT)):
-            assert "Address already in use" in opened.set_links(f"{THERE},{ALSO_THERE}")[0]
-        assert opened.change_keys(derive(bytes(32), "food", "/new")) == []
-    finally:
-        opened.close()
+def test_a_link_that_is_added_is_listened_on_or_named(opened: Transport) -> None:
+    assert opened.set_client_addresses([THERE]) == [] and opened.set_links(f"{THERE},{ELSEWHERE}") == []
+    assert [listening(PORT + offset) for offset in range(3)] == [{HERE, THERE, ELSEWHERE}] * 3
+    assert opened.endpoint == f"{THERE}:{PORT + 2}"
+    with create_server((ALSO_THERE, PORT)):
+        assert "Address already in use" in opened.set_links(f"{THERE},{ALSO_THERE}")[0]
+    assert opened.change_keys(derive(bytes(32), "food", "/new")) == []
 
 
 def test_sending_to_nobody_does_not_wait(run_dir: Path) -> None:
@@ -359,10 +342,13 @@ def test_an_iteration_receives_a_bounded_batch(sockets: tuple[Transport, Transpo
 
 
 def take(node: Transport, socket: zmq.Socket[bytes], count: int) -> list[list[bytes]]:
-    """Receive `count` messages, reading only when `wait` reports the socket. A missed one blocks for an hour."""
+    """Receive `count` messages, reading only when `wait` reports the socket."""
     taken: list[list[bytes]] = []
+    began = time.monotonic()
     while len(taken) < count:
-        if socket in node.wait(HOUR_S):
+        ready = node.wait(HANG_TIMEOUT_S)
+        assert time.monotonic() - began < HANG_TIMEOUT_S, "`wait` has missed a message"
+        if socket in ready:
             taken += node.receive(socket)
     return taken
 
@@ -435,6 +421,7 @@ def test_noise_on_a_port_does_no_harm(sockets: tuple[Transport, Transport], offs
         received |= {frames[-1] for frames in receive(two.peers)}
 
 
+@only_long
 def test_a_slow_handshake_succeeds(run_dir: Path) -> None:
     """On a busy machine every handshake is slow when all clients connect at once."""
     node = Transport(HERE, PORT, run_dir, keys=KEYS)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Iterator
+from random import Random
 from typing import Any
 
 import msgpack
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from support.long import SEED
 
 from food.core.log import pack_members
 from food.core.messages import (
@@ -102,43 +104,34 @@ def frame(*fields: Any, version: int = WIRE_VERSION, code: Any = 6) -> bytes:
 
 
 REFUSED = {
-    "version": (frame(version=2), "protocol version 2, this node 1: upgrade the older node"),
-    "code": (frame(code=99), "not a message between food's daemons"),
+    "version": (frame(version=2), "version 2"),
+    "code": (frame(code=99), "not a message"),
     "a map": (pack({"a": 1}), "not a message"),
-    "nothing": (b"", "is not valid in food's msgpack protocol"),
-    "too few fields": (frame(E1, code=8), "message of type 8 from 'n1'"),
-    "a negative index": (frame(E1, -1, 0, code=8), "-1 is not a valid whole number"),
-    "true for one": (frame(E1, True, 0, code=8), "True is not a valid whole number"),
-    "a list a thousand deep": (frame(E1, 0, 1, code=8)[:-1] + b"\x91" * 1_015 + b"\xc0", "is not a valid whole number"),
+    "nothing": (b"", "msgpack"),
+    "too few fields": (frame(E1, code=8), "type 8 from 'n1'"),
+    "a negative index": (frame(E1, -1, 0, code=8), "-1 "),
+    "true for one": (frame(E1, True, 0, code=8), "True "),
+    "a list a thousand deep": (frame(E1, 0, 1, code=8)[:-1] + b"\x91" * 1_015 + b"\xc0", "whole number"),
     "a member list of numbers": (
         frame(E1, [E1, 0], [[E1, [[2, pack([1, "c", [[1, 2]]])]]]], 0),
-        "must be [node name, store ID]",
+        "[node name, store ID]",
     ),
-    "a fraction": (frame(E1, 1.0, 0, code=8), "1.0 is not a valid whole number"),
-    "beyond what the store holds": (frame(E1, 2**63, 0, code=8), "is not a valid whole number"),
-    "an epoch without candidate": (frame([1], 1, 0, code=8), "message of type 8"),
-    "entries that are none": (frame(E1, [E1, 0], 7, 0), "message of type 6"),
-    "an entry of text": (frame(E1, [E1, 0], [[E1, [[0, "text"]]]], 0), "a log entry's data is not a byte string"),
-    "an entry of an unknown kind": (frame(E1, [E1, 0], [[E1, [[9, b""]]]], 0), "message of type 6"),
-    "a kind that is a list": (frame(E1, [E1, 0], [[E1, [[[], b""]]]], 0), "message of type 6"),
-    "epochs that fall": (frame(E2, [E1, 0], [[E2, [[1, b""]]], [E1, [[1, b""]]]], 0), "epoch 1 follows epoch 2"),
-    "an epoch older than what it follows": (frame(E2, [E2, 4], [[E1, [[1, b""]]]], 0), "epochs must lie between"),
-    "an epoch newer than the sender's": (frame(E1, [E1, 4], [[E2, [[1, b""]]]], 0), "epochs must lie between"),
-    "a hash that is none": (
-        frame([[1, 2**64 - 1], [2, -1]], True, code=13),
-        "-1 is not a valid hash",
-    ),
-    "a hash of text": (frame([[1, "0"]], True, code=13), "is not a valid hash"),
-    "more marks than anybody keeps": (
-        frame([[1, 1]] * 65, True, code=13),
-        "it has 65 state hashes (data checksums); the limit is 64",
-    ),
-    "a member list that is none": (frame(E1, [E1, 0], [[E1, [[2, b"\x01"]]]], 0), "malformed membership entry"),
-    "a version of the log that is none": (
-        frame(E1, [E1, 0], [[E1, [[3, b"two"]]]], 0),
-        "malformed format version entry",
-    ),
-    "a member list of noise": (frame(E1, [E1, 0], [[E1, [[2, b"\xc1"]]]], 0), "message of type 6"),
+    "a fraction": (frame(E1, 1.0, 0, code=8), "1.0 "),
+    "beyond what the store holds": (frame(E1, 2**63, 0, code=8), "whole number"),
+    "an epoch without candidate": (frame([1], 1, 0, code=8), "type 8"),
+    "entries that are none": (frame(E1, [E1, 0], 7, 0), "type 6"),
+    "an entry of text": (frame(E1, [E1, 0], [[E1, [[0, "text"]]]], 0), "byte string"),
+    "an entry of an unknown kind": (frame(E1, [E1, 0], [[E1, [[9, b""]]]], 0), "type 6"),
+    "a kind that is a list": (frame(E1, [E1, 0], [[E1, [[[], b""]]]], 0), "type 6"),
+    "epochs that fall": (frame(E2, [E1, 0], [[E2, [[1, b""]]], [E1, [[1, b""]]]], 0), "epoch 1"),
+    "an epoch older than what it follows": (frame(E2, [E2, 4], [[E1, [[1, b""]]]], 0), "epochs"),
+    "an epoch newer than the sender's": (frame(E1, [E1, 4], [[E2, [[1, b""]]]], 0), "epochs"),
+    "a hash that is none": (frame([[1, 2**64 - 1], [2, -1]], True, code=13), "hash"),
+    "a hash of text": (frame([[1, "0"]], True, code=13), "hash"),
+    "more marks than anybody keeps": (frame([[1, 1]] * 65, True, code=13), "64"),
+    "a member list that is none": (frame(E1, [E1, 0], [[E1, [[2, b"\x01"]]]], 0), "membership"),
+    "a version of the log that is none": (frame(E1, [E1, 0], [[E1, [[3, b"two"]]]], 0), "version"),
+    "a member list of noise": (frame(E1, [E1, 0], [[E1, [[2, b"\xc1"]]]], 0), "type 6"),
 }
 
 
@@ -156,52 +149,59 @@ def test_fields_that_a_newer_release_adds_at_the_end_are_ignored(message: Messag
     assert decode(pack(longer)).message == message
 
 
-@given(st.binary(max_size=300))
-def test_noise_never_raises_anything_else(noise: bytes) -> None:
-    _decode_or_refuse(noise)
+VALUES = [
+    None,
+    True,
+    0,
+    1,
+    -1,
+    2**63,
+    2**64 - 1,
+    -(2**63),
+    1.5,
+    math.nan,
+    "",
+    "é",
+    b"",
+    b"\xc1",
+    [],
+    [[]],
+    {},
+    {"a": 1},
+]
 
 
-VALUES = st.recursive(
-    st.none()
-    | st.booleans()
-    | st.integers(-(2**63), 2**64 - 1)
-    | st.floats()
-    | st.text(max_size=8)
-    | st.binary(max_size=8),
-    lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=3), inner, max_size=3),
-    max_leaves=12,
-)
+def test_fields_of_any_shape_never_raise_anything_else() -> None:
+    r = Random(SEED)
+
+    def some(depth: int) -> Any:
+        return [some(depth - 1) for _ in range(r.randrange(5))] if depth and r.random() < 0.4 else r.choice(VALUES)
+
+    for code in [*range(15)] * 100:
+        _decode_or_refuse(frame(*(some(3) for _ in range(r.randrange(15))), code=code))
 
 
-@settings(max_examples=300)
-@given(st.integers(0, 14), st.lists(VALUES, max_size=14))
-def test_fields_of_any_shape_never_raise_anything_else(code: int, fields: list[Any]) -> None:
-    _decode_or_refuse(frame(*fields, code=code))
+@pytest.mark.parametrize("message", MESSAGES, ids=NAMES)
+def test_a_message_with_one_part_exchanged_never_raises_anything_else(message: Message) -> None:
+    for whole in _exchanged(unpack(encode("cluster", ME, message), 1 << 20)):
+        _decode_or_refuse(pack(whole))
 
 
-@settings(max_examples=400)
-@given(st.sampled_from(MESSAGES), st.data())
-def test_a_message_with_one_part_exchanged_never_raises_anything_else(message: Message, data: st.DataObject) -> None:
-    whole = unpack(encode("cluster", ME, message), 1 << 20)
-    _exchange(whole, data)
-    _decode_or_refuse(pack(whole))
+def _exchanged(value: list[Any]) -> Iterator[list[Any]]:
+    """Yield `value` with each of its parts, at any depth, replaced by each of VALUES."""
+    for at, part in enumerate(value):
+        for other in [*VALUES, *(_exchanged(part) if isinstance(part, list) else ())]:
+            yield [*value[:at], other, *value[at + 1 :]]
 
 
-def _exchange(value: list[Any], data: st.DataObject) -> None:
-    at = data.draw(st.integers(0, len(value) - 1))
-    if isinstance(value[at], list) and value[at] and data.draw(st.booleans()):
-        _exchange(value[at], data)
-    else:
-        value[at] = data.draw(VALUES)
-
-
-@settings(max_examples=400)
-@given(st.sampled_from(MESSAGES), st.data())
-def test_a_frame_with_bytes_exchanged_never_raises_anything_else(message: Message, data: st.DataObject) -> None:
-    noisy = bytearray(encode("cluster", ME, message))
-    for _ in range(data.draw(st.integers(1, 4))):
-        noisy[data.draw(st.integers(0, len(noisy) - 1))] = data.draw(st.integers(0, 255))
-    _decode_or_refuse(bytes(noisy[: data.draw(st.integers(0, len(noisy)))] if data.draw(st.booleans()) else noisy))
+def test_a_frame_with_bytes_exchanged_never_raises_anything_else() -> None:
+    r = Random(SEED)
+    for message in MESSAGES * 50:
+        noisy = bytearray(encode("cluster", ME, message))
+        for _ in range(r.randint(1, 4)):
+            noisy[r.randrange(len(noisy))] = r.randrange(256)
+        for sent in (noisy, noisy[: r.randrange(len(noisy))], r.randbytes(r.randrange(300))):
+            _decode_or_refuse(bytes(sent))
 
 
 def _decode_or_refuse(sent: bytes) -> None:

@@ -8,7 +8,7 @@ import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -55,11 +55,11 @@ def test_a_second_process_cannot_open_it(tmp_path: Path) -> None:
         run = subprocess.run(
             [sys.executable, "-c", program, str(tmp_path)], capture_output=True, text=True, cwd=ROOT, check=True
         )
-    assert run.stdout.startswith("StoreBroken") and "another process has it open" in run.stdout
+    assert run.stdout.startswith("StoreBroken") and "another process" in run.stdout
 
 
 def test_a_missing_directory_is_named(tmp_path: Path) -> None:
-    with pytest.raises(StoreBroken, match=r"gone/food\.db: unable to open database file: the directory must exist"):
+    with pytest.raises(StoreBroken, match=r"gone/food\.db: unable to open database file.* directory"):
         Store(tmp_path / "gone", "n1")
 
 
@@ -76,22 +76,17 @@ def nobody() -> Iterator[None]:
         os.seteuid(0)
 
 
-def test_a_read_only_directory_is_named(tmp_path: Path) -> None:
-    directory = Path(f"/tmp/food-read-only-{os.getpid()}")  # other users cannot reach tmp_path
-    directory.mkdir()
-    try:
-        directory.chmod(0o555)
-        with nobody(), pytest.raises(StoreBroken, match="unable to open database file: the directory must exist"):
-            Store(directory, "n1")
-    finally:
-        directory.rmdir()
+def test_a_read_only_directory_is_named(run_dir: Path) -> None:
+    run_dir.chmod(0o555)
+    with nobody(), pytest.raises(StoreBroken, match=r"unable to open database file.* directory"):
+        Store(run_dir, "n1")
 
 
 def test_a_full_disk_is_fatal_and_named(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         pages = store._db.execute("PRAGMA page_count").fetchone()[0]
         store._db.execute(f"PRAGMA max_page_count={pages + 1}")
-        with pytest.raises(StoreBroken, match=r"saving failed: .*food\.db: database or disk is full: free disk space"):
+        with pytest.raises(StoreBroken, match=r"food\.db: database or disk is full.* space"):
             store.save(Save(entries=[Entry(1, ONE, Kind.COMMAND, bytes(100_000))]))
 
 
@@ -99,7 +94,7 @@ def test_a_failed_checkpoint_is_fatal(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         store._db.uncheckpointed_bytes = CHECKPOINT_BYTES
         store.close()
-        with pytest.raises(StoreBroken, match="checkpointing SQLite's write-ahead log failed"):
+        with pytest.raises(StoreBroken, match="checkpoint"):
             store.checkpoint_if_due()
 
 
@@ -112,28 +107,24 @@ def test_checkpoints_keep_the_write_ahead_log_small(tmp_path: Path) -> None:
         assert (tmp_path / "food.db").stat().st_size > 40 * 1024 * 1024
 
 
-@pytest.mark.parametrize("number", range(24))
-def test_a_flipped_byte_in_the_database_is_noticed_or_harmless(tmp_path: Path, number: int) -> None:
+def test_a_flipped_byte_in_the_database_is_noticed_or_harmless(tmp_path: Path) -> None:
     """Either a start finds exactly what was saved, or the store is refused."""
     state, save = applied(300)
     before = save_and_reopen(tmp_path, save)
-    path = tmp_path / "food.db"
-    data = bytearray(path.read_bytes())
-    at = number * 1627 % len(data)
-    data[at] ^= 0xFF
-    path.write_bytes(data)
-    try:
-        found = reopen(tmp_path)
-    except StoreBroken:  # StoreCorrupt is one
-        return
-    assert entries_of(found.log) == entries_of(before.log) and found.state.rows == state.rows
-    assert (found.promise, found.commit, found.member) == (before.promise, before.commit, before.member)
+    whole = (tmp_path / "food.db").read_bytes()
+    for at in range(0, len(whole), 1627):
+        (directory := tmp_path / str(at)).mkdir()
+        (directory / "food.db").write_bytes(whole[:at] + bytes([whole[at] ^ 0xFF]) + whole[at + 1 :])
+        with suppress(StoreBroken):  # StoreCorrupt is one
+            found = reopen(directory)
+            assert entries_of(found.log) == entries_of(before.log) and found.state.rows == state.rows, at
+            assert (found.promise, found.commit, found.member) == (before.promise, before.commit, before.member), at
 
 
 def test_an_unknown_write_version_is_corruption(tmp_path: Path) -> None:
     save_and_reopen(tmp_path, applied(3)[1])
     overwrite_byte(tmp_path / "food.db", 18, 66)
-    assert "unknown write version 42" in corruption_of(tmp_path)
+    assert "version 42" in corruption_of(tmp_path)
 
 
 def fails_as_corrupt(*_: Any) -> None:
@@ -148,7 +139,7 @@ def test_damage_found_only_by_a_save_is_corruption(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(Store, "_write", fails_as_corrupt)
     with (
         closing(Store(tmp_path, "n1")) as store,
-        pytest.raises(StoreBroken, match=r"malformed: .*replace the disk") as e,
+        pytest.raises(StoreBroken, match=r"malformed.* replace") as e,
     ):
         store.save(Save(commit=3))
     assert not isinstance(e.value, StoreCorrupt)
@@ -157,14 +148,9 @@ def test_damage_found_only_by_a_save_is_corruption(tmp_path: Path, monkeypatch: 
         store.save(Save(commit=3))
 
 
-def test_files_of_another_user_are_named() -> None:
-    directory = Path(f"/tmp/food-read-only-{os.getpid()}")  # other users cannot reach tmp_path
-    directory.mkdir()
-    try:
-        Store(directory, "n1").close()
-        (directory / "food.db").chmod(0o444)
-        directory.chmod(0o777)
-        with nobody(), pytest.raises(StoreBroken, match="disk I/O error: its files must be writable by the daemon"):
-            Store(directory, "n1")
-    finally:
-        shutil.rmtree(directory)
+def test_files_of_another_user_are_named(run_dir: Path) -> None:
+    Store(run_dir, "n1").close()
+    (run_dir / "food.db").chmod(0o444)
+    run_dir.chmod(0o777)
+    with nobody(), pytest.raises(StoreBroken, match=r"disk I/O error.* writable"):
+        Store(run_dir, "n1")

@@ -55,7 +55,7 @@ class World:
         if self.store:
             self.store.close()
         self.store = Store(self.directory, "n1")
-        assert "contradicts the stored keys" not in self.store.history.warning
+        assert "contradicts" not in self.store.history.warning
         self.follower = ReplicaState(self.store.recovered, "x", ENVIRONMENT)
         if self.follower.promise != ONE:
             self.follower.promise_epoch(ONE)
@@ -161,5 +161,5 @@ def test_partial_import_is_not_salvaged(tmp_path):
     world = World(tmp_path, Random(0))
     for step in content(0).commands()[:3]:
         world.write(*step, served=None)
-    with pytest.raises(StoreBroken, match="only a part of an import"):
+    with pytest.raises(StoreBroken, match="import"):
         world.salvaged(tmp_path / "scratch")

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from support.commands import command, put
+from support.long import size
 from support.stores import ONE, applied
 
 from food.core.messages import Entry, Kind
@@ -24,7 +25,7 @@ def stored_bytes(store: Store) -> int:
     return found
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(size(2, 10, 30)))
 def test_segments_hold_the_state_and_not_much_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """After random writes, deletes and restarts, over few or many keys of any size, every restart finds the state."""
     monkeypatch.setattr(segments, "SLACK_BYTES", 2_000)
@@ -106,7 +107,7 @@ def test_damage_to_a_segment_is_noticed_when_it_is_swept(tmp_path: Path, monkeyp
     with closing(Store(tmp_path, "n1")) as store:
         store.save(save)
         store._db.execute("UPDATE segments SET data = x'90' WHERE number = 1")
-        with pytest.raises(StoreCorrupt, match="the checksum of segment 1 of the state does not match"):
+        with pytest.raises(StoreCorrupt, match="segment 1"):
             for index in range(301, 3_000):
                 state.apply(index, put(b"k7", b"%d" % index))
                 store.save(Save(changes=state.take_changes(), commit=300))

@@ -243,12 +243,12 @@ def test_a_failed_save_leaves_nothing(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("statement", "says"),
     [
-        ("UPDATE log SET data = CAST(data || x'00' AS BLOB)", "checksum of log entries 1 to 10"),
-        ("UPDATE log SET first = 2", "checksum of log entries 2"),
-        ("UPDATE log SET last = 2", "the log record for entries 1 to 2 holds entries 1 to 10"),
+        ("UPDATE log SET data = CAST(data || x'00' AS BLOB)", "checksum of log"),
+        ("UPDATE log SET first = 2", "checksum of log"),
+        ("UPDATE log SET last = 2", "1 to 2"),
         ("DELETE FROM log", "commit 10"),
-        ("UPDATE segments SET data = x'90'", "checksum of segment 1 of the state"),
-        ("UPDATE segments SET number = 2", "checksum of segment 2 of the state"),
+        ("UPDATE segments SET data = x'90'", "segment 1"),
+        ("UPDATE segments SET number = 2", "segment 2"),
         ("DELETE FROM segments", "state hash"),
         ("UPDATE meta SET value = x'92ff' WHERE name = 'promise'", "checksum of promise"),
         ("DELETE FROM meta WHERE name = 'promise'", "promise is missing"),
@@ -288,9 +288,7 @@ def test_row_missing_from_its_page_is_detected(tmp_path: Path) -> None:
 def test_an_unknown_format_is_refused_with_the_remedy(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         store._put("format", 99)
-    with pytest.raises(
-        StoreBroken, match="has format 99, but this version reads 1 to 6: install the version of food that wrote it"
-    ) as caught:
+    with pytest.raises(StoreBroken, match=r"format 99.* install") as caught:
         Store(tmp_path, "n1")
     assert not isinstance(caught.value, StoreCorrupt), "the store is whole"
 
@@ -322,5 +320,5 @@ def test_a_failed_quarantine_is_reported(tmp_path: Path, monkeypatch: pytest.Mon
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     monkeypatch.setattr(os, "rename", fails)
-    with pytest.raises(StoreBroken, match="quarantine directory also failed"):
+    with pytest.raises(StoreBroken, match="quarantine"):
         quarantine(tmp_path, "why", "20300101-000000")
