@@ -3,6 +3,8 @@
 As in tests/conftest.py, fixtures import food when they are used.
 """
 
+import signal
+
 import pytest
 from support.foodctl import Foodctl
 
@@ -23,3 +25,11 @@ def cluster(request, monkeypatch):
 @pytest.fixture
 def foodctl(cluster):
     return Foodctl(cluster.endpoints)
+
+
+@pytest.fixture
+def ctrl_c_works():
+    """Handle SIGINT as a program in the foreground does. A shell makes its background jobs ignore it."""
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, before)

@@ -44,6 +44,7 @@ def test_bench_counts_errors_and_says_which(foodctl, cluster):
     assert "the test wants bad_request" in result.err
 
 
+@pytest.mark.usefixtures("ctrl_c_works")
 @pytest.mark.parametrize("replies", [0, 250], ids=["during the first puts", "in the middle of a round"])
 def test_bench_cleans_up_after_ctrl_c(foodctl, cluster, monkeypatch, replies):
     """Regression: Ctrl-C lost the other replies, and those clients' keys were left behind."""
@@ -55,7 +56,7 @@ def test_bench_cleans_up_after_ctrl_c(foodctl, cluster, monkeypatch, replies):
         drain(pool, connection)
 
     monkeypatch.setattr(ClientPool, "_drain", interrupt)
-    foodctl("bench", "--clients", "20", "--seconds", "60", code=130)
+    foodctl("bench", "--clients", "20", "--seconds", "0.1", code=130)
     assert (cluster.state.rows, cluster.state.sessions) == ({}, {})
 
 

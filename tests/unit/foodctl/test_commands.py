@@ -283,15 +283,13 @@ def test_lost_lock_terminates_children_of_command(foodctl, tmp_path, monkeypatch
     assert ended.exists()
 
 
-@pytest.mark.usefixtures("unhurried")
+@pytest.mark.usefixtures("unhurried", "ctrl_c_works")
 def test_a_second_ctrl_c_does_not_free_the_lock_while_the_command_cleans_up(foodctl, tmp_path, monkeypatch):
     ended = tmp_path / "ended"
     monkeypatch.setattr(Term, "end", lambda term: released.append(ended.exists()))
     released: list[bool] = []
     command = f"trap 'kill -INT $PPID; sleep 0.2; touch {ended}; exit' TERM; kill -INT $PPID; sleep 3600 & wait"
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # tests in the background may ignore Ctrl-C
     code = foodctl("lock", LONG_TTL, "backup", "sh", "-c", command).code
-    signal.signal(signal.SIGINT, before)
     assert (code, released) == (130, [True])
 
 
