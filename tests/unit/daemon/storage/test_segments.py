@@ -7,6 +7,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import msgpack
 import pytest
 from support.commands import command, put
 from support.long import size
@@ -31,6 +32,8 @@ def test_segments_hold_the_state_and_not_much_more(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(segments, "SLACK_BYTES", 2_000)
     monkeypatch.setattr(segments, "SEGMENT_ROWS_MAX", 7)
     monkeypatch.setattr(segments, "SEGMENT_BYTES_MAX", 3_000)
+    sweep, copied = segments.Segments._sweep, []  # a sweep stops at the bound, and then appends the rows that it kept
+    monkeypatch.setattr(segments.Segments, "_sweep", lambda *args: copied.append(sweep(*args)) or copied[-1])
     rng, state, index = Random(seed), State(), 0
     keys, most = rng.choice((3, 100, 1_000)), rng.choice((1, 40, 900))
     store = Store(tmp_path, "n1")
@@ -45,6 +48,7 @@ def test_segments_hold_the_state_and_not_much_more(tmp_path: Path, monkeypatch: 
         store.save(Save(entries=log, promise=ONE, changes=state.take_changes(), commit=index))
         bound = segments.STORED_MAX * (state.bytes + segments.ROW_BYTES * len(state.rows)) + segments.SLACK_BYTES
         brought = sum(len(entry.data) + segments.ROW_BYTES for entry in log)
+        brought += len(msgpack.packb(copied[-1]))
         heads = 8 * len(list(store._db.rows("SELECT number FROM segments")))
         assert store._segments.stored_bytes == stored_bytes(store) <= bound + brought + heads
         if rng.random() < 0.1:
