@@ -80,7 +80,7 @@ def test_killed_switchover_leaves_no_constraint(settled):
 
 
 @only_long
-def test_of_settled_pair_only_one_that_is_in_sync_gets_the_role(settled_pair):
+def test_of_two_nodes_only_one_that_is_in_sync_gets_the_role(settled_pair):
     first, [other] = settled_pair.primary(), settled_pair.backups()
     settled_pair.standby(other)
     settled_pair.wait_alone(first)
