@@ -107,7 +107,7 @@ class VirtualCliProcess(CliProcess):
         if self._killed:
             return signal.SIGKILL
         if self._result is None and now >= self._acts_at:
-            self._result = self._sim.run_cli(self._node, self.argv)
+            self._result = run_command(self._sim.cib, self._node, self.argv)
         return self._result[0] << 8 if now >= self._ends_at else None
 
     def kill(self):

@@ -96,10 +96,10 @@ class Instance(Guardian):
         if self.reconciler.daemon_alive:
             self.recover("killed", self.sim.now)
 
-    def send_action(self, action, timeout_s):
+    def send_action(self, action):
         """Send an action as the agent does. Return a function that returns the exit status, or None until known."""
         replies = []
-        request = {"v": 1, "action": action, "timeout_ms": int(1000 * timeout_s)}
+        request = {"v": 1, "action": action, "timeout_ms": int(1000 * self.sim.timeout_s)}
         self.daemon.requests.handle(pack(request), replies.append, self.node.now)
         return lambda: unpack(replies[0], 1 << 16)["rc"] if replies else None
 

@@ -117,7 +117,7 @@ class Pacemaker:
 
     def _change_role(self, name, action):
         instance = self._sim.instances[name]
-        status = instance.send_action(action, self._sim.timeout_s) if instance.node.up else lambda: None
+        status = instance.send_action(action) if instance.node.up else lambda: None
         if not (yield from self._until(name, lambda: status() is not None or not instance.node.up)):
             return
         self._cib[name].record(action, 0)

@@ -77,9 +77,6 @@ class ShellSimulation:
     def cli_s(self, name):
         return self.rng.uniform(0.01, 0.05) + (name in self.slow) * self.slower_s * self.rng.uniform(1, 1.1)
 
-    def run_cli(self, node, argv):
-        return cli.run_command(self.cib, node, argv)
-
     def sleep(self, seconds):
         end = self.now + seconds
         while self.now < end:
