@@ -165,6 +165,7 @@ def test_every_command_prints_json(
     monkeypatch.setattr(commands, "local_socket", lambda _: cluster["n1"].socket_path)
     if not LONG:  # reading this machine's logs and running Pacemaker's tools takes seconds
         monkeypatch.setattr(commands, "collect", lambda: [("versions", collect.versions())])
+    eventually("the backups report that they follow", lambda: cluster.foodctl("check").code == 0)
     given = {"file": tmp_path / "backup"}
     for name, words in ASKED.items():
         foodctl = Foodctl() if name == "client-key" else cluster.foodctl
