@@ -220,7 +220,7 @@ class Disturbance(NamedTuple):
                 return False  # no library can guard the entry of these
             if self.package is aio and not code.co_filename.startswith(FOOD) and "zmq" not in code.co_filename:
                 return False  # asyncio itself loses wakeups if it is interrupted…
-            if (point.event, len(point.stack), code.co_name) == ("call", 1, "_guarded"):
+            if (len(point.stack), code.co_name, point.stack[0][1]) == (1, "_guarded", code.co_firstlineno):
                 return False  # …and this is the same as the event loop dropping a callback
         elif point.event != "line":
             return False

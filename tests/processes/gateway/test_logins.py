@@ -67,6 +67,7 @@ def test_user_can_access_its_keys_and_query_itself(nodes):
     alice.ok("kv/put", key=b"app/k", prev_kv=True)
     assert alice.ok("lock/lock", name=b"app/lock")["key"] and alice.ok("maintenance/status")
     assert alice.ok("auth/user/get", name="alice")["roles"] == ["app"] and alice.ok("auth/role/get", role="app")["perm"]
+    assert alice.ok("auth/status")["enabled"]
     refused = [("kv/put", {"key": b"k"}), ("lock/lock", {"name": b"lock"}), ("maintenance/hash", {})]
     refused += [("auth/user/get", {"name": "root"}), ("auth/user/changepw", {"name": "root", "password": "mine"})]
     assert {alice.error(path, **fields) for path, fields in refused} == {DENIED}
