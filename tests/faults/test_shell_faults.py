@@ -32,19 +32,24 @@ def test_seeded_fault_still_applies_to_the_code(fault):
     assert (ROOT / fault.path).read_text().count(fault.right) == 1
 
 
+@pytest.fixture(scope="module")
+def checkout(tmp_path_factory):
+    return shutil.copytree(ROOT, tmp_path_factory.mktemp("copy") / "checkout", ignore=shutil.ignore_patterns(".*"))
+
+
 @only_long
 @each_fault
-def test_plain_run_detects_seeded_fault(fault, tmp_path):
-    copy = tmp_path / "checkout"
-    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(".*"))
-    argv = [sys.executable, "-m", "pytest", "-q", "-x", f"tests/{FOUND_BY[fault.name]}"]
+def test_plain_run_detects_seeded_fault(fault, checkout):
+    """A test fails with the fault, and that same test passes without it."""
 
-    def run():
+    def run(source, option):
+        (checkout / fault.path).write_text(source)
+        # Without -B, the bytecode of the faulty module could be taken for that of the right one.
+        argv = [sys.executable, "-B", "-m", "pytest", "-q", "-x", option, f"tests/{FOUND_BY[fault.name]}"]
         environment = {**os.environ, "FOOD_LONG": "no"}
-        return subprocess.run(argv, cwd=copy, env=environment, capture_output=True, text=True, check=False)
+        return subprocess.run(argv, cwd=checkout, env=environment, capture_output=True, text=True, check=False)
 
-    control = run()
-    assert control.returncode == 0, control.stdout
-    (copy / fault.path).write_text((ROOT / fault.path).read_text().replace(fault.right, fault.wrong))
-    broken = run()
+    right = (ROOT / fault.path).read_text()
+    broken, control = run(right.replace(fault.right, fault.wrong), "--cache-clear"), run(right, "--last-failed")
     assert broken.returncode == TESTS_FAILED and "1 failed" in broken.stdout, broken.stdout
+    assert control.returncode == 0 and "1 passed" in control.stdout, control.stdout
