@@ -39,7 +39,7 @@ PORT = 18_700
 NODES = ("n1", "n2", "n3")
 KILLING = ("die", "both", "parent")
 EXIT_WAIT_S = 0.3  # time for a daemon to exit after a failed call. A slower one answers no monitor meanwhile
-LOAD_OPTIONS = ("--writers", 3, "--readers", 1, "--rate", 15, "--timeout", HANG_TIMEOUT_S)
+LOAD_OPTIONS = ("--writers", 3, "--readers", 1, "--rate", 10, "--timeout", HANG_TIMEOUT_S)
 LOG_TAIL_CHARS = 3_000  # characters of each node's log, in the message of a failure
 
 

@@ -251,7 +251,7 @@ POINTS = [
         ("tools-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "tools.lock", 2),
         ("daemon-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "daemon.lock", 3),
         ("fork", "os:fork", "start", "", "before", "os EAGAIN", "Resource temporarily unavailable"),
-        ("successor", REPORTER + "start", "start", "", "before", "os EAGAIN", "crash reporter: "),
+        ("successor", REPORTER + "start", "start", "", "before", "os EAGAIN", "start the crash reporter"),
         ("names", RUN_DIR + "write_attribute_names", "start", "", "before", "os ENOSPC", "No space"),
         ("note", RUN_DIR + "write_attribute_names", "start", "", "before", "os ENOSPC", "No space", 2),
         ("reason", "os:rename", "kill the primary's daemon", "reason.new", "before", "os EIO", "the daemon exited"),
@@ -394,12 +394,13 @@ def _small_limits() -> None:
     from food.core import donor, replica_state, snapshot
     from food.daemon.storage import database, segments
 
-    replica_state.FLUSH_ENTRIES, replica_state.FLUSH_MS = 20, 50
+    # Flushes follow the writes. By time they are rare, because each one sweeps, even on an idle node.
+    replica_state.FLUSH_ENTRIES, replica_state.FLUSH_BYTES = 20, 90_000
     replica_state.KEEP_ENTRIES, replica_state.KEEP_BYTES = 300, 300_000
     snapshot.CHUNK_BYTES_MAX = 20_000
     donor.SOURCE_IDLE_MS = 300  # else the log is kept for a reader that was killed
     database.CHECKPOINT_BYTES = 256 * 1024
-    segments.STORED_MAX, segments.SLACK_BYTES, segments.SWEEP_BYTES_MAX = 0.9, 0, 10_000  # always something to sweep
+    segments.STORED_MAX, segments.SLACK_BYTES, segments.SWEEP_BYTES_MAX = 0, 0, 10_000  # always something to sweep
 
 
 def main(process: str, arguments: list[str]) -> int:
