@@ -201,7 +201,10 @@ def wire_(data: bytes) -> bool:
         envelope = wire.decode(data)
     except codec.InvalidFrame as error:
         return refused(error)
-    assert wire.decode(wire.encode(*envelope)) == envelope
+    message = envelope.message
+    if isinstance(message, PollReply) and not message.incarnation.endswith(wire.LENIENT):
+        message = PollReply(*message[: wire.POLL_REPLY_LEGACY_FIELDS])  # the first release gets no later fields
+    assert wire.decode(wire.encode(*envelope)) == envelope._replace(message=message)
     return True
 
 
