@@ -10,7 +10,7 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from support import built_package, bundle
+from support import bundle
 from support.marks import only_long
 from support.paths import ROOT
 from support.scratch import run_to_end
@@ -179,8 +179,7 @@ def test_environment_is_deleted_only_when_unused(tmp_path: Path, old: Path, new:
     )
 
 
-def test_switch_from_a_checkout_to_a_bundle_to_the_package_and_back(tmp_path: Path, old: Path) -> None:
-    deb = built_package.build(tmp_path / "deb")
+def test_switch_from_a_checkout_to_a_bundle_to_the_package_and_back(tmp_path: Path, old: Path, deb: Path) -> None:
     run_on_node(
         tmp_path,
         f"""

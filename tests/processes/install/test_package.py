@@ -28,18 +28,6 @@ def output(*words: str | Path) -> str:
 
 
 @pytest.fixture(scope="module")
-def changes(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build the source package, and return the .changes file that lists it and the binary package."""
-    return build(tmp_path_factory.mktemp("source"), "--source")
-
-
-@pytest.fixture(scope="module")
-def deb(changes: Path) -> Path:
-    (found,) = changes.parent.glob("*.deb")
-    return found
-
-
-@pytest.fixture(scope="module")
 def rpm(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build(tmp_path_factory.mktemp("rpm"), "--rpm")
 
