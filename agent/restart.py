@@ -5,7 +5,7 @@ So it skips a former primary, and also the current one if it computes a new tran
 agent restarts such a backup node itself. A skipped primary, as after a refresh, fails its monitor instead.
 
 Versions: seen in Pacemaker 2.1.5; no version is known to be fixed.
-Test: test_a_change_of_a_parameter_is_no_failed_action in tests/cluster/test_commands.py
+Test: test_a_change_of_a_parameter_after_a_move_is_no_failed_action in tests/cluster/test_commands.py
 """
 
 import fcntl

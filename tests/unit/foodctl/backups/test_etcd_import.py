@@ -75,7 +75,8 @@ def test_every_key_that_does_not_fit_is_named(tmp_path, monkeypatch):
 @pytest.mark.parametrize("command", ["check-backup", "restore"])
 def test_a_damaged_file_is_refused(tmp_path, command):
     path = content(0).save(tmp_path / "etcd.db")
-    path.write_bytes(path.read_bytes()[:-1] + b"?")
+    whole = path.read_bytes()
+    path.write_bytes(whole[:-1] + bytes([whole[-1] ^ 1]))
     assert "SHA-256" in foodctl(command, path, code=6).err
 
 
