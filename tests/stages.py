@@ -64,7 +64,7 @@ MACHINES = Stage("machines", "tests/machines -m machines", needs_root=True)
 LANES = {
     "quick": [[STYLE], [QUICK]],
     "plain": [
-        [THREE_NODES, OWN_CLUSTERS, PROCESSES, SIMULATOR],
+        [THREE_NODES, PROCESSES, SIMULATOR],
         [TWO_NODES, PROCESSES, SIMULATOR],
         [INSTALL, PROCESSES, SIMULATOR],
         [STYLE, CORE, UNIT, SIMULATOR, PROCESSES],
