@@ -12,8 +12,6 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from support.branches import compile_with_probes
-
 from lab import layout
 from lab.errors import LabError
 from lab.nodes import SPAWN
@@ -58,4 +56,6 @@ def run(lab: Path, print_progress: Callable[[str], object]) -> None:
     if done.returncode != 0:
         raise LabError(f"deploy/install failed with exit code {done.returncode}: {done.stdout.strip()}")
     if branch_map := os.environ.get("FOOD_BRANCH_MAP"):
+        from support.branches import compile_with_probes  # the Debian source package has the lab, but not this
+
         compile_with_probes(lab / "install/usr/local/lib/food", branch_map)
