@@ -207,7 +207,7 @@ def test_run_is_full_when_the_primary_dies(loaded):
 def test_the_agent_tells_the_debug_commands_of_pcs_from_pacemakers_actions(loaded):
     cluster, load, primary, _ = loaded
     before = daemons(cluster), cluster.epoch(primary), times_logged(cluster, primary, "demote requested")
-    cluster.operator("pcs", "resource", "debug-start", RESOURCE, "--force", node=primary)
+    assert "already runs" in cluster.operator("pcs", "resource", "debug-start", RESOURCE, "--force", node=primary)
     assert cluster.status(primary)["role"] == "primary"
     assert (daemons(cluster), cluster.epoch(primary), times_logged(cluster, primary, "demote requested")) == before
 

@@ -232,12 +232,7 @@ def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
         wait_served(cluster, load)
         with unable_to_fence(cluster, victim):
             resume(cluster, victim)
-            wait_says(
-                cluster,
-                survivor,
-                Code.FALSE_FENCING_REPORT,
-                node=victim,
-            )
+            wait_says(cluster, survivor, Code.FALSE_FENCING_REPORT, node=victim)
             cluster.wait_restarted(victim, frozen)
             assert times_logged(cluster, victim, evicted) > evictions
         cluster.wait_failover_ready()
@@ -329,7 +324,8 @@ def test_an_old_status_section_is_pushed_while_the_other_one_is_silent(pair):
 def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
     cluster, lab = pair, pair.lab
     victim, survivor = victim_and_survivor(cluster, role)
-    before = gone_alone(cluster)
+    doubts = partial(times_logged, cluster, survivor, "(pre-vote); its fencing report is doubtful")
+    before, doubts_before = gone_alone(cluster), doubts()
     with cluster.load() as load:
         cluster.sh(survivor, "echo 0 >/run/fence-answer")
         lab.cut(victim, "food")
@@ -337,10 +333,7 @@ def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
         if role == "backup":
             wait_says(cluster, survivor, Code.PEER_SILENT_FENCING_UNPROVEN, node=victim)
         else:  # Pacemaker tries to promote the peer, which fails
-            cluster.wait(
-                lambda: times_logged(cluster, survivor, "(pre-vote); its fencing report is doubtful"),
-                "the reason",
-            )
+            cluster.wait(lambda: doubts() > doubts_before, "the reason")
         assert_writes_wait(cluster, load)
         assert gone_alone(cluster) == before
         lab.kill(victim)

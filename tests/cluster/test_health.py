@@ -35,12 +35,12 @@ def wait_output(cluster, node, script, pattern):
     cluster.wait(lambda: re.search(pattern, cluster.sh(node, script, check=False)), f"{pattern!r} from {script}")
 
 
-def wait_told(cluster, node, level, code):
+def wait_told(cluster, node, level, code, **values):
     """Wait until the metrics, check, status, the doctor and crm_mon all show a condition."""
     wait_output(cluster, node, f"curl -s {METRICS}/metrics", f'code="{code}"')
     wait_check(cluster, node, level)
     for script in "foodctl check --timeout=2", "foodctl status", "foodctl doctor --timeout=3", "crm_mon -A1":
-        wait_output(cluster, node, script, pattern_of(code))
+        wait_output(cluster, node, script, pattern_of(code, **values))
 
 
 @contextlib.contextmanager
@@ -63,10 +63,10 @@ def large_packets_lost(cluster, source):
 
 
 def test_a_wrong_mtu_between_two_is_critical(two):
-    primary = two.primary()
+    primary, backup = victim_and_survivor(two, "primary")
     with two.load() as load:
         with large_packets_lost(two, primary):
-            wait_told(two, primary, CRITICAL, Code.ENTRIES_NOT_DELIVERED)
+            wait_told(two, primary, CRITICAL, Code.ENTRIES_NOT_DELIVERED, nodes=backup)
             wait_output(two, primary, f"curl -s {METRICS}/health", "MTU")
             assert "Failover: ready" not in two.sh(primary, "foodctl status", check=False)
         wait_served(two, load)

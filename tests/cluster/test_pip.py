@@ -6,7 +6,7 @@ import tarfile
 import zipfile
 
 import pytest
-from cluster.operations import AGENT, CLONE, Cluster
+from cluster.operations import AGENT, CLONE, DATA, Cluster
 from cluster.upgrading import INSTALL_S
 from lab import Lab
 from support import wheel
@@ -94,4 +94,5 @@ def test_a_git_url_then_an_upgrade_in_place_and_the_removal(readable_path):
 
         lab.run(node, ["pcs", "resource", "disable", CLONE, "--wait=120"], timeout_s=INSTALL_S)
         assert "/var/lib/food" in cluster.operator("food", "install", "--remove", node=node)
+        assert lab.path(node, f"{DATA}/food.db").exists(), "the removal deleted the data"
         assert cluster.operator("find", "/usr/local", "/usr/lib/ocf", "-name", "*food*", node=node) == ""

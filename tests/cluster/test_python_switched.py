@@ -85,7 +85,7 @@ def test_the_daemons_keep_serving_and_a_move_is_refused_or_fails_safely(pair: Cl
         check, switchover = with_real_python(pair, "check"), with_real_python(pair, "switchover")
         assert check.returncode == 1 and "failover_ready=0" in check.stdout
         assert re.search(pattern_of(Code.AGENT_BROKEN), check.stdout)
-        assert switchover.returncode and "demote" in switchover.stderr
+        assert switchover.returncode and "demote would fail" in switchover.stderr
         assert pair.primary() == primary
 
         pair.operator("crm_resource", "--ban", "--promoted", "--resource", CLONE, "--node", primary)

@@ -8,13 +8,14 @@ from collections.abc import Iterator
 
 import pytest
 from cluster.operations import AGENT, CLONE, FOOD_LOG, RESOURCE, Cluster, assert_clean
-from cluster.pairs import wait_served
+from cluster.pairs import times_logged, wait_served
 from lab import LabError
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
 FOOD = "food.daemon|local/bin/food"  # matches the daemon and the guardian
+STALLED = "stalled for"  # the guardian's watchdog logs this
 STOOD_STILL_S = 3.0  # twice the default of the limits
 NEVER_MS = "600000"  # their greatest value
 
@@ -166,7 +167,9 @@ def test_reloadable_parameters_take_effect_without_a_restart(settled: Cluster, r
         assert same_lives(settled) == before
     assert not settled.failures()
     assert_clean(load)
-    settled.wait_restarted(backup, settled.kill(backup, signal="STOP"))  # the default watchdog_ms is in force again
+    stalls = times_logged(settled, backup, STALLED)
+    settled.wait_restarted(backup, settled.kill(backup, signal="STOP"))  # a monitor's timeout would restart it, too
+    assert times_logged(settled, backup, STALLED) > stalls, "the default watchdog_ms is not in force again"
 
 
 @pytest.fixture

@@ -112,7 +112,7 @@ def test_a_renamed_node_that_was_alone_serves_after_quorum_is_unblocked(pair: Cl
     lab.start("n1")
     wait_check(pair, "n1", CRITICAL, "quorum unblock")
     pair.operator("pcs", "quorum", "unblock", "--force")
-    wait_check(pair, "n1", WARNING, "ALONE")
+    wait_check(pair, "n1", WARNING, "db is primary", "ALONE")
     assert pair.operator("foodctl", "get", "kept").strip() == "yes"
 
     # Before Pacemaker 3.0.2, a delay for db would also apply to db2.

@@ -9,7 +9,7 @@ from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
-# A wrong value for each reloadable parameter. tests/processes/agent checks the fallbacks.
+# A wrong value for each reloadable parameter.
 WRONG = {
     "key_file": "/etc/food-kye",
     "plaintext": "off",
@@ -19,6 +19,7 @@ WRONG = {
     "degraded": "perhaps",
     "log_level": "loud",
 }
+FALLBACKS = "plaintext=no", "watchdog_ms=1500", "degraded=false", "log_level=info"  # in food-state
 CONFIG = "/etc/food.toml"
 BROKEN_CONFIG = "TOML"  # in food-state
 PLAIN, PLAIN_PORT = "plain", 11_300
@@ -35,7 +36,7 @@ def test_what_is_wrong_on_all_nodes_survives_their_power_loss(settled: Cluster) 
 
     def all_say_it() -> bool:
         states = settled.states()
-        return all(text in states.get(node, "") for node in nodes for text in (BROKEN_CONFIG, *WRONG))
+        return all(text in states.get(node, "") for node in nodes for text in (BROKEN_CONFIG, *WRONG, *FALLBACKS))
 
     write_config("port = 9999")
     settled.operator("pcs", "resource", "update", RESOURCE, f"config={CONFIG}", "--wait=60")
