@@ -341,7 +341,8 @@ class Cluster(Operator):
         """Wait until food reports that it would survive the loss of any node. That comes a moment after `settle`."""
 
         def ready() -> bool:
-            return bool(self.foodctl("--id", self.resource, "--output", "json", "status").json()["failover"]["ready"])
+            done = self.foodctl("--id", self.resource, "--output", "json", "status")  # a booting node may not answer
+            return bool(json.loads(done.out or "{}").get("failover", {}).get("ready"))
 
         self.wait(ready, "Failover: ready")
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import textwrap
 import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from cluster.operations import Cluster
+from cluster.operations import Cluster, pattern_of
 from support.certificates import issue
 from support.etcd_watchers import watchers
 from support.long import size
@@ -143,8 +144,8 @@ def test_stalled_gateway_is_restarted_without_disturbing_the_daemon(served: Clus
     node = served.primary()
     before = served.lab.pid_of(node, GATEWAY), served.daemon(node)
     served.lab.signal(node, GATEWAY, "STOP")
-    served.wait_state(node, Code.GATEWAY_DOWN)
-    assert served.shows(node, "stalled")
+    cause = pattern_of(Code.GATEWAY_DOWN) + "stalled"  # read at once: the state changes when the gateway is back
+    served.wait(lambda: re.search(cause, served.states().get(node, "")), "the stalled gateway in food-state")
     wait_healthy(served, node)
     after = served.lab.pid_of(node, GATEWAY), served.daemon(node)
     assert before[0] != after[0] and before[1] == after[1] and served.primary() == node

@@ -405,9 +405,10 @@ def test_a_status_section_of_two_mebibytes_for_each_node(pair, role):
             node,
             "for n in $(seq 43); do attrd_updater -n pad$n -U $(head -c 50000 /dev/zero | tr '\\0' x); done",
         )
-    cluster.settle()
     victim, survivor = victim_and_survivor(cluster, role)
-    assert int(cluster.sh(survivor, f"""cibadmin -Q --xpath "//node_state[@uname='{victim}']" | wc -c""")) > 2 << 20
+    count_bytes = f"""cibadmin -Q --xpath "//node_state[@uname='{victim}']" | wc -c"""
+    cluster.wait(lambda: int(cluster.sh(survivor, count_bytes)) > 2 << 20, "the attributes in the CIB")
+    cluster.settle()
     with cluster.load() as load:
         cluster.sh(survivor, "touch /run/fence-hold")
         cluster.lab.kill(victim)

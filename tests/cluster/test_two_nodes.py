@@ -157,7 +157,7 @@ def test_fencing_fails_and_is_confirmed_by_hand(loaded: tuple[Cluster, Load], ro
     with broken_fencing(cluster.lab, left):
         cluster.lab.kill(victim)
         cluster.wait_state(left, Code.PEER_SILENT_FENCING_FAILED, node=victim)
-        assert cluster.shows(left, f"pcs stonith confirm {victim}")
+        cluster.wait_state(left, f"pcs stonith confirm {victim}")
         assert_writes_wait(cluster, load)
         cluster.operator("stonith_admin", "--confirm", victim.upper(), node=left)  # what that pcs command runs
         cluster.wait_alone(left)
