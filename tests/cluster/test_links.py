@@ -17,7 +17,7 @@ CALM_S = size(0.0, 5.0, 5.0)  # by then, a flapping role would have moved again
 
 
 @pytest.mark.parametrize(
-    "direction", ["both", pytest.param("in", marks=only_release), pytest.param("out", marks=only_release)]
+    "direction", ["both", pytest.param("in", marks=only_long), pytest.param("out", marks=only_release)]
 )
 def test_the_primary_is_cut_from_the_others(settled: Cluster, direction: str) -> None:
     """The role moves without a restart, and does not move back when the connections work again."""
