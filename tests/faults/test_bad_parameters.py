@@ -55,6 +55,7 @@ PARAMETERS = (
     Wrong("port", "many", "'many'"),
     Wrong("port", "-1", "'-1'"),
     Wrong("port", "９９９９", "９９９９"),
+    Wrong("etcd_port", str(PORT + 2), f"{PORT} to {PORT + 2}"),
     Wrong("address", ":::1", "':::1'"),
     Wrong("address", "0.0.0.0", "'0.0.0.0'"),
     Wrong("address", "::", "'::'"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -87,6 +88,14 @@ def test_missing_prerequisites_are_named(tmp_path: Path) -> None:
         """,
     )
     assert "apt-get install python3-zmq python3-sortedcontainers" in said
+
+
+def test_an_old_python_is_refused_before_it_runs_the_installer(tmp_path: Path) -> None:
+    python = tmp_path / "python3"
+    python.write_text("#!/bin/sh\nexit 1\n")  # fails the script's version check
+    python.chmod(0o755)
+    done = subprocess.run([INSTALL, "--python", python], capture_output=True, text=True, check=False)
+    assert done.returncode == 1 and str(python) in done.stderr and "3.11" in done.stderr
 
 
 @only_long
