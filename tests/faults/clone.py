@@ -38,6 +38,8 @@ from food.shared.encryption_keys import derive
 PORT = 18_700
 NODES = ("n1", "n2", "n3")
 KILLING = ("die", "both", "parent")
+# Provocations that must meet writes in flight, by the start of their names. During the others, the load is paced.
+AT_FULL_SPEED = ("write", "demote", "kill the primary's daemon", "kill the guardian")
 EXIT_WAIT_S = 0.3  # time for a daemon to exit after a failed call. A slower one answers no monitor meanwhile
 LOAD_OPTIONS = ("--writers", 3, "--readers", 1, "--rate", 10, "--timeout", HANG_TIMEOUT_S)
 LOG_TAIL_CHARS = 3_000  # characters of each node's log, in the message of a failure
@@ -242,7 +244,8 @@ class Clone:
         provoke = PROVOCATIONS[point.provoke]
         load = self._start_load(*["--shared"] * (provoke in WRITING))
         before = {node.name: len(node.log) for node in self}
-        with load.at_full_speed(1) if point.provoke.startswith("write") else contextlib.nullcontext():
+        is_fast = point.provoke.startswith(AT_FULL_SPEED) and point.mode != "late"  # a late agent waits for seconds
+        with load.at_full_speed(1) if is_fast else contextlib.nullcontext():
             victim, afterwards = provoke(self, point, point.at + later)
             eventually(f"{point.name} is passed", lambda: victim.hit)
         self._check_error_text(victim, point, before[victim.name])

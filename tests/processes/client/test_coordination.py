@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -51,14 +52,17 @@ def test_watch_lease_election_and_threads_that_share_a_client_survive_a_failover
     def watch(after: int) -> list[str]:
         return [event.text for event in islice(food.watch("job/", after=after), WRITES)]
 
-    def count() -> None:
-        for _ in range(COUNTS):
-            while True:
-                row = food.get("count")
-                with suppress(CompareFailed):
-                    food.put("count", str(int(row.text) + 1), only_if=row.revision)
-                    break
+    def count() -> int:
+        """Increment the key until the failover is over, at least COUNTS times. Return the number of increments."""
+        added = 0
+        while added < COUNTS or not failed_over.is_set():
+            row = food.get("count")
+            with suppress(CompareFailed):
+                food.put("count", str(int(row.text) + 1), only_if=row.revision)
+                added += 1
+        return added
 
+    failed_over = threading.Event()
     with ThreadPoolExecutor(1 + THREADS) as threads, client(cluster) as food, food.lease(ttl_s=600) as lease:
         food.put("count", "0")
         watching = threads.submit(watch, food.snapshot("job/").revision)
@@ -67,12 +71,14 @@ def test_watch_lease_election_and_threads_that_share_a_client_survive_a_failover
             food.put("job/last", str(number), only_if=term)
             if number == WRITES // 2:
                 counting = [threads.submit(count) for _ in range(THREADS)]
-                eventually("they count", lambda: food.get("count").text != "0")
-                fail_over(cluster)
+                try:
+                    eventually("they count", lambda: food.get("count").text != "0")
+                    fail_over(cluster)
+                finally:
+                    failed_over.set()
         assert watching.result(HANG_TIMEOUT_S) == [*map(str, range(WRITES))], "each change once, in order"
-        for one in counting:
-            one.result(HANG_TIMEOUT_S)
-        assert food.get("count").text == str(THREADS * COUNTS) and term.held and lease.held
+        total = sum(one.result(HANG_TIMEOUT_S) for one in counting)
+        assert food.get("count").text == str(total) and term.held and lease.held
     with client(cluster, "n2", "n3") as food:
         assert food.get("leader") is None, "the lease was ended"
 

@@ -156,7 +156,7 @@ def writing(client: Client) -> tuple[Callable[[], int], Callable[[], None]]:
     done, ending = [0], threading.Event()
 
     def write() -> None:
-        while not ending.wait(0.01):
+        while not ending.is_set():
             client.put(b"counter", b"%d" % done[0])
             done[0] += 1
 

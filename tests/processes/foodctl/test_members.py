@@ -90,14 +90,16 @@ def test_a_node_is_added_and_one_removed_under_load() -> None:
                     node.send(nodes=ALL)
             n4.start()
             eventually("it is a learner", lambda: "foodctl member add n4" in why(n4).text)
-            assert changed(member(cluster, "add", "n4")) == (2, ["n1", "n2", "n3", "n4"])
+            with load.at_full_speed():
+                assert changed(member(cluster, "add", "n4")) == (2, ["n1", "n2", "n3", "n4"])
             for node in cluster:
                 node.send(nodes={name: at for name, at in ALL.items() if name != "n3"})
             n3.kill()
             left = "foodctl member remove n3"
             eventually("what is left over is named", lambda: left in n1.request("status")["status"])
             assert seen_by(n1, "n3")["state_code"] == "member_departed"
-            assert changed(member(cluster, "remove", "n3")) == (3, ["n1", "n2", "n4"])
+            with load.at_full_speed():
+                assert changed(member(cluster, "remove", "n3")) == (3, ["n1", "n2", "n4"])
             assert left not in n1.request("status")["status"]
             assert "n3" not in [row["node"] for row in report(n1)["members"]]
             assert "2 of 3" in n1.foodctl("member", "list", code=0).out
@@ -188,6 +190,7 @@ def test_a_lost_disk_of_two_is_replaced_under_load() -> None:
             assert voting.keys() == {"n1", "n2"} and voting["n1"] == report(n1)["self"]["store"] != old
             eventually("n1 is in sync with its new disk", lambda: n1.score == 100)
             wait_for_failover_readiness(cluster)
-            n2.kill()  # from now on only the new disk has what was acknowledged
+            with load.at_full_speed():
+                n2.kill()  # from now on only the new disk has what was acknowledged
             cluster.promote("n1")
             load.stop_and_check()

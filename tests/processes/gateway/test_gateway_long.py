@@ -24,7 +24,7 @@ from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 FAILOVERS = size(0, 8, 50)
 WRITES_BETWEEN = 30
-PAUSE_S = size(0, 0.02, 0)  # between a client's requests
+PAUSE_S = size(0, 0.02, 0)  # between a client's requests, except just before a kill
 KEYS = "k1", "k2", "k3"
 
 
@@ -34,6 +34,7 @@ class Clients:
     def __init__(self, gateways: Sequence[Endpoint]):
         self.history: list[tuple[Any, ...]] = []  # in the format of tests/support/linearizability.py
         self.written: dict[str, int] = {}  # the revision of each value whose write was acknowledged
+        self.pause_s = PAUSE_S
         self._ending = threading.Event()
         self._threads = [
             threading.Thread(target=self._work, args=(f"{op} {number}", op, [*gateways[number:], *gateways[:number]]))
@@ -47,7 +48,7 @@ class Clients:
         others = cycle(gateways)
         gateway = next(others)
         for number in count():
-            if self._ending.wait(PAUSE_S):
+            if self._ending.wait(self.pause_s):
                 return
             key, value = KEYS[number % len(KEYS)], f"{name} {number}" if op == "put" else None
             invoked, result = time.monotonic(), None
@@ -69,6 +70,10 @@ class Clients:
         (row,) = answer.get("kvs") or [None]
         return (text(row["value"]), int(row["mod_revision"])) if row else (None, 0)
 
+    def wait_for_writes(self, writes: int) -> None:
+        wanted = len(self.written) + writes
+        eventually("clients write", lambda: len(self.written) >= wanted)
+
     def end(self) -> None:
         self._ending.set()
         for thread in self._threads:
@@ -89,9 +94,12 @@ def test_clients_see_one_store_and_every_event_once_through_many_failovers() -> 
             clients = Clients(endpoints)
             try:
                 for number in range(FAILOVERS):
+                    clients.pause_s = 0  # so that the kill hits a request of every client
+                    clients.wait_for_writes(WRITES_BETWEEN)
+                    primary.kill()
+                    clients.pause_s = PAUSE_S
                     primary = fail_over(cluster, primary, nodes, with_gateway=number % 2 == 1)
-                    wanted = len(clients.written) + WRITES_BETWEEN
-                    eventually("clients write", lambda wanted=wanted: len(clients.written) >= wanted)
+                clients.wait_for_writes(WRITES_BETWEEN)
             finally:
                 clients.end()
             last = int(endpoints[0].call("kv/put", key=b"k", value=b"last")["header"]["revision"])
@@ -110,8 +118,7 @@ def test_clients_see_one_store_and_every_event_once_through_many_failovers() -> 
 
 
 def fail_over(cluster: Cluster, primary: Node, nodes: dict[str, Gateway], with_gateway: bool) -> Node:
-    """Kill and restart the primary, and return the newly promoted node."""
-    primary.kill()
+    """Promote another node, restart the killed primary, and return the promoted node."""
     if with_gateway:
         nodes[primary.name].close()
     found = promote_best(cluster)
