@@ -17,6 +17,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import count
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
@@ -213,8 +214,11 @@ def test_start_waits_until_the_daemon_is_ready(node: AgentNode) -> None:
     node.replies(monitor=role(1, "still reading"))
     node.count_waits()
 
-    def gives_the_reason() -> bool:  # on a busy machine, the timeout may expire before the daemon's first reply
-        assert node("start", OCF_RESKEY_CRM_meta_timeout="800") == 1 and node.waited_s < 0.8
+    timeouts_ms = count(800, 800)  # on a busy machine, the first ones expire before the daemon's first reply
+
+    def gives_the_reason() -> bool:
+        timeout_ms = next(timeouts_ms)
+        assert node("start", OCF_RESKEY_CRM_meta_timeout=str(timeout_ms)) == 1 and node.waited_s < timeout_ms / 1000
         return "still reading" in node.reason
 
     eventually("the daemon's reason", gives_the_reason)

@@ -186,7 +186,9 @@ def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Pa
 
             eventually("no alert says that a failover would fail", lambda: not no_failover())
             cluster["n3"].kill()
-            (summary,) = eventually("the alert", lambda: [one for one in no_failover() if "n3" in one])
-            assert "n1" in summary and "n2" in summary and Code.BLOCKED_NO_MAJORITY(causes="n3").text in summary
+            words = "n1", "n2", Code.BLOCKED_NO_MAJORITY(causes="n3").text
+            eventually(
+                "one alert says why", lambda: [all(word in one for word in words) for one in no_failover()] == [True]
+            )
             cluster["n3"].start()
             eventually("the alert ends", lambda: not no_failover())
