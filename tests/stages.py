@@ -141,6 +141,13 @@ class StageRun:
             return
         self.status = status
 
+    def fail_if_unfinished(self) -> None:
+        """Fail if the stage, which all lanes have left, has not run all its tests. A test can exit with status 0."""
+        if not self.status and (files := self.records.unfinished_files()):
+            self.status = 1
+            with self.log.open("a") as log:
+                print(f"\n!! pytest exited before the end of {', '.join(files)}", file=log)
+
     def progress(self) -> str:
         if self.records.failed.exists():
             return f"{self.name}: FAILING, see {os.path.relpath(self.records.failed)}"
@@ -178,6 +185,8 @@ def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[StageRun]:
             for number, share in list(running.items()):
                 share.poll()
                 if share.status is not None:
+                    if sum(other.name == share.name for other in running.values()) == 1:
+                        share.fail_if_unfinished()
                     print(f"\n== {summary([share])}\n{share.log.read_text(errors='replace')}", end="", flush=True)
                     finished.append(running.pop(number))
             if running and time.monotonic() - last_progress_s > PROGRESS_S:

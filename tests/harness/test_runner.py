@@ -83,6 +83,12 @@ def test_a_file_that_cannot_be_imported_fails_the_stage(run, tmp_path):
     assert run() == [pytest.ExitCode.INTERRUPTED]
 
 
+def test_a_test_that_exits_with_status_0_fails_the_stage(run, tmp_path):
+    (tmp_path / "some/test_some.py").write_text("import os\ndef test_exits(): os._exit(0)\ndef test_bad(): assert 0")
+    assert run() == [1]
+    assert "test_some.py" in (tmp_path / "stage.0.log").read_text()
+
+
 def test_every_test_file_is_in_a_stage():
     folders = [word for lane in stages.LANES["plain"] for stage in lane for word in stage.arguments.split()]
     files = [str(path.relative_to(ROOT)) for path in (ROOT / "tests").rglob("test_*.py")]

@@ -30,10 +30,17 @@ class StageRecords:
     def take(self, file: str) -> bool:
         """Reserve a test file for this process. Return False if another one was first."""
         try:
-            (self._taken / file.replace("/", ".")).touch(exist_ok=False)
+            self._marker(file).touch(exist_ok=False)
         except FileExistsError:
             return False
         return True
+
+    def unfinished_files(self) -> list[str]:
+        """Return the files that a process has taken, but has not run to their end."""
+        return sorted(marker.name for marker in self._taken.glob("*") if not marker.read_text())
+
+    def _marker(self, file: str) -> Path:
+        return self._taken / file.replace("/", ".")
 
     def pytest_runtestloop(self, session: Any) -> bool | None:
         if session.testsfailed:  # pytest's own loop reports the errors of the collection
@@ -45,6 +52,8 @@ class StageRecords:
         own = (item for file, items in files.items() if self.take(file) for item in items)
         for item, following in pairwise(chain(own, [None])):  # pytest keeps the fixtures that the next test needs
             item.config.hook.pytest_runtest_protocol(item=item, nextitem=following)
+            if item is files[file := item.nodeid.partition("::")[0]][-1]:
+                self._marker(file).write_text("finished")
         return True
 
     def pytest_runtest_logreport(self, report: Any) -> None:
