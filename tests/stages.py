@@ -267,7 +267,13 @@ def main() -> int:
 def caveat(args: argparse.Namespace) -> str:
     if args.depth in ("quick", "kubernetes", "machines"):
         return f", but most tests DID NOT RUN (--{args.depth})"
-    return (", WITHOUT the real cluster" if args.fast else "") + (", over several resumed runs" if args.resume else "")
+    options = os.environ.get("PYTEST_ADDOPTS")  # which can deselect tests
+    caveats = {
+        ", WITHOUT the real cluster": args.fast,
+        ", over several resumed runs": args.resume,
+        f", with PYTEST_ADDOPTS={options}": options,
+    }
+    return "".join(text for text, applies in caveats.items() if applies)
 
 
 if __name__ == "__main__":
