@@ -363,7 +363,7 @@ def test_a_write_sent_and_not_answered_is_unknown(cluster: FakeCluster, client: 
     cluster.faults.append(fault)
     with (
         timing_out(lambda asking: asking.call.maybe_executed if fault == "unknown" else not cluster.faults),
-        pytest.raises(OutcomeUnknown) as caught,
+        pytest.raises(OutcomeUnknown, match="still may") as caught,
     ):
         client.put(b"k", b"w")
     assert caught.value.executed

@@ -56,6 +56,20 @@ def test_no_remedy_skips_the_confirmation_of_a_command():
     assert [code for code in Code if re.search(r"--yes|--force", code.value.template)] == []
 
 
+@pytest.mark.parametrize(
+    "code",
+    [
+        Code.NO_QUORUM_OF_TWO,
+        Code.NODE_UNFENCED,
+        Code.PEER_SILENT_FENCING_UNPROVEN,
+        Code.PEER_SILENT_PACEMAKER_STOPPED,
+        Code.LAST_RUNNING_STORE,
+    ],
+)
+def test_a_remedy_that_can_lose_writes_says_so(code):
+    assert re.search(r"can be lost|can lose|which loses", render(code))
+
+
 def test_a_remedy_can_be_withheld():
     whole, short = (Code.MEMBER_DEPARTED(node="n3", with_remedy=way).text for way in (True, False))
     assert whole.startswith(short) and "foodctl member remove n3" in whole and "foodctl" not in short and "n3" in short

@@ -42,6 +42,7 @@ from food.foodctl.members import (
 )
 
 A, B = "a:1", "b:1"
+LOST = "lost for good"  # the precondition of any advice that loses writes
 
 
 def row(node: str, store: str, voting: bool = True, answers: bool = True, **more: Any) -> dict[str, Any]:
@@ -184,7 +185,7 @@ def test_uncommitted_membership_is_not_reported_as_done() -> None:
     """The primary's membership already excludes n3, but n3 has not learned that and may still continue alone."""
     rows = [row("n1", "s1"), row("n3", "old", voting=False, answers=False)]
     pending = Status(A, {A: {"self": {"member_list": 5, "member_list_pending": True}, "members": rows}})
-    why = "5 .* pcs stonith confirm n3.* lose .* foodctl member survive"
+    why = f"5 .* pcs stonith confirm n3.* lose .*{LOST}.* foodctl member survive"
     with pytest.raises(OutcomeUnknown, match=why):
         change(Scripted([pending], []), "remove", "n3", False, 0, print)
     committed = look(*rows, number=5)
@@ -201,6 +202,7 @@ def test_fencing_is_not_offered_if_the_new_list_needs_the_silent_node() -> None:
     added = view(row("n1", "s1"), row("n2", "s2", answers=False))._replace(pending=True)
     why = next_step("add", "n2", added).why
     assert "n2" in why and "pcs stonith" not in why and why.endswith(SURVIVE)
+    assert re.search(f"{LOST}.*member survive.* loses", why)
 
 
 def test_a_refusal_is_reported_at_once() -> None:
@@ -222,10 +224,13 @@ LAST_STORE = Code.LAST_STORE(nodes="n2, n3", here="n1").text
         (Status(None, {A: None}), [A, members.DOCTOR_HINT]),
         (without_primary(row("n1", "s1"), row("n2", "s2"), GONE), ["n2: its reason"]),
         (without_primary(row("n2", "s2"), GONE), ["n2: its reason"]),
-        (without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE), ["n1, n3", "food on n3", SURVIVE]),
+        (
+            without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE),
+            ["n1, n3", "food on n3", LOST, SURVIVE],
+        ),
         (  # a released daemon, which sends no code
             without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE, {**LEARNER, "last": 7}),
-            ["n1, n3", "back on n3", "handbook/guides/recovery.md"],
+            ["n1, n3", "back on n3", LOST, "handbook/guides/recovery.md", "lose"],
         ),
         (
             without_primary(row("n1", "s1", troubles=[["role", LAST_STORE]], trouble_codes=["last_store"])),
@@ -367,7 +372,7 @@ def test_change_that_may_have_begun_is_reported_as_unknown(
 ) -> None:
     monkeypatch.setattr(Client, "survive", lambda client, endpoint: ["n1"])
     client = Scripted([first, Status(None, {A: None})], [answer])
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(OutcomeUnknown, match="same command again"):
         act(client, wait_s=0, warn=print)
 
 
