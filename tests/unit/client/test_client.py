@@ -389,7 +389,7 @@ def test_a_dropped_session_makes_the_outcome_of_a_repeated_write_unknown(cluster
         cluster.state.sessions.clear()
         return result
 
-    with patch.object(cluster, "_execute", then_drop), pytest.raises(OutcomeUnknown):
+    with patch.object(cluster, "_execute", then_drop), pytest.raises(OutcomeUnknown, match="evicted"):
         client.put(b"k", b"w")
     assert client.put(b"k", b"x") == 3
 

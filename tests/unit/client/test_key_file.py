@@ -36,7 +36,7 @@ def test_the_file_is_read_back(tmp_path: Path) -> None:
         (b"server-public 00\nclient-secret 00\n", 0o600, NO_KEY_FILE),
         (b"server-public " + b"0" * 64 + b"\n", 0o600, NO_KEY_FILE),
         (b"server-public " + b"x" * 64 + b"\nclient-secret " + b"0" * 64, 0o600, NO_KEY_FILE),
-        (b"\0" * 4096, 0o600, "secret"),
+        (b"\0" * 4096, 0o600, "cluster's secret"),
         (format_key_file(ClientKeys(SECRET[:32], SECRET[32:]), "x").encode(), 0o644, "chmod 0600"),
     ],
 )

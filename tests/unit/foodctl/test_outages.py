@@ -90,7 +90,7 @@ def test_no_state_of_the_nodes_makes_an_outage_safe(quorum: bool) -> None:
         (cluster("unpromoted", "stopped", name="standby"), "node_standby", "pcs node unstandby n2"),
         (cluster("unpromoted", "not installed"), "not_installed", "pcs resource cleanup food node=n2"),
         (cluster("unpromoted", "misconfigured"), "instance_failed", "pcs resource cleanup food node=n2"),
-        (cluster("unpromoted", "stopped"), "instance_stopped", "n2"),
+        (cluster("unpromoted", "stopped"), "instance_stopped", "crm_mon -A1f"),
         (cluster("unpromoted", "promoted"), "primary_unreachable", "n2"),
         (cluster("unpromoted", "unpromoted", name="maintenance mode"), "cluster_maintenance", "mode=false"),
         (cluster("stopped", "stopped", name="disabled"), "clone_disabled", "food-clone target-role="),

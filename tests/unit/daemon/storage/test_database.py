@@ -112,6 +112,9 @@ def test_a_flipped_byte_in_the_database_is_noticed_or_harmless(tmp_path: Path) -
     state, save = applied(300)
     before = save_and_reopen(tmp_path, save)
     whole = (tmp_path / "food.db").read_bytes()
+    (intact := tmp_path / "intact").mkdir()
+    (intact / "food.db").write_bytes(whole)
+    assert reopen(intact).state.rows == state.rows, "a copy is not refused for being a copy"
     for at in range(0, len(whole), 1627):
         (directory := tmp_path / str(at)).mkdir()
         (directory / "food.db").write_bytes(whole[:at] + bytes([whole[at] ^ 0xFF]) + whole[at + 1 :])

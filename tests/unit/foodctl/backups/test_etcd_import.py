@@ -48,7 +48,7 @@ def test_the_limits_are_the_daemons():
 
 def test_check_backup_says_what_is_in_it(tmp_path):
     said = foodctl("check-backup", sample("history-auth-3.5", tmp_path)[0], code=0).out
-    assert all(fact in said for fact in ("117 keys", "revision 20", "2 leases", "3 users", "3 roles", "enabled"))
+    assert all(fact in said for fact in ("117 keys", "revision 20", "2 leases", "3 users", "3 roles", "is enabled"))
 
 
 @pytest.mark.parametrize("command", ["check-backup", "restore"])

@@ -27,6 +27,7 @@ from food.core.state.callers import ROOT, Caller
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.foodctl.backups.file import Reader
+from food.foodctl.backups.restore_plan import NOT_RECREATED
 from food.shared.codec import pack
 from food.shared.restore_leases import RESTORE_LEASE
 
@@ -383,7 +384,7 @@ def test_missing_keys_bring_no_deleted_user_back(access_chain):
         for key in deleted:
             chain.cluster.write(ROOT, "del", key)
         assert chain.restore(ROOT, file, "--missing") == 0 and chain.users.empty
-        assert "users" in chain.result.err
+        assert NOT_RECREATED in chain.result.err
 
 
 def test_users_are_reported_only_if_the_restore_has_loaded_them(access_chain):

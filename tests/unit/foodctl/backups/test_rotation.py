@@ -156,7 +156,7 @@ def test_the_wait_for_another_run_is_bounded(series, monkeypatch):
 def test_a_share_without_locks_still_gets_its_backup(series):
     with mock.patch.object(fcntl, "flock", side_effect=OSError(errno.ENOLCK, "No locks available")):
         code, made = series.run()
-    assert (code, len(made)) == (0, 1) and "lock" in series.result.err
+    assert (code, len(made)) == (0, 1) and "No locks available" in series.result.err
 
 
 def test_foodctl_and_the_daemon_agree_on_the_reserve():
