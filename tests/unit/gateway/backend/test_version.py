@@ -3,11 +3,11 @@
 3.5.17  a transaction that fails is not applied in part          here
 3.5.18  a watch from a compaction's revision gets its deletion   here, and test_service.py where the history ends
 3.5.22  a watch from a future revision hears nothing before it   services/watch/test_service.py
-3.5.23  a revoked lease is not renewed                           here, and core/test_leases.py while it is being revoked
+3.5.23  a revoked lease is not renewed                           here, and core/state/test_leases.py during the revoke
 3.5.24  a watch from a negative revision is cancelled            services/watch/test_service.py
 3.5.28  a paused leader answers no read with old data            the simulator
         each call needs a login                                  test_logins.py
-        nested transactions need rights, too                     core/test_access.py, test_random_users.py
+        nested transactions need rights, too                     core/state/test_access.py, test_random_users.py
 3.5.30  so do a nested put's previous value and its lease        the same
 """
 
