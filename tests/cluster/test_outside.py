@@ -9,6 +9,7 @@ from contextlib import nullcontext
 import pytest
 from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
 from cluster.outside import Units, started_outside
+from cluster.pairs import times_logged
 from support.marks import only_long, only_release
 
 from food.conditions.catalog import Code
@@ -141,8 +142,9 @@ def test_failed_start_names_the_stopped_unit(systemd: Units, settled: Cluster) -
         settled.wait_primary_not(old)
         words = f"systemctl enable --now food@{RESOURCE}.service"
         settled.wait(lambda: any(words in failure.reason for failure in settled.failures()), "a failed start")
-        assert any("stopped from outside" in reason for reason in settled.reasons())
         systemd.start(old)
         settled.operator("pcs", "resource", "cleanup", RESOURCE)
         settled.settle()
+    # The exit reason has room only for the remedy.
+    assert times_logged(settled, old, f"{words} (last reason: stopped from outside")
     assert_clean(load)
