@@ -16,7 +16,8 @@
     # An older daemon, of any clone, could miss a pause that now gets its node fenced.
     - name: Require the installed version and a safe configuration on both nodes
       ansible.builtin.shell: |
-        if food --version | grep -E '^food 0[.]([0-3][.]|4[.]0($|[+]))' >&2; then
+        version=$(food --version) || exit 1
+        if [ "${version#food 0.[0-3].}" != "$version" ] || [ "${version%+*}" = "food 0.4.0" ]; then
           echo "food_short_consensus needs food 0.4.1 or newer: upgrade first, or remove the variable" >&2
           exit 1
         fi
