@@ -53,7 +53,10 @@ class Probes(ast.NodeVisitor):
         for part in ast.walk(statement):
             ast.copy_location(part, line)
         self.branches.append((f"{name}#{self.seen[name]}", line.lineno))
-        block.insert(kind == "body" and ast.get_docstring(node) is not None, statement)
+        first = kind == "body" and ast.get_docstring(node) is not None
+        if block[first:] and isinstance(block[first], ast.Try):  # tests interrupt every line, and expect the `try`
+            block, first = block[first].body, 0
+        block.insert(first, statement)
 
     def generic_visit(self, node):
         is_function = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
