@@ -37,7 +37,7 @@ def older(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     """Provide the older version's source tree."""
     tree = source_tree(getattr(request, "param", NOVEMBER), tmp_path_factory.mktemp("older"))
     # Otherwise, each of the daemons that start together would compile it.
-    subprocess.run([sys.executable, "-c", "import food.daemon.__main__"], cwd=tree, check=True)
+    subprocess.run([sys.executable, "-m", "food.daemon", "--help"], cwd=tree, check=True, capture_output=True)
     return tree
 
 
