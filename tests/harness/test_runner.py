@@ -89,6 +89,13 @@ def test_a_test_that_exits_with_status_0_fails_the_stage(run, tmp_path):
     assert "test_some.py" in (tmp_path / "stage.0.log").read_text()
 
 
+def test_a_thread_that_never_ends_fails_the_stage(run, tmp_path):
+    lines = "import threading, support.records", "support.records.EXIT_TIMEOUT_S = 0.1"
+    test = "def test(): threading.Thread(target=threading.Event().wait).start()"
+    (tmp_path / "some/test_some.py").write_text("\n".join([*lines, test]))
+    assert run() == [1]
+
+
 def test_every_test_file_is_in_a_stage():
     folders = [word for lane in stages.LANES["plain"] for stage in lane for word in stage.arguments.split()]
     files = [str(path.relative_to(ROOT)) for path in (ROOT / "tests").rglob("test_*.py")]

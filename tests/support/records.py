@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import faulthandler
 import shutil
+import sys
 from itertools import chain, pairwise
 from pathlib import Path
 from typing import Any
+
+EXIT_TIMEOUT_S = 60
 
 
 class StageRecords:
@@ -55,6 +59,10 @@ class StageRecords:
             if item is files[file := item.nodeid.partition("::")[0]][-1]:
                 self._marker(file).write_text("finished")
         return True
+
+    def pytest_unconfigure(self) -> None:
+        """Fail with the threads' stacks if a thread that a test has left behind keeps Python from exiting."""
+        faulthandler.dump_traceback_later(EXIT_TIMEOUT_S, exit=True, file=sys.__stderr__)
 
     def pytest_runtest_logreport(self, report: Any) -> None:
         if not report.passed:

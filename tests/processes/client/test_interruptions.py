@@ -296,10 +296,12 @@ class Trial:
         other.delete_all("")
         program = self.program = Program(self._connect, other)
         program.attempt, program.untraced = self._attempt, self.tracer.paused
-        await SCENARIOS[self._scenario](program)
-        await check_invariant(program)
-        await do(program.lease.end())
-        await do(program.food.close())
+        try:
+            await SCENARIOS[self._scenario](program)
+            await check_invariant(program)
+            await do(program.lease.end())
+        finally:  # otherwise the waiters' threads would outlive a failed trial
+            await do(program.food.close())
         await until("a waiter hangs", lambda: all(waiter.done() for _, waiter in program.waiters))
 
     async def _attempt(self, step: Callable[[], Any]) -> bool:
