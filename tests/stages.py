@@ -64,10 +64,10 @@ MACHINES = Stage("machines", "tests/machines -m machines", needs_root=True)
 LANES = {
     "quick": [[STYLE], [QUICK]],
     "plain": [
-        [THREE_NODES, PROCESSES, SIMULATOR],
+        [THREE_NODES, CORE, PROCESSES, SIMULATOR],
         [TWO_NODES, PROCESSES, SIMULATOR],
-        [INSTALL, PROCESSES, SIMULATOR],
-        [STYLE, CORE, UNIT, SIMULATOR, PROCESSES],
+        [STYLE, INSTALL, PROCESSES, SIMULATOR],
+        [UNIT, PROCESSES, SIMULATOR],  # the simulator never waits, so it keeps the cores busy until the end
     ],
     "long": [
         [THREE_NODES, OWN_CLUSTERS, PROCESSES],
