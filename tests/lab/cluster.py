@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -400,6 +401,7 @@ class Lab:
         """
         # Use a private mount namespace, because it mounts the nodes' small disks.
         private = ["unshare", "--mount"] if self.settings.disk_mib else []
+        measuring = {"FOOD_BRANCH_MAP": os.environ.get("FOOD_BRANCH_MAP", "")}  # see support/branches.py
         self._supervisor = subprocess.Popen(
             [*private, sys.executable, "-m", "lab.supervisor", str(self.directory)],
             stdin=subprocess.PIPE,
@@ -408,7 +410,7 @@ class Lab:
             text=True,
             start_new_session=True,
             cwd="/",
-            env={**ENVIRONMENT, "PYTHONPATH": str(layout.PACKAGE.parent), "PYTHONUNBUFFERED": "1"},
+            env={**ENVIRONMENT, **measuring, "PYTHONPATH": str(layout.PACKAGE.parent), "PYTHONUNBUFFERED": "1"},
         )
         assert self._supervisor.stdin and self._supervisor.stdout
         self._supervisor.stdin.write(self.settings.to_json() + "\n")
