@@ -376,6 +376,11 @@ def test_write_after_one_that_was_sent_but_not_recorded_is_executed(store: Store
     sweep(store, disturbance, [("put", point) for point in points if point.stack[0][0].co_name == "on_sent"])
 
 
+@only_long
+def test_invariant_holds_when_the_event_loop_is_interrupted_during_a_read(store: Store) -> None:
+    sweep(store, DISTURBANCES[3], [("get", point) for point in points_of(store, DISTURBANCES[3], "get")])
+
+
 def test_lock_of_a_closed_client_expires(store: Store) -> None:
     food = Client([store.socket], HANG_TIMEOUT_S)
     term = next(food.elect("expiring", "me", food.lease(ttl_s=1)))

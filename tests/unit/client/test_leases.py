@@ -306,6 +306,22 @@ def test_a_job_of_any_bytes_that_is_given_back_is_offered_again(client: Client) 
         assert next(iter(queue.jobs(lease))).value == b"\xff\x00"
 
 
+def test_a_worker_that_loses_the_race_for_a_job_takes_the_next(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    queue, list_keys, rival = client.queue("mail"), client.range, []
+    queue.add("first")
+    queue.add("second")
+    with client.lease(ttl_s=60) as lease, client.lease(ttl_s=60) as rivals_lease:
+
+        def list_and_lose(*arguments: Any, **options: Any) -> Any:
+            monkeypatch.setattr(client, "range", list_keys)
+            found = list_keys(*arguments, **options)
+            rival.append(next(iter(queue.jobs(rivals_lease))))
+            return found
+
+        monkeypatch.setattr(client, "range", list_and_lose)
+        assert (next(iter(queue.jobs(lease))).text, rival[0].text) == ("second", "first")
+
+
 def test_worker_rescans_jobs_after_compaction(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     queue = client.queue("mail")
 

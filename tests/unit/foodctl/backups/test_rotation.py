@@ -140,6 +140,18 @@ def test_other_large_files_respect_disk_reserve(series, foodctl, words):
     assert not series.files and str(series.directory / "file") in said and "512 MiB" in said
 
 
+def test_standard_output_respects_disk_reserve_if_it_is_a_file(tmp_path):
+    disk = SimpleNamespace(f_frsize=2**20, f_blocks=10_000, f_bavail=512)
+    with (
+        (tmp_path / "report").open("w") as file,
+        mock.patch("sys.stdout", file),
+        mock.patch("os.fstatvfs", return_value=disk),
+        mock.patch.object(disk_space, "_local_data_directories", return_value=[]),
+        pytest.raises(OSError, match="512 MiB"),
+    ):
+        disk_space.require_space(None, 1)
+
+
 def test_a_system_error_names_its_path_and_a_remedy(series):
     with mock.patch("os.posix_fadvise", side_effect=OSError(errno.EIO, "Input/output error")):
         assert series.run()[0] == 6
