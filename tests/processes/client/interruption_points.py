@@ -27,6 +27,11 @@ RESUME = dis.opmap["RESUME"]
 class Point(NamedTuple):
     event: str  # call, line or c_return
     stack: tuple[tuple[CodeType, int, int], ...]  # code, line and instruction: the current frame, then food's frames
+    has_any_caller: bool = False
+
+    def from_any_caller(self) -> Point:
+        """Return a target that matches this place in the code, whichever call leads there first."""
+        return Point(self.event, self.stack[:1], True)
 
     def __str__(self) -> str:
         places = (f"{code.co_filename.removeprefix(str(ROOT))}:{line} {code.co_name}" for code, line, _ in self.stack)
@@ -98,7 +103,7 @@ class Tracer:
             return None
         if event in ("call", "line", "c_return") and (point := _point(frame, event)):
             self.points[point] = None
-            if point == self._target:
+            if self._target in (point, point.from_any_caller()):
                 self.has_acted = True
                 self._act()
         return self._on_event if frame.f_code.co_filename.startswith(FOOD) else None

@@ -373,7 +373,9 @@ def test_invariant_holds_at_every_point(store: Store, disturbance: Disturbance, 
 def test_write_after_one_that_was_sent_but_not_recorded_is_executed(store: Store, disturbance: Disturbance) -> None:
     """With the same sequence number, the servers would acknowledge it as a duplicate."""
     points = [point for point in points_of(store, disturbance, "put") if point.event == "call"]
-    sweep(store, disturbance, [("put", point) for point in points if point.stack[0][0].co_name == "on_sent"])
+    # The asynchronous client sends from its timer or from its exchange, whichever is due first.
+    targets = [point.from_any_caller() for point in points if point.stack[0][0].co_name == "on_sent"]
+    assert targets and all(Trial(store, disturbance, "put", point).tracer.has_acted for point in targets)
 
 
 @only_long
