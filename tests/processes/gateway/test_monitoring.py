@@ -173,6 +173,7 @@ def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Pa
             counted = re.search(rf'^food_{histogram}_duration_seconds_bucket{{le="8.192"}} (.*)', page, re.M)[1]
             assert f"\nfood_{counter}_total {counted}\n" in page
         given = set(re.findall(r"^(food_\w+)", doors["n1"].get("/metrics")[1], re.M))
+        given.discard("food_condition")  # it has samples only while a condition lasts, as one may after the failover
         with prometheus(tmp_path, [f"{door.address}:{METRICS_PORT}" for door in doors.values()]):
             wanted = given.union(*(re.findall(r"\bfood_\w+", path.read_text()) for path in (RULES, DASHBOARD)))
             eventually(f"Prometheus has all of {sorted(wanted)}", lambda: wanted <= scraped())
