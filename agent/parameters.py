@@ -23,6 +23,7 @@ PARAMETERS = (
     ('user', 'string', 'food', False, False, 'User that the daemon runs as', 'User that the daemon runs as.'),
     ('watchdog_ms', 'integer', '1500', False, True, 'Timeout for a stalled daemon', 'A daemon whose main loop stalls for this long is killed and restarted if the other nodes can continue without it. Otherwise the timeout is at least 10 seconds. Allowed: 300 to 600000 ms.'),
     ('isolation_ms', 'integer', '1500', False, True, 'Timeout for a primary without a majority', 'A primary that cannot reach a majority for this long gives up its role, if another node can take over. Allowed: 300 to 600000 ms.'),
+    ('failover_s', 'integer', '', False, True, 'Longest pause that a failover may cause', 'The longest time for which the loss of a node may stop writes. Clients derive their default timeout and TTL from it, and use 10 seconds without it. It does not change how long a failover takes. foodctl doctor recommends a value. Allowed: 1 to 3600 s. Default: none.'),
     ('quota_mib', 'integer', '', False, True, 'Size quota of the store', "Writes that would grow the store beyond this quota are rejected. Lower it if other programs on the nodes need much memory. Allowed: 1 to 16777216 MiB. Default: what the smallest member's memory allows."),
     ('history_mib', 'integer', '', False, True, 'Memory for the history of changes', "Memory for the history of changes, which serves watches and reads at older revisions. It reduces the default quota. A node that cannot afford this much keeps less, and logs a warning. Allowed: 8 to 16777216 MiB. Default: 1/14 of the node's memory, at most 256."),
     ('degraded', 'boolean', 'false', False, True, 'Report degraded states to Pacemaker', 'Make the monitor return 190 for a backup that is catching up or isolated, and 191 for a primary with members that are not in sync. crm_mon lists these results as failed actions until a cleanup. With Pacemaker 2.1.5, such a result can delay a later failover by a minute.'),
@@ -32,4 +33,4 @@ PARAMETERS = (
     ('args', 'string', '', False, False, 'Extra arguments for the food command', 'Extra arguments for the food command, quoted as in a shell. They override the other parameters.'),
     ('daemon', 'string', '', False, False, 'Program to run as the daemon', 'Program to run as the daemon. Default: the installed one.'),
 )
-RELOADABLE = ('client_addresses', 'key_file', 'plaintext', 'watchdog_ms', 'isolation_ms', 'quota_mib', 'history_mib', 'degraded', 'log_level')
+RELOADABLE = ('client_addresses', 'key_file', 'plaintext', 'watchdog_ms', 'isolation_ms', 'failover_s', 'quota_mib', 'history_mib', 'degraded', 'log_level')

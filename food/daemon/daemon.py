@@ -383,6 +383,7 @@ class Daemon:
             text = f"quota_mib is {budget.quota // MIB}, but this node's memory allows {budget.default_quota // MIB}"
             self._logger.warning(f"{text}: food may run out of memory; lower quota_mib, or add memory")
         self._agent_requests.degraded = bool(self._settings.get("degraded"))
+        self._client_requests.failover_s = self._settings.get("failover_s")
         addresses = (self._settings.get("client_addresses") or "").split(",")
         return self._transport.set_client_addresses([address for address in addresses if address])
 

@@ -226,6 +226,7 @@ class NodeStatus:
     # For each member's node, why its loss would stop writes, or "". Only a primary of several members sends this.
     failover: Mapping[str, str] = wire("failover", _texts_by_node, IfEmpty.NULL)
     failover_codes: Mapping[str, Code] = wire("failover_codes", _codes_by_node, IfEmpty.NULL)
+    failover_s: int | None = wire("failover_s", optional_int, IfEmpty.OMIT)  # the parameter, for the clients' defaults
 
     # Capacity
     size_bytes: int | None = wire("size", optional_int)

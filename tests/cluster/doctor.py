@@ -14,11 +14,13 @@ from food.foodctl.doctor.finding import DANGER, Finding
 
 DOCTOR_S = 120.0
 HEALTH_CONDITION = "trouble"  # the name of a finding that repeats a condition from food-state
+UNSET = "no-failover-s"  # the finding of every cluster that pcs or the recipes have set up
 
 
 class Report(NamedTuple):
-    findings: list[Finding]
+    findings: list[Finding]  # except `unset`
     pause: dict[str, Any]
+    unset: list[Finding]  # one for each resource that lacks the parameter failover_s
 
     def pause_terms(self) -> dict[str, dict[str, float]]:
         """Return the terms of the estimates for the loss of the "primary" and of a "backup"."""
@@ -39,7 +41,8 @@ def report(cluster: Cluster, *options: str, node: str = "n1") -> Report:
         print(f"{node}: {finding.line()}")
     safe = all(finding.level != DANGER for finding in found)
     assert (done.code, document["safe"]) == (0 if safe else 1, safe)
-    return Report(found, document["pause"])
+    unset = [one for one in found if one.name == UNSET]
+    return Report([one for one in found if one not in unset], document["pause"], unset)
 
 
 def _wait(cluster: Cluster, is_expected: Callable[[list[Finding]], bool], what: str, node: str) -> Report:
@@ -79,7 +82,7 @@ def wait_silent(cluster: Cluster, node: str = "n1") -> Report:
 
 
 def assert_silent(cluster: Cluster, node: str = "n1") -> Report:
-    """Assert that the doctor finds nothing once old health conditions have cleared, which they do with a delay."""
+    """Assert that the doctor finds nothing but an unset failover_s, once old health conditions have cleared."""
     found = _wait(cluster, lambda findings: all(one.name != HEALTH_CONDITION for one in findings), "no condition", node)
     assert found.findings == []
     return found

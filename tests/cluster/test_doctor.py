@@ -95,7 +95,7 @@ def test_the_doctor_and_the_commands_that_only_show_something_change_nothing(pai
     before = configuration(pair), recipes.undisturbed(pair)
     doctor.assert_silent(pair)
     done = pair.lab.run("n2", ["foodctl", "doctor"])
-    assert done.stdout + done.stderr == ""
+    assert re.fullmatch(f"WARNING {doctor.UNSET}: .*\n", done.stdout + done.stderr)
     for command in (
         "crm_mon -A1f",
         "corosync-quorumtool -s",

@@ -44,7 +44,7 @@ def test_a_bug_report_has_the_logs_and_no_secret(settled: Cluster) -> None:
     assert password in settled.lab.path(node, PACEMAKER_LOG).read_text(errors="replace"), "Pacemaker does not log it"
     assert node in report["foodctl status"] and RESOURCE in report["crm_mon -A1f"]
     assert "ocf" in report["cibadmin --query --xpath //clone[primitive/@provider='food']"]
-    assert report["foodctl doctor"] == "no findings"
+    assert [line.partition(":")[0] for line in report["foodctl doctor"].splitlines()] == ["WARNING no-failover-s"]
     assert "role: " in report[FOOD_LOG] and "pacemaker" in report[PACEMAKER_LOG]
     assert password not in text and "a-secret-key" not in text
     key_file = settled.lab.run(node, ["foodctl", "client-key"]).stdout

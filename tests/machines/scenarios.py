@@ -62,10 +62,11 @@ class Machines(Cluster):
         self.wait_healthy()
 
     def assert_doctor_silent(self, node: str) -> None:
-        """Assert that the doctor reports nothing. It runs on one node only, because it takes half a minute here."""
+        """Assert that the doctor misses only failover_s. It runs on one node, because it takes half a minute here."""
         done = self.lab.run(node, ["foodctl", "doctor", "--timeout=60"], check=False, timeout_s=DOCTOR_S)
         output = done.stdout + done.stderr
-        assert (done.returncode, output) == (0, ""), output
+        names = [line.partition(":")[0] for line in output.splitlines()]
+        assert (done.returncode, names) == (0, ["WARNING no-failover-s"]), output
 
     def assert_undisturbed(self, since: float) -> None:
         assert not self.lab.journal_matches(FENCING, since)

@@ -23,10 +23,11 @@ def doctor(lab, node):
 
 
 def findings(lab, node):
-    """Return the findings by name, except for health conditions, which a stalled emulator can cause."""
+    """Return the findings by name, except for failover_s, and health conditions, which a stalled emulator can cause."""
     done = doctor(lab, node)
     print(done.stdout, done.stderr)
-    return {one["name"]: one for one in json.loads(done.stdout)["findings"] if one["name"] != "trouble"}
+    ignored = "trouble", "no-failover-s"
+    return {one["name"]: one for one in json.loads(done.stdout)["findings"] if one["name"] not in ignored}
 
 
 def on_both(lab, script):

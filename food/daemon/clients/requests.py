@@ -95,6 +95,7 @@ class ClientRequests:
         self._primary_waiters: deque[tuple[int, ClientRequest]] = deque(maxlen=SEEKERS_MAX)
         self.expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port's certificates, from the gateway
         self.failures = 0  # food's failures on this node, as counted by the guardian
+        self.failover_s: int | None = None  # the parameter
         self._cached_status: Result | None = None
         # The applied part of the log's `appended_bytes`, cached per iteration.
         self._applied_bytes: int | None = None
@@ -283,6 +284,7 @@ class ClientRequests:
             reads=reads.total,
             expiries=self.expiries,
             failures=self.failures,
+            failover_s=self.failover_s,
             denied=self.denials.total,
         )
         return Result(0, to_wire(status))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from food.foodctl.doctor import (
     consensus,
     failover,
+    failover_time,
     fencing,
     health_conditions,
     installation,
@@ -27,5 +28,5 @@ def run_checks(facts: Facts) -> list[Finding]:
         own = [*management.examine(facts, food), *placement.examine(facts, food)]
         found = [*outage.examine(facts, food), *found]
         found += [*own, *failover.examine(facts, food, general + own), *installation.examine(facts, food)]
-        found += health_conditions.examine(facts, food)
+        found += [*health_conditions.examine(facts, food), *failover_time.examine(facts, food)]
     return sorted(dict.fromkeys(found), key=lambda finding: LEVELS.index(finding.level))

@@ -8,10 +8,10 @@ import json
 from food.client.errors import Unavailable
 from food.client.text import printable
 from food.foodctl.doctor.checks import run_checks
+from food.foodctl.doctor.failover_time import application_timeouts
 from food.foodctl.doctor.finding import DANGER, Finding
 from food.foodctl.doctor.gather import gather_facts
 from food.foodctl.doctor.pause import estimate_pause
-from food.foodctl.doctor.sbd_timeouts import read_sbd_timeouts
 from food.foodctl.interface import print_text
 
 ENDANGERED = 1
@@ -27,13 +27,16 @@ def do_doctor(options: argparse.Namespace) -> int:
     findings = run_checks(facts)
     safe = all(finding.level != DANGER for finding in findings)
     if options.output == "json":
-        pause = estimate_pause(facts, findings, read_sbd_timeouts(facts.cib)).as_json()
+        pause = estimate_pause(facts, findings).as_json()
+        pause["timeouts"] = [one.as_json() for one in application_timeouts(facts)]
         print_text(json.dumps({"safe": safe, "findings": [finding._asdict() for finding in findings], "pause": pause}))
     else:
         if findings:
             print_text(as_text(findings).removesuffix("\n"))
         if options.pause:
-            for line in estimate_pause(facts, findings, read_sbd_timeouts(facts.cib)).lines():
+            lines = estimate_pause(facts, findings).lines()
+            lines += [line for timeouts in application_timeouts(facts) for line in timeouts.lines()]
+            for line in lines:
                 print_text(printable(line, LINE_CHARS_MAX))
     return 0 if safe else ENDANGERED
 

@@ -39,6 +39,8 @@ class FoodResource(NamedTuple):
     had_data: bool = False  # some node is known to hold its data, or to have held it
     with_data: Sequence[str] = ()  # the nodes that answer with a store that is not empty
     outdated: Sequence[str] = ()  # the nodes that run food 0.4.0 or older, which can miss a short pause (T9)
+    failover_s: int = 0  # the largest value of that parameter that a daemon reports
+    shared_is_root: bool = False  # authentication is enabled, and the user "shared" has the role root
 
 
 class Location(NamedTuple):
@@ -66,6 +68,13 @@ class Forecast(NamedTuple):
     fencing_delays_s: Mapping[str, int]  # by node: the priority-fencing-delay that applies before it is fenced
 
 
+class SbdTimeouts(NamedTuple):
+    """The timeouts of sbd that the CIB does not hold."""
+
+    msgwait_s: dict[str, float]  # by the id of the fence device; missing if its disks cannot be read
+    watchdog_s: float = 0.0  # SBD_WATCHDOG_TIMEOUT; 0 if it is not known
+
+
 @dataclass(frozen=True)
 class Facts:
     """Everything that the doctor knows about the cluster and this node."""
@@ -84,6 +93,7 @@ class Facts:
     locations: Sequence[Location] | None = None
     forecast: Forecast | None = None
     host_findings: Sequence[Finding] = ()  # about this node's operating system
+    sbd: SbdTimeouts = field(default_factory=lambda: SbdTimeouts({}))
 
     @property
     def commands(self) -> Commands:

@@ -13,13 +13,15 @@ from xml.etree import ElementTree
 from food import __version__
 from food.client.client import Client
 from food.client.compat import predates_codes
-from food.client.errors import Unavailable
+from food.client.errors import FoodError, Unavailable
 from food.client.status import Status
+from food.client.users import ROOT, SHARED
 from food.foodctl.doctor import fencing, firewall, hardening, outage, sbd_config, scheduler
 from food.foodctl.doctor.cib import Cib, Resource, score
 from food.foodctl.doctor.cli import is_installed, run
 from food.foodctl.doctor.facts import Certificates, Facts, FoodResource, food_resources
 from food.foodctl.doctor.finding import Finding
+from food.foodctl.doctor.sbd_timeouts import read_sbd_timeouts
 from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
 from food.foodctl.health import probe
 from food.foodctl.members import nodes_with_data
@@ -59,7 +61,7 @@ def gather_facts(resource: str | None, timeout_s: float | None = None) -> Facts:
     foods = [food._replace(hidden_failures=hidden_failures(facts.cib, food.resource)) for food in facts.foods]
     facts = scheduler.add_forecast(dataclasses.replace(facts, foods=foods))
     votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
-    facts = dataclasses.replace(facts, host_findings=[*examine_host(facts)])
+    facts = dataclasses.replace(facts, host_findings=[*examine_host(facts)], sbd=read_sbd_timeouts(facts.cib))
     with suppress(UnreadableFile):
         facts = dataclasses.replace(facts, corosync_conf=read_text(COROSYNC_CONF, CONFIG_BYTES_MAX, strict=False))
     return dataclasses.replace(facts, device_votes=votes, fencer=dict(ask_fencer(facts)))
@@ -173,6 +175,9 @@ def ask_daemons(resource: Resource, timeout_s: float) -> FoodResource:
 
     health = probe(connect, everybody=True)
     food = from_status(resource, health.status)
+    if health.serves and health.status and health.status.primary and health.status.primary.users_on:
+        with suppress(FoodError), connect() as client:  # a failover may have begun since the probe
+            food = food._replace(shared_is_root=ROOT in client.users().users[SHARED].roles)
     return food._replace(
         certificates=list(read_certificates(resource)),
         unprotected_port=unprotected_port(resource),
@@ -201,6 +206,7 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
         had_data=any(node.member_list or node.had_store for node in status.nodes.values()),
         with_data=nodes_with_data(status),
         outdated=sorted(one.node for one in status.nodes.values() if one.node and _has_old_pause_threshold(one)),
+        failover_s=max((one.failover_s or 0 for one in status.nodes.values()), default=0),
     )
 
 

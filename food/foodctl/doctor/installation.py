@@ -1,4 +1,4 @@
-"""Findings about what is installed on the nodes: versions, encryption keys and certificates."""
+"""Findings about what is installed on the nodes: versions, encryption keys, access and certificates."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from food.client.compat import reports_changed_secret
+from food.client.users import ROOT, SHARED
+from food.conditions.catalog import Code
 from food.foodctl.doctor.cib import Resource, is_true
 from food.foodctl.doctor.commands import join_commands
 from food.foodctl.doctor.facts import Certificates, Facts, FoodResource
@@ -24,6 +26,9 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     yield from _keys(facts, food.resource)
     if food.unprotected_port:
         yield _open_port(facts, food)
+    # An unfinished restore may have granted itself that role, and needs it to go on.
+    if food.shared_is_root and all(one.code is not Code.RESTORE_UNFINISHED for _, one in food.conditions):
+        yield _shared_is_root(food.resource.id)
     for certificates in food.certificates:
         yield from _certificates(certificates, facts.now)
 
@@ -157,6 +162,16 @@ def _open_port(facts: Facts, food: FoodResource) -> Finding:
     return Finding(
         WARNING, "etcd-open", text, f"{remedy} set etcd_local=group, which restarts food on all nodes at once", command
     )
+
+
+def _shared_is_root(name: str) -> Finding:
+    text = (
+        f"authentication is enabled in {name}, but the user {SHARED} has the role {ROOT}, so the clients' shared key "
+        "and the group food can still do everything"
+    )
+    remedy = f"Once those clients have users of their own, or {SHARED} has the roles that they need, revoke it"
+    command = shlex.join(["foodctl", "--id", name, "user", "revoke-role", SHARED, ROOT])
+    return Finding(WARNING, "shared-is-root", text, remedy, command)
 
 
 def _certificates(file: Certificates, now: float) -> Iterator[Finding]:

@@ -10,10 +10,9 @@ from typing import Any, NamedTuple
 
 from food.foodctl.doctor import consensus, fence_agents, fencing, locations, quorum
 from food.foodctl.doctor.cib import Cib, Resource, is_false, seconds
-from food.foodctl.doctor.facts import Facts, FoodResource
+from food.foodctl.doctor.facts import Facts, FoodResource, SbdTimeouts
 from food.foodctl.doctor.finding import Finding
 from food.foodctl.doctor.pause_model import UPDATES_PENDING_S, Fencing, Settings, pause_terms
-from food.foodctl.doctor.sbd_timeouts import SbdTimeouts
 
 QUORUM_DEVICE_TIMEOUT_MS = 10_000  # the default of quorum.device.timeout
 KDUMP_TIMEOUT_S = FENCING_TIMEOUT_S = 60.0  # the defaults of fence_kdump's `timeout` and of stonith-timeout
@@ -81,7 +80,7 @@ class Pause(NamedTuple):
         return [*(line for one in self.estimates for line in one.lines()), *(one.line() for one in self.advice)]
 
 
-def estimate_pause(facts: Facts, findings: Sequence[Finding], sbd: SbdTimeouts) -> Pause:
+def estimate_pause(facts: Facts, findings: Sequence[Finding]) -> Pause:
     """Estimate how long the loss of each node would stop writes to each food resource, and suggest faster settings."""
     estimates = []
     for food in facts.foods:
@@ -90,13 +89,28 @@ def estimate_pause(facts: Facts, findings: Sequence[Finding], sbd: SbdTimeouts) 
             try:
                 _check_failover(facts, findings, food, node)
                 if node == food.primary or (node in food.members and locations.is_pair(facts, food)):
-                    waits, has_device = _fencing(facts, food, node, sbd)
+                    waits, has_device = _fencing(facts, food, node)
                     terms = pause_terms(_settings(facts), waits)
                     estimate = estimate._replace(terms=terms, plus_fence_device=has_device)
             except NoEstimate as error:
                 estimate = estimate._replace(unknown=str(error))
             estimates.append(estimate)
     return Pause(estimates, list(_advice(facts)) if any(one.terms for one in estimates) else [])
+
+
+def longest_pause_s(facts: Facts, food: FoodResource, fence_device_s: float) -> float:
+    """Return the longest time for which the loss of a member can stop writes, whichever node is the primary by then.
+
+    Each random wait counts with its maximum, and a fence device other than sbd with `fence_device_s`. Raise NoEstimate
+    if the time is unknown for any member.
+    """
+    findings, pauses_s = list(quorum.examine(facts)), []
+    for node in food.members or facts.nodes:
+        _check_failover(facts, findings, food, node)
+        waits, has_device = _fencing(facts, food, node, longest=True)
+        terms = pause_terms(_settings(facts), waits, longest=True)
+        pauses_s.append(sum(terms.values()) + (fence_device_s if has_device else 0))
+    return round(max(pauses_s), 2)
 
 
 def _check_failover(facts: Facts, findings: Sequence[Finding], food: FoodResource, node: str) -> None:
@@ -136,10 +150,11 @@ def _settings(facts: Facts) -> Settings:
 # --- Fencing ---
 
 
-def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> tuple[Fencing, bool]:
+def _fencing(facts: Facts, food: FoodResource, node: str, *, longest: bool = False) -> tuple[Fencing, bool]:
     """Return the delays that fencing the node would involve, and whether a fence device's own run time comes on top.
 
-    That run time, such as a power switch's, is unknown. Raise NoEstimate if the delays cannot be determined.
+    That run time, such as a power switch's, is unknown. With `longest`, the delays are the longest that the node can
+    get in any role. Raise NoEstimate if they cannot be determined.
     """
     if is_false(facts.cib.option("stonith-enabled")):
         if locations.is_pair(facts, food):
@@ -148,42 +163,45 @@ def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> t
     levels = fencing.usable_by_level(facts, node)
     if (
         not fencing.has_levels(facts, node)
-        and len({_waits(facts, method, node, sbd) for method in levels.values()}) > 1
+        and len({_waits(facts, method, node, longest) for method in levels.values()}) > 1
     ):
         raise NoEstimate("the node's fence devices differ in how long they take, and no fencing levels set their order")
+    now_s = facts.forecast.fencing_delays_s.get(node, 0) if facts.forecast else 0
+    priority_s = max(now_s, quorum.possible_priority_delay_s(facts)) if longest else now_s
     # Pacemaker drops the priority's delay when it passes to a level above 1, even if there is no level 1.
-    priority_s = facts.forecast.fencing_delays_s.get(node, 0) if facts.forecast and "1" in levels else 0
-    tried = [Fencing(priority_fencing_delay=priority_s)]
+    tried = [Fencing(priority_fencing_delay=priority_s if "1" in levels else 0)]
     for method in levels.values():
-        tried.append(_waits(facts, method, node, sbd))
+        tried.append(_waits(facts, method, node, longest))
         if not fencing.requires_kernel_crash(method):
             has_device = any(device.agent not in fence_agents.SBD for device in method)
             break
     else:
         if not fencing.is_fenced_by_watchdog(facts, node):
             raise NoEstimate("no usable fence device can fence the node")
-        tried.append(Fencing(watchdog_timeout=_watchdog_timeout_s(facts.cib, sbd)))
+        tried.append(Fencing(watchdog_timeout=_watchdog_timeout_s(facts.cib, facts.sbd)))
         has_device = False
     return Fencing(*map(sum, zip(*tried, strict=True))), has_device
 
 
-def _waits(facts: Facts, method: list[Resource], node: str, sbd: SbdTimeouts) -> Fencing:
+def _waits(facts: Facts, method: list[Resource], node: str, longest: bool) -> Fencing:
     """Return the delays of one fencing level against the node: device delays, sbd's msgwait and kdump's timeout.
 
-    The devices in `method` run in turn. fence_kdump fails for a node without power, which ends the level.
+    The devices in `method` run in turn. fence_kdump fails for a node without power, which ends the level. A random
+    delay counts with its median, or with its maximum if `longest` is set.
     """
     kdump_s = msgwait_s = delay_s = 0.0
     for device in method:
-        delay_s += sum(quorum.delay_range_s([device], node)) / 2
+        least_s, most_s = quorum.delay_range_s([device], node)
+        delay_s += most_s if longest else (least_s + most_s) / 2
         if device.agent == fence_agents.KDUMP:
             kdump_s = _kdump_timeout_s(facts.cib, device)
             break
         if device.agent in fence_agents.SBD:
-            if device.id not in sbd.msgwait_s:
+            if device.id not in facts.sbd.msgwait_s:
                 raise NoEstimate(
                     f"`sbd dump` cannot read the msgwait timeout from the disks of the fence device {device.id}"
                 )
-            msgwait_s += sbd.msgwait_s[device.id]
+            msgwait_s += facts.sbd.msgwait_s[device.id]
     return Fencing(kdump=kdump_s, device_delay=delay_s, sbd_msgwait=msgwait_s)
 
 

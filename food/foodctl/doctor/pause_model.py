@@ -1,4 +1,4 @@
-"""Compute the median time for which writes stop after a node loses power, as a sum of named terms.
+"""Compute the time for which writes stop after a node loses power, as a sum of named terms.
 
 Pure. The waits follow from the sources of Corosync, corosync-qdevice, Pacemaker and sbd. The processing times are
 medians from the lab.
@@ -12,7 +12,7 @@ from typing import NamedTuple
 TOKEN_LEFT = 0.905
 # qnetd withholds its vote until it drops the lost node, 1.5 heartbeats after that node's last one. On average half a
 # heartbeat has passed already. The heartbeat interval is 0.8 of quorum.device.timeout.
-QUORUM_DEVICE_FACTOR = (1.5 - 0.5) * 0.8
+QUORUM_DEVICE_FACTOR, QUORUM_DEVICE_FACTOR_MAX = (1.5 - 0.5) * 0.8, 1.5 * 0.8
 CONTROLLER_S = 0.3  # to elect a DC, run the scheduler and query the fencers
 # do_pe_invoke_callback() waits this long if CIB updates are pending, as they are after most node losses.
 CONTROLLER_SLEEP_S = 1.0
@@ -25,7 +25,7 @@ class Fencing(NamedTuple):
 
     priority_fencing_delay: float = 0.0
     kdump: float = 0.0  # until fence_kdump gives up: a node without power sends no message
-    device_delay: float = 0.0  # pcmk_delay_base, half of the random part up to pcmk_delay_max, and the agent's `delay`
+    device_delay: float = 0.0  # pcmk_delay_base, the random part up to pcmk_delay_max, and the agent's `delay`
     sbd_msgwait: float = 0.0
     watchdog_timeout: float = 0.0
 
@@ -39,14 +39,16 @@ class Settings(NamedTuple):
     transition_delay_s: float = 0.0
 
 
-def pause_terms(settings: Settings, fencing: Fencing) -> dict[str, float]:
+def pause_terms(settings: Settings, fencing: Fencing, *, longest: bool = False) -> dict[str, float]:
     """Return the seconds that each phase of a failover adds to the time without writes, by the phase's name.
 
-    The phases are in chronological order. Those that add nothing are left out.
+    The phases are in chronological order. Those that add nothing are left out. The times are medians. With `longest`,
+    the node is lost just after the timers were reset.
     """
-    token_s = TOKEN_LEFT * settings.token_s
+    token_s = settings.token_s if longest else TOKEN_LEFT * settings.token_s
+    device_factor = QUORUM_DEVICE_FACTOR_MAX if longest else QUORUM_DEVICE_FACTOR
     # qnetd's timer runs alongside Corosync's two. Corosync announces the new membership only after the vote.
-    vote_s = QUORUM_DEVICE_FACTOR * settings.quorum_device_timeout_s - token_s - settings.consensus_s
+    vote_s = device_factor * settings.quorum_device_timeout_s - token_s - settings.consensus_s
     terms = {
         "token": token_s,
         "consensus": settings.consensus_s,

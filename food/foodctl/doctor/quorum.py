@@ -127,8 +127,7 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
     if not facts.foods or len(facts.nodes) < 2 or is_false(facts.cib.option("stonith-enabled")):
         return
     first = [_first_level(facts, node) for node in facts.nodes]
-    # Pacemaker drops the priority's delay if more than half of the nodes remain.
-    priority_s = _priority_delay_s(facts.cib) if len(facts.nodes) == 2 and _weights(facts.cib) else 0
+    priority_s = possible_priority_delay_s(facts)
     delay_s = priority_s + max(delay_range_s(level, node)[1] for level, node in zip(first, facts.nodes, strict=True))
     if delay_s <= DELAY_S_MAX or not all(first):
         return
@@ -151,6 +150,14 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
 def _first_level(facts: Facts, node: str) -> list[Resource]:
     """Return the node's first usable level that needs no kernel crash (fence_kdump), or else its first one, or []."""
     return min(fencing.usable(facts, node), key=fencing.requires_kernel_crash, default=[])
+
+
+def possible_priority_delay_s(facts: Facts) -> int:
+    """Return `priority-fencing-delay` if it can apply to the loss of one node, and otherwise 0.
+
+    Pacemaker drops it if more than half of the nodes remain.
+    """
+    return _priority_delay_s(facts.cib) if len(facts.nodes) == 2 and _weights(facts.cib) else 0
 
 
 def _priority_delay_s(cib: Cib) -> int:

@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 import re
-from typing import NamedTuple
 
 from food.foodctl.doctor import fence_agents, fencing, sbd_config
 from food.foodctl.doctor.cib import Cib, seconds
-
-
-class SbdTimeouts(NamedTuple):
-    msgwait_s: dict[str, float]  # by the id of the fence device; missing if its disks cannot be read
-    watchdog_s: float = 0.0  # SBD_WATCHDOG_TIMEOUT; 0 if it is not known
+from food.foodctl.doctor.facts import SbdTimeouts
 
 
 def read_sbd_timeouts(cib: Cib) -> SbdTimeouts:

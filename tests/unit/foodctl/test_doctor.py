@@ -106,7 +106,14 @@ def test_the_members_decide_whether_food_is_a_pair() -> None:
 def test_one_member_beside_a_learner_has_no_failover() -> None:
     facts = with_food(case(TWO), members=["n2"], primary="n2", versions={"n1": VERSION, "n2": VERSION})
     assert (names(facts), commands(facts)) == ("danger one-member", ["foodctl --id food member add n1"])
-    assert not names(with_food(facts, members=["n1", "n2"]))
+    assert not names(with_food(facts, members=["n1", "n2"], failover_s=30))
+
+
+def test_shared_with_the_role_root_is_a_warning_unless_a_restore_needs_it() -> None:
+    facts = with_food(case(TWO), shared_is_root=True)
+    assert names(facts) == "warning shared-is-root"
+    assert commands(facts) == ["foodctl --id food user revoke-role shared root"]
+    assert names(with_food(facts, conditions=[("n1", Code.RESTORE_UNFINISHED())])) == "warning trouble"
 
 
 def test_unreadable_fail_counts_are_reported_as_unchecked(monkeypatch, tmp_path) -> None:

@@ -23,10 +23,11 @@ from food.foodctl import commands
 from food.foodctl.doctor import consensus, gather, sbd_config
 from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.cib import Cib
-from food.foodctl.doctor.facts import Facts, Forecast, Outage
-from food.foodctl.doctor.pause import Estimate, Pause, estimate_pause
+from food.foodctl.doctor.facts import Facts, Forecast, Outage, SbdTimeouts
+from food.foodctl.doctor.failover_time import Timeouts, application_timeouts, recommended_failover_s
+from food.foodctl.doctor.pause import Estimate, NoEstimate, Pause, estimate_pause
 from food.foodctl.doctor.pause_model import Fencing, Settings, pause_terms
-from food.foodctl.doctor.sbd_timeouts import SbdTimeouts, read_sbd_timeouts
+from food.foodctl.doctor.sbd_timeouts import read_sbd_timeouts
 from food.foodctl.members import Done
 from food.shared.schema import from_wire
 from food.shared.status import NodeStatus
@@ -66,13 +67,13 @@ def cluster(
     return dataclasses.replace(
         facts,
         corosync={**facts.corosync, **{f"runtime.config.totem.{k}": str(v) for k, v in totem.items()}, **(keys or {})},
-        foods=[facts.foods[0]._replace(**{"primary": "n1", "members": nodes} | food)],
+        foods=[facts.foods[0]._replace(**{"primary": "n1", "members": nodes, "failover_s": 200} | food)],
         forecast=Forecast(defaultdict(list), dict.fromkeys(nodes, 0) | {"n1": 5 * (size == 2)}),
     )
 
 
 def pause(facts: Facts, sbd: SbdTimeouts = NO_SBD) -> Pause:
-    return estimate_pause(facts, run_checks(facts), sbd)
+    return estimate_pause(dataclasses.replace(facts, sbd=sbd), run_checks(facts))
 
 
 def loss(facts: Facts, node: str = "n1", sbd: SbdTimeouts = NO_SBD) -> Estimate:
@@ -222,7 +223,77 @@ def test_missing_estimate_has_reason() -> None:
         estimate = loss(facts)
         assert estimate.as_json()["seconds"] is None and reason in estimate.unknown
         assert estimate.unknown in estimate.lines()[-1]
+        with pytest.raises(NoEstimate, match=reason):
+            recommended(facts)
     assert loss(no_failover, "n2").seconds
+
+
+# --- failover_s ---
+
+
+def recommended(facts: Facts, *fence_device_s: float) -> int:
+    return recommended_failover_s(facts, facts.foods[0], *fence_device_s)
+
+
+def with_parameters(facts: Facts, **parameters: str) -> Facts:
+    resource = dataclasses.replace(facts.foods[0].resource, parameters=parameters)
+    return dataclasses.replace(facts, foods=[facts.foods[0]._replace(resource=resource)])
+
+
+def test_failover_s_covers_the_longest_waits_the_fence_device_and_a_margin() -> None:
+    """Corosync takes 6.6 s, Pacemaker and food 1.45 s, and the recipe's delays 6 s."""
+    assert [recommended(cluster(TWO), *device_s) for device_s in ((), (0.5,), (20.5,))] == [23, 18, 38]
+    assert recommended(cluster(TWO, device={"pcmk_delay_max": "31s"})) == 23 + 29
+    assert recommended(cluster(TWO, keys=QUORUM_DEVICE)) == 28
+    assert (recommended(cluster(THREE)), recommended(cluster("fencing off, three nodes"))) == (17, 12)
+    disk = dataclasses.replace(cluster(DISK), sbd=SbdTimeouts({"sbd": 30}))
+    assert recommended(disk) == recommended(disk, 30) == 47
+    assert recommended(cluster(TWO, options={"priority-fencing-delay": "2h"})) == 3600
+
+
+def test_failover_s_does_not_depend_on_the_primary() -> None:
+    """The delay that breaks a tie applies to n1, and the priority's delay to the primary."""
+    moved = dataclasses.replace(cluster(TWO, primary="n2"), forecast=Forecast(defaultdict(list), {"n1": 0, "n2": 5}))
+    assert loss(moved, "n2").seconds != loss(cluster(TWO)).seconds
+    assert recommended(moved) == recommended(cluster(TWO))
+
+
+@pytest.mark.parametrize(
+    ("parameters", "reported_s", "expected", "has_command"),
+    [
+        ({}, 0, "no-failover-s", True),
+        ({"failover_s": "14"}, 0, "short-failover-s", True),
+        ({"failover_s": "15"}, 0, "", False),
+        ({"failover_s": "30"}, 5, "", False),
+        ({"failover_s": "30s"}, 0, "no-failover-s", True),
+        ({"config": "/etc/food.toml"}, 30, "", False),
+        ({"failover_s": "30", "args": "--failover_s=5"}, 5, "short-failover-s", False),
+    ],
+)
+def test_an_unset_or_short_failover_s_is_a_warning(parameters, reported_s, expected, has_command) -> None:
+    facts = with_parameters(cluster(TWO, failover_s=reported_s), **parameters)
+    command = "pcs resource update food failover_s=23" * has_command
+    assert [one[:2] + one[4:] for one in run_checks(facts)] == [("warning", expected, command)] * bool(expected)
+    [timeouts] = application_timeouts(facts)
+    assert (timeouts.is_set, timeouts.failover_s == 23) == (not expected, bool(expected))
+
+
+def test_failover_s_is_missed_without_an_estimate_but_not_without_a_failover() -> None:
+    facts = cluster(DISK, failover_s=0)
+    assert [(one.name, one.command) for one in run_checks(facts)] == [("no-failover-s", "")]
+    assert not [*application_timeouts(facts)]
+    assert not run_checks(cluster(DISK, failover_s=1))
+    assert "no-failover-s" not in [one.name for one in run_checks(cluster(TWO, members=["n1"], failover_s=0))]
+
+
+@pytest.mark.parametrize("failover_s", [1, 24, 3600])
+def test_the_printed_settings_obey_the_rules_of_patroni_and_kubernetes(failover_s: int) -> None:
+    timeouts = Timeouts("food", failover_s, True)
+    printed = {name: int(value) for name, value in re.findall(r"([\w-]+)(?:=|, value: )(\d+)", str(timeouts.lines()))}
+    assert printed == {"failover_s": failover_s} | timeouts.patroni | timeouts.kubernetes
+    assert printed["ttl"] >= max(20, printed["loop_wait"] + 2 * printed["retry_timeout"])
+    assert printed["retry_timeout"] > failover_s + 3
+    assert printed["leader-elect-lease-duration"] > printed["leader-elect-renew-deadline"] > failover_s + 10
 
 
 # --- Advice ---
