@@ -1,6 +1,6 @@
 """Argument parsing, --help texts and exit codes of foodctl.
 
-The commands are implemented in commands.py, coordination.py, users.py, switchover.py, backups/ and doctor/.
+The commands are implemented in commands.py, coordination.py, users.py, switchover.py, restart/, backups/ and doctor/.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from food.foodctl.interface import (
     NOT_FOUND,
     OUTCOME_UNKNOWN,
     REFUSED,
+    RESTART_S,
     SWITCHOVER_S,
     UNAVAILABLE,
     USAGE,
@@ -95,6 +96,7 @@ the cluster:
   doctor        find problems in the cluster's configuration
   history       show the last promotions
   switchover    make another node the primary
+  restart       restart food on one node at a time
   member        show and change the voting members
   collect       gather diagnostics for a bug report
   bench         measure writes or reads per second
@@ -380,6 +382,16 @@ def parser() -> argparse.ArgumentParser:
         "constraint behind. Run it as root on a node.",
     )
     switchover.add_argument("node", nargs="?", help="the new primary (default: any node that may be promoted)")
+    restart = command(
+        "restart",
+        _do_restart,
+        "Restarts food on one node at a time, and on the primary last, after a switchover. Before each step it waits "
+        f"until all members are in sync and a failover would work, for up to {RESTART_S:g} s or --timeout. It stops at "
+        "the first node that does not come back. It leaves no constraint behind, and can be run again after an "
+        "interruption. Run it as root on a node.",
+    )
+    restart.add_argument("nodes", nargs="*", metavar="node", help="restart only these nodes (default: all)")
+    restart.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     _add_member_parsers(
         command("member", commands.do_member_list, "Shows and changes the member list: the nodes that vote on writes.")
     )
@@ -443,6 +455,12 @@ def _do_switchover(options: argparse.Namespace) -> int:
     from food.foodctl.switchover import do_switchover  # imported late, because it loads the doctor's modules
 
     return do_switchover(options)
+
+
+def _do_restart(options: argparse.Namespace) -> int:
+    from food.foodctl.restart.command import do_restart  # imported late, because it loads the doctor's modules
+
+    return do_restart(options)
 
 
 def _example(command: str) -> str:

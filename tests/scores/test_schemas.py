@@ -11,7 +11,7 @@ import pytest
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S
 
-from food.foodctl import switchover
+from food.foodctl import temporary_constraints
 from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.commands import Commands
 
@@ -41,12 +41,16 @@ def test_pacemaker_accepts_all_xml(tmp_path, schema):
 
     commands = Commands(run(), has_pcs=False)
     (food,) = run(commands.create_food()).resources
-    preference = ET.tostring(switchover._preference(food, "n2", 60), "unicode")
+    temporary = (
+        temporary_constraints.preference(food, temporary_constraints.Purpose.SWITCHOVER, "n2", 60),
+        temporary_constraints.ban(food, "n2", {"food-state": "backup, <in> 'sync'"}, 60),
+    )
+    create = "cibadmin", "--create", "--scope", "constraints", "--xml-text"
     (ban,) = re.findall(r"^cibadmin .*", RECIPE.read_text(), re.M)
     assert ban in (ROOT / "deploy/handbook/guides/third-machine.md").read_text()
     cib = run(
         ban,
-        shlex.join(["cibadmin", "--create", "--scope", "constraints", "--xml-text", preference]),
+        *(shlex.join([*create, ET.tostring(one, "unicode")]) for one in temporary),
         commands.add_monitor("food", "Promoted", 12),
         commands.add_monitor("food", "Unpromoted", 13),
         commands.meta("food-clone", "target-role", "Promoted"),
@@ -55,5 +59,5 @@ def test_pacemaker_accepts_all_xml(tmp_path, schema):
         commands.create_device("n1"),
         commands.level("n1", "1", ["NAME"]),
     )
-    assert cib.root.get("validate-with") == schema and len(cib.constraints) == 4
+    assert cib.root.get("validate-with") == schema and len(cib.constraints) == 5
     assert [len(cib.resources[0].monitors(promoted)) for promoted in (True, False)] == [2, 2]

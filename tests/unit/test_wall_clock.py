@@ -48,9 +48,9 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("locks.py", "asyncio.get_running_loop().time"),
         ("budget.py", "call.task.get_loop().time"),
         ("responses.py", "time.time"),  # HTTP's header Date
-        ("switchover.py", "time.time"),  # the expiry of its constraint, like the next two
-        ("switchover.py", "time.gmtime"),
-        ("switchover.py", "time.strftime"),
+        ("temporary_constraints.py", "time.time"),  # the expiry of a constraint, like the next two
+        ("temporary_constraints.py", "time.gmtime"),
+        ("temporary_constraints.py", "time.strftime"),
         ("gather.py", "time.time"),  # for `foodctl doctor`
         ("health.py", "time.time"),  # to warn of certificate expiry, like the next two
         ("listeners.py", "time.time"),

@@ -26,6 +26,15 @@ NOT_RUNNING = 7  # the result of a monitor that finds no daemon
 # none. Every Pacemaker from 2.1 on accepts this one.
 FEATURE_SET = "3.10.0"
 FAILED = (Unavailable, OSError, ElementTree.ParseError)
+TRANSITIONS_MAX = 4  # for one change of the configuration; a promote and its followers may each need another
+
+
+class Action(NamedTuple):
+    """An operation that the scheduler plans for a resource on a node."""
+
+    resource: str
+    operation: str
+    node: str
 
 
 class Outcome(NamedTuple):
@@ -123,17 +132,57 @@ class Scheduler:
 
         Return whether the constraint would promote the target, and whether the role would stay there after its removal.
         """
-        root = ElementTree.parse(self._cib).getroot()
-        root.findall("configuration/constraints")[0].append(preference)
-        self._write(root)
+        self._add(preference)
         moves = self._simulate().roles(resource).get(target, False)
-        moved = ElementTree.parse(self._cib).getroot()
-        constraints = moved.findall("configuration/constraints")[0]
-        constraints[:] = [one for one in constraints if one.get("id") != preference.get("id")]
-        for node, value in ((source, placement.IN_SYNC), (target, placement.PRIMARY)):
-            set_attribute(moved, node, f"master-{resource.id}", str(value))
-        self._write(moved)
+        self._end_move(resource, preference, source, target)
         return moves, self._simulate().roles(resource).get(target, False)
+
+    def actions_of_move(self, resource: Resource, preference: Element, source: str, target: str) -> list[Action]:
+        """Simulate a switchover by a temporary location constraint, and return all actions that it causes."""
+        self._add(preference)
+        actions = self._settle()
+        self._end_move(resource, preference, source, target)
+        return actions + self._settle()
+
+    def actions_of_ban(self, ban: Element) -> list[Action]:
+        """Simulate the creation and then the deletion of a constraint, and return all actions that they cause."""
+        self._add(ban)
+        actions = self._settle()
+        self._write(self._without(ban))
+        return actions + self._settle()
+
+    def _add(self, constraint: Element) -> None:
+        root = ElementTree.parse(self._cib).getroot()
+        root.findall("configuration/constraints")[0].append(constraint)
+        self._write(root)
+
+    def _without(self, constraint: Element) -> Element:
+        root = ElementTree.parse(self._cib).getroot()
+        constraints = root.findall("configuration/constraints")[0]
+        constraints[:] = [one for one in constraints if one.get("id") != constraint.get("id")]
+        return root
+
+    def _end_move(self, resource: Resource, preference: Element, source: str, target: str) -> None:
+        root = self._without(preference)
+        for node, value in ((source, placement.IN_SYNC), (target, placement.PRIMARY)):
+            set_attribute(root, node, f"master-{resource.id}", str(value))
+        self._write(root)
+
+    def _settle(self) -> list[Action]:
+        """Run transitions until one has only monitors, and return the other actions."""
+        actions: list[Action] = []
+        for _ in range(TRANSITIONS_MAX):
+            self._play("--save-graph", self._graph)
+            planned = [
+                Action(primitive.get("id", "").partition(":")[0], one.get("operation", ""), one.get("on_node", ""))
+                for one in ElementTree.parse(self._graph).iterfind("synapse/action_set/rsc_op")
+                for primitive in one.iterfind("primitive")
+                if one.get("operation") != "monitor"
+            ]
+            if not planned:
+                break
+            actions += planned
+        return actions
 
     def _outages(
         self, facts: Facts, food: FoodResource, root: Element, baseline: Outcome, losses: dict[str, Outcome]
@@ -175,13 +224,17 @@ class Scheduler:
 
         Two transitions are run, because a promote may follow a probe or a restart only in the next one.
         """
-        play = ("crm_simulate", "--xml-file", self._cib, "--simulate", "--save-output", self._cib)
-        run(*play, "--save-graph", self._graph, *event, CIB_shadow_dir=self._directory)
-        answer = ElementTree.fromstring(run(*play, "--output-as=xml", CIB_shadow_dir=self._directory))
+        self._play("--save-graph", self._graph, *event)
+        answer = ElementTree.fromstring(self._play("--output-as=xml"))
         statuses = [*answer.iterfind("cluster_status"), *answer.iterfind("revised_cluster_status")]
         if not statuses:
             raise Unavailable("failover simulation failed: crm_simulate's XML output has no cluster status")
         return Outcome(ElementTree.parse(self._graph).getroot(), statuses[-1])
+
+    def _play(self, *options: str) -> str:
+        """Run one transition on the private CIB copy, and return crm_simulate's output."""
+        argv = ("crm_simulate", "--xml-file", self._cib, "--simulate", "--save-output", self._cib, *options)
+        return run(*argv, CIB_shadow_dir=self._directory)
 
     def _write(self, root: Element) -> None:
         ElementTree.ElementTree(root).write(self._cib)

@@ -1,0 +1,137 @@
+"""Move the Promoted role to another node, for `foodctl switchover` and `foodctl restart`.
+
+A temporary constraint prefers the target and bans no node. It cannot block a failover, because a node without a
+promotion score is never promoted (food/guardian/controllers/default_score.py).
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import tempfile
+import time
+from collections.abc import Iterable
+from dataclasses import replace
+
+from food.client.client import Client
+from food.client.errors import OutcomeUnknown, Refused, Unavailable
+from food.client.status import MemberStatus, NodeStatus
+from food.conditions.catalog import Condition
+from food.foodctl.doctor import causes
+from food.foodctl.doctor.cib import Resource, score
+from food.foodctl.doctor.commands import join_commands
+from food.foodctl.doctor.facts import Facts, food_resources
+from food.foodctl.doctor.gather import read_cib, read_cluster
+from food.foodctl.doctor.locations import locations, removal_command
+from food.foodctl.doctor.placement import IN_SYNC, PRIMARY
+from food.foodctl.doctor.scheduler import Scheduler
+from food.foodctl.interface import SWITCHOVER_S
+from food.foodctl.temporary_constraints import Purpose, holding, preference
+
+CHECK_EVERY_S = 0.1
+
+
+def read_clone(options: argparse.Namespace, purpose: Purpose) -> tuple[Facts, Resource]:
+    """Read this node's cluster, and return it with the promotable food clone that the options select."""
+    if options.endpoints or options.key_file:
+        raise ValueError(
+            f"{purpose} uses this machine's Pacemaker: run it on a node, without --endpoints and --key-file"
+        )
+    if os.geteuid() != 0:
+        raise Refused(f"only root can change Pacemaker's constraints: run `sudo foodctl {purpose}` on a node")
+    facts = read_cluster()
+    clones = [one for one in food_resources(facts.cib) if one.promotable]
+    chosen = [one for one in clones if options.id is None or options.id in one.family]
+    if len(chosen) != 1:
+        raise ValueError(
+            "choose one promotable food clone with --id; the cluster's food clones are:"
+            f" {', '.join(c.id for c in clones) or 'none'}"
+        )
+    return facts, chosen[0]
+
+
+def joined(conditions: Iterable[Condition]) -> str:
+    return "; ".join(map(str, conditions))
+
+
+def move(client: Client, resource: Resource, purpose: Purpose, source: str, target: str, wait_s: float) -> None:
+    """Have Pacemaker promote `target`, and wait until it serves. Raise OutcomeUnknown after `wait_s` seconds."""
+    until = time.monotonic() + wait_s
+    with holding(preference(resource, purpose, target, wait_s)):
+        while not _has_moved(client, resource, source, target):
+            if time.monotonic() > until:
+                raise OutcomeUnknown(f"{target} has not become the primary within {wait_s:g} s: see crm_mon -A1")
+            time.sleep(CHECK_EVERY_S)
+
+
+def _has_moved(client: Client, resource: Resource, source: str, target: str) -> bool:
+    """Return whether `target` has become the primary, and the CIB's promotion scores favor it over `source`.
+
+    A demoted node keeps its score for a moment, so removing the switchover's constraint earlier could move the role
+    back. Return False if the cluster cannot be queried.
+    """
+    try:
+        primary = client.status(everybody=True).primary
+        if primary is None or primary.node != target:
+            return False
+        cib = read_cib()
+    except Unavailable:  # if propagated, this would wrongly say that nothing was changed
+        return False
+    old, new = (score(cib.attributes(node).get(f"master-{resource.id}")) for node in (source, target))
+    return old <= IN_SYNC and new >= PRIMARY
+
+
+# --- Choosing the target ---
+
+
+def choose_target(facts: Facts, resource: Resource, primary: NodeStatus, named: str | None) -> str:
+    """Return the node to promote: `named`, or else the eligible member with the least lag.
+
+    A node is eligible if it is in sync and a simulation shows that Pacemaker would keep it promoted. Raise Refused,
+    with the reasons, if the named node is not eligible, or if no member is.
+    """
+    others = [one for one in primary.stores if (one.voting or one.away) and one.node != primary.node]
+    chosen = [one for one in others if named is None or one.node.lower() == named.lower()]
+    if not chosen:
+        names = ", ".join(one.node for one in others)
+        choice = f"{primary.node} is " + (f"primary, and can hand over to {names}" if names else "the only member")
+        raise Refused(f"{named} is not a member: {choice}" if named else choice)
+    reasons = []
+    for member in sorted(chosen, key=lambda one: (one.lag or 0, one.node)):
+        if not (why := _readiness_blocker(member) or _promotion_blocker(facts, resource, primary, member.node)):
+            return member.node
+        reasons.append(joined(causes.of_node(facts, resource, member.node)) or why)
+    raise Refused(joined(causes.against_any_move(facts, resource, primary.node or "")) or "; ".join(reasons))
+
+
+def _readiness_blocker(member: MemberStatus) -> str:
+    """Return why a member is not ready to become primary, or "" if it is."""
+    if not member.answers:
+        return f"{member.node} does not answer, although Pacemaker runs food there: check the network, and its log"
+    if not (member.voting and member.in_sync):
+        return f"{member.node} is not in sync ({member.state}): wait until foodctl status shows it in sync"
+    return (
+        f"{member.node} has no promotion score: its food-state attribute in crm_mon -A1 says why"
+        if member.score is None
+        else ""
+    )
+
+
+def _promotion_blocker(facts: Facts, resource: Resource, primary: NodeStatus, node: str) -> str:
+    """Simulate a switchover to `node`, and return why Pacemaker would not promote it or keep it promoted, or ""."""
+    with tempfile.TemporaryDirectory(prefix="foodctl-switchover-") as directory:
+        scheduler = Scheduler(facts, directory)
+        constraint = preference(resource, Purpose.SWITCHOVER, node, SWITCHOVER_S)
+        moves, stays = scheduler.move(resource, constraint, primary.node or "", node)
+        if moves and stays:
+            return ""
+        facts = replace(facts, locations=Scheduler(facts, directory).locations())
+    text = (
+        f"Pacemaker would take the role from {node} again at once" if moves else f"Pacemaker would not promote {node}"
+    )
+    # Constraints that count against this node, or for another one.
+    found = (one for one in locations(facts, resource, *facts.nodes) if one.score)
+    if against := {one.id: one for one in sorted(found) if (one.score < 0) == (one.node == node)}:
+        remove = join_commands(*(removal_command(facts, resource, one) for one in against.values()))
+        return f"{text} because of the constraint {', '.join(against)}; unless you need it, {remove or 'change it'}"
+    return f"{text}: foodctl doctor examines the constraints, the clone's limits and the node's health"

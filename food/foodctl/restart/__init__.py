@@ -1,0 +1,10 @@
+"""`foodctl restart`: restart food on one node at a time, and on the primary last.
+
+command.py runs the steps, view.py decides whether the cluster is ready for one, and plan.py simulates them beforehand.
+
+Invariants:
+- A step begins only if every member is in sync, a failover would work, and Pacemaker is idle.
+- The primary is never stopped, unless it is the only member.
+- A ban applies to one daemon process only, so Pacemaker starts food again without foodctl.
+- Success means that each node runs another process than when the command began. Nothing is remembered between runs.
+"""

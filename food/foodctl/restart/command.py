@@ -1,0 +1,197 @@
+"""Run the steps of `foodctl restart`. Each step is chosen from the cluster's present state, not from the plan."""
+
+from __future__ import annotations
+
+import argparse
+import time
+from collections import Counter
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import replace
+from xml.etree import ElementTree
+
+from food.client.client import Client
+from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
+from food.foodctl.confirmation import confirm
+from food.foodctl.doctor import cli, instances
+from food.foodctl.doctor.cib import Cib, Resource
+from food.foodctl.doctor.facts import Facts, food_resources
+from food.foodctl.doctor.gather import read_cib
+from food.foodctl.doctor.instances import Instance
+from food.foodctl.interface import RESTART_S, SWITCHOVER_S, make_client, print_result
+from food.foodctl.messages import warn
+from food.foodctl.parameters import is_external
+from food.foodctl.promoted_role import joined, move, read_clone
+from food.foodctl.restart.plan import choose_successor, describe, in_order, make_plan
+from food.foodctl.restart.view import View, lasting_obstacles
+from food.foodctl.temporary_constraints import (
+    ConstraintExists,
+    Purpose,
+    ban,
+    command_in_progress,
+    delete_leftovers,
+    holding,
+    is_in_effect,
+)
+
+CHECK_EVERY_S = 0.3
+REPORT_EVERY_S = 10.0  # how often a wait prints its reason
+DC_TIMEOUT_S = 5.0  # a DC that has just died never replies
+STEPS_PER_NODE_MAX = 6  # a switchover and a stop, which a failover or another foodctl may each undo
+
+
+def do_restart(options: argparse.Namespace) -> int:
+    facts, resource = read_clone(options, Purpose.RESTART)
+    if is_external(resource.parameters):
+        raise Refused(
+            f"with external=true, Pacemaker cannot restart {resource.id}: restart food@{resource.id} on one node at a"
+            " time, as in handbook/guides/outside-pacemaker.md"
+        )
+    named = {_node_name(facts, name) for name in options.nodes}
+    timeout_s, options.id, options.timeout = options.timeout, resource.id, None
+    with make_client(options) as client:
+        restart = RollingRestart(client, facts, resource, timeout_s)
+        view = restart.wait_until_ready()
+        if others := sorted(named - {*view.nodes}):
+            raise Refused(f"{resource.id} does not run on {', '.join(others)}, but on {', '.join(view.nodes)}")
+        _check_would_start(view, named or view.nodes)
+        plan = make_plan(view, named or view.nodes)
+        for line in describe(view, plan):
+            warn(line)
+        confirm(options, f"Restart {resource.id}?")
+        view = restart.run({node: view.process(node) for node in plan.nodes})
+    fields = {"restarted": restart.restarted, "primary": view.food.primary, "dependents": plan.dependents}
+    text = f"restarted {resource.id} on {', '.join(restart.restarted)}; {view.food.primary} is the primary"
+    print_result(options, text, fields)
+    return 0
+
+
+def _node_name(facts: Facts, name: str) -> str:
+    """Return the cluster's spelling of a node's name, or raise ValueError."""
+    for node in facts.nodes:
+        if node.lower() == name.lower():
+            return node
+    raise ValueError(f"{name} is not a node of this cluster: choose among {', '.join(facts.nodes)}")
+
+
+def _check_would_start(view: View, nodes: Collection[str]) -> None:
+    if found := view.start_obstacles(nodes):
+        raise Refused("; ".join(found))
+
+
+def _is_idle(cib: Cib) -> bool:
+    """Ask the DC whether it is idle. The CIB shows an action only after it has begun."""
+    if not (dc := cib.names.get(cib.root.get("dc-uuid", ""))):
+        return False
+    answer = ElementTree.fromstring(cli.run("crmadmin", "--status", dc, "--output-as=xml", timeout_s=DC_TIMEOUT_S))
+    return any(one.get("state") == "S_IDLE" for one in answer.iter())
+
+
+class RollingRestart:
+    """One run of the command. `timeout_s` limits each wait; None selects the defaults."""
+
+    def __init__(self, client: Client, facts: Facts, resource: Resource, timeout_s: float | None) -> None:
+        self._client, self._facts, self._resource = client, facts, resource
+        self._wait_s, self._move_s = timeout_s or RESTART_S, timeout_s or SWITCHOVER_S
+        self._view: View | None = None
+        self._nodes: set[str] = set()  # where food ran whenever the cluster was ready, and so must run again
+        self.restarted: list[str] = []
+
+    def run(self, old_processes: dict[str, str]) -> View:
+        """Replace the given process on each node, and return the final state.
+
+        An error after the first step is raised as OutcomeUnknown, because the others promise that nothing was changed.
+        """
+        steps: Counter[str] = Counter()
+        try:
+            while pending := self._pending(view := self.wait_until_ready(), old_processes):
+                _check_would_start(view, pending)
+                node = in_order(view, pending)[0]
+                if steps[node] == STEPS_PER_NODE_MAX:
+                    raise Refused(f"{node} still runs its old process after {steps[node]} attempts: see crm_mon -A1")
+                steps[node] += 1
+                with suppress(ConstraintExists):  # another run was faster, so wait for its step
+                    self._step(view, node)
+        except (FoodError, OSError) as error:
+            if not steps:
+                raise
+            left = " ".join(node for node in old_processes if node not in self.restarted)
+            command = f"foodctl --id {self._resource.id} restart {left}"
+            raise OutcomeUnknown(f"{error}. The restart is unfinished; to continue it, run {command}") from None
+        return view
+
+    def _pending(self, view: View, old_processes: dict[str, str]) -> list[str]:
+        """Record and report the nodes that have a new process, and return the others."""
+        for node, old in old_processes.items():
+            if node not in self.restarted and view.process(node) != old:
+                self.restarted.append(node)
+                warn(f"{node} is back, and runs version {view.food.versions[node]}")
+        return [node for node in old_processes if node not in self.restarted]
+
+    def _step(self, view: View, node: str) -> None:
+        if view.needs_switchover(node):
+            successor = choose_successor(view)
+            warn(f"moving the primary from {node} to {successor}")
+            move(self._client, self._resource, Purpose.RESTART, node, successor, self._move_s)
+            return
+        assert node != view.food.primary or view.food.members == [node]
+        warn(f"restarting {node}")
+        with holding(ban(self._resource, node, view.ban_attributes(node), self._wait_s)):
+            self._wait(lambda: self._why_ban_is_needed(node))
+
+    def _why_ban_is_needed(self, node: str) -> str:
+        cib = self._read_cib()
+        self._check_lasting_obstacles(self._nodes)
+        is_stopped = instances.instance(cib, self._resource, node) is Instance.STOPPED
+        if is_stopped or not is_in_effect(cib, self._resource, Purpose.RESTART):
+            return ""
+        return f"Pacemaker has not stopped food on {node}: see crm_mon -A1"
+
+    def wait_until_ready(self) -> View:
+        """Wait until a step may begin, and return the cluster's state. Raise Refused if it does not get there."""
+        self._wait(self._why_not_ready)
+        assert self._view
+        self._nodes.update(self._view.nodes)
+        return self._view
+
+    def _why_not_ready(self) -> str:
+        # The order matters. A ban that is missing from this CIB may still have caused a stop. Then either Pacemaker is
+        # busy with that stop, or the daemons' status shows it.
+        cib = self._read_cib()
+        if delete_leftovers(cib, self._resource):
+            return "an earlier command has left a constraint"
+        view = self._view = View(self._facts, self._resource, _is_idle(cib), self._client.status(everybody=True))
+        nodes = sorted({*self._nodes, *view.nodes})
+        self._check_lasting_obstacles(nodes or self._facts.nodes)
+        return command_in_progress(cib, self._resource) or view.why_not_ready(nodes)
+
+    def _read_cib(self) -> Cib:
+        """Update the facts and the resource's settings from the CIB, and return it."""
+        cib = read_cib()
+        resource = next((one for one in food_resources(cib) if one.family == self._resource.family), None)
+        if resource is None:
+            raise Refused(f"{self._resource.top} has been deleted")
+        self._facts, self._resource = replace(self._facts, cib=cib), resource
+        return cib
+
+    def _check_lasting_obstacles(self, nodes: Collection[str]) -> None:
+        if found := lasting_obstacles(self._facts, self._resource, sorted(nodes)):
+            raise Refused(f"the cluster is not ready: {joined(found)}")
+
+    def _wait(self, why_wait: Callable[[], str]) -> None:
+        """Call `why_wait` until it returns "". Raise Refused with its last reason when the time is up."""
+        began = reported = time.monotonic()
+        while True:
+            try:
+                why = why_wait()
+            except (Unavailable, ElementTree.ParseError) as error:  # Pacemaker's tools fail while it elects a DC
+                why = str(error)
+            if not why:
+                return
+            now = time.monotonic()
+            if now - began > self._wait_s:
+                raise Refused(f"gave up waiting after {self._wait_s:g} s (--timeout): {why}")
+            if now - reported > REPORT_EVERY_S:
+                reported = now
+                warn(f"waiting: {why}")
+            time.sleep(CHECK_EVERY_S)

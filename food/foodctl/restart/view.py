@@ -1,0 +1,120 @@
+"""Decide from one reading of Pacemaker and the daemons whether a node may be restarted. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+from food.client.status import NodeStatus, Status
+from food.conditions.catalog import Code, Condition
+from food.foodctl.doctor import causes, instances
+from food.foodctl.doctor.cib import Resource
+from food.foodctl.doctor.facts import Facts, FoodResource
+from food.foodctl.doctor.gather import from_status
+from food.foodctl.doctor.instances import Instance
+from food.foodctl.promoted_role import joined
+from food.foodctl.status_text import describe_failover_blockers
+
+# With one of these conditions food keeps running on a node, but would not return from a restart.
+FATAL_AT_START = (Code.AGENT_BROKEN, Code.SECRET_CHANGED, Code.START_WOULD_FAIL)
+
+
+def lasting_obstacles(facts: Facts, resource: Resource, nodes: Collection[str]) -> list[Condition]:
+    """Return the reasons against a restart that are not worth waiting for, such as a standby or a failed start."""
+    if not instances.has_dc(facts.cib):  # the CIB's status is out of date
+        return []
+    if found := causes.no_quorum(facts) or causes.disabled(facts, resource):
+        return [found]
+    of_nodes = (cause for node in nodes for cause in causes.of_node(facts, resource, node))
+    return [*causes.unmanaged(facts, resource), *(one for one in of_nodes if one.code is not Code.INSTANCE_STOPPED)]
+
+
+@dataclass(frozen=True)
+class View:
+    """The state of Pacemaker and of one clone's daemons."""
+
+    facts: Facts
+    resource: Resource
+    is_idle: bool  # Pacemaker runs no action, and is about to run none
+    status: Status
+
+    @cached_property
+    def food(self) -> FoodResource:
+        return from_status(self.resource, self.status)
+
+    @cached_property
+    def daemons(self) -> dict[str, NodeStatus]:
+        """The status of each daemon that answers, by node."""
+        return {one.node: one for one in self.status.nodes.values() if one.node}
+
+    @property
+    def nodes(self) -> list[str]:
+        """The members, and the other nodes on which Pacemaker runs food."""
+        return sorted({*self.food.members, *filter(self._is_started, self.facts.nodes)})
+
+    @property
+    def facts_with_food(self) -> Facts:
+        return replace(self.facts, foods=[self.food])
+
+    def process(self, node: str) -> str:
+        """Identify the daemon process that answers on a node, in the form of the node attribute food-store."""
+        return f"{self.daemons[node].store}, start {self.daemons[node].starts}"
+
+    def needs_switchover(self, node: str) -> bool:
+        return node == self.food.primary and len(self.food.members) > 1
+
+    def ban_attributes(self, node: str) -> dict[str, str]:
+        """Return the node attributes that must keep their present values for a ban of the node to apply.
+
+        food-store names the process, and is deleted by the stop action. So the ban ends with the process.
+
+        food-state changes if the node loses its primary. That cancels a ban which Pacemaker has not acted on yet: one
+        of two nodes can take over only if it keeps running. A sole member's ban lacks it, because the demote that
+        precedes its stop would cancel the ban.
+        """
+        names = ("store",) if node == self.food.primary else ("store", "state")
+        return {f"{self.resource.id}-{name}": self._attribute(node, name) for name in names}
+
+    def start_obstacles(self, nodes: Collection[str]) -> list[str]:
+        """Return why food would not come back on these nodes, as far as they know."""
+        found = ((node, one) for node, one in self.food.conditions if node in nodes and one.code in FATAL_AT_START)
+        return [f"food would not come back on {node}: {one}" for node, one in found]
+
+    def why_not_ready(self, nodes: Collection[str]) -> str:
+        """Return why no step may begin now, or "" if one may. food must run on `nodes`."""
+        return next(self._obstacles(nodes), "")
+
+    def _obstacles(self, nodes: Collection[str]) -> Iterator[str]:
+        primary = self.status.primary
+        if primary is None:
+            yield f"there is no primary: {joined(causes.of_outage(self.facts, self.food)) or 'foodctl status says why'}"
+            return
+        yield from filter(None, [primary.writes_wait, *(self._node_obstacle(node) for node in nodes)])
+        for member in primary.stores:
+            if member.away or (member.voting and not member.in_sync):
+                yield f"{member.node} is not in sync ({member.state})"
+        yield from describe_failover_blockers(primary)
+        # food 0.2.0 does not assess failovers. With three members or more, it is enough that all are in sync.
+        if primary.failover_ready is None and len(self.food.members) == 2:
+            yield f"{primary.node} does not report that a failover would work"
+        yield from map(str, causes.unfenced(self.facts))
+        if not self.is_idle or causes.promoted_nodes(self.facts, self.resource) != [primary.node]:
+            yield "Pacemaker is busy: see crm_mon -A1"
+
+    def _node_obstacle(self, node: str) -> str:
+        if not self._is_started(node):
+            return str(Code.INSTANCE_STOPPED(node=node))
+        if node not in self.daemons:
+            return f"food on {node} does not answer: check the network, and its log"
+        if self._attribute(node, "store") != self.process(node) or not self._attribute(node, "state"):
+            return f"Pacemaker lacks the node attributes of food on {node}"
+        # For a moment, the primary's word may still be about the node's previous process.
+        own = next((one for one in self.daemons[node].stores if one.store == self.daemons[node].store), None)
+        return f"{node} is not in sync ({own.state})" if own and own.voting and not own.in_sync else ""
+
+    def _is_started(self, node: str) -> bool:
+        return instances.instance(self.facts.cib, self.resource, node) is not Instance.STOPPED
+
+    def _attribute(self, node: str, name: str) -> str:
+        return self.facts.cib.attributes(node).get(f"{self.resource.id}-{name}", "")
