@@ -165,6 +165,15 @@ def test_the_fencer_is_asked_about_a_device_without_a_host_list(pair: Cluster) -
 
 
 @only_long
+def test_the_command_for_failover_s_restarts_nothing_and_reaches_every_member(pair: Cluster) -> None:
+    before, first = recipes.undisturbed(pair), doctor.report(pair)
+    pair.operator("sh", "-ec", first.unset[0].command)
+    wanted = {first.pause["timeouts"][0]["failover_s"]}
+    pair.wait(lambda: {pair.status(node).get("failover_s") for node in pair.hosts} == wanted, "the reload")
+    assert not assert_mended(pair).unset and recipes.undisturbed(pair) == before
+
+
+@only_long
 def test_the_advice_for_a_shorter_pause_leaves_corosync_alone(pair: Cluster) -> None:
     (advice,) = doctor.report(pair).pause["advice"]
     pair.operator("sh", "-ec", advice["command"])

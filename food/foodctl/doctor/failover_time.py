@@ -46,6 +46,16 @@ def _is_in_args(food: FoodResource) -> bool:
 
 
 def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
+    yield from _unset_or_short(facts, food)
+    if failover_s_in_effect(food) and food.outdated and not food.failover_s:
+        text = (
+            f"failover_s of {food.resource.id} has no effect yet, because the older food on "
+            f"{', '.join(food.outdated)} does not report it to clients"
+        )
+        yield Finding(WARNING, "no-failover-s", text, "Finish the upgrade (handbook/guides/upgrade.md)")
+
+
+def _unset_or_short(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     """Yield a warning if failover_s is unset, or too short even with a fence device that takes no time."""
     if not food.primary or len(food.members) < 2:
         return
@@ -120,7 +130,7 @@ class Timeouts(NamedTuple):
 def application_timeouts(facts: Facts) -> Iterator[Timeouts]:
     """Yield the timeouts for each resource: by its failover_s, or by the recommended one if the doctor warns of it."""
     for food in facts.foods:
-        if any(examine(facts, food)):
+        if any(_unset_or_short(facts, food)):
             with suppress(NoEstimate):  # the finding says why
                 yield Timeouts(food.resource.id, recommended_failover_s(facts, food), False)
         elif failover_s := failover_s_in_effect(food):

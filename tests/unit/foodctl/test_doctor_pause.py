@@ -278,6 +278,13 @@ def test_an_unset_or_short_failover_s_is_a_warning(parameters, reported_s, expec
     assert (timeouts.is_set, timeouts.failover_s == 23) == (not expected, bool(expected))
 
 
+@pytest.mark.parametrize(("reported_s", "expected"), [(0, ["no-failover-s"]), (30, [])])
+def test_failover_s_needs_a_member_that_reports_it(reported_s: int, expected: list[str]) -> None:
+    facts = with_parameters(cluster(TWO, outdated=["n2"], failover_s=reported_s), failover_s="30")
+    assert [one.name for one in run_checks(facts)] == expected
+    assert [*application_timeouts(facts)] == [Timeouts("food", 30, True)]
+
+
 def test_failover_s_is_missed_without_an_estimate_but_not_without_a_failover() -> None:
     facts = cluster(DISK, failover_s=0)
     assert [(one.name, one.command) for one in run_checks(facts)] == [("no-failover-s", "")]
