@@ -204,6 +204,7 @@ class Channels:
 
     def __init__(self, settings: Settings):
         self._sockets = WatchedSockets(settings)
+        self.defaults = self._sockets.finder.defaults
         self._abandoned: list[int] = []  # sessions to close before the next write of any requester
         self._requesters = [Requester(self._sockets.finder, self._abandoned)]
         self._idle = self._requesters[:]
@@ -229,7 +230,7 @@ class Channels:
         """Return why this process can send no more requests, or "" if it can."""
         return FORKED if self._pid != os.getpid() else CLOSED if self._closed else ""
 
-    async def run(self, request: Request, timeout_s: float) -> Any:
+    async def run(self, request: Request, timeout_s: float | None) -> Any:
         """Run a request and return the reply's value. Raise FoodError if it fails."""
         future: asyncio.Future[Outcome] = self._bind_loop().create_future()
         done, requester = partial(_resolve, future), None
@@ -250,7 +251,7 @@ class Channels:
                 del error, future, done  # break the reference cycle through the error's traceback
         return value
 
-    def start(self, request: Request, timeout_s: float, done: Done) -> Requester:
+    def start(self, request: Request, timeout_s: float | None, done: Done) -> Requester:
         """Start a request without a task, and return the `Requester` that runs it, which `cancel` takes.
 
         `done` is called later with the outcome, and must not raise. Raise FoodError if the request is invalid or the

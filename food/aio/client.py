@@ -57,18 +57,19 @@ class Client(Keys):
 
             from food import aio
 
-            async with aio.Client(timeout_s=30) as food:
+            async with aio.Client() as food:
                 await food.put("lamp", "on")
                 row = await food.get("lamp")
                 assert row.text == "on"
     """
 
-    def lease(self, ttl_s: float = 10.0) -> Lease:
+    def lease(self, ttl_s: float | None = None) -> Lease:
         """Return a lease that is granted when its block is entered, and renewed until the block ends.
 
         Args:
             ttl_s: The time to live in seconds, at least 1. If this process dies, its keys expire after about this
-                time. The default is too short to outlast the loss of a node: see `Lease`.
+                time. The default outlasts a failover if the cluster has the parameter `failover_s`, and is otherwise
+                10 s.
 
         Returns:
             A `Lease`, to be used as a context manager.
@@ -76,7 +77,7 @@ class Client(Keys):
         Example:
             Announce that this process is alive::
 
-                async with food.lease(ttl_s=40) as lease:
+                async with food.lease() as lease:
                     await food.put("alive/host1", "up", lease=lease)
                 assert await food.get("alive/host1") is None
         """
@@ -104,7 +105,7 @@ class Client(Keys):
         Example:
             Write only while the lock is still held::
 
-                async with food.lease(ttl_s=40) as lease:
+                async with food.lease() as lease:
                     async with food.lock("backup", lease, wait_s=60) as term:
                         await food.put("backup/last", "today", only_if=term)
         """
@@ -127,7 +128,7 @@ class Client(Keys):
         Example:
             Run one task as the leader, then resign::
 
-                async with food.lease(ttl_s=40) as lease:
+                async with food.lease() as lease:
                     async for term in food.elect("cron/leader", "host1", lease):
                         await food.put("cron/last", "done", only_if=term)
                         await term.end()
@@ -149,7 +150,7 @@ class Client(Keys):
 
                 queue = food.queue("mail")
                 await queue.add("hello")
-                async with food.lease(ttl_s=40) as lease:
+                async with food.lease() as lease:
                     async for job in queue.jobs(lease):
                         print("sending", job.text)
                         await job.done()

@@ -13,6 +13,8 @@ from typing import Any, NamedTuple, Self, SupportsIndex
 from food.aio.channels import Channels
 from food.client.channels import Settings
 from food.client.conditions import Checkable, Text, at_revision, to_bytes
+from food.client.defaults import REPORT_AGE_S_MAX
+from food.client.defaults import TIMEOUT_S as TIMEOUT_S
 from food.client.endpoints import default_endpoints
 from food.client.errors import (
     BadRequest,
@@ -52,7 +54,6 @@ from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put, Txn, parse_txn_reply, txn_args
 from food.shared.plurals import pluralize
 
-TIMEOUT_S = 10.0
 PAUSE_THRESHOLD_S = 1.0  # a request that overruns its timeout by this much means that this process was paused
 SNAPSHOT_TRIES = 4  # rounds of paging and exporting; one last attempt with pages follows
 DELETED_KEYS_MAX = 5_000  # per command, because every node applies a command without interruption
@@ -97,7 +98,7 @@ class Keys:
     def __init__(
         self,
         endpoints: Sequence[str] | None = None,
-        timeout_s: float = TIMEOUT_S,
+        timeout_s: float | None = None,
         node_id: str | None = None,
         key_file: str | None = None,
     ):
@@ -106,8 +107,8 @@ class Keys:
         Args:
             endpoints: The nodes to contact, each as `host:port` or as the path of a `client.sock`. The default is the
                 environment variable `FOOD_ENDPOINTS`, or else the instance on this machine.
-            timeout_s: How long each request is retried, in seconds. The default of 10 s can be too short to outlast a
-                failover.
+            timeout_s: How long each request is retried, in seconds. The default outlasts a failover if the cluster has
+                the parameter `failover_s`, and is otherwise 10 s.
             node_id: The Pacemaker resource ID of the local instance, if this machine runs several. It takes precedence
                 over `FOOD_ENDPOINTS`.
             key_file: The path of a key file from `foodctl client-key`. The default is the environment variable
@@ -119,9 +120,21 @@ class Keys:
             ValueError: An endpoint is malformed, or the key file cannot be used.
             FoodError: The operating system is not Linux.
         """
-        self.timeout_s = timeout_s
+        self._given_timeout_s = timeout_s
         self._channels = Channels(Settings(endpoints or default_endpoints(node_id), node_id, key_file))
         self._cluster = ""  # the cluster's name, cached by the first watch or snapshot
+
+    @property
+    def timeout_s(self) -> float:
+        """How long each request is retried, in seconds. You can set it, and `None` restores the default.
+
+        The default is 10 s until a node has reported `failover_s`.
+        """
+        return self._channels.defaults.timeout_s if self._given_timeout_s is None else self._given_timeout_s
+
+    @timeout_s.setter
+    def timeout_s(self, seconds: float | None) -> None:
+        self._given_timeout_s = seconds
 
     async def __aenter__(self) -> Self:
         return self
@@ -695,13 +708,14 @@ class Keys:
 
         Retry if it timed out only because this process was paused.
         """
-        timeout_s = WATCH_S + self.timeout_s  # the servers hold the request for WATCH_S if nothing changes
+        # The servers hold the request for WATCH_S if nothing changes. A default timeout allows for that, too.
+        timeout_s = None if self._given_timeout_s is None else WATCH_S + self._given_timeout_s
         while True:
             started_s = time.monotonic()
             try:
                 return await self._run(Request("e", "", args), timeout_s)
             except Unavailable:
-                if time.monotonic() - started_s < timeout_s + PAUSE_THRESHOLD_S:
+                if time.monotonic() - started_s < (timeout_s or WATCH_S + self.timeout_s) + PAUSE_THRESHOLD_S:
                     raise  # otherwise this process was paused, and the nodes had no chance to reply
 
     # --- Basic lease operations; leases.py adds automatic renewal ---
@@ -790,6 +804,16 @@ class Keys:
         """Return why this process can send no more requests with this client, or "" if it can."""
         return self._channels.why_unusable()
 
+    async def _default_ttl_s(self) -> float:
+        """Return the TTL that outlasts a failover, after probing the nodes unless one has reported recently.
+
+        A new client must probe them anyway, to find the primary. Raise Unavailable if no node replies.
+        """
+        defaults = self._channels.defaults
+        if time.monotonic() - defaults.reported_at > REPORT_AGE_S_MAX:
+            await self._run(Request("p", "grant", ()))
+        return defaults.ttl_s
+
     async def _write(self, op: Put | Delete, only_if: Checkable | int | None) -> Txn:
         """Run one Put or Delete as a transaction. Raise CompareFailed if `only_if` does not hold.
 
@@ -836,4 +860,4 @@ class Keys:
             ) from None
 
     async def _run(self, request: Request, timeout_s: float | None = None) -> Any:
-        return await self._channels.run(request, self.timeout_s if timeout_s is None else timeout_s)
+        return await self._channels.run(request, self._given_timeout_s if timeout_s is None else timeout_s)

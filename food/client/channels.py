@@ -76,9 +76,9 @@ class Sockets:
     def __init__(self, settings: Settings, others: Sockets | None = None):
         """Create a ZeroMQ context for the endpoints in `settings`, without connecting yet.
 
-        If `others`, another set of the same client's sockets, is given, share its encryption keys and known members.
-        Raise ValueError for an invalid endpoint, KeyUnusable for an unusable key file, and Unavailable if there are too
-        few file descriptors.
+        If `others`, another set of the same client's sockets, is given, share its encryption keys, known members and
+        defaults. Raise ValueError for an invalid endpoint, KeyUnusable for an unusable key file, and Unavailable if
+        there are too few file descriptors.
         """
         require_linux()
         self.finder = PrimaryFinder(settings.endpoints)
@@ -90,7 +90,7 @@ class Sockets:
         self.keyring: Keyring = others.keyring if others else Keyring(settings.key_file, own_socket)
         self._context = Context(1 + len(self._named))
         if others:
-            self.finder.others = others.finder.others
+            self.finder.others, self.finder.defaults = others.finder.others, others.finder.defaults
         self._connections: dict[str, Connection] = {}
         self._by_socket: dict[zmq.Socket[bytes], Connection] = {}
         self._paused_until: dict[str, float] = {}  # by endpoint
@@ -245,7 +245,7 @@ class Channel:
         self._finalizer = weakref.finalize(self, _close_unless_forked, self.sockets, os.getpid())
         self._finalizer.atexit = False
 
-    def run(self, request: Request, timeout_s: float) -> Outcome:
+    def run(self, request: Request, timeout_s: float | None) -> Outcome:
         return self._run_until_done(self._requester.submit(request, time.monotonic(), timeout_s))
 
     def status(self, timeout_s: float, everybody: bool) -> Status:
@@ -341,6 +341,7 @@ class Channels:
         self._abandoned: list[int] = []  # sessions to close before the next write on any channel
         first = Channel(settings, self._abandoned)
         self._first_sockets = first.sockets  # their keys and known members stay usable after they are closed
+        self.defaults = first.sockets.finder.defaults
         self._idle = [first]  # a stack: the most recently used channel is reused first
         self._pid = os.getpid()
         self._closed = False
@@ -353,7 +354,7 @@ class Channels:
         """Return why this process can send no more requests, or "" if it can."""
         return FORKED if self._pid != os.getpid() else CLOSED if self._closed else ""
 
-    def run(self, request: Request, timeout_s: float) -> Any:
+    def run(self, request: Request, timeout_s: float | None) -> Any:
         """Run a request on an idle channel and return the reply's value. Raise FoodError if it fails."""
         value, error = self._on_idle_channel(Channel.run, request, timeout_s)
         if error:

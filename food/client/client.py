@@ -58,18 +58,19 @@ class Client(Keys):
 
             from food import Client
 
-            with Client(timeout_s=30) as food:
+            with Client() as food:
                 food.put("lamp", "on")
                 row = food.get("lamp")
                 assert row.text == "on"
     """
 
-    def lease(self, ttl_s: float = 10.0) -> Lease:
+    def lease(self, ttl_s: float | None = None) -> Lease:
         """Return a lease that is granted when its block is entered, and renewed until the block ends.
 
         Args:
             ttl_s: The time to live in seconds, at least 1. If this process dies, its keys expire after about this
-                time. The default is too short to outlast the loss of a node: see `Lease`.
+                time. The default outlasts a failover if the cluster has the parameter `failover_s`, and is otherwise
+                10 s.
 
         Returns:
             A `Lease`, to be used as a context manager.
@@ -77,7 +78,7 @@ class Client(Keys):
         Example:
             Announce that this process is alive::
 
-                with food.lease(ttl_s=40) as lease:
+                with food.lease() as lease:
                     food.put("alive/host1", "up", lease=lease)
                 assert food.get("alive/host1") is None
         """
@@ -105,7 +106,7 @@ class Client(Keys):
         Example:
             Write only while the lock is still held::
 
-                with food.lease(ttl_s=40) as lease:
+                with food.lease() as lease:
                     with food.lock("backup", lease, wait_s=60) as term:
                         food.put("backup/last", "today", only_if=term)
         """
@@ -128,7 +129,7 @@ class Client(Keys):
         Example:
             Run one task as the leader, then resign::
 
-                with food.lease(ttl_s=40) as lease:
+                with food.lease() as lease:
                     for term in food.elect("cron/leader", "host1", lease):
                         food.put("cron/last", "done", only_if=term)
                         term.end()
@@ -150,7 +151,7 @@ class Client(Keys):
 
                 queue = food.queue("mail")
                 queue.add("hello")
-                with food.lease(ttl_s=40) as lease:
+                with food.lease() as lease:
                     for job in queue.jobs(lease):
                         print("sending", job.text)
                         job.done()

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from food.client.defaults import Defaults
 from food.client.failover_hint import NO_NODE_ANSWERS, PRIMARY_AND_ALL_SILENT, failover_hint
 from food.client.status import NodeStatus, parse
 from food.shared.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address
@@ -83,6 +84,7 @@ class PrimaryFinder:
         self.configured = list(dict.fromkeys(endpoints))
         self.learned: dict[str, None] = {}
         self.others: list[str] = []  # the other members' endpoints, as reported by a configured node
+        self.defaults = Defaults()
         self.probe_every_s = probe_every_s
         self.target: str | None = None
         self.epoch = -1  # the epoch that the target announced; -1 if the target is only a hint
@@ -135,6 +137,7 @@ class PrimaryFinder:
         self.failed.pop(endpoint, None)
         found = parse(info)
         self._statuses[endpoint] = now, found
+        self.defaults.on_status(endpoint, found.failover_s, now)
         named = found.node is not None and found.role is not None
         self._last_seen[endpoint] = LastSeen(
             now, f"{found.node:.60} is {found.role:.20}" if named else "replied without its name or role"
@@ -255,7 +258,9 @@ class PrimaryFinder:
         if endpoint not in self.endpoints:
             self.learned[endpoint] = None
         while len(self.learned) > LEARNED_MAX:
-            del self.learned[next(iter(self.learned))]
+            oldest = next(iter(self.learned))
+            del self.learned[oldest]
+            self.defaults.forget(oldest)
         return True
 
     def _choose(self, now: float) -> None:

@@ -13,14 +13,14 @@ from food.shared.roles import Role
 from food.shared.status import NodeStatus
 
 NAME_CHARS_MAX = 60
+WAIT_LONGER = "raise the timeout (the cluster's parameter failover_s, or else timeout_s or foodctl --timeout)"
 NO_NODE_ANSWERS = (
     "No node responds, so this client cannot tell whether a failover is in progress: "
     "check the network, and that the endpoints include every node"
 )
 PRIMARY_AND_ALL_SILENT = (
     "The primary has stopped responding, so a failover is probably in progress, but no other node responds to confirm "
-    "that: raise the timeout (timeout_s, or foodctl --timeout), and check the network, and that the endpoints include "
-    "every node"
+    f"that: {WAIT_LONGER}. Also check the network, and that the endpoints include every node"
 )
 # One of two members has lost its peer, and Pacemaker's fencing will not end the wait.
 _BLOCKED = (
@@ -67,8 +67,7 @@ def failover_hint(statuses: Sequence[NodeStatus], had_primary: bool = False) -> 
 
 def _waiting(cause: str) -> str:
     return (
-        f"Waiting for a failover: {cause}. To outlast a failover, raise the timeout (timeout_s, or foodctl --timeout); "
-        "if this persists, run foodctl status"
+        f"Waiting for a failover: {cause}. To outlast a failover, {WAIT_LONGER}; if this persists, run foodctl status"
     )
 
 

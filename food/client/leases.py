@@ -24,6 +24,7 @@ from typing import Self
 from weakref import WeakValueDictionary
 
 from food.client.conditions import Checkable, Condition, Text, absent, to_bytes
+from food.client.defaults import RENEWALS, TTL_S
 from food.client.errors import Compacted, FoodError, LeaseLost, Taken, Unavailable
 from food.client.keys import Keys
 from food.client.listing import Item
@@ -31,7 +32,6 @@ from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put, Txn
 from food.client.waiting import Flag, Lock, Work, start
 
-RENEWALS = 3  # renewals per TTL
 RENEW_RETRY_S = 0.1  # delay after a local error, such as running out of file descriptors
 FREE_BACKOFF_S = 0.1  # delay before each attempt to delete an orphaned lock key
 RECHECK_S = 1.0  # the longest that a waiter sleeps before it checks whether its lease is still held
@@ -63,13 +63,16 @@ class Lease:
     and in a forked child, which does not renew it. The parent keeps it.
 
     Attributes:
-        ttl_s: The time to live in seconds.
         number: The lease's number in the store. It is 0 before `begin`, and changes when a lost lease is replaced.
     """
 
-    def __init__(self, food: Keys, ttl_s: float):
+    def __init__(self, food: Keys, ttl_s: float | None):
         self.food = food
-        self.ttl_s = ttl_s
+        self._given_ttl_s = ttl_s
+        # Invariant: `ttl_s` is at most the TTL with which the held lease was granted, or a lock could have two holders.
+        # So the default changes only between two leases. It never shrinks, because a late renewal of the former lease
+        # may still set `_expires_at`.
+        self._default_ttl_s = TTL_S
         self.number = 0
         self.terms: dict[int, Term | None] = {}  # held locks by fencing token; None marks a key that `free` is deleting
         # Leaderships whose `elect` loop was exited, by key and name. `terms` keeps them alive while they are held; a
@@ -106,6 +109,15 @@ class Lease:
             raise
 
     @property
+    def ttl_s(self) -> float:
+        """The time to live in seconds. The default is known once the lease is granted, and stays while it is held."""
+        return self._default_ttl_s if self._given_ttl_s is None else self._given_ttl_s
+
+    @ttl_s.setter
+    def ttl_s(self, seconds: float) -> None:
+        self._given_ttl_s = seconds
+
+    @property
     def held(self) -> bool:
         """Whether the lease has been granted, and has neither ended nor been lost."""
         return self.remaining_s > 0
@@ -129,6 +141,9 @@ class Lease:
                 return
             self._mark_lost()
             try:
+                if self._given_ttl_s is None:
+                    self._default_ttl_s = max(self._default_ttl_s, self.food._default_ttl_s())
+                    assert not self.held, "the TTL of a held lease must not change"
                 sent = now_s()
                 self.number = self._unrevoked = self.food.grant(self.ttl_s)
                 self._expires_at, self._ended = sent + self.ttl_s, Flag()

@@ -65,6 +65,7 @@ WATCH_S = 1.0  # a node replies to a watch within this time, even if nothing has
 REQUESTER_SHIFT = 40  # an attempt's id has the requester's number above this bit, and its count of attempts below
 ABANDONED_MAX = 10_000  # sessions that are still to be closed; the servers keep no more
 
+PHASES = {"m": "members", "p": "probe"}  # by the kind of a request that is neither a read nor a write
 ANYWHERE = "se"  # request kinds that any node can serve: stale reads and watches
 # After a reply with one of these codes, the client retries the request.
 RETRYABLE_CODES = frozenset({"not_primary", "busy", "no_space", "no_quorum", "unknown"})
@@ -80,8 +81,9 @@ class Outcome(NamedTuple):
 class Request(NamedTuple):
     """An operation and its arguments, to be sent to the cluster.
 
-    `kind` is w (write), r (linearizable read), s (stale read, at any node), e (watch, at any node) or m (membership
-    request). `args` are the arguments of `op`; a watch has no `op`.
+    `kind` is w (write), r (linearizable read), s (stale read, at any node), e (watch, at any node), m (membership
+    request) or p (wait until any node has replied to a probe; no other message is sent). `args` are the arguments of
+    `op`; a watch has no `op`.
     """
 
     kind: str
@@ -270,7 +272,7 @@ class Call:
         if self.kind in ANYWHERE and (self.compacted or not self.denied):
             return self._due_anywhere(now, finder)
         target = finder.target
-        if target is None:
+        if target is None or self.kind == "p":
             finder.needs_primary = True
             return None
         if self.sent_to is None:
@@ -469,7 +471,8 @@ class Requester:
     """The state machine that runs one client request at a time, including its retries. It does no I/O.
 
     Writes use a server-side session, which deduplicates retries. So a write may need several messages (calls): close an
-    abandoned session, open a new one, then write. `_phase` names the current call: close, open, write, read or members.
+    abandoned session, open a new one, then write. `_phase` names the current call: close, open, write, read, members
+    or probe.
     """
 
     def __init__(self, finder: PrimaryFinder, abandoned: list[int] | None = None, number: int = 0):
@@ -485,6 +488,7 @@ class Requester:
         self.request: Request | None = None
         self.deadline = 0.0
         self.started = 0.0
+        self._has_default_timeout = False
         self._phase = ""
         self._attempts = number << REQUESTER_SHIFT
 
@@ -522,12 +526,16 @@ class Requester:
             return False
         return now < call.late_at and now < self.deadline and call.target_version == self.finder.version
 
-    def submit(self, request: Request, now: float, timeout_s: float) -> Outcome | None:
-        """Start a request. Return an error Outcome at once if its arguments are invalid, otherwise None."""
+    def submit(self, request: Request, now: float, timeout_s: float | None) -> Outcome | None:
+        """Start a request. Return an error Outcome at once if its arguments are invalid, otherwise None.
+
+        Without `timeout_s`, the default applies. It grows if a node reports a longer failover_s during the request.
+        """
         assert self.call is None, "one request at a time"
         if not request.small and (error := check(request)):
             return Outcome(None, error)
-        self.request, self.started, self.deadline = request, now, now + timeout_s
+        self.request, self.started, self._has_default_timeout = request, now, timeout_s is None
+        self.deadline = self._default_deadline() if timeout_s is None else now + timeout_s
         self._next_call()
         return None
 
@@ -537,7 +545,7 @@ class Requester:
         self.session.abandon()
         if not self.session.abandoned:
             return False
-        self.request, self.started, self.deadline = None, now, now + timeout_s
+        self.request, self.started, self.deadline, self._has_default_timeout = None, now, now + timeout_s, False
         self._next_call()
         return self.busy  # another thread may have closed the last one just now
 
@@ -578,7 +586,7 @@ class Requester:
         if attempt & PROBE_BIT:
             if code == 0:
                 self.finder.on_info(endpoint, result, now)
-            return None
+            return self.expire(now) if self._phase == "probe" else None
         if self.call is None:
             return None
         outcome = self.call.on_reply(attempt, code, result, now, self.finder)
@@ -591,10 +599,15 @@ class Requester:
 
         A timeout gives OutcomeUnknown if a change may have been executed, and Unavailable otherwise. A request with
         `until_known` does not time out once it may have been executed. A watch that one node answered with "compacted"
-        fails with Compacted once the other nodes have agreed or had time to reply.
+        fails with Compacted once the other nodes have agreed or had time to reply. A request of kind p succeeds here,
+        because the reply to a probe may reach another requester.
         """
         if self.call is None:
             return None
+        if self._phase == "probe" and self.finder.defaults.reported_at >= self.started:
+            return self._end(Outcome(None))
+        if now >= self.deadline and self._has_default_timeout:
+            self.deadline = max(self.deadline, self._default_deadline())
         refusals = self.call.compacted
         if refusals and (error := refusals.verdict(now, self.finder, last_chance=now >= self.deadline)):
             return self._end(Outcome(None, error))
@@ -623,6 +636,10 @@ class Requester:
         if self.call:
             self._end(Outcome(None, OutcomeUnknown("the request was interrupted, so its outcome is unknown")))
 
+    def _default_deadline(self) -> float:
+        is_watch = self.request is not None and self.request.kind == "e"
+        return self.started + self.finder.defaults.timeout_s + (WATCH_S if is_watch else 0.0)
+
     def _next_call(self) -> None:
         """Prepare the next message: close an abandoned session, open one for a write, or send the request itself."""
         session, request = self.session, self.request
@@ -634,7 +651,7 @@ class Requester:
         elif request is None:
             self.call = None
         elif request.kind != "w":
-            self._phase = "members" if request.kind == "m" else "read"
+            self._phase = PHASES.get(request.kind, "read")
             op = [request.op] if request.op else []
             self.call = Call(request.kind, [*op, *request.args], request.endpoint)
         elif not session.id:

@@ -65,7 +65,7 @@ class PooledClient:
         self.done = done
         self.connections: dict[str, PooledConnection] = {}
 
-    def submit(self, request: Request, now: float, timeout_s: float) -> None:
+    def submit(self, request: Request, now: float, timeout_s: float | None) -> None:
         outcome = self.requester.submit(request, now, timeout_s)
         if outcome:
             self.done(self, outcome, now)

@@ -17,11 +17,11 @@ import zmq
 
 from food.client.channels import STATUS_WAIT_S
 from food.client.client import Client
+from food.client.defaults import TIMEOUT_S
 from food.client.endpoints import local_socket
 from food.client.errors import FoodError, OlderNode, Refused, TooLarge
 from food.client.key_file import format_key_file
 from food.client.keyring import LOCAL_WAIT_MS_MAX, request_keys
-from food.client.keys import TIMEOUT_S
 from food.client.listing import Item
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from food.client.status import Status
@@ -270,6 +270,7 @@ def _colorize(text: str, level: int) -> str:
 
 
 def do_history(options: argparse.Namespace) -> int:
+    options.timeout = options.timeout or TIMEOUT_S  # whoever looks into an outage should not wait for failover_s
     with make_client(options) as client:
         promotions = client.history(stale=options.stale)
     if options.output == "json":
@@ -354,6 +355,7 @@ def _add_key(options: argparse.Namespace, keys: ClientKeys, text: str) -> None:
 
 
 def do_collect(options: argparse.Namespace) -> int:
+    options.timeout = options.timeout or TIMEOUT_S  # as for `history`
     found = {}
     try:
         with make_client(options) as client:

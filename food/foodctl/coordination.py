@@ -208,11 +208,12 @@ def _run_under_lock(options: argparse.Namespace, wait_s: float | None, is_electi
                     else:
                         code = _hold_until_interrupted(options, term)
                 finally:
-                    _release(options, term)
+                    _release(options, term, lease)
                 if code is None and not is_election:
+                    setting = "--ttl" if options.ttl else "the cluster's parameter failover_s"
                     raise LeaseLost(
                         f"the lock {options.key} was lost{', so the command was stopped' if argv else ''}. "
-                        f"If a failover caused this, raise --ttl, which is {options.ttl:g} s"
+                        f"If a failover caused this, raise {setting}: the TTL was {lease.ttl_s:g} s"
                     )
                 if code is None:
                     warn(f"{options.key}: this process is no longer elected leader; campaigning again")
@@ -263,14 +264,14 @@ def _warn_if_permanent(client: Client, key: bytes) -> bool:
     return False
 
 
-def _release(options: argparse.Namespace, term: Term) -> None:
+def _release(options: argparse.Namespace, term: Term, lease: Lease) -> None:
     """Release the lock if it is still held. A failure is only a warning, because the lock expires with its lease."""
     try:
         if term.held:
             term.end()
     except FoodError as error:
         warn(
-            f"the lock {options.key} may stay taken for {options.ttl:g} s after a primary serves again, because its"
+            f"the lock {options.key} may stay taken for {lease.ttl_s:g} s after a primary serves again, because its"
             f" release failed: {error}"
         )
 

@@ -46,6 +46,7 @@ from food import (
     aio,
     at_revision,
 )
+from food.client.defaults import default_timeout_s, default_ttl_s
 from food.foodctl.command_line import main as foodctl
 from food.guardian.parameters import usage
 
@@ -238,7 +239,12 @@ def test_methods_keep_their_arguments_and_defaults(client):
     assert {*INTERFACE["names"]} <= {*food.__all__}
     for name, released in INTERFACE["methods"].items():
         parameters = inspect.signature(getattr(client, name)).parameters.values()
-        today = [[one.name, one.kind.name, repr(one.default)] for one in parameters]
+        # These two are None where the value may come from the cluster. Without failover_s, it must be the released one.
+        from_cluster = {("__init__", "timeout_s"): default_timeout_s(0), ("lease", "ttl_s"): default_ttl_s(0)}
+        today = [
+            [one.name, one.kind.name, repr(from_cluster.get((name, one.name)) if one.default is None else one.default)]
+            for one in parameters
+        ]
         by_position = [one for one in released if one[1] != "KEYWORD_ONLY"]
         assert today[: len(by_position)] == by_position, name
         defaults = {argument: default for argument, _, default in today}

@@ -48,6 +48,7 @@ class FakeCluster:
         self.requests: list[tuple[int, str]] = []  # (node, kind) of each read and write, in order
         self.probes = self.batches = 0
         self.takes_batches = True
+        self.failover_s: int | None = None
         self._late: list[list[bytes]] = []
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._sockets: list[zmq.Socket[bytes]] = []
@@ -187,6 +188,7 @@ class FakeCluster:
             "node": f"n{node + 1}",
             "cluster": "c",
             "batches": self.takes_batches,
+            **({"failover_s": self.failover_s} if self.failover_s else {}),
             "role": "primary" if leads else "backup",
             "epoch": [self.claims.get(node, self.epoch), "s1"],
             "primary": leader,

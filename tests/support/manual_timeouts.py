@@ -12,8 +12,7 @@ import pytest
 from support.fake_cluster import FakeCluster
 from support.waiting import HANG_TIMEOUT_S
 
-from food.aio import keys as aio_keys
-from food.client import keys
+from food.client import defaults
 from food.client.channels import StatusQuery
 from food.client.retry import Outcome, Requester
 
@@ -36,10 +35,7 @@ def fake_cluster_with_long_timeouts(nodes: int = 3, endpoints: Sequence[str] = (
 
     with FakeCluster(nodes, endpoints) as cluster, ExitStack() as stack:
         stack.enter_context(patch.object(StatusQuery, "should_continue", until_all_have_replied))
-        for init in (keys.Keys.__init__, aio_keys.Keys.__init__):
-            defaults = init.__defaults__ or ()
-            init.__defaults__ = tuple(HANG_TIMEOUT_S if one == keys.TIMEOUT_S else one for one in defaults)
-            stack.callback(setattr, init, "__defaults__", defaults)
+        stack.enter_context(patch.object(defaults, "TIMEOUT_S", HANG_TIMEOUT_S))
         yield cluster
 
 

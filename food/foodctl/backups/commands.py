@@ -8,7 +8,6 @@ from contextlib import closing
 from functools import partial
 from typing import IO
 
-from food.client.keys import TIMEOUT_S
 from food.foodctl.backups import restore, restore_steps
 from food.foodctl.backups.file import BackupHeader, Pair, Reader
 from food.foodctl.backups.restore_grant import is_root_on_node
@@ -129,6 +128,6 @@ def _write_keys(
     options: argparse.Namespace, endpoints: list[str], key_file: str | None, reader: Reader
 ) -> restore.Restore:
     with closing(ClientPool(endpoints, restore.CLIENTS + 1, key_file=key_file, node_id=options.id)) as pool:
-        writing = restore.Restore(pool, reader, options.timeout or TIMEOUT_S, [*map(argument_bytes, options.without)])
+        writing = restore.Restore(pool, reader, options.timeout, [*map(argument_bytes, options.without)])
         writing.run()
     return writing

@@ -34,7 +34,7 @@ class Restore:
     It works in rounds: each sends a few transactions at once and waits for all replies.
     """
 
-    def __init__(self, pool: ClientPool, reader: Reader, timeout_s: float, without: Sequence[bytes] = ()):
+    def __init__(self, pool: ClientPool, reader: Reader, timeout_s: float | None, without: Sequence[bytes] = ()):
         """Prepare to restore the keys from `reader`, skipping those with a prefix in `without`."""
         self.written = self.present = self.skipped = 0
         self._pool, self._timeout_s, self._without = pool, timeout_s, tuple(without)
