@@ -1,6 +1,6 @@
 """Argument parsing, --help texts and exit codes of foodctl.
 
-The commands are implemented in commands.py, coordination.py, users.py, switchover.py, restart/, backups/ and doctor/.
+The commands are implemented in commands.py, coordination.py, users.py, switchover.py, and the packages beside them.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from food.foodctl.interface import (
     OUTCOME_UNKNOWN,
     REFUSED,
     RESTART_S,
+    SETUP_S,
     SWITCHOVER_S,
     UNAVAILABLE,
     USAGE,
@@ -37,6 +38,7 @@ from food.shared.text_file import format_size
 from food.shared.unpack import NUMBER_MAX
 
 WAIT_S_MAX = 1_000_000  # largest accepted timeout
+FENCE_S_MAX = 600
 HOURS_MAX = 24 * 366
 ABOVE_MAX = 2**61  # half of the highest value to which the revision can be raised
 TTL_S_MAX = 10**10  # largest lease TTL; equals the servers' limit
@@ -44,6 +46,7 @@ TTL_S_MAX = 10**10  # largest lease TTL; equals the servers' limit
 # Examples for --help and the man page. A command that is not listed is shown without arguments.
 EXAMPLES = {
     "compact": "compact 4711",
+    "setup": "setup etcd_port=2379",
     "switchover": "switchover n2",
     "put": "put lamp on --if-revision 3",
     "get": "get lamp",
@@ -91,6 +94,7 @@ coordination:
   elect         run a command on one machine at a time
 
 the cluster:
+  setup         create the clone with safe settings, or complete it
   status        show the members, and whether a failover would work
   check         print one line for a monitoring system
   doctor        find problems in the cluster's configuration
@@ -119,7 +123,7 @@ exit codes:
   0   success
   1   get: no such key, or none with the prefix; status: there is no primary;
       lock --wait: someone else holds the lock;
-      doctor: there is an outage, or a finding endangers data or failover
+      doctor, setup: there is an outage, or a finding endangers data or failover
   2   wrong usage
   3   no primary answered in time; nothing was changed. doctor: the configuration cannot be read
   4   outcome unknown: the write took effect once, still may, or never will;
@@ -340,6 +344,7 @@ def parser() -> argparse.ArgumentParser:
         help="abort an unfinished restore; takes no file. Keys already loaded from an etcd snapshot are "
         "deleted, and those from a food backup remain",
     )
+    _add_setup_parser(command)
     status = command(
         "status",
         commands.do_status,
@@ -445,6 +450,12 @@ def _list_commands(options: argparse.Namespace) -> int:
     return USAGE
 
 
+def _do_setup(options: argparse.Namespace) -> int:
+    from food.foodctl.setup.command import do_setup  # imported late, because it loads the doctor's modules
+
+    return do_setup(options)
+
+
 def _do_doctor(options: argparse.Namespace) -> int:
     from food.foodctl.doctor.command import do_doctor  # a dozen modules, which other commands need not load
 
@@ -514,6 +525,42 @@ def _add_subcommands(group: argparse.ArgumentParser, group_name: str) -> Callabl
         return subparser
 
     return verb
+
+
+def _add_setup_parser(command: Callable[..., argparse.ArgumentParser]) -> None:
+    setup = command(
+        "setup",
+        _do_setup,
+        "Creates the clone with the settings for production, or adds what an existing one lacks. It shows its plan "
+        "and asks, and refuses a cluster in which the doctor would still find a danger. It applies the whole plan or "
+        f"nothing, waits for up to {SETUP_S:g} s or --timeout until a failover would work, and lists what is left to "
+        "do. Run it as root on a node, also again after an interruption. --id names the resource (default: the only "
+        "one, or food).",
+    )
+    setup.add_argument(
+        "parameters",
+        nargs="*",
+        metavar="NAME=VALUE",
+        help="a resource parameter; an empty value unsets it. Turning etcd_port on also sets etcd_local=group, unless "
+        "you give etcd_local",
+    )
+    setup.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    setup.add_argument("--dry-run", action="store_true", help="only show the plan")
+    setup.add_argument(
+        "--allow-restart", action="store_true", help="with --yes: permit a change that restarts food on all nodes"
+    )
+    setup.add_argument(
+        "--fence-s",
+        type=_duration(FENCE_S_MAX),
+        metavar="SECONDS",
+        help="how long the fence device takes to turn a node off, which determines failover_s and the fencing delay "
+        "of two nodes (default: 3, and 5 until it reports success; with sbd, its msgwait)",
+    )
+    setup.add_argument(
+        "--shorten-delay",
+        action="store_true",
+        help="also lower fencing delays and failover_s if they are longer than the fence device needs",
+    )
 
 
 def _add_coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -> None:

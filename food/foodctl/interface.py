@@ -21,6 +21,7 @@ from food.shared.codec import short_repr
 
 NOT_FOUND, USAGE, UNAVAILABLE, OUTCOME_UNKNOWN, COMPARE, REFUSED, INTERRUPTED = 1, 2, 3, 4, 5, 6, 130
 SWITCHOVER_S = 60.0
+SETUP_S = 300.0  # a restart may have to load the whole store
 RESTART_S = 300.0  # for each wait of `foodctl restart`, in which a node may have to load and fetch the whole store
 STANDARD_STREAM = "-"  # in place of a file or a value
 

@@ -11,7 +11,7 @@ AT_THE_START = {
     "__main__.py": {"main"},
     "gateway/__main__.py": {"main", "check"},
     "foodctl/__main__.py": {"main"},
-    "foodctl/command_line.py": {"_do_doctor", "_do_restart", "_do_switchover"},
+    "foodctl/command_line.py": {"_do_doctor", "_do_restart", "_do_setup", "_do_switchover"},
     "foodctl/coordination.py": {"_run_under_lock"},
     "foodctl/collect.py": {"collect"},
     "foodctl/commands.py": {"_diagnosis", "_warn_of_short_consensus"},

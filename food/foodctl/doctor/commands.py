@@ -10,14 +10,15 @@ operator pastes it now. Otherwise the command is "", and the finding's words say
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from food.foodctl.doctor.cib import Cib, Resource
 
 # pcs reads these from the agent's metadata. Without pcs, the command must spell them out.
-TIMEOUTS_S = {"start": 60, "stop": 30, "promote": 30, "demote": 30}
+TIMEOUTS_S = {"start": 60, "stop": 30, "promote": 30, "demote": 30, "notify": 10, "reload": 20, "reload-agent": 20}
 MONITORS_S = {"Promoted": 10, "Unpromoted": 11}
+XML_ESCAPES = str.maketrans({"&": "&amp;", "<": "&lt;", '"': "&quot;"})
 
 
 def pcs(*arguments: str) -> str:
@@ -38,9 +39,13 @@ def modify(xml: str) -> str:
     return shlex.join(["cibadmin", "--modify", "--xml-text", xml])
 
 
-def _nvset_xml(tag: str, owner: str, name: str, value: str) -> str:
-    """Return the XML of an attribute set of the type `tag` that holds one nvpair."""
-    return f'<{tag} id="{owner}-{tag}"><nvpair id="{owner}-{name}" name="{name}" value="{value}"/></{tag}>'
+def _nvset_xml(tag: str, owner: str, values: Mapping[str, str]) -> str:
+    """Return the XML of an attribute set of the type `tag`."""
+    pairs = (
+        f'<nvpair id="{owner}-{tag}-{name}" name="{name}" value="{value.translate(XML_ESCAPES)}"/>'
+        for name, value in values.items()
+    )
+    return f'<{tag} id="{owner}-{tag}">{"".join(pairs)}</{tag}>'
 
 
 def _change(name: str, value: str) -> tuple[str, ...]:
@@ -112,20 +117,27 @@ class Commands(NamedTuple):
     # Resources
 
     def _monitor(self, resource: str, role: str, interval_s: int) -> str:
-        name, role = f"{resource}-monitor-{interval_s}s", self.cib.role_name(role)
+        name, role = f"{resource}-monitor-interval-{interval_s}s", self.cib.role_name(role)
         return f'<op id="{name}" name="monitor" interval="{interval_s}s" timeout="20s" role="{role}"/>'
 
-    def create_food(self) -> str:
-        if any(self.cib.element(name).get("id") for name in ("food", "food-clone")):  # cibadmin would overwrite it
+    def create_food(self, name: str = "food", parameters: Mapping[str, str] | None = None) -> str:
+        """Return the command that creates the clone. Without pcs, it gives the IDs and operations that pcs would."""
+        clone, parameters = f"{name}-clone", parameters or {}
+        if any(self.cib.element(taken).get("id") for taken in (name, clone)):  # cibadmin would overwrite it
             return ""
-        timed = (f'<op id="food-{op}" name="{op}" interval="0s" timeout="{time}s"/>' for op, time in TIMEOUTS_S.items())
-        operations = "".join([*timed, *(self._monitor("food", *monitor) for monitor in MONITORS_S.items())])
-        clone = (
-            f'<resources><clone id="food-clone">{_nvset_xml("meta_attributes", "food-clone", "promotable", "true")}'
-            f'<primitive id="food" class="ocf" provider="food" type="food"><operations>{operations}</operations>'
-            "</primitive></clone></resources>"
+        timed = (
+            f'<op id="{name}-{op}-interval-0s" name="{op}" interval="0s" timeout="{time}s"/>'
+            for op, time in TIMEOUTS_S.items()
         )
-        return self._pcs_or_plain(("resource", "create", "food", "ocf:food:food", "promotable"), modify(clone))
+        operations = "".join([*timed, *(self._monitor(name, *monitor) for monitor in MONITORS_S.items())])
+        xml = (
+            f'<resources><clone id="{clone}"><primitive id="{name}" class="ocf" provider="food" type="food">'
+            f"{_nvset_xml('instance_attributes', name, parameters) if parameters else ''}"
+            f"<operations>{operations}</operations></primitive>"
+            f"{_nvset_xml('meta_attributes', clone, {'promotable': 'true'})}</clone></resources>"
+        )
+        arguments = ("resource", "create", name, "ocf:food:food", *map("=".join, parameters.items()), "promotable")
+        return self._pcs_or_plain(arguments, modify(xml))
 
     def meta(self, owner: str, name: str, value: str) -> str:
         """Return the command that sets a meta attribute on the resource, group or clone `owner`."""
@@ -192,7 +204,7 @@ class Commands(NamedTuple):
 
     def create_device(self, node: str) -> str:
         """Return a command template, with placeholders in capitals, that creates a fence device for the node."""
-        hosts = _nvset_xml("instance_attributes", "NAME", "pcmk_host_list", node)
+        hosts = _nvset_xml("instance_attributes", "NAME", {"pcmk_host_list": node})
         xml = f'<resources><primitive id="NAME" class="stonith" type="AGENT">{hosts}</primitive></resources>'
         option = crm_resource("NAME", *_change("OPTION", "VALUE"))
         arguments = ("stonith", "create", "NAME", "AGENT", f"pcmk_host_list={node}", "OPTIONS")

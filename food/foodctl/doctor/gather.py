@@ -59,7 +59,12 @@ def gather_facts(resource: str | None, timeout_s: float | None = None) -> Facts:
         time.sleep(POLL_S)
         facts = _read_with_daemons(resource, timeout_s or DAEMONS_S)
     foods = [food._replace(hidden_failures=hidden_failures(facts.cib, food.resource)) for food in facts.foods]
-    facts = scheduler.add_forecast(dataclasses.replace(facts, foods=foods))
+    return add_surroundings(dataclasses.replace(facts, foods=foods))
+
+
+def add_surroundings(facts: Facts) -> Facts:
+    """Add the facts that come from the scheduler, the fencer, the quorum device, sbd and this node's system."""
+    facts = scheduler.add_forecast(facts)
     votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
     facts = dataclasses.replace(facts, host_findings=[*examine_host(facts)], sbd=read_sbd_timeouts(facts.cib))
     with suppress(UnreadableFile):
@@ -77,7 +82,7 @@ def examine_host(facts: Facts) -> Iterator[Finding]:
 
 
 def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:
-    facts = _read_cluster_or_explain()
+    facts = read_cluster_or_explain()
     known = food_resources(facts.cib)
     chosen = [one for one in known if resource is None or resource in one.family]
     if resource is not None and not chosen:
@@ -87,11 +92,12 @@ def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:
         )
     foods = [ask_daemons(one, timeout_s) for one in chosen]
     if any(food.outage_reason for food in foods):  # those queries took seconds, in which Pacemaker may have acted
-        facts = _read_cluster_or_explain()
+        facts = read_cluster_or_explain()
     return dataclasses.replace(facts, foods=foods)
 
 
-def _read_cluster_or_explain() -> Facts:
+def read_cluster_or_explain() -> Facts:
+    """Call `read_cluster`, and add a remedy to its error."""
     try:
         return read_cluster()
     except (Unavailable, ElementTree.ParseError) as error:

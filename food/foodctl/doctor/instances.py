@@ -76,6 +76,12 @@ def exit_reason(cib: Cib, resource: Resource, node: str) -> str:
     return next(filter(None, (one.get("exit-reason") for one in reversed(_operations(cib, resource, node)))), "")
 
 
+def restarting_parameters(cib: Cib, resource: Resource) -> set[str]:
+    """Return the parameters that the running instances cannot reload, according to the agents that started them."""
+    operations = (one for node in cib.names.values() for one in _operations(cib, resource, node))
+    return {name for one in operations for name in one.get("op-force-restart", "").split()}
+
+
 def _node_state(cib: Cib, node: str) -> Element:
     states = (one for one in cib.root.iterfind("status/node_state") if one.get("uname") == node)
     return next(states, Element("node_state"))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterator
+from itertools import permutations
 
 from food.foodctl.doctor import fencing, instances, sbd_quorum
 from food.foodctl.doctor.cib import Cib, Resource, is_false, score, seconds
@@ -88,12 +89,11 @@ def _race(facts: Facts) -> Iterator[Finding]:
 
     Both nodes keep quorum in a partition, so one must wait before it fences the other.
     """
-    first = [_first_level(facts, node) for node in facts.nodes]
+    first = [first_level(facts, node) for node in facts.nodes]
     if not all(first) or not facts.foods:
         return
-    one, other = (delay_range_s(level, node) for level, node in zip(first, facts.nodes, strict=True))
-    lead_s = max(one[1] - other[0], other[1] - one[0])  # by how much the devices' own delays can favor a node
-    priority_s, weights = _priority_delay_s(facts.cib), _weights(facts.cib)
+    lead_s = greatest_lead_s([delay_range_s(level, node) for level, node in zip(first, facts.nodes, strict=True)])
+    priority_s, weights = priority_delay_s(facts.cib), _weights(facts.cib)
     if facts.forecast and not any(facts.forecast.outages.values()):
         waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
     else:  # food does not run as it should, so its priority says nothing yet
@@ -126,7 +126,7 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
     """Yield a finding if the fencing of a lost node, and so the failover, can be delayed by more than DELAY_S_MAX."""
     if not facts.foods or len(facts.nodes) < 2 or is_false(facts.cib.option("stonith-enabled")):
         return
-    first = [_first_level(facts, node) for node in facts.nodes]
+    first = [first_level(facts, node) for node in facts.nodes]
     priority_s = possible_priority_delay_s(facts)
     delay_s = priority_s + max(delay_range_s(level, node)[1] for level, node in zip(first, facts.nodes, strict=True))
     if delay_s <= DELAY_S_MAX or not all(first):
@@ -142,12 +142,12 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
     else:
         remedy = "Remove the delays, because quorum decides which nodes may fence"
         commands = [facts.commands.option(PRIORITY_DELAY, "")] if priority_s else []
-        commands += _device_delay_commands(facts, first)
+        commands += device_delay_commands(facts, first)
     text = f"fencing can be delayed by {delay_s:g} s, and the loss of a node stops writes for that much longer"
     yield Finding(WARNING, "long-fencing-delay", text, remedy, join_commands(*commands))
 
 
-def _first_level(facts: Facts, node: str) -> list[Resource]:
+def first_level(facts: Facts, node: str) -> list[Resource]:
     """Return the node's first usable level that needs no kernel crash (fence_kdump), or else its first one, or []."""
     return min(fencing.usable(facts, node), key=fencing.requires_kernel_crash, default=[])
 
@@ -157,10 +157,10 @@ def possible_priority_delay_s(facts: Facts) -> int:
 
     Pacemaker drops it if more than half of the nodes remain.
     """
-    return _priority_delay_s(facts.cib) if len(facts.nodes) == 2 and _weights(facts.cib) else 0
+    return priority_delay_s(facts.cib) if len(facts.nodes) == 2 and _weights(facts.cib) else 0
 
 
-def _priority_delay_s(cib: Cib) -> int:
+def priority_delay_s(cib: Cib) -> int:
     return int(seconds(cib.option(PRIORITY_DELAY)))  # Pacemaker rounds it down
 
 
@@ -197,13 +197,26 @@ def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], prior
         commands.append(facts.commands.option(PRIORITY_DELAY, f"{PRIORITY_DELAY_S}s"))
     if not score(food.option("priority")):
         commands.append(facts.commands.meta(food.id, "priority", "1"))
-    # Before 3.0.2, a delay for "db" would also apply to "db2", and break no tie.
-    winner = 1 if facts.nodes[1].lower().startswith(facts.nodes[0].lower()) else 0
-    tie = {first[winner][0].id: f"{facts.nodes[winner]}:{TIE_DELAY_S}s"}
-    return join_commands(*commands, *_device_delay_commands(facts, first, tie))
+    winner = tie_winner(facts)
+    tie = {first[facts.nodes.index(winner)][0].id: f"{winner}:{TIE_DELAY_S}s"}
+    return join_commands(*commands, *device_delay_commands(facts, first, tie))
 
 
-def _device_delay_commands(facts: Facts, levels: list[list[Resource]], base: dict[str, str] | None = None) -> list[str]:
+def tie_winner(facts: Facts) -> str:
+    """Return the one of two nodes that should win a fence race if their priorities are equal.
+
+    Before Pacemaker 3.0.2, a delay for "db" would also apply to "db2", and break no tie.
+    """
+    first, second = facts.nodes
+    return second if second.lower().startswith(first.lower()) else first
+
+
+def greatest_lead_s(ranges: list[tuple[float, float]]) -> float:
+    """Return by how much the fence devices' own delays can favor a node, given each node's `delay_range_s`."""
+    return max((one[1] - other[0] for one, other in permutations(ranges, 2)), default=0)
+
+
+def device_delay_commands(facts: Facts, levels: list[list[Resource]], base: dict[str, str] | None = None) -> list[str]:
     """Return the commands that remove the devices' own delays, and set the `pcmk_delay_base` given by device ID."""
     commands = []
     for device in {device.id: device for level in levels for device in level}.values():

@@ -1,0 +1,128 @@
+"""The command `foodctl setup`: plan, ask, commit, wait, and report."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from contextlib import suppress
+from typing import Any
+
+from food.client.errors import FoodError, Refused, Unavailable
+from food.client.text import escape_line
+from food.foodctl.confirmation import confirm
+from food.foodctl.doctor import gather
+from food.foodctl.doctor.checks import run_checks
+from food.foodctl.doctor.command import ENDANGERED
+from food.foodctl.doctor.failover_time import failover_s_in_effect
+from food.foodctl.doctor.finding import DANGER
+from food.foodctl.interface import (
+    OUTCOME_UNKNOWN,
+    REFUSED,
+    SETUP_S,
+    UNAVAILABLE,
+    print_result,
+    report_error,
+)
+from food.foodctl.messages import warn
+from food.foodctl.setup import refusals, report
+from food.foodctl.setup.draft import Draft, scratch_directory
+from food.foodctl.setup.plan import Change, Plan
+from food.foodctl.setup.planner import Planner
+from food.foodctl.setup.readiness import Readiness
+from food.foodctl.setup.request import Request, choose_name, parse_parameters, read_declarations
+
+PLANS_MAX = 5  # a new one is made if the configuration changes first. food itself changes it once per node
+
+
+def do_setup(options: argparse.Namespace) -> int:
+    if options.endpoints or options.key_file:
+        raise ValueError("setup uses this machine's Pacemaker: run it on a node, without --endpoints and --key-file")
+    if os.geteuid() != 0:
+        raise Refused("only root can configure the cluster: run `sudo foodctl setup` on a node")
+    with scratch_directory() as directory:
+        try:
+            plan = _plan_and_commit(options, directory)
+        except refusals.Unsafe as error:
+            for finding in error.findings if options.output == "text" else ():
+                warn(finding.line())
+            findings = [finding._asdict() for finding in error.findings]
+            return report_error(options, str(error), REFUSED, changed=False, findings=findings)
+        changed = bool(plan.changes) and not options.dry_run
+        food = plan.facts.foods[0]
+        fields = {
+            "resource": food.resource.id,
+            "changed": changed,
+            "changes": [change._asdict() for change in plan.changes],
+            "notes": plan.notes,
+            "failover_s": failover_s_in_effect(food) or None,
+        }
+        if options.dry_run:
+            print_result(options, "Nothing was changed, because of --dry-run.", fields)
+            return 0
+        try:
+            return _wait_and_report(options, plan, directory, fields)
+        except (FoodError, OSError, ValueError) as error:  # from now on, no other exit code may claim "unchanged"
+            so_far = "The plan was applied" if changed else "Nothing was changed"
+            text = f"{error}. {so_far}; run this command again to go on waiting"
+            return report_error(options, text, OUTCOME_UNKNOWN if changed else UNAVAILABLE, **fields)
+
+
+def _plan_and_commit(options: argparse.Namespace, directory: str) -> Plan:
+    """Show the plan and, unless this is a dry run, ask and apply it. Plan again if the configuration changes first."""
+    declared = read_declarations()
+    parameters = parse_parameters(options.parameters, declared)
+    confirmed: list[Change] | None = None
+    for _ in range(PLANS_MAX):
+        facts = gather.read_cluster_or_explain()
+        name = choose_name(facts.cib, options.id)
+        refusals.check_quorum(facts)
+        draft = Draft(facts.cib, directory)
+        request = Request(name, parameters, declared, options.fence_s, options.shorten_delay)
+        plan = Planner(facts, request, draft).make_plan()
+        if plan.changes != confirmed:
+            if confirmed:
+                warn("the cluster's configuration has changed meanwhile, so the plan has changed, too")
+            _show(options, report.plan_lines(plan))
+            if options.dry_run or not plan.changes:
+                return plan
+            _ask(options, plan)
+            confirmed = plan.changes
+        if draft.commit():
+            return plan
+    raise Unavailable(
+        "nothing was changed: someone else keeps changing the configuration. Run this command again later"
+    )
+
+
+def _ask(options: argparse.Namespace, plan: Plan) -> None:
+    restart = "restarts food on all nodes at once, and with it the resources that depend on food"
+    if plan.restarts and options.yes and not options.allow_restart:
+        raise Refused(f"nothing was changed: the plan {restart}. Add --allow-restart to permit that")
+    confirm(options, f"The plan {restart}. Apply it?" if plan.restarts else "Apply the plan?")
+
+
+def _wait_and_report(options: argparse.Namespace, plan: Plan, directory: str, fields: dict[str, Any]) -> int:
+    food = plan.facts.foods[0]
+    if plan.changes:
+        _show(options, ["The plan is applied. Waiting until a failover would work."])
+    health = Readiness(food, directory).wait(options.timeout or SETUP_S)
+    facts = gather.gather_facts(food.resource.id)
+    findings, steps = run_checks(facts), list(report.remaining_steps(facts))
+    is_safe = all(finding.level != DANGER for finding in findings)
+    primary = health.status.primary if health.status else None
+    state = f"{health.text}." + " Failover: ready." * bool(primary and primary.failover_ready)
+    left = [*(finding.line() for finding in findings), *(text for _, text in steps)]
+    fields = fields | {
+        "safe": is_safe,
+        "findings": [finding._asdict() for finding in findings],
+        "steps": [{"name": name, "text": text} for name, text in steps],
+    }
+    print_result(options, [state, *["Left for you:"] * bool(left), *(f"  - {line}" for line in left)], fields)
+    return 0 if is_safe else ENDANGERED
+
+
+def _show(options: argparse.Namespace, lines: list[str]) -> None:
+    """Print lines before the result. With -w json, they go to standard error, where the question is asked."""
+    with suppress(OSError):
+        print("\n".join(map(escape_line, lines)), file=sys.stderr if options.output == "json" else None, flush=True)

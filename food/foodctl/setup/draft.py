@@ -1,0 +1,107 @@
+"""A private copy of the CIB on which `foodctl setup` runs its commands, and the atomic commit of the result."""
+
+from __future__ import annotations
+
+import glob
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from xml.etree import ElementTree
+from xml.etree.ElementTree import Element, SubElement
+
+from food.client.errors import OutcomeUnknown, Refused, Unavailable
+from food.foodctl.doctor import cli
+from food.foodctl.doctor.cib import Cib
+from food.foodctl.doctor.gather import read_cib
+
+SCRATCH_PREFIX = "/run/foodctl-setup-"  # followed by the process ID
+CRM_EX_OLD = 103  # the patch was made for an older version of the CIB
+FILES_DIFFER = 1  # crm_diff's exit code
+PATCH_ATTEMPTS_MAX = 50  # each fails only if the status section changes between two calls of cibadmin
+
+
+@contextmanager
+def scratch_directory() -> Iterator[str]:
+    """Provide a private directory for all temporary files of this process, and remove those of killed runs.
+
+    The files are copies of the CIB, which has the fence devices' passwords.
+    """
+    own = f"{SCRATCH_PREFIX}{os.getpid()}"
+    for path in glob.glob(f"{glob.escape(SCRATCH_PREFIX)}[0-9]*"):
+        if path == own or not os.path.exists(f"/proc/{path.removeprefix(SCRATCH_PREFIX)}"):
+            shutil.rmtree(path, ignore_errors=True)
+    os.mkdir(own, 0o700)
+    previous, tempfile.tempdir = tempfile.tempdir, own  # for the doctor's simulations
+    try:
+        yield own
+    finally:
+        tempfile.tempdir = previous
+        shutil.rmtree(own, ignore_errors=True)
+
+
+class Draft:
+    """A copy of the CIB `base` in `directory`. `cib` is its current content."""
+
+    def __init__(self, base: Cib, directory: str) -> None:
+        self.cib = self._base = base
+        self._directory = directory
+        self._path = self._write("draft", base.root)
+
+    def run(self, command: str) -> None:
+        """Run a shell command on the copy. It may use only Pacemaker's own tools, because pcs ignores CIB_file."""
+        try:
+            cli.run("sh", "-c", command, CIB_file=self._path)
+        except cli.CliFailed as error:
+            reason = str(error).removeprefix("sh: ")
+            raise Refused(f"nothing was changed: Pacemaker does not accept `{command}`: {reason}") from None
+        self.cib = Cib(ElementTree.parse(self._path).getroot())
+
+    def commit(self) -> bool:
+        """Apply the differences to the cluster as one patch. Return False if its configuration has changed meanwhile.
+
+        Pacemaker applies a patch only to the version that it names. Raises OutcomeUnknown if it may have been applied.
+        """
+        old, new = (
+            self._write(name, self._configuration(cib)) for name, cib in (("old", self._base), ("new", self.cib))
+        )
+        changes = ElementTree.fromstring(
+            cli.run("crm_diff", "--no-version", "--original", old, "--new", new, accepted=(FILES_DIFFER,))
+        ).findall("change")
+        for _ in range(PATCH_ATTEMPTS_MAX):
+            live = read_cib().root
+            if any(live.get(name) != self._base.root.get(name) for name in ("admin_epoch", "epoch")):
+                return False
+            try:
+                cli.run("cibadmin", "--patch", "--xml-file", self._write("patch", _patch(live, changes)))
+                return True
+            except Unavailable as error:
+                if not isinstance(error, cli.CliFailed) or error.status != CRM_EX_OLD:
+                    raise OutcomeUnknown(f"{error}; the plan may have been applied: run the command again") from None
+        raise Unavailable("nothing was changed: the cluster's status changes all the time. Run the command again later")
+
+    def _configuration(self, cib: Cib) -> Element:
+        """Return the CIB without its status, and with the base's root attributes, which every write updates."""
+        root = Element("cib", self._base.root.attrib)
+        root.extend(cib.root.iterfind("configuration"))
+        return root
+
+    def _write(self, name: str, root: Element) -> str:
+        path = f"{self._directory}/{name}.xml"
+        ElementTree.ElementTree(root).write(path, "utf-8")
+        return path
+
+
+def _patch(live: Element, changes: list[Element]) -> Element:
+    """Return a patch that applies only to this version of the CIB.
+
+    The version includes `num_updates`, which counts the changes of the status: newer Pacemakers need all three numbers.
+    """
+    source = {name: live.get(name, "0") for name in ("admin_epoch", "epoch", "num_updates")}
+    patch = Element("diff", format="2")
+    version = SubElement(patch, "version")
+    SubElement(version, "source", source)
+    SubElement(version, "target", source | {"epoch": str(int(source["epoch"]) + 1), "num_updates": "0"})
+    patch.extend(changes)
+    return patch

@@ -1,0 +1,101 @@
+"""The changes that a cluster needs, apart from the fencing delay. Each function yields none once they are applied."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import NamedTuple
+
+from food.client.defaults import default_timeout_s, default_ttl_s
+from food.foodctl.doctor import failover_time, instances, locations
+from food.foodctl.doctor.checks import run_checks
+from food.foodctl.doctor.cib import seconds
+from food.foodctl.doctor.commands import Commands
+from food.foodctl.doctor.facts import Facts
+from food.foodctl.doctor.pause import NoEstimate
+from food.foodctl.doctor.pause_model import UPDATES_PENDING_S
+from food.foodctl.setup.request import Request
+
+# The doctor's findings whose remedies only add something that food's clone lacks.
+COMPLETIONS = {
+    "no-monitor": "Monitor {} in each role",
+    "remote-nodes": "Keep {} off remote and guest nodes, where it cannot run",
+}
+
+
+class Change(NamedTuple):
+    text: str
+    command: str  # for a shell; empty if no command can make the change
+    whole_cluster: bool = False  # it also affects resources other than food
+    restarts: bool = False  # Pacemaker will restart food on all nodes at once
+
+
+class Plan(NamedTuple):
+    facts: Facts  # the cluster after the changes; its only food resource is the requested one
+    changes: list[Change]
+    notes: list[str]  # what the operator should know about the settings that result
+
+    @property
+    def restarts(self) -> bool:
+        return any(change.restarts for change in self.changes)
+
+
+def clone(facts: Facts, request: Request, parameters: Mapping[str, str]) -> Iterator[Change]:
+    """Yield the creation of the clone with these parameters, or else the change of its parameters."""
+    if not facts.foods:
+        yield Change(f"Create the clone {request.name}-clone", facts.commands.create_food(request.name, parameters))
+    elif parameters:
+        resource = facts.foods[0].resource
+        fixed = instances.restarting_parameters(facts.cib, resource)
+        restarts = any(name in fixed or not request.declared[name].reloadable for name in parameters)
+        text = f"Change {', '.join(parameters)} of {resource.id}"
+        yield Change(text, facts.commands.parameters(resource, **parameters), restarts=restarts)
+
+
+def completions(facts: Facts, request: Request) -> Iterator[Change]:
+    for finding in run_checks(facts):
+        if finding.name in COMPLETIONS and finding.command:
+            yield Change(COMPLETIONS[finding.name].format(request.name), finding.command)
+
+
+def transition_delay(facts: Facts, request: Request) -> Iterator[Change]:
+    if seconds(facts.cib.option("transition-delay")) < UPDATES_PENDING_S:
+        value = f"{UPDATES_PENDING_S * 1000:.0f}ms"
+        command = Commands(facts.cib, has_pcs=False).option("transition-delay", value)  # pcs refuses milliseconds
+        text = f"Delay every recovery by {value}, which saves about 1 s after the loss of a node"
+        yield Change(text, command, whole_cluster=True)
+
+
+def failover_s(facts: Facts, request: Request) -> Iterator[Change]:
+    """Yield a change that raises failover_s to the recommended value. Only --shorten-delay lowers it."""
+    food = facts.foods[0]
+    if "failover_s" in request.parameters or locations.size(facts, food) < 2:
+        return
+    with suppress(NoEstimate):  # `failover_notes` says why
+        current, needed = failover_time.failover_s_in_effect(food), _recommended_s(facts, request)
+        if current < needed or (current > needed and request.shorten_delay):
+            command = facts.commands.parameters(food.resource, failover_s=str(needed))
+            if command:  # otherwise the doctor's finding remains
+                yield Change(f"Tell clients that a failover can take {needed} s", command)
+
+
+def failover_notes(facts: Facts, request: Request) -> Iterator[str]:
+    """Yield the clients' defaults that result from failover_s, or why it has no value."""
+    food = facts.foods[0]
+    if locations.size(facts, food) < 2:
+        yield f"{request.name} has only one member, so there is no failover, and each write is on one disk."
+    elif value := failover_time.failover_s_in_effect(food):
+        yield (
+            f"With failover_s={value}, clients default to a timeout of {default_timeout_s(value):g} s, and to a TTL "
+            f"of {default_ttl_s(value):g} s for locks."
+        )
+    else:
+        try:
+            _recommended_s(facts, request)
+        except NoEstimate as error:
+            yield f"failover_s cannot be derived, because {error}. Give it yourself, as failover_s=SECONDS."
+
+
+def _recommended_s(facts: Facts, request: Request) -> int:
+    device_s = request.fence_s or failover_time.FENCE_DEVICE_S
+    return failover_time.recommended_failover_s(facts, facts.foods[0], device_s)

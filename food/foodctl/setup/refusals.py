@@ -1,0 +1,47 @@
+"""The reasons for which `foodctl setup` leaves a cluster as it is."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from food.client.errors import Refused, Unavailable
+from food.conditions.catalog import Code
+from food.foodctl.doctor import causes, instances, locations
+from food.foodctl.doctor.checks import run_checks
+from food.foodctl.doctor.facts import Facts
+from food.foodctl.doctor.finding import DANGER, Finding
+from food.foodctl.setup.plan import Plan
+
+
+class Unsafe(Refused):
+    """The doctor would find these dangers even after the plan's changes."""
+
+    def __init__(self, findings: Sequence[Finding]) -> None:
+        names = ", ".join(dict.fromkeys(finding.name for finding in findings))
+        super().__init__(f"nothing was changed: fix {names}, and run this command again")
+        self.findings = findings
+
+
+def check_quorum(facts: Facts) -> None:
+    """Raise Unavailable without a DC or without quorum: this node's CIB may then not be the one that prevails."""
+    if cause := causes.no_quorum(facts) if instances.has_dc(facts.cib) else Code.PACEMAKER_STARTING():
+        raise Unavailable(f"nothing was changed: {cause}. Then run this command again")
+
+
+def check_plan(plan: Plan, *, creates: bool) -> None:
+    """Raise Refused unless the plan leads to a safe cluster, on which food can start."""
+    facts, food = plan.facts, plan.facts.foods[0]
+    hosts = locations.hosts(facts, food.resource)
+    if creates and hosts != facts.nodes:
+        raise Refused(
+            f"nothing was changed: symmetric-cluster=false or a constraint would keep {food.resource.id} off some "
+            "nodes. Create the clone and its constraints yourself (handbook/guides/create-clone.md), and then run "
+            "this command"
+        )
+    if dangers := [finding for finding in run_checks(facts) if finding.level == DANGER]:
+        raise Unsafe(dangers)
+    if creates or plan.restarts:
+        found = (cause for node in food.members or hosts for cause in causes.of_node(facts, food.resource, node))
+        if absent := [str(cause) for cause in found if cause.code is not Code.INSTANCE_STOPPED]:
+            start = "the first start" if creates else "a restart"
+            raise Refused(f"nothing was changed: {start} of {food.resource.id} needs every node: {'; '.join(absent)}")

@@ -1,0 +1,43 @@
+"""The texts of `foodctl setup`: the plan, and what is left for a person afterwards."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterator
+
+from food.foodctl.doctor.facts import Facts
+from food.foodctl.doctor.gather import parameters_of
+from food.foodctl.setup.plan import Plan
+from food.shared.backup_status import BACKUP_STATUS_FILE
+
+ENABLED_TIMER = "/etc/systemd/system/timers.target.wants/food-backup@{}.timer"
+
+
+def plan_lines(plan: Plan) -> list[str]:
+    name, nodes = plan.facts.foods[0].resource.id, ", ".join(plan.facts.nodes)
+    lines = [f"Plan for {name} on {nodes}:" if plan.changes else f"{name} on {nodes} needs no change."]
+    for number, change in enumerate(plan.changes, 1):
+        marks = " [whole cluster]" * change.whole_cluster + " [restarts food on all nodes]" * change.restarts
+        lines += [f"{number:3}. {change.text}.{marks}", f"     {change.command}"]
+    return lines + plan.notes
+
+
+def remaining_steps(facts: Facts) -> Iterator[tuple[str, str]]:
+    """Yield the name and the text of each step that this command can neither take nor verify."""
+    resource = facts.foods[0].resource
+    name, others = resource.id, [node for node in facts.nodes if node != facts.local]
+    if others:
+        text = f"On {', '.join(others)}, check the settings that cannot be seen from here, such as a firewall's"
+        yield "other-nodes", f"{text}: foodctl doctor"
+    parameters = parameters_of(resource)
+    if "etcd_port" in parameters and parameters.get("etcd_local", "").lower() == "group":
+        yield "etcd-group", "On every node, let the users of etcd's clients in: usermod --append --groups food USER"
+    if others:
+        fence = "pcs stonith fence NODE" if facts.has_pcs else "stonith_admin --reboot NODE"
+        text = "Test the fencing of each node from another one, and see that it really goes off"
+        yield "fencing-test", f"{text}. Before the next one, wait until `foodctl check` prints OK: {fence}"
+    if not any(os.path.lexists(path.format(name)) for path in (ENABLED_TIMER, BACKUP_STATUS_FILE)):
+        unit = shlex.quote(f"food-backup@{name}")
+        command = f"mkdir -p /var/backups/food && systemctl start {unit} && systemctl enable --now {unit}.timer"
+        yield "backups", f"Schedule backups, unless another node makes them (handbook/guides/backup.md): {command}"

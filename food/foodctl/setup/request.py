@@ -1,0 +1,124 @@
+"""What the operator asks of `foodctl setup`, and its validation by the installed resource agent."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+from xml.etree import ElementTree
+
+from food.client.endpoints import DEFAULT_RESOURCE
+from food.client.errors import Refused, Unavailable
+from food.foodctl.doctor import cli
+from food.foodctl.doctor.cib import Cib, Resource, is_true
+from food.foodctl.doctor.facts import food_resources
+from food.foodctl.doctor.gather import parameters_of
+from food.foodctl.endpoints import PORT_DEFAULT
+from food.foodctl.parameters import in_effect, is_external
+
+AGENT = "/usr/lib/ocf/resource.d/food/food"
+VALID_ID = re.compile(r"[A-Za-z_][\w.-]*", re.ASCII)  # as pcs accepts them
+
+
+class Declaration(NamedTuple):
+    """A resource parameter, as the agent's metadata describes it."""
+
+    default: str
+    reloadable: bool
+
+
+class Request(NamedTuple):
+    name: str  # the ID of the resource, which may not exist yet
+    parameters: Mapping[str, str]  # an empty value unsets the parameter
+    declared: Mapping[str, Declaration]
+    fence_s: float | None = None  # how long the fence device takes; None if the operator did not say
+    shorten_delay: bool = False
+
+
+def read_declarations() -> dict[str, Declaration]:
+    try:
+        metadata = ElementTree.fromstring(cli.run(AGENT, "meta-data"))
+    except (Unavailable, ElementTree.ParseError) as error:
+        raise Refused(f"food's resource agent cannot be run ({error}): install food on every node first") from None
+    return {
+        one.get("name", ""): Declaration(one.findall("content")[0].get("default", ""), is_true(one.get("reloadable")))
+        for one in metadata.iter("parameter")
+    }
+
+
+def parse_parameters(arguments: Sequence[str], declared: Mapping[str, Declaration]) -> dict[str, str]:
+    """Parse arguments of the form NAME=VALUE. Raise ValueError for an unknown or repeated name."""
+    parameters: dict[str, str] = {}
+    for argument in arguments:
+        name, equals, value = argument.partition("=")
+        if not equals or not value.isprintable():
+            raise ValueError(f"{argument!r}: expected NAME=VALUE without control characters, such as etcd_port=2379")
+        if name not in declared:
+            similar = difflib.get_close_matches(name, declared, n=1)
+            remedy = f"did you mean {similar[0]}?" if similar else f"use one of {', '.join(declared)}"
+            raise ValueError(f"{name!r} is not a parameter of food: {remedy}")
+        if name in parameters:
+            raise ValueError(f"{name} is given twice: give each parameter once")
+        parameters[name] = value.strip()
+    return parameters
+
+
+def choose_name(cib: Cib, given: str | None) -> str:
+    """Return the ID of the food resource to complete or to create. `given` is the value of --id."""
+    existing = [one.id for one in food_resources(cib) if given is None or given in one.family]
+    if len(existing) > 1:
+        raise ValueError(f"choose one food resource with --id; the cluster has {', '.join(existing)}")
+    if existing:
+        return existing[0]
+    name = DEFAULT_RESOURCE if given is None else given
+    if not VALID_ID.fullmatch(name):
+        raise ValueError(f"--id is {name!r}: must begin with a letter, and have only letters, digits, _, . and -")
+    for taken in (name, f"{name}-clone"):
+        if cib.element(taken).get("id"):
+            raise ValueError(f"the ID {taken} is in use, and not by a food resource: choose another name with --id")
+    return name
+
+
+def differences(request: Request, existing: Resource | None) -> dict[str, str]:
+    """Return the parameters to set, which include etcd_local=group if they turn the etcd port on."""
+    current, effective = (existing.parameters, parameters_of(existing)) if existing else ({}, {})
+    changed = {
+        name: value
+        for name, value in request.parameters.items()
+        # Spelling out a default would restart food for nothing.
+        if value != current.get(name, "")
+        and not (existing and name not in effective and value == request.declared[name].default)
+    }
+    after = current | changed
+    if "etcd_port" not in effective and "etcd_local" not in request.parameters and not is_external(after):
+        with suppress(ValueError):  # `validate` reports it
+            if in_effect(request.name, after).keys() & {"etcd_port", "etcd_local"} == {"etcd_port"}:
+                changed["etcd_local"] = "group"
+    return changed
+
+
+def validate(cib: Cib, resource: Resource) -> None:
+    """Raise ValueError unless the resource could start on this node, beside the cluster's other food resources."""
+    variables = [f"OCF_RESKEY_{name}={value}" for name, value in resource.parameters.items()]
+    variables += [f"OCF_RESOURCE_INSTANCE={resource.id}", "OCF_EXIT_REASON_PREFIX=food: "]
+    try:
+        cli.run("env", *variables, AGENT, "validate-all")
+    except cli.CliFailed as error:
+        raise ValueError(str(error).removeprefix("env: food: ")) from None
+    own = _claims(resource)
+    for other in food_resources(cib):
+        if other.id != resource.id and (shared := sorted(own.keys() & _claims(other).keys())):
+            name = own[shared[0]]
+            raise ValueError(f"{resource.id} and {other.id} would both use {shared[0]}: give another {name}")
+
+
+def _claims(resource: Resource) -> dict[str, str]:
+    """Return the ports and the directory that the resource needs for itself, each with the parameter that sets it."""
+    values = {"port": PORT_DEFAULT, "data_dir": f"/var/lib/food/{resource.id}"} | parameters_of(resource)
+    claims = {values["data_dir"].rstrip("/"): "data_dir"}
+    for name, count in (("port", 3), ("etcd_port", 1), ("metrics_port", 1)):
+        if values.get(name, "").isdecimal():
+            claims |= {f"TCP port {int(values[name]) + offset}": name for offset in range(count)}
+    return claims

@@ -1,0 +1,221 @@
+"""`foodctl setup` on real Pacemaker: on new clusters, killed, under a failover, and on existing clones."""
+
+import contextlib
+import subprocess
+
+import pytest
+from cluster import doctor, recipes
+from cluster.operations import AGENT, RESOURCE, WAIT_S, Cluster, assert_clean, new_cluster
+from cluster.page_reader import PROMPT, code_blocks, general
+from cluster.pairs import victim_and_survivor, wait_served
+from cluster.upgrading import install
+from lab import Lab
+from lab.cluster import ENVIRONMENT
+from lab.initial_files import DEFAULT_TOKEN_MS
+from support.marks import only_long, only_release
+from support.older_versions import checkout
+from support.paths import ROOT
+
+from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, SETUP_S, UNAVAILABLE, USAGE
+
+pytestmark = pytest.mark.cluster
+
+RELEASE = "6d3fd85a"
+COMMAND_S = SETUP_S + WAIT_S
+SHELLS = {"pcs": ["crm"], "crmsh": ["pcs"], "neither": ["pcs", "crm"]}  # the programs to remove
+# Stands in for one of Pacemaker's tools. It kills foodctl at a call that matches $KILL_AT, and then runs the tool.
+KILLING_TOOL = """#!/bin/sh
+case "${0##*/} $*" in $KILL_AT) kill -KILL $FOODCTL_PID ;; esac
+exec /usr/sbin/${0##*/} "$@"
+"""
+TOOLS = "cibadmin crm_attribute crm_diff crm_resource crm_simulate attrd_updater"
+BEFORE_COMMIT = ("cibadmin --modify*", "crm_simulate*--node-fail*", "crm_attribute*transition-delay*", "crm_diff*")
+AFTER_COMMIT = ("crm_simulate --live-check*", "attrd_updater*")
+COMMIT = "cibadmin --patch*"
+
+
+def setup(cluster, *words, code=0, node="n1"):
+    result = cluster.foodctl("--output=json", "setup", "--yes", *words, node=node, code=code, timeout_s=COMMAND_S)
+    print(result.err, result.out)
+    return result.json()
+
+
+def configuration(cluster):
+    """Return the configuration without the nodes' section, in which food keeps its default scores."""
+    return [
+        cluster.operator("cibadmin", "--query", "--scope", one) for one in ("crm_config", "resources", "constraints")
+    ]
+
+
+def assert_ready(cluster):
+    """Assert, without any wait, that the check and the doctor pass, and that a second run has nothing to do."""
+    cluster.foodctl("--id", cluster.resource, "check", code=0)
+    report = doctor.report(cluster, "--id", cluster.resource, node=cluster.hosts[-1])
+    assert report.findings == report.unset == []
+    before = configuration(cluster)
+    again = setup(cluster, "--id", cluster.resource, node=cluster.hosts[-1])
+    assert (again["changed"], again["changes"], again["findings"]) == (False, [], [])
+    assert configuration(cluster) == before
+
+
+def kill_setup(cluster, at, *words, node="n1"):
+    script = "mkdir -p /run/tools; cat >/run/tools/tool; chmod +x /run/tools/tool"
+    cluster.sh(node, f"{script}; for tool in {TOOLS}; do ln -sf tool /run/tools/$tool; done", input=KILLING_TOOL)
+    env = {"KILL_AT": at, "PATH": f"/run/tools:{ENVIRONMENT['PATH']}"}
+    argv = ["sh", "-c", """sh -c 'FOODCTL_PID=$$ exec foodctl setup --yes "$@"' - "$@"; echo $?""", "-", *words]
+    assert cluster.lab.run(node, argv, env=env, timeout_s=COMMAND_S).stdout.endswith("137\n"), at
+    cluster.wait(lambda: not cluster.lab.pids_of(node, "foodctl-setup-"), "the end of the orphaned tool")
+
+
+def test_an_existing_clone_is_completed_without_a_restart(settled):
+    before = recipes.undisturbed(settled)
+    assert "many" in setup(settled, "port=many", code=USAGE)["error"]
+    try:
+        result = setup(settled)
+        assert (result["changed"], result["safe"], result["findings"]) == (True, True, [])
+        assert [step["name"] for step in result["steps"]] == ["other-nodes", "fencing-test", "backups"]
+        assert settled.status("n3")["failover_s"] == result["failover_s"]
+        assert recipes.undisturbed(settled) == before
+    finally:
+        settled.set_property("transition-delay", None)
+        settled.lab.run("n1", ["crm_resource", "--resource", RESOURCE, "--delete-parameter=failover_s"], check=False)
+
+
+@pytest.mark.parametrize(
+    "nodes, shell",
+    [
+        pytest.param(nodes, shell, marks=only_long if (nodes, shell) == (3, "neither") else only_release)
+        for nodes in (2, 3)
+        for shell in SHELLS
+    ],
+)
+def test_one_command_sets_up_a_new_cluster(tmp_path, nodes, shell):
+    with new_cluster("setup", nodes, tmp_path, token_ms=DEFAULT_TOKEN_MS) as cluster:
+        for node in cluster.hosts:
+            cluster.operator("rm", *(f"/usr/sbin/{program}" for program in SHELLS[shell]), node=node)
+        output = cluster.foodctl("setup", "--yes", code=0, timeout_s=COMMAND_S).out
+        print(output)
+        assert_ready(cluster)
+        recipes.assert_sane(cluster)
+        assert not cluster.failures() and ("pcs " in output) == (shell == "pcs")
+        if shell == "crmsh":
+            assert "clone food-clone food" in cluster.operator("crm", "configure", "show")
+        if (nodes, shell) == (2, "pcs"):
+            page = (ROOT / "deploy/handbook/guides/create-clone.md").read_text()
+            ((_, _, shown),) = code_blocks(page, "Run foodctl setup")
+            lines = [line for line in shown.splitlines() if not line.startswith((PROMPT, "Apply"))]
+            assert [*map(general, lines)] == [*map(general, output.replace("n1 is", "n2 is").splitlines())]
+
+
+@only_long
+def test_a_killed_setup_is_finished_by_the_next_one(tmp_path):
+    with new_cluster("setup-killed", 2, tmp_path) as cluster:
+        empty = configuration(cluster)
+        for at in BEFORE_COMMIT:
+            kill_setup(cluster, at)
+            assert configuration(cluster) == empty
+        kill_setup(cluster, COMMIT)
+        complete = configuration(cluster)
+        assert complete != empty
+        for at in AFTER_COMMIT:
+            kill_setup(cluster, at)
+        assert not setup(cluster)["changed"] and configuration(cluster) == complete
+        cluster.foodctl("check", code=0)
+
+        # The next run starts in the middle of a failover, and waits for its end.
+        with cluster.load(writers=2, readers=1) as load:
+            victim, survivor = victim_and_survivor(cluster, "primary")
+            kill_setup(cluster, COMMIT, "log_level=notice", node=survivor)
+            cluster.kill(victim)
+            assert setup(cluster, "log_level=notice", "quota_mib=64", node=survivor)["safe"]
+            wait_served(cluster, load)
+        assert_clean(load)
+        assert cluster.primary() == survivor and configuration(cluster)[2] == empty[2]
+        assert all(cluster.sh(node, "find /run -maxdepth 1 -name 'foodctl-*'") == "" for node in cluster.hosts)
+
+
+@only_release
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_a_power_loss_of_the_primary_is_survived(tmp_path, nodes):
+    with new_cluster("setup-power", nodes, tmp_path) as cluster:
+        cluster.create()
+        cluster.wait_failover_ready()
+        with cluster.load(writers=2, readers=1) as load:
+            for own_node, quota_mib in ((False, 64), (True, 128)):
+                victim, survivor = victim_and_survivor(cluster, "primary")
+                argv = ["foodctl", "setup", "--yes", "--timeout=15", f"quota_mib={quota_mib}"]
+                with cluster.lab.popen(victim if own_node else survivor, argv, stdout=subprocess.PIPE) as running:
+                    assert running.stdout.readline()  # the plan, which it commits next
+                    cluster.lab.kill(victim)
+                    print(running.communicate()[0].decode())
+                assert own_node or running.returncode in (0, OUTCOME_UNKNOWN)
+                cluster.lab.wait_fenced(victim)
+                late = setup(cluster, f"quota_mib={quota_mib}", "--timeout=3", node=survivor, code=None)
+                assert late["code"] == (OUTCOME_UNKNOWN if late["changed"] else UNAVAILABLE) and victim in late["error"]
+                setup(cluster, "etcd_port=2379", "--allow-restart", node=survivor, code=REFUSED)
+                cluster.boot(victim)
+                assert not setup(cluster, f"quota_mib={quota_mib}", node=victim)["changed"]
+                wait_served(cluster, load)
+        assert_clean(load)
+        assert_ready(cluster)
+
+
+@contextlib.contextmanager
+def without_agent(cluster, node):
+    cluster.operator("mv", AGENT, "/run/agent", node=node)
+    yield
+    cluster.operator("mv", "/run/agent", AGENT, node=node)
+
+
+@only_release
+def test_each_obstacle_is_named_with_a_remedy_that_works(tmp_path):
+    with new_cluster("setup-obstacles", 2, tmp_path) as cluster:
+        empty = configuration(cluster)
+        for mistake in ("pcs property set stonith-enabled=false", "pcs node standby n2", "crm maintenance on"):
+            cluster.sh("n1", mistake)
+            (finding,) = setup(cluster, code=REFUSED)["findings"]
+            assert configuration(cluster)[1] == empty[1]
+            cluster.sh("n1", finding["command"])
+        with without_agent(cluster, "n2"):
+            setup(cluster, node="n2", code=REFUSED)
+            remedy = setup(cluster, code=OUTCOME_UNKNOWN)["error"]
+        (finding,) = setup(cluster, code=REFUSED)["findings"]
+        assert finding["command"] in remedy
+        cluster.sh("n1", finding["command"])
+        assert not setup(cluster)["changed"]
+
+        daemons = {node: cluster.daemon(node) for node in cluster.hosts}
+        setup(cluster, "etcd_port=2379", code=REFUSED)
+        assert "etcd-group" in [step["name"] for step in setup(cluster, "etcd_port=2379", "--allow-restart")["steps"]]
+        assert all(cluster.daemon(node) != pid for node, pid in daemons.items())
+        assert {cluster.runs_with(node, "etcd_local") for node in cluster.hosts} == {"group"}
+        assert_ready(cluster)
+
+        setup(cluster, "--id=kv", "port=10002")
+        assert_ready(Cluster(cluster.lab, resource="kv"))
+
+
+@only_release
+def test_one_node_is_set_up_without_a_failover(tmp_path):
+    with new_cluster("setup-one", 2, tmp_path) as pair:
+        pair.lab.shut_down("n2")
+        pair.lab.list_nodes("n1")
+        pair.operator("crm_node", "--force", "--remove", "n2")
+        cluster = Cluster(pair.lab, hosts=["n1"])
+        assert setup(cluster)["failover_s"] is None
+        assert_ready(cluster)
+
+
+@only_release
+def test_daemons_of_the_release_keep_running(readable_path):
+    with Lab("setup-release", 2) as lab:
+        cluster, released = Cluster(lab), checkout(RELEASE, readable_path / "released")
+        for node in lab.nodes:
+            install(cluster, node, f"{released}/deploy/install")
+        recipes.create_pair(cluster)
+        before = recipes.undisturbed(cluster)
+        for node, words in (("n1", []), ("n2", ["--fence-s=8"])):  # at first, n2 also has the old agent
+            install(cluster, node, f"{ROOT}/deploy/install")
+            assert setup(cluster, *words, node=node)["changed"]
+            cluster.foodctl("check", code=0)
+            assert recipes.undisturbed(cluster) == before and not cluster.failures()

@@ -1,0 +1,281 @@
+"""`foodctl setup` on a CIB file: what it plans, what it refuses, and that it commits all or nothing."""
+
+import os
+import random
+import subprocess
+from xml.etree import ElementTree
+
+import pytest
+from lab import initial_files, layout
+from support.file_cluster import FileCluster
+from support.foodctl import Foodctl
+from support.long import SEED, size
+from support.marks import only_long, only_release
+from support.misconfigurations import CASES, facts_of, recorded
+
+from food.client.errors import Unavailable
+from food.foodctl.doctor import cli, quorum
+from food.foodctl.doctor.checks import run_checks
+from food.foodctl.doctor.cib import seconds
+from food.foodctl.doctor.finding import DANGER
+from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, UNAVAILABLE, USAGE
+from food.foodctl.setup import command, draft
+
+DEVICE = initial_files.FENCE_DEVICE
+
+
+def new_cib(nodes=2, device=None, **properties):
+    root = ElementTree.fromstring(initial_files.cib_xml(layout.Settings("lab", 3, properties=properties)))
+    del root.find("configuration/nodes")[nodes:]
+    for name, value in (device or {}).items():
+        ElementTree.SubElement(root.find(".//instance_attributes"), "nvpair", id=name, name=name, value=value)
+    return root
+
+
+@pytest.fixture
+def simulated(tmp_path, monkeypatch):
+    cluster = FileCluster(tmp_path, monkeypatch)
+    cluster.load(new_cib())
+    return cluster
+
+
+@pytest.fixture
+def cluster(simulated):
+    simulated.skip_simulations()
+    return simulated
+
+
+def delays(cluster):
+    return cluster.cib.option(quorum.PRIORITY_DELAY), cluster.resource(DEVICE).parameters.get("pcmk_delay_base")
+
+
+def test_a_kill_at_any_point_leaves_all_or_nothing(cluster, monkeypatch):
+    """Only Pacemaker's tools change the CIB, so a kill leaves one of the states between two of their calls."""
+    states, run = [cluster.path.read_text()], subprocess.run
+
+    def run_and_record(*arguments, **options):
+        done = run(*arguments, **options)
+        states.append(cluster.path.read_text())
+        return done
+
+    monkeypatch.setattr(subprocess, "run", run_and_record)
+    result = cluster.setup("--yes", "etcd_port=2379", "data_dir=/srv/<a & 'b\">").json()
+    assert len(states) > 8 and len({*states}) == 2
+    assert [change["whole_cluster"] for change in result["changes"]] == [False, True, True, False, True, False]
+    assert delays(cluster) == ("5s", "n1:1s") and cluster.cib.option("transition-delay") == "30ms"
+    given = {"etcd_port": "2379", "data_dir": "/srv/<a & 'b\">"}
+    assert cluster.resource().parameters == given | {"etcd_local": "group", "failover_s": str(result["failover_s"])}
+    assert result["failover_s"] > 3 + 3.6 + 6 + 5
+    assert cluster.setup("--yes", "etcd_port=2379", "port=9999").json()["changes"] == []
+
+
+def test_the_files_of_a_killed_run_are_removed(cluster, tmp_path):
+    dead, running = (tmp_path / f"scratch-{pid}" for pid in (2**22 + 1, os.getppid()))
+    dead.mkdir()
+    running.mkdir()
+    with draft.scratch_directory() as own:
+        assert os.stat(own).st_mode & 0o077 == 0
+    assert [*tmp_path.glob("scratch-*")] == [running]
+
+
+def test_nothing_is_changed_without_consent(cluster):
+    assert cluster.setup("--dry-run", "--yes").json()["changes"]
+    cluster.setup(code=REFUSED)  # standard input is no terminal
+
+
+@pytest.mark.parametrize("moment", [pytest.param("question", marks=only_long), "patch"])
+def test_a_concurrent_change_is_not_overwritten(cluster, monkeypatch, moment):
+    pending, questions, run = ["crm_attribute --name priority-fencing-delay --update 40s"], [], cli.run
+
+    def interfere(now):
+        if now == moment and pending:
+            cluster.sh(pending.pop())
+
+    monkeypatch.setattr(command, "confirm", lambda *_: (questions.append(1), interfere("question")))
+    monkeypatch.setattr(cli, "run", lambda *argv, **more: (interfere(argv[1].strip("-")), run(*argv, **more))[1])
+    result = cluster.setup().json()
+    assert delays(cluster) == ("40s", "n1:1s") and result["failover_s"] > 40 and len(questions) == 2
+
+
+def test_a_patch_is_repeated_after_a_change_of_the_status_but_not_after_a_timeout(cluster, monkeypatch):
+    patches, run = [], cli.run
+
+    def disturbed(*argv, **more):
+        if argv[1] == "--patch":
+            patches.append(argv)
+            if len(patches) == 2:
+                run(*argv, **more)
+                raise Unavailable("cibadmin: the command did not finish")
+            cluster.sh("""cibadmin --modify --xml-text '<node_state id="2" crm-debug-origin="test"/>'""")
+        return run(*argv, **more)
+
+    monkeypatch.setattr(cli, "run", disturbed)
+    Foodctl()("setup", "--yes", code=OUTCOME_UNKNOWN)
+    assert len(patches) == 2 and cluster.resource().promotable
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "etcd_port",
+        "etcdport=2379",
+        "port=1 port=2",
+        "args=\x01",
+        "--id=9lives",
+        f"--id={DEVICE}",
+        "--endpoints=127.0.0.1:1",
+    ],
+)
+def test_wrong_arguments_are_refused(cluster, words):
+    cluster.setup("--yes", *words.split(" "), code=USAGE)
+
+
+def no_device(root):
+    root.find(".//resources").clear()
+
+
+def standby(root):
+    attributes = ElementTree.SubElement(root.find(".//node[@uname='n2']"), "instance_attributes", id="n2-attributes")
+    ElementTree.SubElement(attributes, "nvpair", id="n2-standby", name="standby", value="on")
+
+
+@pytest.mark.parametrize(
+    "finding, options, edit",
+    [
+        ("fencing-off", {"stonith-enabled": "false"}, None),
+        pytest.param("no-fence-device", {}, no_device, marks=only_long),
+        pytest.param("method-cycle", {"device": {"method": "cycle"}}, None, marks=only_long),
+        pytest.param(
+            "watchdog-only", {"stonith-watchdog-timeout": "10", "have-watchdog": "true"}, no_device, marks=only_long
+        ),
+        pytest.param("maintenance", {"maintenance-mode": "true"}, None, marks=only_long),
+        pytest.param("standby", {}, standby, marks=only_long),
+    ],
+)
+def test_an_unsafe_cluster_is_refused(simulated, finding, options, edit):
+    root = new_cib(**options)
+    if edit:
+        edit(root)
+    else:
+        simulated.skip_simulations()
+    simulated.load(root)
+    assert {one["name"] for one in simulated.setup("--yes", code=REFUSED).json()["findings"]} == {finding}
+
+
+def test_the_first_start_needs_quorum_and_every_node(cluster):
+    cluster.load(new_cib(3))
+    cluster.sh("""cibadmin --modify --xml-text '<node_state id="3" in_ccm="false" crmd="offline"/>'""")
+    assert "n3" in cluster.setup("--yes", code=REFUSED).json()["error"]
+    cluster.path.write_text(cluster.path.read_text().replace('have-quorum="1"', 'have-quorum="0"'))
+    cluster.setup("--yes", code=UNAVAILABLE)
+
+
+def test_a_restart_needs_its_own_permission(cluster):
+    cluster.load(recorded("the recipe for three nodes"))
+    cluster.setup("--yes", "etcd_port=2379", code=REFUSED)
+    result = cluster.setup("--yes", "--allow-restart", "etcd_port=2379", "etcd_local=", "failover_s=7").json()
+    assert [change["restarts"] for change in result["changes"]] == [True, False]
+    assert cluster.resource().parameters == {"etcd_port": "2379", "failover_s": "7"}
+
+
+@only_long
+def test_a_parameter_restarts_if_the_agent_that_started_food_could_not_reload_it(cluster):
+    root = recorded("the recipe for three nodes")
+    cluster.load(root)
+    assert not cluster.setup("--dry-run", "history_mib=64").json()["changes"][0]["restarts"]
+    history = '<lrm><lrm_resources><lrm_resource id="food"><lrm_rsc_op call-id="1" op-force-restart=" history_mib "/>'
+    root.find("status/node_state").append(ElementTree.fromstring(f"{history}</lrm_resource></lrm_resources></lrm>"))
+    cluster.path.write_bytes(ElementTree.tostring(root))
+    assert cluster.setup("--dry-run", "history_mib=64").json()["changes"][0]["restarts"]
+
+
+@only_long
+def test_a_change_that_another_setting_overrides_is_refused(cluster):
+    cluster.setup("--yes", "args=--failover-s 2", code=REFUSED)
+
+
+@only_long
+def test_a_second_clone_needs_its_own_name_and_ports(simulated):
+    simulated.setup("--yes", "metrics_port=10004")
+    simulated.setup("--yes", "--id=kv", code=USAGE)
+    simulated.setup("--yes", "--id=kv", "port=10002", code=USAGE)
+    assert not any(
+        change["whole_cluster"] for change in simulated.setup("--yes", "--id=kv", "port=10005").json()["changes"]
+    )
+    simulated.setup("--yes", code=USAGE)
+    assert simulated.setup("--yes", "--id=kv-clone").json()["changes"] == []
+
+
+@only_long
+@pytest.mark.parametrize("nodes, device", [(1, False), (2, True), (3, False)])
+def test_only_a_pair_without_a_quorum_device_gets_a_fencing_delay(simulated, nodes, device):
+    simulated.load(new_cib(nodes))
+    simulated.quorum = {"device.model": "net"} if device else {}
+    assert (simulated.setup("--yes").json()["failover_s"] is None) == (nodes == 1)
+    assert delays(simulated) == ("", None)
+
+
+@only_long
+def test_sbd_takes_its_msgwait(cluster):
+    root = new_cib()
+    root.find(".//primitive").set("type", "fence_sbd")
+    cluster.load(root)
+    assert cluster.setup("--dry-run").json()["failover_s"] is None  # its disk cannot be read
+    cluster.msgwait_s[DEVICE] = 10
+    assert cluster.setup("--yes").json()["failover_s"] > 3 + 3.6 + 13 + 10
+    assert delays(cluster) == ("12s", "n1:1s")
+
+
+@only_long
+def test_a_delay_like_crmshs_is_lowered_only_on_request(cluster):
+    cluster.load(new_cib(device={"pcmk_delay_max": "30s"}, **{quorum.PRIORITY_DELAY: "60"}))
+    kept = cluster.setup("--yes").json()
+    assert delays(cluster) == ("60", None) and any("--shorten-delay" in note for note in kept["notes"])
+    assert kept["failover_s"] > 89 > 30 > cluster.setup("--yes", "--shorten-delay").json()["failover_s"]
+    assert delays(cluster) == ("5s", "n1:1s") and "pcmk_delay_max" not in cluster.resource(DEVICE).parameters
+
+
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 25, 300)))
+def test_one_node_is_off_before_it_would_fence_the_other(cluster, seed):
+    rng = random.Random(seed)
+    choices = {"pcmk_delay_base": ["1s", "4", "n2:1s", "n1:0s;n2:12s"], "pcmk_delay_max": ["1", "15"], "delay": ["2"]}
+    device = {name: rng.choice(values) for name, values in choices.items() if rng.random() < 0.4}
+    cluster.load(new_cib(device=device, **{quorum.PRIORITY_DELAY: rng.choice(["0", "1", "5s", "1min"])}))
+    fence_s, shorten = rng.choice([0.5, 3, 4, 9.5, 30]), rng.random() < 0.4
+
+    def waits():
+        ranges = [quorum.delay_range_s([cluster.resource(DEVICE)], node) for node in cluster.nodes]
+        return seconds(cluster.cib.option(quorum.PRIORITY_DELAY)), ranges
+
+    old_priority_s, old_ranges = waits()
+    result = cluster.setup("--yes", "--fence-s", fence_s, *["--shorten-delay"] * shorten).json()
+    priority_s, ranges = waits()
+    assert not priority_s or cluster.resource().option("priority") == "1"
+    for primary, backup in (ranges, ranges[::-1]):
+        primary_wins = priority_s + primary[0] > backup[1] + fence_s
+        assert primary_wins or (not priority_s and backup[0] > primary[1] + fence_s)
+        assert result["failover_s"] > 3 + 3.6 + priority_s + primary[1] + fence_s
+    if shorten:
+        assert priority_s <= max(5, fence_s + 2) and sorted(ranges) == [(0, 0), (1, 1)]
+    else:
+        assert priority_s >= old_priority_s and (ranges == old_ranges or max(most for _, most in old_ranges) <= 1)
+
+
+MENDED = {"no-fencing-delay", "no-monitor", "no-resource", "remote-nodes"}
+ALSO_LONG = ("a remote and a guest node", "a ban", "no delay", "kdump, then power", "a plain clone")
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=only_long if name in ALSO_LONG else only_release) for name in CASES]
+)
+def test_a_misconfiguration_is_mended_or_refused(simulated, name):
+    case = CASES[name]
+    dangers = {one.split()[1] for one in case.found.split(", ") if one.startswith(DANGER)}
+    simulated.load(recorded(name))
+    chosen = "kv" if name == "a ban in a group, with other names" else "food"
+    result = simulated.setup("--yes", "--id", chosen, code=REFUSED if dangers - MENDED else 0).json()
+    if dangers - MENDED:
+        assert {one["name"] for one in result["findings"]} >= dangers - MENDED
+    else:
+        findings = run_checks(facts_of(simulated.cib.root, case.nodes, forecast=True))
+        assert [one for one in findings if one.level == DANGER] == []
