@@ -14,7 +14,6 @@ from food.aio.channels import Channels
 from food.client.channels import Settings
 from food.client.conditions import Checkable, Text, at_revision, to_bytes
 from food.client.defaults import REPORT_AGE_S_MAX
-from food.client.defaults import TIMEOUT_S as TIMEOUT_S
 from food.client.endpoints import default_endpoints
 from food.client.errors import (
     BadRequest,

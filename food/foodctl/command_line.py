@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
 from food import __version__
+from food.client.defaults import MARGIN_S, TIMEOUT_S, TTL_S
 from food.client.errors import CompareFailed, FoodError, ProtocolError, Taken, Unavailable
-from food.client.keys import TIMEOUT_S
 from food.client.retry import VALUE_BYTES_MAX
 from food.client.text import escape_line
 from food.foodctl import commands, coordination, users
@@ -59,8 +59,8 @@ EXAMPLES = {
     "lease renew": "lease renew 4711",
     "lease revoke": "lease revoke 4711",
     "lease show": "lease show 4711",
-    "lock": "lock --ttl 40 --timeout 30 --wait 60 nightly /usr/local/bin/nightly",
-    "elect": "elect --ttl 40 --timeout 30 mailer /usr/local/bin/mailer",
+    "lock": "lock --wait 60 nightly /usr/local/bin/nightly",
+    "elect": "elect mailer /usr/local/bin/mailer",
     "backup": "backup food.backup",
     "check-backup": "check-backup food.backup",
     "restore": "restore food.backup",
@@ -500,7 +500,9 @@ def _add_common_options(to: argparse.ArgumentParser, suppress: dict[str, Any]) -
         "--timeout",
         type=_positive,
         metavar="SECONDS",
-        help=f"timeout for each request (default: {TIMEOUT_S:g}); for the whole command in the case of `member` "
+        help=f"timeout for each request (default: the cluster's parameter failover_s plus {MARGIN_S}, and at least "
+        f"{TIMEOUT_S:g}; check, doctor, history, collect and bench ignore failover_s); "
+        "for the whole command in the case of `member` "
         f"(default: {WAIT_S:g}) and switchover (default: {SWITCHOVER_S:g})",
         **suppress,
     )
@@ -608,7 +610,8 @@ def _add_coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -
     )
     ttl = (
         "the TTL of the lock's lease, which is how long others wait if this machine dies; the command is stopped "
-        "if a failover takes about two thirds of this time (default: %(default)g)"
+        "if a failover takes about two thirds of this time (default: long enough for the cluster's parameter "
+        f"failover_s, and at least {TTL_S:g})"
     )
     for name, run, text in (
         ("lock", coordination.do_lock, "Waits for a lock, runs a command while holding it, and releases it."),
@@ -617,7 +620,7 @@ def _add_coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -
         lock = command(
             name, run, f"{text} Without a command, it holds the lock until Ctrl-C. Put options before the key."
         )
-        lock.add_argument("--ttl", type=_ttl, default=10.0, metavar="SECONDS", help=ttl)
+        lock.add_argument("--ttl", type=_ttl, metavar="SECONDS", help=ttl)
         lock.add_argument(
             "--name", help="the holder's name, stored as the key's value (default: host name and process ID)"
         )

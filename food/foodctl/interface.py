@@ -13,7 +13,6 @@ from typing import IO, Any
 
 from food.client.client import Client
 from food.client.errors import OutcomeUnknown, Unavailable
-from food.client.keys import TIMEOUT_S
 from food.client.text import display_text, escape_line, printable
 from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.messages import warn
@@ -28,7 +27,7 @@ STANDARD_STREAM = "-"  # in place of a file or a value
 
 def make_client(options: argparse.Namespace) -> Client:
     endpoints, key_file = resolve_endpoints(options.endpoints, options.id, options.key_file)
-    return Client(endpoints, timeout_s=options.timeout or TIMEOUT_S, node_id=options.id, key_file=key_file)
+    return Client(endpoints, timeout_s=options.timeout, node_id=options.id, key_file=key_file)
 
 
 def write_private_file(path: str | None, text: str) -> None:

@@ -7,15 +7,20 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
-from support.daemons import Cluster, client, serving, wait_for_failover_readiness
+from support.daemons import Cluster, client, report, serving, wait_for_failover_readiness
 from support.marks import only_long
-from support.waiting import eventually
+from support.paths import ROOT
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import FoodError, OutcomeUnknown, Unavailable, aio
 from food.client.discovery import STATUS_FRESH_S
+from food.client.retry import Request, Requester
+from food.foodctl.command_line import main
 
 PORT = 20_820
 FAILOVER = "Waiting for a failover"  # no code tells this timeout from another
@@ -80,3 +85,35 @@ def test_timeout_names_the_failover_after_loss_of_the_backup(pair: Cluster) -> N
 def test_timeout_names_the_failover_with_three_nodes(cluster: Cluster) -> None:
     cluster["n1"].kill(signal.SIGSTOP)
     wait_for_error(cluster, "yet to promote")
+
+
+def test_foodctl_takes_its_defaults_from_the_members(pair: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only the commands that look into an outage keep their timeouts."""
+    for node in pair:
+        assert node.request("reload", settings={"failover_s": "597"})["rc"] == 0
+    eventually("both members report it", lambda: [report(node).get("failover_s") for node in pair] == [597, 597])
+    submit, timeouts_s = Requester.submit, set()
+
+    def recording(requester: Requester, request: Request, now: float, timeout_s: float | None) -> object:
+        timeouts_s.add(timeout_s)
+        return submit(requester, request, now, timeout_s and HANG_TIMEOUT_S)
+
+    def timeouts_of(*words: str) -> set[float | None]:
+        timeouts_s.clear()
+        assert main(["--endpoints", ",".join(pair.endpoints), *words]) in (0, 1)
+        return {*timeouts_s}
+
+    monkeypatch.setattr(Requester, "submit", recording)
+    monkeypatch.setattr("food.client.defaults.TIMEOUT_S", HANG_TIMEOUT_S)
+    assert timeouts_of("put", "k", "v") == timeouts_of("watch", "k", "--after=1", "--count=1") == {None}
+    assert (timeouts_of("put", "k", "v", "--timeout=7"), timeouts_of("check")) == ({7}, {5})
+    assert max(timeouts_of("history")) == 10
+
+    argv = [sys.executable, "-m", "food.foodctl", "--endpoints", pair["n2"].endpoint, "lock"]
+    for options, ttl_s in ((), 900), (("--ttl=100",), 100):
+        with subprocess.Popen([*argv, *options, "k" * ttl_s], cwd=ROOT, stdout=subprocess.PIPE) as process:
+            assert process.stdout.readline()
+            with client(pair) as food:
+                ttls_s = [food.lease_info(number).ttl_s for number in food.leases()]
+            process.terminate()
+        assert ttls_s == [ttl_s]
