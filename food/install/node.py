@@ -44,7 +44,7 @@ def install(interpreter: str) -> Iterator[str]:
     if not _find_command("crm_attribute"):
         yield "Pacemaker's commands are missing here: install Pacemaker and Corosync"
     for name in _running():
-        yield f"{name} runs here, and keeps its version until it restarts: do that on one node at a time"
+        yield f"{name} runs here, and keeps its version until it restarts: upgrade all nodes, then run foodctl restart"
     commands = ", ".join(f"{files.LOCAL.prefix}/bin/{name}" for name in files.COMMANDS)
     yield f"food is installed: ocf:food:food, {commands} (version {version}, for {interpreter})"
 

@@ -22,7 +22,7 @@ from support.certificates import issue
 from support.marks import only_long
 
 from food.conditions.catalog import Code
-from food.foodctl.health import CRITICAL, OK, WARNING
+from food.foodctl.health import CRITICAL, WARNING
 
 pytestmark = pytest.mark.cluster
 
@@ -341,12 +341,10 @@ def test_different_versions(pair: Cluster) -> None:
     pair.operator("pcs", "resource", "restart", CLONE, "n2")
     pair.settle()
     try:
-        wait_check(pair, "n1", OK)  # no restart is printed while there is another fault
         finding = doctor.wait_only_finding(pair, "warning versions-differ")
     finally:
         pair.operator("mv", f"{VERSION_FILE}.installed", VERSION_FILE, node="n2")
-    assert finding.command
-    pair.operator("sh", "-ec", finding.command)
+    pair.operator("sh", "-ec", f"{finding.command} --yes")
     assert_mended(pair)
 
 

@@ -55,18 +55,15 @@ def _versions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
         text = f"no daemon of {name} answers, so versions and members were not checked"
         yield Finding(WARNING, "no-answer", text, "To see why no daemon answers", "crm_mon -A1f")
     elif len({*food.versions.values()}) > 1:
-        others = (node for node, version in food.versions.items() if version != facts.version)
-        node = min(others, key=lambda node: (node == food.primary, node))
-        words, command = _restart(facts, food.resource, node)
-        # The others may be no majority without this node, or it may not be able to start again.
-        if food.silent or food.conditions or food.outage_reason:
-            words, command = f"{words}, once `foodctl check` reports OK", ""
+        if is_true(food.resource.parameters.get("external")):
+            words, command = f"restart food@{name} on each node, as in handbook/guides/outside-pacemaker.md", ""
+        else:  # that command refuses a cluster in which a restart would do harm
+            words, command = f"restart {name}", shlex.join(["foodctl", "--id", name, "restart"])
         yield Finding(
             WARNING,
             "versions-differ",
             f"the nodes run different versions of {name} ({_by_value(food.versions)})",
-            f"Install the same one everywhere (this node has {facts.version}), and restart one node at a time. "
-            f"First {words}",
+            f"Install the same one everywhere (this node has {facts.version}), and then {words}",
             command,
         )
 

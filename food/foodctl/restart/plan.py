@@ -91,7 +91,7 @@ def describe(view: View, plan: Plan) -> Iterator[str]:
         yield f"Pacemaker will also move or restart {', '.join(plan.dependents)}"
     if "etcd_port" in parameters_of(view.resource):
         yield (
-            "a node's etcd port is closed while it restarts. Patroni waits for up to its retry_timeout, and then"
-            " demotes PostgreSQL: to rule that out, run `patronictl pause --wait` first, and `patronictl resume`"
-            " afterward"
+            "a node's etcd port is closed while it restarts. Patroni needs no preparation if that takes well under its"
+            " retry_timeout. Otherwise it would demote PostgreSQL: run `patronictl pause --wait` first, and"
+            " `patronictl resume` afterward"
         )

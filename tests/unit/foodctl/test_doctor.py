@@ -223,9 +223,9 @@ def test_the_vote_of_a_quorum_device_is_read() -> None:
 # --- Versions, keys, certificates ---
 
 
-def test_version_mismatch_remedy_restarts_backup_first() -> None:
+def test_version_mismatch_remedy_is_a_rolling_restart() -> None:
     facts = with_food(case(THREE), versions={"n1": "0.1.0", "n2": "0.1.0", "n3": VERSION}, primary="n1")
-    assert (names(facts), commands(facts)) == ("warning versions-differ", ["pcs resource restart food-clone n2"])
+    assert (names(facts), commands(facts)) == ("warning versions-differ", ["foodctl --id food restart"])
     assert names(with_food(facts, versions={})) == "warning no-answer"
 
 

@@ -9,9 +9,8 @@ import dataclasses
 from xml.etree import ElementTree
 
 import pytest
-from support.misconfigurations import CASES, VERSION, facts_of, recorded
+from support.misconfigurations import CASES, facts_of, recorded
 
-from food.conditions.catalog import Code
 from food.foodctl.doctor import causes, firewall
 from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.facts import Facts
@@ -111,16 +110,6 @@ def test_quorum_stays_ignored_while_there_is_none() -> None:
     assert all(commands(found, "quorum-ignored"))
     found.cib.root.attrib |= {"dc-uuid": "1", "have-quorum": "0"}
     assert not any(commands(found, "quorum-ignored"))
-
-
-@pytest.mark.parametrize(
-    "trouble", [{"silent": ["n3"]}, {"conditions": [("n2", Code.SECRET_CHANGED(file="/etc/key"))]}], ids=str
-)
-def test_no_restart_is_printed_while_another_fault_could_make_it_an_outage(trouble) -> None:
-    found = facts(THREE)
-    food = found.foods[0]._replace(versions={"n1": VERSION, "n2": "0.1.0"}, primary="n1")
-    assert all(commands(dataclasses.replace(found, foods=[food]), "versions-differ"))
-    assert not any(commands(dataclasses.replace(found, foods=[food._replace(**trouble)]), "versions-differ"))
 
 
 def test_no_command_copies_a_secret_or_demands_one() -> None:
