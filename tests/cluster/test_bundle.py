@@ -54,7 +54,7 @@ def test_nodes_are_installed_and_upgraded_offline_and_fail_over(readable_path, v
             assert [cluster.daemon(node) for node in lab.nodes] == daemons and not cluster.failures()
             assert {*upgrading.versions(cluster).values()} == {"98.0"}
 
-            upgrading.restart_all(cluster)
+            upgrading.restart(cluster)
             assert {*upgrading.versions(cluster).values()} == {"99.0"}
             first = cluster.primary()
             pid = lab.pid_of(first, "^/opt/food/bundle-2/bin/python3 .*food.daemon")

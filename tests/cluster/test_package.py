@@ -11,7 +11,7 @@ import pytest
 from cluster.operations import Cluster, assert_clean
 from cluster.page_reader import Reader
 from cluster.pairs import wait_served
-from cluster.upgrading import install, restart, upgrade_command, versions
+from cluster.upgrading import install, restart, restart_by_standby, upgrade_command, versions
 from lab import Lab
 from support.built_package import build
 from support.marks import only_long
@@ -42,7 +42,7 @@ def test_the_pages_lead_from_no_food_to_the_first_write_to_a_newer_package_and_b
             assert not cluster.failures()
             install(cluster, node, *upgrade_command("apt install --allow-downgrades", "./food_OLD.deb", older))
             cluster.operator(*upgrade_command("pcs resource cleanup"))
-            restart(cluster, node)
+            restart_by_standby(cluster, node)
             assert set(versions(cluster).values()) == {version_of(older)}
             killed = cluster.primary()
             cluster.kill(killed)

@@ -4,18 +4,22 @@ import base64
 import contextlib
 import itertools
 import json
+import platform
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster.operations import Cluster, assert_clean
-from cluster.upgrading import install, restart, restart_all, versions
+from cluster.playbooks import NEWEST, Ansible
+from cluster.upgrading import daemons, install, restart, versions
 from lab import Lab
-from support import wheel
+from support import bundle, wheel
 from support.built_package import build
 from support.gateways import ETCDCTL_ENVIRONMENT
 from support.marks import only_long, only_release
 from support.older_versions import checkout
+from support.paths import ROOT
 
 from food import __version__
 
@@ -24,6 +28,7 @@ pytestmark = [pytest.mark.cluster, only_long]
 GATEWAY = r"food\.gateway"
 URL = "http://127.0.0.1:2379"
 PAUSE_S = 1.0
+BEFORE_RESTART = "6d3fd85a"  # 0.4.0, the last release without `foodctl restart`
 LATEST = "adb15033"
 EARLIEST = "6071b96"  # it has no `food install`, writes no snapshots, and keeps no history over a restart
 
@@ -167,17 +172,10 @@ def test_no_request_fails(readable_path, release, old_way, new_way):
         def processes(pattern):
             return {node: lab.pid_of(node, pattern) for node in lab.nodes}
 
-        def restart_spared(cluster, node):
-            with clients.sparing(node):
-                restart(cluster, node)
-            clients.ask_everywhere()
-            if release == LATEST and node == first_call:  # processes/upgrade/test_mixed_health.py has them all
-                assert_problem_is_reported(cluster, node, directory / "old")
-
         # Each gateway meets the new files in another way: at its first call by gRPC, at its next start, or not at all.
         primary, (first_call, untouched) = cluster.primary(), cluster.backups()
         clients.without_grpc.add(first_call)
-        daemons, gateways = processes(r"food\.daemon"), processes(GATEWAY)
+        old_daemons, gateways = daemons(cluster), processes(GATEWAY)
         files_move = (old_way, new_way) == (by_script, by_package)  # the package then terminates the gateway
         with cluster.load("--shared", writers=2, readers=1) as load, clients.counting(watched_at=(primary, untouched)):
             command = new_way(wheel.copy_source(directory / "new"), directory)
@@ -192,8 +190,13 @@ def test_no_request_fails(readable_path, release, old_way, new_way):
             clients.ask_everywhere()
             for node in lab.nodes if release != EARLIEST else ():
                 clients.etcdctl(node, "snapshot", "save", "/var/cache/snapshot.db")
-            assert processes(r"food\.daemon") == daemons
-            restart_all(cluster, restart_spared)
+            assert daemons(cluster) == old_daemons
+            for node in (first_call, untouched, primary):
+                with clients.sparing(node):
+                    restart(cluster, node)
+                clients.ask_everywhere()
+                if release == LATEST and node == first_call:  # processes/upgrade/test_mixed_health.py has them all
+                    assert_problem_is_reported(cluster, node, directory / "old")
         print(f"{clients.count} rounds of etcd's clients")
         assert_clean(load)
         clients.assert_watches_missed_nothing(may_be_compacted=release == EARLIEST)
@@ -201,3 +204,51 @@ def test_no_request_fails(readable_path, release, old_way, new_way):
         assert not cluster.failures()
         for node in lab.nodes if new_way is by_package else ():
             assert lab.pids_of(node, "/usr/bin/food --id") and not lab.pids_of(node, "/usr/local/bin/food")
+
+
+@contextlib.contextmanager
+def released_cluster(nodes, directory):
+    """Run a cluster of 0.4.0, whose source is in `directory`/old."""
+    tree = checkout(BEFORE_RESTART, directory / "old")
+    with Lab(f"upgrade-{nodes}-nodes", nodes, token_ms=3000) as lab:
+        cluster = Cluster(lab)
+        cluster.directory = directory
+        for node in lab.nodes:
+            install(cluster, node, *by_script(tree, directory))
+        cluster.create()
+        assert runs_everywhere(cluster, "0.4.0")
+        yield cluster
+
+
+def runs_everywhere(cluster, version):
+    return all(one.partition("+")[0] == version for one in versions(cluster).values())
+
+
+@pytest.mark.parametrize("nodes", [2, pytest.param(3, marks=only_release)])
+def test_an_installation_and_one_command_upgrade_the_cluster(readable_path, nodes):
+    with released_cluster(nodes, readable_path) as cluster:
+        with cluster.load(writers=2, readers=1) as load:
+            for node in cluster.hosts:
+                install(cluster, node, *by_script(ROOT, readable_path))
+            print(cluster.foodctl("restart", "--yes", code=0, timeout_s=600))
+        assert_clean(load)
+        assert runs_everywhere(cluster, __version__) and not cluster.failures()
+        assert "rsc_location" not in cluster.operator("cibadmin", "--query", "--scope", "constraints")
+
+
+@only_release
+def test_the_playbook_upgrades_and_goes_back_to_a_version_without_the_command(readable_path):
+    new = bundle.build(readable_path, bundle.SYSTEM_VERSION, platform.machine(), __version__)
+    with released_cluster(2, readable_path) as cluster:
+        options = "--python-version", bundle.SYSTEM_VERSION, "--arch", platform.machine()
+        (folder := readable_path / "old-bundle").mkdir()
+        wheel.run(sys.executable, readable_path / "old/deploy/bundle", *options, folder)
+        ansible = Ansible(cluster.lab, readable_path, NEWEST)
+        with cluster.load(writers=2, readers=1) as load:
+            assert ansible.play("upgrade.yml", food_bundle=new).succeeded
+            assert runs_everywhere(cluster, __version__)
+            again = ansible.play("upgrade.yml", food_bundle=new)
+            assert again.succeeded and not again.changed
+            assert ansible.play("upgrade.yml", food_bundle=next(folder.glob("*.run"))).succeeded
+            assert runs_everywhere(cluster, "0.4.0")
+        assert_clean(load)

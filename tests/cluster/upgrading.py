@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 
 from cluster.operations import Cluster
 from support.paths import ROOT
@@ -26,7 +25,13 @@ def install(cluster: Cluster, node: str, *argv: str) -> None:
     cluster.lab.run(node, argv, input="y\n", timeout_s=INSTALL_S)
 
 
-def restart(cluster: Cluster, node: str) -> None:
+def restart(cluster: Cluster, *nodes: str) -> None:
+    """Restart food on these nodes, or on all."""
+    cluster.operator(*upgrade_command("foodctl restart"), "--yes", *nodes, node=nodes[0] if nodes else None)
+
+
+def restart_by_standby(cluster: Cluster, node: str) -> None:
+    """Restart food on a node with the steps of a downgrade."""
     before = cluster.daemon(node)
     cluster.operator(*upgrade_command("pcs node standby", "n1", node))
     cluster.operator(*upgrade_command("pcs node unstandby", "n1", node))
@@ -34,13 +39,8 @@ def restart(cluster: Cluster, node: str) -> None:
     cluster.settle()
 
 
-def restart_all(cluster: Cluster, restart: Callable[[Cluster, str], None] = restart) -> None:
-    last = cluster.primary()
-    for node in cluster.backups():
-        restart(cluster, node)
-    cluster.operator(*upgrade_command("pcs resource move"))
-    cluster.settle()
-    restart(cluster, last)
+def daemons(cluster: Cluster) -> dict[str, int]:
+    return {node: cluster.daemon(node) for node in cluster.hosts}
 
 
 def versions(cluster: Cluster) -> dict[str, str]:

@@ -12,13 +12,7 @@ SETUP = functools.partial(two_with_power_fencing, commit="adb15033")
 
 def test_the_package_is_upgraded_while_food_runs(cluster):
     """Follow the steps of upgrade.md."""
-
-    def restart(node):
-        cluster.operator("pcs", "node", "standby", node, "--wait")
-        cluster.operator("pcs", "node", "unstandby", node)
-        cluster.wait(lambda: cluster.runs(node) and cluster.healthy(), f"{node} in sync")
-
-    primary, backup = cluster.roles()
+    primary, _ = cluster.roles()
     package, before = image.package(), cluster.status(primary)["self"]["version"]
     with cluster.writing() as load:
         began = time.monotonic()
@@ -27,9 +21,7 @@ def test_the_package_is_upgraded_while_food_runs(cluster):
                 cluster.lab.argv(node, ["sh", "-c", "cat >food.deb"]), input=package.read_bytes(), check=True
             )
             cluster.lab.sh(node, "apt install --yes ./food.deb")
-        restart(backup)
-        cluster.operator("pcs", "resource", "move", cluster.clone, "--promoted")
-        restart(primary)
+        cluster.operator("foodctl", "restart", "--yes")
     cluster.assert_undisturbed(began)
     assert before not in {cluster.status(node)["self"]["version"] for node in cluster.hosts}
     assert all(write.outcome == "ack" for write in load.history().writes)
