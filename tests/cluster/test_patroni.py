@@ -427,13 +427,17 @@ def test_leader_is_not_demoted_when_the_other_node_loses_power(slowly_fenced: Cl
     sender_timeout = config["postgresql"]["parameters"]["wal_sender_timeout"]
     cluster.wait(lambda: postgres.sql("SHOW wal_sender_timeout").strip() == sender_timeout, "the reload of PostgreSQL")
 
+    # With the page's timeouts, a rolling restart of food needs no preparation.
+    cluster.operator("foodctl", "restart", "--yes")
+    wait_for_renewal()
+
     for number in range(POWER_LOSSES):
         if number:
             lab.start(victim)
             postgres.start(victim)
             lab.wait_online()
             cluster.settle()
-            cluster.operator("foodctl", "switchover", victim)
+        cluster.operator("foodctl", "switchover", victim)
         assert postgres.wait_in_sync() == leader
         cluster.wait_failover_ready()
         cluster.settle()
@@ -496,6 +500,27 @@ def test_patroni_keeps_its_leader_through_a_failover_of_food_and_keeps_its_token
     cluster.operator("foodctl", "user", "grant-role", "patroni", "patroni")
     wait_seen(3)
     postgres.wait_in_sync()
+
+
+@only_release
+def test_only_a_paused_patroni_outlasts_a_slow_restart_of_food(postgres: Postgres) -> None:
+    cluster, leader = postgres.cluster, postgres.wait_in_sync()
+    log, patronictl = postgres.log(leader), ("patronictl", "-c", CONFIG)
+
+    def restart_slowly() -> None:
+        """Restart food on the leader's node, with a start that Pacemaker delays beyond Patroni's ttl."""
+        with cluster.with_property("transition-delay", f"{postgres.timeouts['ttl'] + 2}s"):
+            cluster.operator("foodctl", "restart", "--yes", leader)
+
+    cluster.operator(*patronictl, "pause", "--wait")
+    restart_slowly()
+    cluster.operator(*patronictl, "resume", "--wait")
+    rounds = log.read_text().count(RENEWED)
+    cluster.wait(lambda: log.read_text().count(RENEWED) > rounds, "a renewal of the lease")
+    assert postgres.wait_in_sync() == leader and postgres.page(leader, "patroni")["timeline"] == 1
+    assert "demot" not in log.read_text().lower()
+    restart_slowly()
+    assert "demot" in log.read_text().lower()
 
 
 def test_postgresql_fails_over(settled_pair: Cluster) -> None:
