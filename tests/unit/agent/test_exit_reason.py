@@ -12,7 +12,14 @@ import pytest
 from support.long import SEED
 
 from agent import command_line
-from agent.exit_reason import NOT_RESTARTED, NOT_RUNNING, NOT_STARTED, fit_exit_reason, ocf_exit_reason
+from agent.exit_reason import (
+    NOT_RESTARTED,
+    NOT_RUNNING,
+    NOT_STARTED,
+    fit_exit_reason,
+    ocf_exit_reason,
+    without_afterthought,
+)
 from food.daemon.net.transport import _bind_error
 from food.daemon.storage import errors
 from food.guardian import parameters
@@ -85,6 +92,10 @@ def test_any_text_fits_and_keeps_its_remedy():
         text = f"{' '.join(words)}: {remedy}{rng.choice(('', ' (a (nested) detail)', '. Or, give up'))}"
         assert_shown(text, remedy)
         assert len(text.encode()) > LIMIT_BYTES or fit_exit_reason(text) == text
+
+
+def test_an_unmatched_parenthesis_does_not_cost_the_remedy():
+    assert without_afterthought("a) is wrong: fix b)") == "a) is wrong: fix b)"
 
 
 def test_the_whole_text_precedes_a_shortened_reason(capsys):

@@ -4,13 +4,25 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 from pathlib import Path
+from unittest import mock
 
 import msgpack
 import pytest
 from support.paths import SUPPORT
 
-from agent import command_line, daemon_client, ocf, parameters, processes, workarounds
+from agent import (
+    command_line,
+    daemon_client,
+    diagnosis,
+    ocf,
+    parameters,
+    processes,
+    run_directory,
+    startup,
+    workarounds,
+)
 from food.guardian import parameters as settings
 
 
@@ -94,3 +106,75 @@ def test_metadata_and_settings_agree() -> None:
         assert reloadable == parameter.reloadable, name
         assert default == ("" if parameter.default is None else str(parameter.default).lower()), name
     assert set(parameters.RELOADABLE) == set(settings.RELOADABLE)
+
+
+@pytest.fixture
+def run_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return the empty run directory of the resource `food`, in an action that the cluster runs on n1."""
+    monkeypatch.setattr(run_directory, "RUN_DIRECTORY", str(tmp_path))
+    monkeypatch.setenv("OCF_RESOURCE_INSTANCE", "food")
+    monkeypatch.setenv("OCF_RESKEY_CRM_meta_on_node", "n1")
+    (tmp_path / "food").mkdir()
+    return tmp_path / "food"
+
+
+@pytest.mark.usefixtures("run_dir")
+def test_a_running_instance_warns_of_a_second_primary(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OCF_RESKEY_CRM_meta_promoted_max", "2")
+    assert daemon_client.configuration_warning() == ocf.MULTIPLE_PRIMARIES
+
+
+@pytest.mark.usefixtures("run_dir")
+def test_an_external_instance_that_left_no_reason_refers_to_its_unit(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "food@food.service" not in diagnosis.inferred_reason()
+    monkeypatch.setenv("OCF_RESKEY_external", "true")
+    assert "food@food.service" in diagnosis.inferred_reason()
+
+
+def test_the_guardian_of_a_dead_adopted_daemon_is_terminated_once(run_dir, monkeypatch) -> None:
+    (run_dir / "adopted").touch()
+    monkeypatch.setattr(startup, "lock_fields", lambda _: ["7", "external"])
+    monkeypatch.setattr(startup, "signal_holder", send := mock.Mock())
+    guardian = startup.ExternalGuardian()
+    assert guardian.check(False) and guardian.check(False)
+    send.assert_called_once_with(run_directory.GUARDIAN_LOCK, 7, signal.SIGTERM)
+
+
+def test_an_adoption_that_is_refused_or_cannot_be_requested_may_be_retried(run_dir, monkeypatch) -> None:
+    monkeypatch.setattr(startup, "request", mock.Mock(return_value=(ocf.OCF_ERR_GENERIC, "its reason")))
+    with pytest.raises(daemon_client.NotReady, match="its reason"):
+        startup.request_adoption(1.0)
+    (run_dir / "adopting").unlink()
+    run_dir.rmdir()
+    with pytest.raises(daemon_client.NotReady, match="adopting"):
+        startup.request_adoption(1.0)
+
+
+def test_a_start_that_times_out_reports_the_daemons_last_reply(run_dir, monkeypatch) -> None:
+    (run_dir / "control.sock").touch()
+    monkeypatch.setattr(startup, "is_daemon_running", lambda: True)
+    monkeypatch.setattr(startup.timer, "remaining_s", lambda: 1.0)
+    errors = [daemon_client.NotReady(1, "its reply"), daemon_client.RequestTimeout(1, "a timeout")]
+    assert (
+        startup.wait_until_ready(mock.Mock(side_effect=[True, True, False]), mock.Mock(side_effect=errors))
+        == "its reply"
+    )
+
+
+def test_a_daemon_that_does_not_reply_is_not_taken_for_started(monkeypatch) -> None:
+    monkeypatch.setattr(startup, "is_daemon_running", lambda: True)
+    monkeypatch.setattr(startup, "confirm_ready", mock.Mock(side_effect=daemon_client.RequestTimeout(1, "")))
+    assert not startup.is_already_ready()
+
+
+def test_the_agent_does_not_wait_for_a_killed_daemon_that_cannot_exit(monkeypatch) -> None:
+    monkeypatch.setattr(daemon_client, "is_daemon_running", lambda: True)
+    with pytest.raises(daemon_client.DaemonKilled):
+        daemon_client.wait_for_reply("monitor", lambda _: False, 0.0, lambda: True)
+
+
+@pytest.mark.parametrize(("is_demoted", "code"), [(False, ocf.OCF_RUNNING_PROMOTED), (True, ocf.OCF_SUCCESS)])
+def test_a_killed_primary_that_cannot_exit_is_reported_in_its_role(run_dir, is_demoted, code) -> None:
+    if is_demoted:
+        (run_dir / "demoted").touch()
+    assert workarounds.masked_code_of_killed_primary() == code

@@ -322,6 +322,36 @@ def test_a_worker_that_loses_the_race_for_a_job_takes_the_next(client: Client, m
         assert (next(iter(queue.jobs(lease))).text, rival[0].text) == ("second", "first")
 
 
+@pytest.mark.parametrize("what", ["key", "job"])
+def test_an_interrupt_just_after_the_write_frees_what_was_taken(
+    client: Client, monkeypatch: pytest.MonkeyPatch, what: str
+) -> None:
+    queue, take, taken = client.queue("mail"), leases.Claim.take, []
+    queue.add("first")
+
+    def take_and_interrupt(claim: leases.Claim, key: bytes, *arguments: Any) -> Any:
+        assert take(claim, key, *arguments)[0]
+        taken.append(key)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(leases.Claim, "take", take_and_interrupt)
+    with client.lease(ttl_s=HOUR_S) as lease:
+        with pytest.raises(KeyboardInterrupt):
+            lease.take(b"key", "me") if what == "key" else next(iter(queue.jobs(lease)))
+        eventually("the key is free", lambda: client.get(taken[0]) is None)
+
+
+def test_a_waiter_tries_the_lock_again_after_a_compaction(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    def release_and_compact(*arguments: Any, **options: Any) -> Changes:
+        client.delete("backup")
+        raise Compacted("compacted", 1)
+
+    client.put("backup", "another client")
+    monkeypatch.setattr(client, "changes", release_and_compact)
+    with client.lease(ttl_s=60) as lease, client.lock("backup", lease) as term:
+        assert term.held
+
+
 def test_worker_rescans_jobs_after_compaction(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     queue = client.queue("mail")
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from food.client.errors import ProtocolError
-from food.client.listing import Changes, Event, Item, Page, parse_changes, parse_legacy_list, parse_page
+from food.client.listing import Changes, Event, Item, Page, parse_changes, parse_legacy_list, parse_page, parse_rows
 
 ROW = [b"k", b"v", 1, 1, 1, 0]
 
@@ -25,6 +25,16 @@ def test_page_is_parsed_with_next_key() -> None:
 def test_malformed_or_non_advancing_page_is_refused(answer: Any) -> None:
     with pytest.raises(ProtocolError):
         parse_page(answer, b"a")
+
+
+def test_fields_that_a_newer_version_adds_to_exported_rows_are_dropped() -> None:
+    assert parse_rows([[b"a", 1], [b"b", 2, "new"]], (bytes, int)) == [[b"a", 1], [b"b", 2]]
+
+
+@pytest.mark.parametrize("rows", [None, [7], [[b"a"]], [[b"a", 1], [b"b", "2"]]], ids=str)
+def test_malformed_exported_rows_are_refused(rows: Any) -> None:
+    with pytest.raises(ProtocolError):
+        parse_rows(rows, (bytes, int))
 
 
 def test_legacy_list_reply_must_contain_rows() -> None:

@@ -8,9 +8,19 @@ import tracemalloc
 import pytest
 from support.etcd_snapshots import SAMPLES, expected_rows, sample, sample_bytes
 
-from food.etcd_snapshot import bolt_reader, reader
+from food.etcd_snapshot import bolt_reader, reader, records
 from food.etcd_snapshot.bolt_writer import count_pages, make_pages
-from food.etcd_snapshot.pages import BRANCH, BRANCH_ELEMENT, BUCKET, LEAF, LEAF_ELEMENT, META, PAGE_HEADER, Meta
+from food.etcd_snapshot.pages import (
+    BRANCH,
+    BRANCH_ELEMENT,
+    BUCKET,
+    LEAF,
+    LEAF_ELEMENT,
+    META,
+    PAGE_HEADER,
+    CorruptFile,
+    Meta,
+)
 from food.etcd_snapshot.reader import InvalidSnapshot, NoHash, has_snapshot_magic, read
 from food.etcd_snapshot.records import REVISION_KEY, pack_lease, pack_row
 
@@ -226,3 +236,10 @@ def test_a_file_that_changes_is_refused(reading):
         list(found.rows())
     with pytest.raises(InvalidSnapshot, match="changed"):
         reading(data, progress=lambda done, total: reading.file.truncate(PAGE))
+
+
+def test_a_field_of_another_type_is_refused():
+    with pytest.raises(CorruptFile):
+        records.parse_key_value(records.pack_fields((1, b"key"), (3, b"no revision")))
+    with pytest.raises(CorruptFile):
+        records.as_bytes(7)

@@ -192,6 +192,11 @@ def test_uncommitted_membership_is_not_reported_as_done() -> None:
     assert type(change(Scripted([pending, committed], []), "remove", "n3", False, 5, print)) is Done
 
 
+def test_no_remedy_is_offered_for_an_uncommitted_list_if_all_members_answer() -> None:
+    step = next_step("add", "n2", view(row("n1", "s1"), row("n2", "s2"))._replace(pending=True))
+    assert type(step) is WaitStep and "pcs stonith" not in step.why and SURVIVE not in step.why
+
+
 def test_the_remedies_for_two_nodes_are_not_offered_if_several_are_silent() -> None:
     silent = view(row("n1", "s1"), row("n2", "s2", answers=False), GONE)._replace(pending=True)
     why = next_step("remove", "n4", silent).why
@@ -224,6 +229,10 @@ LAST_STORE = Code.LAST_STORE(nodes="n2, n3", here="n1").text
         (Status(None, {A: None}), [A, members.DOCTOR_HINT]),
         (without_primary(row("n1", "s1"), row("n2", "s2"), GONE), ["n2: its reason"]),
         (without_primary(row("n2", "s2"), GONE), ["n2: its reason"]),
+        (
+            without_primary(row("n2", "s2", troubles=[["role", "starting"]], trouble_codes=["starting"]), GONE),
+            ["n2: its reason"],
+        ),
         (
             without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE),
             ["n1, n3", "food on n3", LOST, SURVIVE],

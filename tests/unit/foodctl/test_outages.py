@@ -6,7 +6,9 @@ import dataclasses
 import itertools
 import os
 import queue
+from contextlib import nullcontext
 from types import SimpleNamespace
+from unittest import mock
 from xml.etree.ElementTree import Element, SubElement
 
 import pytest
@@ -127,6 +129,36 @@ def test_survive_is_offered_last_and_only_to_the_last_store(nodes, changes, is_o
     assert not is_offered or "n1" in last.text
 
 
+@pytest.mark.parametrize(
+    ("place", "name", "value", "code"),
+    [
+        ("crm_config/cluster_property_set", "stop-all-resources", "true", Code.CLONE_DISABLED),
+        ("resources/clone/meta_attributes", "is-managed", "false", Code.CLONE_UNMANAGED),
+    ],
+)
+def test_a_setting_that_keeps_food_down_is_named(place: str, name: str, value: str, code: Code) -> None:
+    root = cluster("unpromoted", "unpromoted").cib.root
+    SubElement(root.findall(f"configuration/{place}")[0], "nvpair", id="added", name=name, value=value)
+    facts = dataclasses.replace(cluster("unpromoted", "unpromoted"), cib=Cib(root))
+    food = facts.foods[0]._replace(resource=food_resources(facts.cib)[0])
+    (found,) = causes.of_outage(facts, food)
+    assert found.code is code and name in found.text
+    assert causes.against_any_move(facts, food.resource, "n1") == [found]
+
+
+def test_nothing_else_is_blamed_until_pacemaker_has_a_coordinator() -> None:
+    facts = cluster("stopped", "unseen", quorum=False)
+    del facts.cib.root.attrib["dc-uuid"]
+    assert causes.of_outage(facts, facts.foods[0]) == [Code.PACEMAKER_STARTING()]
+
+
+def test_a_silent_member_is_explained_by_a_lost_quorum_but_not_if_it_has_left_corosync() -> None:
+    facts = cluster("promoted", "unseen", quorum=False, silent=["n2"])
+    assert [one.code for one in causes.of_silent_members(facts, facts.foods[0])] == [Code.NO_QUORUM_OF_TWO]
+    facts = cluster("promoted", "unpromoted", silent=["n3"])
+    assert causes.of_silent_members(facts, facts.foods[0]) == []
+
+
 def test_the_quorum_is_unblocked_only_after_the_other_node_is_known_to_be_off() -> None:
     text = run_checks(cluster("stopped", "unseen", quorum=False))[0].text
     assert text.index("start") < text.index("n2 is off") < text.index("pcs quorum unblock")
@@ -205,3 +237,21 @@ def test_check_reads_pacemaker_while_it_still_waits_for_food(monkeypatch: pytest
     with asking.overlapping(2 * diagnosis.CLI_TIMEOUT_S):
         assert limits.get(timeout=60) == diagnosis.CLI_TIMEOUT_S
     assert [one.code for one in asking.causes(None, serves=False)] == [Code.NODE_OFFLINE] and limits.empty()
+
+
+@pytest.mark.parametrize(("quorum", "codes"), [(True, []), (False, [Code.NO_QUORUM_OF_TWO])])
+def test_only_a_lost_quorum_is_named_for_an_unknown_resource(quorum, codes, monkeypatch) -> None:
+    monkeypatch.setattr(diagnosis, "read_cluster", lambda _: cluster("stopped", "unseen", quorum=quorum))
+    assert [one.code for one in diagnosis.Diagnosis("another").causes(None, serves=False)] == codes
+
+
+def test_status_asks_pacemaker_only_while_something_is_down(monkeypatch) -> None:
+    asked, client = [], mock.MagicMock()
+    monkeypatch.setattr(diagnosis, "read_cluster", lambda _: asked.append(True) or cluster("unpromoted", "off"))
+    monkeypatch.setattr(commands, "_diagnosis", lambda _: diagnosis.Diagnosis(None))
+    monkeypatch.setattr(commands, "make_client", lambda _: nullcontext(client))
+    client.status.return_value = Status("a:1", {"a:1": {"node": "n1", "role": "primary"}})
+    Foodctl()("status", code=0)
+    assert not asked
+    client.status.return_value = Status(None, {"a:1": {"node": "n1", "role": "backup"}})
+    assert Code.NODE_OFFLINE(node="n2").text in Foodctl()("status", code=1).out

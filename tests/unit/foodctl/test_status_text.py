@@ -98,6 +98,12 @@ def test_status_shows_what_is_wrong():
     ]
 
 
+@pytest.mark.parametrize(("since_s", "shown"), [(119, "119 s"), (120, "2 min"), (7200, "2 h"), (2 * 86400, "2 d")])
+def test_a_duration_is_shown_in_the_largest_unit_of_which_it_has_two(since_s, shown):
+    answer = {"node": "n1", "role": "primary", "members": [{"node": "n1", "since_s": since_s}]}
+    assert f"  {shown}  " in describe(Status("a:1", {"a:1": answer}))
+
+
 def test_status_names_the_versions_if_they_differ():
     new, old = {"self": {"version": "0.1.0+new"}}, {}
     status = Status(None, {"a:1": {"node": "n2", **new}, "b:1": {"node": "n1", **new}, "c:1": {"node": "n3", **old}})

@@ -13,6 +13,7 @@ import pytest
 from support.waiting import eventually
 
 from food.conditions.catalog import Code
+from food.guardian import gateway_process
 from food.guardian.controllers.base import Outbox
 from food.guardian.gateway_process import WARNING_TTL_S, GatewayProcess
 from food.guardian.processes import Owner
@@ -52,3 +53,25 @@ def test_gateway_warning_is_shown_while_it_is_repeated() -> None:
     finally:
         os.kill(gateway.pid, signal.SIGKILL)
         os.waitpid(gateway.pid, 0)
+
+
+def test_a_restarted_gateway_is_reported_as_down_until_it_runs_steadily(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gateway_process, "START_S_MAX", 3600.0)
+    gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None)
+    command = ["/bin/sleep", "3600"]
+
+    def kill(now: float) -> None:
+        os.kill(gateway.pid, signal.SIGKILL)
+        gateway.on_exit(os.waitpid(gateway.pid, 0)[1], command, now)
+
+    gateway.reconcile(command, 1.0)
+    kill(1.0)
+    gateway.reconcile(command, 2.0)
+    try:
+        gateway.reconcile(command, 3.0)
+        assert gateway.condition and gateway.condition.code is Code.GATEWAY_DOWN
+        for _ in range(2):
+            gateway.reconcile(command, 3.0 + gateway_process.STEADY_S)
+        assert not gateway.condition
+    finally:
+        kill(3600.0)

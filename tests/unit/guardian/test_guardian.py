@@ -6,6 +6,7 @@ tests/processes/guardian runs the whole loop.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import pwd
 import signal
@@ -77,6 +78,15 @@ def test_the_gateway_is_told_every_link(tmp_path: Path) -> None:
     assert {f"{own},10.0.0.2:10001,[fd00::2]:10001", "10.0.0.1,fd00::1"} <= {*guardian.gateway_command()}
     guardian.link.addresses = {"n1": "10.0.0.1"}
     assert own in guardian.gateway_command(), "there is no other node"
+
+
+@pytest.mark.parametrize("was_stopping", [False, True])
+def test_the_crash_reporter_continues_a_stop_that_the_killed_guardian_began(tmp_path: Path, was_stopping: bool) -> None:
+    guardian = new(tmp_path)
+    guardian.lock = locks.acquire(str(tmp_path / locks.GUARDIAN_LOCK))
+    guardian.inherit(json.dumps(["backup", "", {}, was_stopping]).encode())
+    os.close(guardian.lock)
+    assert guardian.stop_requested == (guardian.reconciler.phase == "stopping") == was_stopping
 
 
 def test_a_killed_daemon_that_cannot_exit_does_not_hold_up_the_crash_reporter(tmp_path, monkeypatch) -> None:

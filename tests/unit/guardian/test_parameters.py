@@ -32,6 +32,10 @@ def test_client_addresses_are_stripped_and_deduplicated() -> None:
     assert settle(client_addresses="10.0.0.9, fd00::9,10.0.0.9")["client_addresses"] == "10.0.0.9,fd00::9"
 
 
+def test_host_names_are_normalized_and_deduplicated() -> None:
+    assert settings.host_names("etcd_hosts", "Food.example, n1,food.example") == "food.example,n1"
+
+
 def test_an_empty_value_counts_as_unset() -> None:
     assert settle({"port": 7000}, port="")["port"] == 7000
 
@@ -65,6 +69,7 @@ def test_an_empty_value_counts_as_unset() -> None:
         ("id", "../etc", "without /"),
         ("id", "x" * 65, "at most 64 bytes"),
         ("run_dir", "/" + "x" * 100, "too long"),
+        ("etcd_cert", "/node.pem", "etcd_key"),
     ],
 )
 def test_refusals_name_the_parameter_and_the_limit(name: str, value: str, words: str) -> None:

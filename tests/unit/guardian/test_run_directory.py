@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import stat
@@ -40,3 +41,14 @@ def test_a_directory_that_others_use_is_not_taken_from_them(tmp_path: Path) -> N
     after = [*tmp_path.stat()]
     after[stat.ST_ATIME] = before[stat.ST_ATIME]  # listing the directory sets it
     assert after == [*before]
+
+
+def test_a_write_that_a_full_disk_cuts_short_keeps_the_former_file(tmp_path, monkeypatch) -> None:
+    files, write = RunDirectory(str(tmp_path)), os.write
+    files.attributes = ["food-state"]
+    files.write_attribute_names()
+    files.attributes.append("food-keys")
+    with monkeypatch.context() as patch, pytest.raises(OSError) as caught:
+        patch.setattr(os, "write", lambda descriptor, data: write(descriptor, data[:3]))
+        files.write_attribute_names()
+    assert caught.value.errno == errno.ENOSPC and (tmp_path / "attributes").read_text() == "food-state"

@@ -67,7 +67,9 @@ def node() -> Node:
     return Node()
 
 
-@pytest.mark.parametrize("request_", [["w", put()], ["r", ["get", b"k"]], ["m", ["add", 1, "n2", "b", False]]])
+@pytest.mark.parametrize(
+    "request_", [["w", put()], ["r", ["get", b"k"]], ["m", ["add", 1, "n2", "b", False]], ["i", 1 << 20]]
+)
 def test_a_backup_says_that_it_is_not_the_primary(node: Node, request_: list[Any]) -> None:
     assert node.ask([7, *request_]) == [7, "not_primary", {"text": ANY, "node": "n1"}]
     primary = Member("n2", "b")

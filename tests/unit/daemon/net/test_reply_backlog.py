@@ -117,3 +117,12 @@ def test_what_a_transaction_will_read_is_known_beforehand(ops: list[Any], kiloby
     for number in range(40):
         state.put(b"%02d" % number, bytes(10_000))
     assert expected_bytes(state, command("txn", [], [], ops)) // 10_000 == kilobytes // 10
+
+
+def test_only_clients_without_a_backlog_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reply_backlog, "CLIENTS_MAX", 3)
+    backlog = reply_backlog.ReplyBacklog(MIB)
+    busy, idle = backlog.reader("socket", b"busy"), backlog.reader("socket", b"idle")
+    backlog.reserve(busy, 100)
+    backlog.reader("socket", b"new")
+    assert backlog.reader("socket", b"busy") is busy and backlog.reader("socket", b"idle") is not idle

@@ -85,6 +85,7 @@ BAD_BACKUPS = [
     ("line 5 .*checksum", saved() * 2),
     ("line 2.* 0 bytes", saved({b"": b""})),
     ("first line.* changed", saved(made="yesterday")),
+    ("first line.* valid", saved(made="2026-01-01T00:00:00")),
     ("first line.* not", b'[{"key": "k", "value": "v", "revision": 2}]\n'),
     ("line 2 .*10 MiB", saved().split(b"\n")[0] + b"\n" + bytes(11 * 2**20)),
 ]

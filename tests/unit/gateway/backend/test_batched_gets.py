@@ -121,3 +121,12 @@ async def test_cancelled_calls_count_against_in_flight_limit(services, state):
     asked.go.set()
     await run_ready_tasks()
     assert await asked.sizes(b"a", b"b") == [2]
+
+
+@served
+async def test_a_batch_that_cannot_be_sent_fails_each_of_its_calls(services, state):
+    def refuse(request, done):
+        raise EtcdError(*NO_LEADER)
+
+    asked, state.start = Asked(state), refuse
+    assert await asked.results([asked.begin(b"a"), asked.begin(b"b")]) == [NO_LEADER] * 2

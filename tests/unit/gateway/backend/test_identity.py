@@ -72,3 +72,18 @@ async def test_a_status_call_ends_whenever_it_is_cancelled(services, state):
         await asyncio.wait([call])
         assert call.cancelled()
     assert steps
+
+
+@served
+async def test_the_members_include_one_that_is_away_but_no_learner(services, state):
+    rows = [
+        {"node": "n1", "voting": True},
+        {"node": "n2", "voting": False, "away": True},
+        {"node": "n3", "voting": False},
+    ]
+    state.status = lambda: asyncio.sleep(
+        0, parse({"cluster": services.identity.cluster, "node": "n1", "members": rows})
+    )
+    await services.identity.refresh()
+    found = await services.identity.members(lambda node, address: address, {})
+    assert [member["name"] for member in found["members"]] == ["n1", "n2"]

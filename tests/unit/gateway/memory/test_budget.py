@@ -64,3 +64,38 @@ async def test_connection_that_never_reads_its_response_is_aborted(shared):
     for waited_s in (0, budget.STUCK_S + 1):
         await asyncio.sleep(waited_s)
         assert (await holding(shared, 20 * MIB)).result() == budget.BUSY and connection.is_aborted == bool(waited_s)
+
+
+@virtually
+async def test_a_charge_after_the_end_of_its_call_holds_no_memory(shared):
+    """A cleanup task inherits the call's context, and may outlive the call."""
+
+    async def cleanup():
+        await asyncio.sleep(1)
+        budget.charge(MIB)
+
+    async def call():
+        budget.begin_call(Account(shared, Connection().abort), 4)
+        return asyncio.create_task(cleanup())
+
+    ended = asyncio.create_task(call())
+    await (await ended)
+    await (await asyncio.create_task(call()))  # nothing refers to this call's task any more
+    assert shared.bytes == 0
+
+
+@virtually
+async def test_a_charge_that_cannot_be_refused_may_exceed_the_memory(shared):
+    budget.begin_call(Account(shared, Connection().abort), 4)
+    budget.charge(20 * MIB)
+    budget.charge(100 * MIB, refusable=False)
+    with pytest.raises(EtcdError) as caught:
+        budget.charge(MIB)
+    assert caught.value.args == budget.TOO_LARGE
+
+
+@virtually
+async def test_a_stuck_call_may_have_lost_its_connection_already(shared):
+    await holding(shared, 20 * MIB)
+    await asyncio.sleep(budget.STUCK_S + 1)
+    assert (await holding(shared, 20 * MIB)).result() == budget.BUSY

@@ -4,6 +4,7 @@ from random import Random
 
 from support.long import SEED
 
+from food.gateway.proto import key_values
 from food.gateway.proto.key_values import KeyValues
 from food.gateway.proto.messages import SCHEMAS, encode, to_json
 
@@ -24,3 +25,10 @@ def test_rows_are_encoded_as_messages_are():
         quick, plain = {"kvs": KeyValues(rows)}, {"kvs": [*KeyValues(rows)]}
         assert encode(RANGE, quick) == encode(RANGE, plain) and to_json(RANGE, quick) == to_json(RANGE, plain)
         assert quick == plain and quick["kvs"][1:] == plain["kvs"][1:]
+
+
+def test_rows_are_encoded_alike_when_the_cache_of_numbers_overflows(monkeypatch):
+    monkeypatch.setattr(key_values, "FIELDS_KEPT", 2)
+    rows = KeyValues([[b"k", b"v", 2, 2, 1, 10**15 + number] for number in range(5)])
+    assert encode(RANGE, {"kvs": rows}) == encode(RANGE, {"kvs": [*rows]})
+    assert len(key_values._FIELDS[3]) <= 2, "the cache of lease IDs"

@@ -10,7 +10,7 @@ from unit.gateway.state_daemons import StateDaemons, message, refusal, served
 
 from food.core.state import transaction
 from food.gateway.api import Services
-from food.gateway.proto.errors import COMPACTED, DENIED, NO_LEADER, TIMED_OUT, EtcdError, refuse_if
+from food.gateway.proto.errors import COMPACTED, DENIED, INVALID_ARGUMENT, NO_LEADER, TIMED_OUT, EtcdError, refuse_if
 from food.gateway.services import kv
 from food.gateway.services.kv import PAGE_KEYS
 
@@ -166,3 +166,28 @@ async def test_a_serializable_read_shows_what_this_gateway_has_written(services,
     assert await written_and_read(b"first") == b"first"
     reaches.clear()
     assert await written_and_read(b"second") == b"first", "it needs no majority"
+
+
+@served
+async def test_a_read_that_is_compacted_again_and_again_gives_up(services, state):
+    await put_keys(state, range(3))
+    compacted_after_each_page(state, 1_000)
+    with mock.patch.object(kv, "PAGE_KEYS", 2), pytest.raises(EtcdError) as caught:
+        await services.kv.range(message("RangeRequest", **ALL))
+    assert caught.value.args == kv.CHANGING
+
+
+@served
+async def test_a_range_that_is_built_in_a_thread_is_the_same(services, state):
+    await put_keys(state, range(3))
+    request = message("RangeRequest", **ALL)
+    expected = await services.kv.range(request)
+    with mock.patch.object(kv, "LARGE_KEYS", 3):
+        assert await services.kv.range(request) == expected and expected["count"] == 3
+
+
+@served
+async def test_a_transaction_with_an_empty_operation_is_refused(services, state):
+    with pytest.raises(EtcdError) as caught:
+        await services.kv.txn(message("TxnRequest", success=[message("RequestOp")]))
+    assert caught.value.code == INVALID_ARGUMENT

@@ -297,3 +297,22 @@ def test_the_decoder_reads_what_hpack_writes(seed):
         sent = encoder.encode([(*field, r.random() < 0.1) for field in fields], huffman=r.random() < 0.5)
         expected = tuple(TIMEOUT_PLACEHOLDER if field[0] == b"grpc-timeout" else field for field in fields)
         assert decoder.decode(sent) == (expected, timeout)
+
+
+@running
+async def test_nothing_is_served_after_an_error_of_the_connection():
+    wire = Wire(put=UNARY)
+    wire.connection.receive(frame(DATA, 0, 0, b"a"))
+    assert wire.take()[-1][0] == GOAWAY
+    wire.connection.receive(OPEN + BODY)
+    await run_ready_tasks()
+    assert not wire.sent
+
+
+@running
+async def test_only_the_latest_refused_streams_are_remembered(monkeypatch):
+    monkeypatch.setattr(http2_streams, "DROPPED_KEPT", 2)
+    wire = Wire(put=UNARY)
+    for stream in (1, 3, 5):
+        wire.connection.receive(headers([], stream))
+    assert [*wire.connection._streams.dropped] == [3, 5]

@@ -30,11 +30,13 @@ from food.client.status import parse
 from food.gateway.api import Api, Method, Services
 from food.gateway.backend.identity import Identity
 from food.gateway.memory import response_memory as answers_module
+from food.gateway.proto.headers import HEADER_BYTES_MAX
 from food.gateway.proto.messages import SCHEMAS
 from food.gateway.proto.responses import BODY_BYTES_MAX
 from food.gateway.transport import http1_requests
 from food.gateway.transport.frames import DATA, END_STREAM, HEADERS, RST_STREAM, WINDOW_UPDATE, frame
 from food.gateway.transport.http1 import Http1
+from food.gateway.transport.json_messages import SCAN_BYTES_MAX
 from food.gateway.transport.peer import Peer
 
 KEY = b'{"key":"YQ=="}'
@@ -120,11 +122,42 @@ async def test_a_stream_has_a_line_for_each_response(ask):
     assert (status, body) == (200, b'{"result":{"watch_id":"1"}}\n{"result":{"watch_id":"2"}}\n')
 
 
-def opened(api, path="/v3/echo"):
+@either
+@running
+async def test_an_empty_body_is_one_empty_message(ask):
+    assert (await ask(api_of({"echo": ECHO}), "POST", "/v3/echo"))[:2] == (200, b'{"result":{}}\n')
+
+
+@either
+@running
+async def test_a_stream_without_a_response_succeeds(ask):
+    async def silent(requests):
+        async for request in requests:
+            if request["lease"]:
+                yield {}
+
+    api = api_of({"silent": replace(ECHO, streaming=silent)})
+    assert (await ask(api, "POST", "/v3/silent", b"{}"))[:2] == (200, b"")
+
+
+@either
+@running
+async def test_a_message_of_a_stream_may_be_longer_than_one_scan(ask):
+    body = b'{"lease":1'.ljust(3 * SCAN_BYTES_MAX) + b"}"
+    assert (await ask(api_of({"echo": ECHO}), "POST", "/v3/echo", body))[:2] == (200, b'{"result":{"watch_id":"1"}}\n')
+
+
+def opened(api, path="/v3/echo", *more):
     """Return an HTTP/2 connection whose stream 1 is a JSON request with a body of unknown length."""
     wire, fields = Wire(api=api), [(":method", "POST"), (":scheme", "http"), (":authority", "localhost")]
-    wire.connection.receive(wire.block(1, [*fields, (":path", path)]))
+    wire.connection.receive(wire.block(1, [*fields, (":path", path), *more]))
     return wire
+
+
+@running
+async def test_http2_refuses_too_large_a_body_by_its_announced_length():
+    wire = opened(api_of({"echo": ECHO}), "/v3/echo", ("content-length", str(BODY_BYTES_MAX + 1)))
+    assert (await wire.answer(":status"))[":status"] == "413"
 
 
 async def lines_after(wire, data, flags=0):
@@ -148,6 +181,13 @@ async def test_http2_answers_each_message_as_soon_as_it_is_complete_however_it_i
         assert await lines_after(wire, end) == [{"result": {"watch_id": str(number)}}]
         assert api.request_buffers.bytes == 0
     assert await lines_after(wire, b"", END_STREAM) == [] and not wire.connection._streams.open
+
+
+@running
+async def test_an_open_request_that_ends_without_a_message_has_an_empty_one():
+    wire = opened(api_of({"echo": ECHO}))
+    assert await lines_after(wire, b" ") == []
+    assert await lines_after(wire, b"", END_STREAM) == [{"result": {}}]
 
 
 @pytest.mark.parametrize(("bad", "flags"), [(b"hello", 0), (b'{"lease":}', 0), (b"}", 0), (b'{"a":"\\', END_STREAM)])
@@ -370,3 +410,22 @@ async def test_http_1_0_gets_a_stream_without_chunks():
     await run_ready_tasks()
     assert socket.closed and socket.sent.endswith(b'Connection: close\r\n\r\n{"result":{"watch_id":"1"}}\n')
     assert b"chunked" not in socket.sent
+
+
+@running
+async def test_the_trailers_of_a_body_are_limited():
+    data = POST + CHUNKED + CHUNKS[:-2] + b"A: " + b"b" * HEADER_BYTES_MAX
+    assert await statuses(data, 100_000) == ([431], True)
+
+
+@running
+async def test_http1_stops_reading_while_requests_pile_up_behind_a_call():
+    socket, pauses = connected(api_of({"put": Waiter().method})), []
+    socket.pause_reading = lambda: pauses.append(True)
+    socket.connection.receive(POST + COUNTED)
+    await run_ready_tasks()
+    socket.connection.receive(POST + COUNTED)
+    assert not pauses
+    socket.connection.receive(bytes(HEADER_BYTES_MAX))
+    assert pauses
+    socket.connection.lost()

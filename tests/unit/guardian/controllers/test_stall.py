@@ -11,8 +11,9 @@ import pytest
 from unit.guardian.guardians import Guardians
 
 from food.core.promotion_score import SCORE_ELIGIBLE, SCORE_IN_SYNC, SCORE_PRIMARY
+from food.guardian.controllers.base import JobResult
 from food.guardian.controllers.score import has_stall_mark
-from food.guardian.controllers.stall import RESUME_GRACE_S
+from food.guardian.controllers.stall import RESUME_GRACE_S, StallController
 from food.guardian.controllers.watchdog import EXTENDED_TIMEOUT_S
 
 BEGIN_S = 5.0
@@ -226,3 +227,15 @@ def test_score_requested_during_a_stall_is_marked_too():
 def test_the_guardian_wakes_for_the_mark():
     reconciler = Guardians(2).run(BEGIN_S).of["n1"]
     assert reconciler.wake_at(BEGIN_S + 0.7) <= BEGIN_S + 0.751
+
+
+def test_a_cancelled_query_of_the_bans_is_repeated_and_its_late_result_ignored():
+    reconciler = Guardians(2).run(BEGIN_S).of["n1"]
+    stall, now = next(one for one in reconciler._controllers if type(one) is StallController), BEGIN_S + LIMIT_S
+    stall.update(True, now)
+    (query,) = stall.jobs(now)
+    stall.on_job_started(query, now)
+    assert not [*stall.jobs(now)]
+    stall.on_job_cancelled(query)
+    stall.on_bans_read(query, JobResult(True, [], 0, ""), now)
+    assert [query.kind, *(job.kind for job in stall.jobs(now))] == ["get_bans"] * 2

@@ -69,5 +69,32 @@ async def test_every_failed_login_computes_the_same_hashes(services, state):
         assert [await computed(name) for name in names] == [sorted(kinds)] * len(names)
 
 
+@served
+async def test_a_password_that_changes_during_a_login_is_checked_again(services, state):
+    await burst(services, state, [])
+    check, changes = services.logins._matches, []
+
+    async def check_and_change(*args):
+        found = await check(*args)
+        if changes:
+            await state.write("auth", "set_password", ["root", changes.pop()])
+        return found
+
+    services.logins._matches = check_and_change
+    changes.append(b"new")
+    assert (await burst(services, state, [("root", "right")]))[0][0].args == LOGIN_FAILED
+    changes.append(b"newer")
+    assert (await burst(services, state, [("root", "newer")]))[0][0]["token"]
+
+
+@served
+async def test_the_cache_of_right_passwords_is_bounded(services, state):
+    await burst(services, state, [])
+    await state.write("auth", "add_user", ["app", b"its own"])
+    with mock.patch.object(logins, "VERIFIED_MAX", 1):
+        attempts = ("root", "right"), ("app", "its own"), ("root", "right")
+        assert [(await burst(services, state, [attempt]))[1] for attempt in attempts] == [1, 1, 1]
+
+
 def test_the_decoy_for_an_imported_hash_is_one_that_libcrypt_computes():
     assert not passwords._matches_bcrypt(b"guess", passwords.decoy_for(b"$2a$04$" + b"a" * 53))

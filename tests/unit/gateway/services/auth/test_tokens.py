@@ -30,6 +30,16 @@ def test_token_identifies_its_user_until_expiry(monkeypatch):
     assert other.caller(token, "certificate") == INVALID._replace(expired=credentials.for_user("é" * 64, 7))
 
 
+def test_a_token_stays_valid_after_it_has_left_the_bounded_cache(monkeypatch):
+    monkeypatch.setattr(tokens, "KNOWN_MAX", 2)
+    made, names = gateway(), ["a", "b", "c"]
+    issued = [made.issue(name, 1) for name in names]
+    assert [made.caller(token, None).credential for token in issued * 2] == [
+        credentials.for_user(name, 1) for name in names * 2
+    ]
+    assert len(made._known) <= 2
+
+
 def test_use_at_any_gateway_extends_a_token_and_no_restart_revives_one(monkeypatch):
     r, clock = Random(1), SimpleNamespace(time=lambda: now)
     monkeypatch.setattr(tokens, "time", clock)

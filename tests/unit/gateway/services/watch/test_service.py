@@ -15,7 +15,8 @@ from food.client.errors import Compacted, Unavailable
 from food.core import watches as core_watches
 from food.core.state.recent_changes import RecentChanges
 from food.gateway.api import Api
-from food.gateway.proto.errors import NO_SPACE, EtcdError
+from food.gateway.backend.caller import NOBODY
+from food.gateway.proto.errors import INTERNAL, NO_SPACE, STOPPED, UNAVAILABLE, UNKNOWN, EtcdError
 from food.gateway.proto.messages import SCHEMAS, Message, encode, to_json
 from food.gateway.services.watch import feed as watch_feed
 from food.gateway.services.watch import history as watch_history
@@ -67,7 +68,9 @@ class Client:
 
     async def create(self, **fields):
         self._requests.put_nowait({"create_request": SCHEMAS["WatchCreateRequest"].defaults | fields})
-        assert (await anext(self.stream))["created"]
+        response = await anext(self.stream)
+        assert response["created"]
+        return response
 
     def ask_for_progress(self):
         self._requests.put_nowait({"progress_request": {}})
@@ -262,6 +265,25 @@ async def test_progress_is_reported_after_all_events_of_a_watch_that_catches_up(
     assert (response["watch_id"], response["header"]["revision"]) == (-1, revision)
 
 
+# --- Watch IDs and refusals ---
+
+
+@running
+async def test_an_empty_range_is_refused_as_by_etcd(on, state):
+    response = await anext(watch(on, key=b"k", range_end=b"k"))
+    assert response["canceled"] and response["cancel_reason"] == "mvcc: watcher range is empty"
+
+
+@running
+async def test_a_watch_id_is_never_used_twice(on, state):
+    client = Client(on)
+    assert [(await client.create(key=b"k", watch_id=number))["watch_id"] for number in (1, 0, 0)] == [1, 0, 2]
+    refused = await client.create(key=b"other", watch_id=1)
+    assert refused["canceled"] and refused["cancel_reason"] == "mvcc: duplicate watch ID provided on the WatchStream"
+    await state.write("put", b"k", b"v")
+    assert {(await anext(client.stream))["watch_id"] for _ in range(3)} == {0, 1, 2}
+
+
 # --- Slow clients ---
 
 
@@ -413,6 +435,88 @@ async def test_a_new_watch_at_a_node_that_lags_misses_nothing(on: Watches, state
 
     on.history.start_revision = now  # type: ignore[method-assign]  # replaced
     assert await events(watch(on, key=b"k"), 1) == [(b"k", b"1")]
+
+
+@running
+async def test_a_stream_that_ends_while_a_watch_is_created_keeps_no_watch(on, state):
+    ended = []
+
+    async def start_revision(resumed):
+        ended.extend(on.feed.streams)
+        on.feed.end_all(EtcdError(*STOPPED))
+        return 1
+
+    on.history.start_revision = start_revision
+    with pytest.raises(EtcdError) as caught:
+        await anext(watch(on, key=b"k"))
+    assert caught.value.args == STOPPED and [stream.watchers for stream in ended] == [{}]
+
+
+@pytest.mark.parametrize(("error", "code"), [(MemoryError, UNAVAILABLE), (KeyError, INTERNAL)])
+def test_an_unexpected_error_while_catching_up_ends_the_stream(error, code):
+    async def test(on, state):
+        async def first_change_only(keys, after, prev_kv):
+            return after + 1, []
+
+        async def fail(keys, after):
+            raise error
+
+        await state.write("put", b"other", b"")
+        on.feed.after = await state.write("put", b"k", b"")
+        on.history.missed, on.history.changes = first_change_only, fail
+        stream = watch(on, key=b"k", start_revision=1)
+        assert (await anext(stream))["created"]
+        with pytest.raises(EtcdError) as caught:
+            await anext(stream)
+        assert caught.value.code == code and not on.feed.streams
+
+    running(test)()
+
+
+@running
+async def test_a_watch_that_is_denied_during_its_own_query_gets_no_events(on, state):
+    revision, missed = await state.write("put", b"k", b"secret"), on.history.missed
+
+    async def missed_and_denied(*args):
+        found = await missed(*args)
+        (watcher,) = next(iter(on.feed.streams)).watchers.values()
+        for _ in range(2):  # a second cancellation sends nothing
+            on.feed.cancel(watcher, {"cancel_reason": "denied"})
+        return found
+
+    on.history.missed, on.feed.after = missed_and_denied, revision
+    stream = watch(on, key=b"k", start_revision=revision)
+    assert (await anext(stream))["created"] and (await anext(stream))["canceled"]
+    assert not next(iter(on.feed.streams))._queue
+
+
+@running
+async def test_a_failed_query_is_neither_a_denial_nor_a_compaction(on, state):
+    """The client would give up its watch, instead of resuming it at another gateway."""
+
+    async def broken(*args, stale=False):
+        raise EtcdError(UNKNOWN, "broken")
+
+    await on.permissions.on_users(1)
+    state.read = broken
+    for call in (on.permissions.check(NOBODY, (b"k", None)), on.history.page((b"k", None), 1, 1)):
+        with pytest.raises(EtcdError) as caught:
+            await call
+        assert caught.value.args == STOPPED
+
+
+@running
+async def test_concurrent_replies_with_the_same_users_cause_one_recheck(on, state):
+    stream, asked = watch(on, key=b"k"), []
+    assert (await anext(stream))["created"]
+
+    async def allow(op, *args, stale=False):
+        asked.append(op)
+        return await asyncio.sleep(0, True)
+
+    state.read = allow
+    await asyncio.gather(on.permissions.on_users(1), on.permissions.on_users(1))
+    assert len(asked) == 1
 
 
 def test_unrelated_watches_are_not_scanned(monkeypatch):
