@@ -146,6 +146,16 @@ def test_doctor_reports_unknown_setting_that_prevents_failover(tmp_path: Path) -
     assert (found.name, found.command.split()[0]) == ("no-failover", "crm_simulate")
 
 
+@only_long
+def test_no_failed_monitor_is_simulated_on_a_node_in_maintenance(tmp_path: Path) -> None:
+    """crm_simulate would fail, and the doctor would have no forecast."""
+    cluster = cluster_with([], 2, tmp_path)
+    run_until_stable(cluster)
+    cluster.root.find(LAST).append(ET.fromstring(pair("maintenance", "true")))
+    found = {one.name for one in run_checks(facts_of(cluster.root, 2, forecast=True, members=cluster.nodes))}
+    assert "maintenance" in found and "no-forecast" not in found
+
+
 @pytest.mark.parametrize("name", [pytest.param(name, marks=[only_long] * (name != "a failed start")) for name in KNOWN])
 def test_the_remedy_lets_pacemaker_fail_over(name: str, tmp_path: Path) -> None:
     cluster = cluster_with([name], 2, tmp_path)
