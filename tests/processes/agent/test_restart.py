@@ -94,7 +94,10 @@ def test_stop_aborts_a_restart_at_any_point(node: AgentNode) -> None:
         (node.run_dir / "loading").touch()
         assert node("demote", OCF_RESKEY_port=f"95{number}0") == 0
         eventually(reached, lambda reached=reached: node.pid(reached))
-        assert node("stop") == 0 and node("monitor") == 7 and node.pid(locks.GUARDIAN_LOCK) is None
+        assert node("stop") == 0 and node.pid(locks.DAEMON_LOCK) is None
+        # A guardian that was still loading takes its lock after the stop, sees that its start is gone, and exits.
+        eventually("no process is left", lambda: not node.processes())
+        assert node("monitor") == 7
         (node.run_dir / "loading").unlink()
         assert node("start") == 0
 
