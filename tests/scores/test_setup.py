@@ -65,7 +65,7 @@ def test_a_kill_at_any_point_leaves_all_or_nothing(cluster, monkeypatch):
     assert delays(cluster) == ("5s", "n1:1s") and cluster.cib.option("transition-delay") == "30ms"
     given = {"etcd_port": "2379", "data_dir": "/srv/<a & 'b\">"}
     assert cluster.resource().parameters == given | {"etcd_local": "group", "failover_s": str(result["failover_s"])}
-    assert result["failover_s"] > 3 + 3.6 + 6 + 5
+    assert result["failover_s"] > 3 + 3.6 + 6 + 5 and cluster.resource().meta["priority"] == ("1", "food")
     assert cluster.setup("--yes", "etcd_port=2379", "port=9999").json()["changes"] == []
 
 
@@ -196,12 +196,12 @@ def test_a_change_that_another_setting_overrides_is_refused(cluster):
 
 @only_long
 def test_a_second_clone_needs_its_own_name_and_ports(simulated):
-    simulated.setup("--yes", "metrics_port=10004")
+    first = simulated.setup("--yes", "metrics_port=10004").json()
     simulated.setup("--yes", "--id=kv", code=USAGE)
     simulated.setup("--yes", "--id=kv", "port=10002", code=USAGE)
-    assert not any(
-        change["whole_cluster"] for change in simulated.setup("--yes", "--id=kv", "port=10005").json()["changes"]
-    )
+    second = simulated.setup("--yes", "--id=kv", "port=10005").json()
+    assert not any(change["whole_cluster"] for change in second["changes"])
+    assert len(second["notes"]) == len(first["notes"]) + 1  # their priorities can tie
     simulated.setup("--yes", code=USAGE)
     assert simulated.setup("--yes", "--id=kv-clone").json()["changes"] == []
 

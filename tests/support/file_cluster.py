@@ -18,7 +18,7 @@ from support.foodctl import Foodctl, Result
 from support.paths import AGENT
 
 from food import __version__
-from food.foodctl.doctor import cli, gather, scheduler
+from food.foodctl.doctor import cli, gather, quorum, scheduler
 from food.foodctl.doctor.cib import Cib, Resource
 from food.foodctl.doctor.facts import Facts, FoodResource, Forecast, SbdTimeouts
 from food.foodctl.interface import print_result
@@ -51,10 +51,12 @@ class FileCluster:
         )
 
     def skip_simulations(self) -> None:
-        """Assume that every failover works, which saves half a second each time."""
+        """Assume that this node is the primary and that every failover works, which saves half a second each time."""
 
         def add_forecast(facts: Facts) -> Facts:
-            return dataclasses.replace(facts, forecast=Forecast({food.resource.id: [] for food in facts.foods}, {}))
+            delays_s = dict.fromkeys(facts.nodes, 0) | {facts.local: quorum.possible_priority_delay_s(facts)}
+            forecast = Forecast({food.resource.id: [] for food in facts.foods}, delays_s)
+            return dataclasses.replace(facts, forecast=forecast)
 
         self._monkeypatch.setattr(scheduler, "add_forecast", add_forecast)
 

@@ -141,7 +141,9 @@ class Commands(NamedTuple):
 
     def meta(self, owner: str, name: str, value: str) -> str:
         """Return the command that sets a meta attribute on the resource, group or clone `owner`."""
-        plain = crm_resource(owner, "--meta", *_change(name, value))
+        is_inner = any(owner in one.family[:-1] for one in self.cib.resources)
+        exactly = ["--force"] * bool(value and is_inner)  # or crm_resource would set it on the clone
+        plain = crm_resource(owner, "--meta", *_change(name, value), *exactly)
         return self._edit(owner, "meta_attributes", [name], ("resource", "meta", owner, f"{name}={value}"), plain)
 
     def unset_meta(self, resource: Resource, name: str, default: str) -> str:

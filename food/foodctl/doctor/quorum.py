@@ -106,7 +106,7 @@ def _race(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins a fence race", recipe
         )
-    elif not lead_s and _can_be_equal(weights):
+    elif not lead_s and can_priorities_tie(facts.cib):
         text = "a move can give both nodes the same priority, and then neither waits before it fences the other"
         yield Finding(
             WARNING, "no-fencing-delay", text, "Add a small fencing delay that breaks the tie in a fence race", recipe
@@ -177,8 +177,9 @@ def _weights(cib: Cib) -> list[int]:
     return [weight for weight in weights.values() if weight]
 
 
-def _can_be_equal(weights: list[int]) -> bool:
-    """Return whether resources with these priorities can be placed on two nodes so that both have the same total."""
+def can_priorities_tie(cib: Cib) -> bool:
+    """Return whether the resources can be placed on two nodes so that both have the same total priority."""
+    weights = _weights(cib)
     sums = 1  # bit n is set if some of the weights add up to n
     for weight in weights:
         sums |= sums << weight

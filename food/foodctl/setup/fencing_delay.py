@@ -77,6 +77,12 @@ def notes(facts: Facts, request: Request) -> Iterator[str]:
         )
     elif request.fence_s is None and _can_race(facts):
         yield f"sbd is assumed to turn a node off within {_power_off_s(facts, request):g} s, going by its msgwait."
+    lead_s = quorum.greatest_lead_s(ranges)
+    if _can_race(facts) and quorum.can_priorities_tie(facts.cib) and lead_s <= _power_off_s(facts, request):
+        yield (
+            "Both nodes can have the same priority, as with two clones whose primaries are on different nodes. Only "
+            f"{lead_s:g} s then decide a fence race, so a slower fence device can turn both nodes off."
+        )
     longest_s = quorum.possible_priority_delay_s(facts) + max(most for _, most in ranges)
     enough_s = _needed_s(facts, request, TIE_DELAY_S) + TIE_DELAY_S if _can_race(facts) else 0
     if longest_s > enough_s and not request.shorten_delay:

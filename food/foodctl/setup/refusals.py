@@ -18,7 +18,7 @@ class Unsafe(Refused):
 
     def __init__(self, findings: Sequence[Finding]) -> None:
         names = ", ".join(dict.fromkeys(finding.name for finding in findings))
-        super().__init__(f"nothing was changed: fix {names}, and run this command again")
+        super().__init__(f"nothing was changed: fix the doctor's findings ({names}), and run this command again")
         self.findings = findings
 
 
