@@ -1,5 +1,5 @@
 ---
-# Install food on every node of a running Pacemaker cluster, and create its clone.
+# Install food on every node of a running Pacemaker cluster, and run `foodctl setup`.
 # See ../handbook/guides/ansible.md.
 - name: Install food and create the clone
   hosts: food
@@ -15,6 +15,14 @@
     food_is_pair: "{{ food_nodes | length == 2 and 'quorum.device.model' not in food_corosync }}"
     food_token_ms: "{{ food_corosync['runtime.config.totem.token'] }}"
     food_consensus_ms: "{{ food_corosync['runtime.config.totem.consensus'] }}"
+    food_has_clone: "{{ 'clone' in food_before.stdout_lines }}"
+    food_has_setup: "{{ food_before.stdout_lines[0] is not match('food 0[.]([0-3][.]|4[.]0([+]|$))') }}"
+    food_applies: "{{ not food_has_clone | bool or food_apply | default(false) | bool }}"
+    # The empty etcd_local keeps that parameter's default, on which existing inventories with etcd_port rely.
+    food_given: "{{ ({} if food_has_clone | bool else {'etcd_local': ''}) | combine(food_parameters | default({})) }}"
+    food_setup: >-
+      foodctl --id food --output json --timeout {{ food_timeout }} setup {{ food_setup_options | default('') }}
+      {% for name, value in food_given.items() %}{{ (name ~ '=' ~ (value | lower if value is boolean else value)) | quote }} {% endfor %}
   tasks:
     - name: Check the arguments
       ansible.builtin.import_tasks: tasks/check-arguments.yml
@@ -80,14 +88,34 @@
         fi
       changed_when: false
 
+    - name: Read the bundle's version, and look for the clone
+      ansible.builtin.shell: |
+        set -e
+        sh {{ food_bundle_copy }} --version
+        resources=$(cibadmin --query --scope resources)
+        case $resources in *' id="food"'*) echo clone ;; esac
+      register: food_before
+      changed_when: false
+
+    - name: Require a bundle that has foodctl setup
+      ansible.builtin.assert:
+        that: food_has_setup | bool or not food_applies | bool
+        fail_msg: >-
+          The bundle has {{ food_before.stdout_lines[0] }}, and this playbook needs 0.4.1 or newer to create or change
+          the clone. Use a newer bundle, or the playbook of the bundle's release.
+        quiet: true
+
     - name: Install food
       ansible.builtin.import_tasks: tasks/install-bundle.yml
 
-    # The templates are shell scripts, which ansible-lint cannot see through the lookup.
+    # The shell module, because the command module would expand variables inside quotes.
+    # Exit code 6 is a refusal, which opening the ports may still end.
     - name: Check food_parameters
-      when: food_parameters is defined
-      ansible.builtin.shell: "{{ lookup('ansible.builtin.template', 'check-parameters.sh.j2') }}"  # noqa: command-instead-of-shell
+      when: food_has_setup | bool
+      ansible.builtin.shell: "{{ food_setup }} --dry-run"  # noqa: command-instead-of-shell
+      register: food_plan
       changed_when: false
+      failed_when: food_plan.rc not in [0, 6]
 
     # By number: a new service file would need a reload, which drops the rules that are not permanent.
     - name: Open food's ports in firewalld
@@ -105,11 +133,18 @@
       register: food_firewall
       changed_when: "'opened' in food_firewall.stdout_lines"
 
-    - name: Create the clone with the recommended settings
+    - name: Run foodctl setup
+      when: food_applies | bool
       run_once: true
-      ansible.builtin.shell: "{{ lookup('ansible.builtin.template', 'create-clone.sh.j2') }}"  # noqa: command-instead-of-shell
-      register: food_creation
-      changed_when: "'created' in food_creation.stdout_lines"
+      ansible.builtin.shell: "{{ food_setup }} --yes"  # noqa: command-instead-of-shell
+      register: food_result
+      changed_when: (food_result.stdout | default('{}', true) | from_json).changed | default(false)
+
+    - name: Show what foodctl setup did, or what it would do with food_apply=true
+      when: food_has_setup | bool
+      run_once: true
+      ansible.builtin.debug:
+        msg: "{{ (food_result if food_applies | bool else food_plan).stdout | from_json }}"
 
     - name: Wait for the cluster
       ansible.builtin.import_tasks: tasks/wait-until-ready.yml

@@ -10,15 +10,15 @@ import xml.etree.ElementTree as ElementTree
 import pytest
 from cluster import doctor, recipes
 from cluster.monitoring import wait_check
-from cluster.operations import AGENT, CLONE, RESOURCE, Cluster, assert_clean
+from cluster.operations import AGENT, RESOURCE, Cluster, assert_clean
 from cluster.playbooks import NEWEST, OLDEST, PLAYBOOKS, Ansible, programs
 from cluster.upgrading import INSTALL_S, install, versions
 from lab import Lab, layout
 from lab.cluster import ENVIRONMENT
 from lab.initial_files import FENCE_DEVICE
-from support import wheel
+from support import file_cluster, wheel
 from support.bundle import SYSTEM_VERSION, build
-from support.marks import only_long
+from support.marks import only_long, only_release
 from support.older_versions import checkout
 
 from food import __version__
@@ -28,11 +28,11 @@ from food.foodctl.health import WARNING
 pytestmark = [pytest.mark.cluster, only_long]
 
 RELEASE = "adb15033"
+WITHOUT_SETUP = "6d3fd85a"  # 0.4.0
 NEXT = "99.0"
 BROKEN_DAEMON = "raise SystemExit('deliberately broken')"
 DEFAULT_TOKEN_MS = 3000
 GIVE_UP_S = 4  # for runs that can never succeed
-CHECK_PARAMETERS = "Check food_parameters"  # a task of install.yml
 FIREWALL_CMD = """#!/bin/sh
 rule=$(echo "$*" | sed 's/--quiet //; s/--[a-z]*-port=//')
 case $* in
@@ -78,13 +78,6 @@ def failed_task(run):
     return re.findall(r"^TASK \[(.*)\]", run.output.partition("\nfatal: ")[0], re.M)[-1]
 
 
-def assert_parameters_refused(ansible, **parameters):
-    """Assert that install.yml refuses these parameters. The nodes have food, so the tasks before are skipped."""
-    run = ansible.play("install.yml", f"--start-at-task={CHECK_PARAMETERS}", food_parameters=parameters)
-    assert failed_task(run) == CHECK_PARAMETERS and not run.changed
-    assert all(re.search(f'"stderr": ".*{name}', run.output) for name in parameters)
-
-
 def assert_changes_nothing(cluster, ansible, playbook, **variables):
     def state():
         return daemons(cluster), files(cluster), cluster.operator("cibadmin", "--query", "--scope", "configuration")
@@ -92,18 +85,11 @@ def assert_changes_nothing(cluster, ansible, playbook, **variables):
     before, run = state(), ansible.play(playbook, **variables)
     assert run.succeeded and not run.changed
     assert state() == before
+    return run
 
 
-def settings(cluster, *environment):
-    """Return the cluster's properties, and the resources' attributes and operations, without their ids."""
-    query = ["env", *environment, "cibadmin", "--query", "--scope", "configuration"]
-    root = ElementTree.fromstring(cluster.operator(*query))
-    found = {("cluster", pair.get("name"), pair.get("value")) for pair in root.iterfind("crm_config//nvpair")}
-    for resource in (*root.iter("clone"), *root.iter("primitive")):
-        found |= {(resource.get("id"), one.get("name"), one.get("value")) for one in resource.iterfind("*/nvpair")}
-    for operation in root.iterfind(f".//primitive[@id='{RESOURCE}']//op"):
-        found.add(tuple(operation.get(name, "").removesuffix("s") for name in ("name", "role", "interval", "timeout")))
-    return found
+def settings(cluster):
+    return file_cluster.settings(ElementTree.fromstring(cluster.operator("cibadmin", "--query")))
 
 
 def consensus_ms(cluster):
@@ -156,7 +142,7 @@ def test_two_nodes_are_installed_and_upgraded(tmp_path, bundle, next_bundle):
         for node in lab.nodes:
             script = "cat >/usr/bin/firewall-cmd && chmod +x /usr/bin/firewall-cmd"
             lab.run(node, ["sh", "-c", script], input=FIREWALL_CMD)
-        variables = {"food_bundle": bundle, "food_firewalld_zone": "internal"}
+        variables = {"food_bundle": bundle, "food_firewalld_zone": "internal", "food_setup_options": "--shorten-delay"}
 
         run = ansible.play("install.yml", "--limit=n1.example", **variables)
         assert failed_task(run) == "Require exactly the cluster's nodes" and not run.changed
@@ -203,32 +189,40 @@ def test_three_nodes_are_installed(tmp_path, bundle):
     with Lab("ansible-three", 3, token_ms=DEFAULT_TOKEN_MS, properties={"transition-delay": "50ms"}) as lab:
         cluster, ansible = Cluster(lab), Ansible(lab, tmp_path, NEWEST)
         before, default_consensus = settings(cluster), consensus_ms(cluster)
-        variables = {"food_bundle": bundle, "food_parameters": {"port": 10002, "external": False}}
+        parameters = {"port": 10002, "external": False, "etcd_port": 2379, "args": "--log-level 'notice'"}
+        variables = {"food_bundle": bundle, "food_parameters": parameters}
         run = ansible.play("install.yml", food_short_consensus=True, **variables)
         assert failed_task(run) == "Require a cluster that suits food_short_consensus"
         run = ansible.play("install.yml", food_bundle=bundle, food_parameters={"datadir": "/var/lib/food/elsewhere"})
-        assert failed_task(run) == CHECK_PARAMETERS
-        assert_parameters_refused(ansible, port="many")
-        assert settings(cluster) == before
+        assert failed_task(run) == "Check food_parameters" and settings(cluster) == before
 
+        # The operator's own delay is kept, and so is the default of etcd_local.
         assert ansible.play("install.yml", **variables).succeeded
-        doctor.assert_silent(cluster)
+        assert [finding.name for finding in doctor.report(cluster).findings] == ["etcd-open"]
         assert consensus_ms(cluster) == default_consensus
-        assert_changes_nothing(cluster, ansible, "install.yml", **variables)
-        assert_parameters_refused(ansible, port=10005)
-        assert_parameters_refused(ansible, etcd_port=2379)
+        given = {(RESOURCE, name, str(value).lower()) for name, value in parameters.items()}
+        assert before | given <= settings(cluster)
 
-        # The result is what pcs makes of the handbook's command, and the operator's own delay is kept.
-        created = settings(cluster)
-        assert before <= created
-        create = recipes.shell("food.pcs.sh")[0].replace("pcs", "pcs -f /run/cib.xml", 1)
-        script = f"""
-            cibadmin --query >/run/cib.xml
-            CIB_file=/run/cib.xml cibadmin --delete --xml-text '<clone id="{CLONE}"/>'
-            {create.replace("promotable", "port=10002 external=false promotable")}
-        """
-        cluster.operator("sh", "-ec", script)
-        assert settings(cluster, "CIB_file=/run/cib.xml") == created
+        # An existing clone is changed only on request.
+        parameters["quota_mib"] = 64
+        assert "quota_mib=64" in assert_changes_nothing(cluster, ansible, "install.yml", **variables).output
+        run = ansible.play("install.yml", food_apply=True, **variables)
+        assert run.succeeded and run.changed and (RESOURCE, "quota_mib", "64") in settings(cluster)
+
+
+@only_release
+def test_an_older_bundle_is_installed_only_beside_an_existing_clone(readable_path):
+    options = "--python-version", SYSTEM_VERSION, "--arch", platform.machine()
+    wheel.run(sys.executable, checkout(WITHOUT_SETUP, readable_path / "old") / "deploy/bundle", *options, readable_path)
+    (older,) = readable_path.glob("*.run")
+    with Lab("ansible-older", 2, token_ms=DEFAULT_TOKEN_MS) as lab:
+        cluster, ansible = Cluster(lab), Ansible(lab, readable_path, OLDEST)
+        run = ansible.play("install.yml", food_bundle=older)
+        assert failed_task(run) == "Require a bundle that has foodctl setup" and AGENT not in files(cluster)["n1"]
+        for node in lab.nodes:
+            lab.run(node, ["sh", str(older)], timeout_s=INSTALL_S)
+        recipes.create_pair(cluster)
+        assert_changes_nothing(cluster, ansible, "install.yml", food_bundle=older)
 
 
 def test_a_later_node_must_become_a_voting_member(tmp_path, bundle):
