@@ -1,4 +1,5 @@
 # Create the food clone with pcs. On one node, paste the lines or run `sh FILE`.
+# `foodctl setup` does this too, and adds the settings for production.
 #
 # Operations, their timeouts and the two monitors' intervals come from the agent. The very first start needs every node in
 # Corosync's list to be online.

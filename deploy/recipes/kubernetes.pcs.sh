@@ -1,5 +1,5 @@
 # Use food as Kubernetes' etcd, with pcs. Replace 192.0.2.100 with a free address of the nodes' network. Paste the lines
-# on one node after those of food.pcs.sh and two-nodes.pcs.sh; `sh FILE` does the same. Both nodes need the files that
+# on one node after `foodctl setup`; `sh FILE` does the same. Both nodes need the files that
 # kubernetes-certificates.sh has made.
 #
 # etcd_local=certificate keeps local users, and pods in the host's network, away from the Secrets. The quota leaves the

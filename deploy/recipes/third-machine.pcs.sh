@@ -1,5 +1,5 @@
 # Two servers and a small third machine, here n3, without a fence device: see ../handbook/guides/third-machine.md.
-# sbd must run on all three, with their watchdogs. Paste the lines on one node after those of food.pcs.sh.
+# sbd must run on all three, with their watchdogs. Paste the lines on one node once the clone exists.
 #
 # The first line lets Pacemaker consider a lost node fenced after twice SBD_WATCHDOG_TIMEOUT.
 # The second keeps the promoted role off n3. `pcs resource clear` would lift a `pcs resource ban`, but not this constraint.
