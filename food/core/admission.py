@@ -73,9 +73,23 @@ class Admission:
 
         An import is the restore of an etcd snapshot. Its rows are also checked later, one command at a time.
         """
-        wanted, limit = growth.of_import(args), self._quota.limit
-        if no_space := self._local.environment.no_space:
-            return Result("no_space", {"text": no_space})
+        return self._check_disk() or self._check_total(growth.of_import(args))
+
+    def check_replacement(self, keys: int, data_bytes: int) -> Result | None:
+        """Return a refusal if the announced keys would not fit beside the leases and their keys, else None.
+
+        Once keys were deleted, a full disk refuses no new attempt: that frees the space of the attempt before it.
+        """
+        state = self._local.state
+        full_disk = None if state.imported.is_partial else self._check_disk()
+        return full_disk or self._check_total(growth.after_replacement(state, keys, data_bytes))
+
+    def _check_disk(self) -> Result | None:
+        no_space = self._local.environment.no_space
+        return Result("no_space", {"text": no_space}) if no_space else None
+
+    def _check_total(self, wanted: int) -> Result | None:
+        limit = self._quota.limit
         if wanted <= limit.bytes:
             return None
         remedy = f"give {limit.node} more memory" if limit.node else "raise quota_mib"

@@ -22,11 +22,12 @@ from food.core.membership import IN_SYNC_ENTRIES
 from food.core.messages import COMMAND, Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
 from food.core.quota import Quota
 from food.core.replica_state import ReplicaState
-from food.core.state import access, imports
+from food.core.state import access, imports, replacement
 from food.core.state.callers import ROOT
 from food.core.state.commands import (
     IMPORT_OPS,
     ON_DEMAND_VERSION,
+    REPLACE_OPS,
     InvalidCommand,
     NeedsVersion,
     decode_committed,
@@ -45,6 +46,10 @@ PENDING_MAX = 20_000
 LOG_BYTES_MAX = 1024 * 1024 * 1024
 READ_MS_MAX = 2_000  # or `isolation_ms`, which an operator raises for slow members
 NEED_KEYS = ("enable", "load", "add_key")  # auth commands that require encryption keys
+BEGIN_IMPORT = (imports.BEGIN, replacement.BEGIN)
+MUST_FIT = (*BEGIN_IMPORT, replacement.SAVED)  # commands that are refused unless the whole import fits
+# Refusals that depend on the stored state, which a caller without permission must not learn.
+REVEALING = (Reason.KEPT_SIZE, Reason.IMPORTING, Reason.OTHER_IMPORT, Reason.NOT_EMPTY)
 PLAINTEXT = Result(
     "refused",
     {
@@ -125,17 +130,20 @@ class Primary:
         try:
             op, args = local.state.check(command)
         except NeedsVersion:
+            if local.state.access.in_use and local.state.check_access(caller, access.ONLY_ROOT):
+                # Only the role root may prevent a downgrade (protocol.md, U4).
+                return self._append_substitute(request, command, caller, restore_guard.DENY)
             if refusal := self._import_refusal(*decode_committed(command)[3:]):
                 return local.outbox.reply(request, refusal)
             raise
         except InvalidCommand as error:
             refused = Result(error.code, error.fields)
-            if error.fields.get("reason") == Reason.KEPT_SIZE:
+            if error.fields.get("reason") in REVEALING:
                 return self._refuse_by_sizes(request, command, caller, refused)
             return local.outbox.reply(request, refused)
         if op == "auth" and local.environment.plaintext and args[0] in NEED_KEYS:
             return local.outbox.reply(request, PLAINTEXT)
-        if op == imports.BEGIN and (refusal := self._import_refusal(op, args)):
+        if op in MUST_FIT and (refusal := self._import_refusal(op, args)):
             return self._refuse_by_sizes(request, command, caller, refusal)
         if substitute := restore_guard.substitute(local.state, caller, op, args):
             return self._append_substitute(request, command, caller, substitute)
@@ -145,17 +153,23 @@ class Primary:
         self.pending[index] = request
         if op == "grant":
             self._grants[args[0]] = index
-        elif op == imports.BEGIN:
+        elif op in BEGIN_IMPORT:
             self._import_begins = index
         elif op == "revoke" and restore_guard.orphans_grant_lease(local.state, args[0]):
             self._append(COMMAND, revoke_command(RESTORE_GRANT_LEASE))
         return None
 
     def _import_refusal(self, op: str, args: list[Any]) -> Result | None:
-        """Return a refusal if the command begins an import (an etcd snapshot's restore) that must fail, else None.
+        """Return a refusal if the command begins an import or a replacement that must fail, else None.
 
-        It must if it exceeds the quota or the disk, or if it brings users to a cluster without encryption keys.
+        It must if it exceeds the quota or the disk, or if it brings users to a cluster without encryption keys. A
+        replacement is checked again before it deletes keys, because leases may have grown until writes were blocked.
         """
+        if op == replacement.BEGIN:
+            return self._admission.check_replacement(*args[3:5])
+        if op == replacement.SAVED:
+            announced = self._local.state.imported.replacement
+            return self._admission.check_replacement(announced.keys, announced.size)
         if op != imports.BEGIN:
             return None
         return PLAINTEXT if args[-1] and self._local.environment.plaintext else self._admission.check_import(args)
@@ -174,7 +188,8 @@ class Primary:
             or not state.check_access(caller, access.command_requirements(op, args, b""))
         ):
             return self._local.outbox.reply(request, refusal)
-        harmless = [imports.END, ""] if op in IMPORT_OPS else ["txn", *access.as_refused_txn(op, args)]
+        needs_root = op in IMPORT_OPS + REPLACE_OPS
+        harmless = restore_guard.DENY if needs_root else ["txn", *access.as_refused_txn(op, args)]
         return self._append_substitute(request, command, caller, harmless)
 
     def _append_substitute(self, request: object, command: bytes, caller: bytes, substitute: Sequence[Any]) -> None:
@@ -242,8 +257,11 @@ class Primary:
         self.log_version = version
 
     def revoke_expired_leases(self, now_ms: int) -> None:
-        if self._local.state.importing or self._import_begins > self._local.commit:
-            return  # nobody can renew during an import; the TTLs start at the first tick after it
+        if self._local.state.importing:
+            self.leases.restart()  # holders may be unable to renew, so the TTLs start at the first tick after it (I3)
+            return
+        if self._import_begins > self._local.commit:
+            return  # the import would refuse the revoke
         self._grants = {number: index for number, index in self._grants.items() if index > self._local.commit}
         for number in self.leases.tick(now_ms, self._grants):
             self._append(Kind.COMMAND, revoke_command(number))

@@ -71,7 +71,7 @@ from food.core.quota import Quota
 from food.core.ready import Ready
 from food.core.replica_state import ReplicaState
 from food.core.state.callers import ROOT
-from food.core.state.commands import ON_DEMAND_VERSION, NeedsVersion
+from food.core.state.commands import ON_DEMAND_RELEASES, ON_DEMAND_VERSION, NeedsVersion
 from food.core.state.machine import Result
 from food.core.watches import NOT_FOLLOWING, Watches
 from food.shared.roles import Role
@@ -223,19 +223,20 @@ class Replica:
             "notice", f"election won: epoch {candidate.epoch.number} starts at log entry {self.primary.barrier}"
         )
 
-    def _raise_log_version(self, primary: Primary, demanded: bool = False) -> None:
+    def _raise_log_version(self, primary: Primary, demanded: int = 0) -> None:
         """Raise the log's format version to the newest that all members support.
 
-        Do nothing while a dropped member is expected to rejoin, because it might not support the new version. Once the
-        log has reached ON_DEMAND_VERSION, food can no longer be downgraded. That version is therefore enabled only if
-        `demanded` is set, which means that a client's command needs it (protocol.md, U4).
+        Do nothing while a dropped member is expected to rejoin, because it might not support the new version. Each
+        version in ON_DEMAND_RELEASES prevents a downgrade. It is therefore enabled only if it is `demanded`, which
+        means that a client's command needs it (protocol.md, U4).
         """
         local, members = self.local, self.local.log.members
         if primary.log_version >= self.environment.log_version or members is None or members.away:
             return
         others = [self.peers.log_versions.get(store, 1) for store in local.voters if store != local.store]
         newest = min([self.environment.log_version, *others])
-        newest -= newest == ON_DEMAND_VERSION and not demanded
+        if newest in ON_DEMAND_RELEASES:
+            newest = demanded if 0 < demanded <= newest else ON_DEMAND_VERSION - 1
         if newest > primary.log_version:
             primary.raise_log_version(newest)
             local.outbox.log("notice", f"log version raised to {newest}: all members support it")
@@ -281,16 +282,16 @@ class Replica:
         try:
             return self.primary.propose(request, command, caller)
         except NeedsVersion as needed:
-            return self.local.outbox.reply(request, self._demand_version(self.primary, str(needed)))
+            return self.local.outbox.reply(request, self._demand_version(self.primary, needed.version, str(needed)))
 
-    def _demand_version(self, primary: Primary, why: str) -> Result:
-        self._raise_log_version(primary, demanded=True)
-        if primary.log_version >= ON_DEMAND_VERSION:
+    def _demand_version(self, primary: Primary, version: int, why: str) -> Result:
+        self._raise_log_version(primary, version)
+        if primary.log_version >= version:
             return Result("busy", {"text": "the cluster is upgrading its log format for this request: try again"})
         members, known = self.local.log.members, self.peers.log_versions
         assert members is not None
         known = known | {self.local.store: self.environment.log_version}
-        nodes = [*(one.node for one in members.members if known.get(one.store, 1) < ON_DEMAND_VERSION), *members.away]
+        nodes = [*(one.node for one in members.members if known.get(one.store, 1) < version), *members.away]
         remedy = "".join(f"; if {node} is lost for good, run foodctl member remove {node}" for node in members.away)
         return Result(
             "refused",

@@ -312,8 +312,8 @@ class ReplicaState:
     def check_read_access(self, caller: bytes, op: object, args: list[Any]) -> Result | None:
         """Return a refusal if the caller lacks permission for this read or a running restore blocks it, else None."""
         state = self.state
-        if state.importing and op not in imports.KEYLESS_READS:
-            return imports.IMPORT_IN_PROGRESS
+        if state.importing and not imports.serves(state.imported, op):
+            return state.imported.refusal
         if not state.access.in_use:
             return None
         return state.check_access(

@@ -21,7 +21,6 @@ from typing import Any
 from food.core.replica_state import ReplicaState
 from food.core.state.callers import GATEWAY, ROOT
 from food.core.state.change_block import Change
-from food.core.state.imports import IMPORT_IN_PROGRESS
 from food.core.state.machine import Result
 from food.core.state.transaction import Span, span_contains
 from food.shared.queries import WatchResult
@@ -92,8 +91,8 @@ class Watches:
         short form [from, to] gets an immediate reply with the revision to start from.
         """
         match args:
-            case [bytes(), _] if self._local.state.importing:  # a running watch waits, and later gets "compacted"
-                result = IMPORT_IN_PROGRESS
+            case [bytes(), _] if self._local.state.imported.is_partial:  # a running watch waits for "compacted"
+                result = self._local.state.imported.refusal
             case [bytes(), end] if end is None or type(end) is bytes:
                 result = self._authorize(caller, (args[0], end), self._watched(self._local.state.revision, []))
             case [str(cluster), bytes(first), end, after, *more] if (

@@ -104,6 +104,9 @@ def node_status(replica: Replica, transport: Transport, now_ms: int) -> NodeStat
 def _importing(state: State) -> Importing | None:
     if not state.importing:
         return None
+    if state.imported.is_replacing:
+        replacement = state.imported.replacement
+        return Importing(replacement.loaded_keys, replacement.keys, giving_up=False, replacing=True)
     return Importing(len(state.rows), state.imported.keys, state.imported.phase == ABORTING)
 
 

@@ -53,6 +53,21 @@ class Watch(NamedTuple):
     with_rows_before: bool = True
 
 
+class ReplacementStatus(NamedTuple):
+    """The reply to the `replacement` query: the running or most recent `foodctl restore --replace`, and the keys."""
+
+    attempt: int  # 0 if there has been none
+    is_running: bool
+    name: str  # identifies the new keys
+    saved_name: str  # identifies the former keys; "" if they were not saved, and so none was deleted
+    saved_at: bytes  # HOST:PATH of their file
+    unreported: bool  # it has ended, but no foodctl has said so yet
+    revision: int  # the store's
+    keys: int  # the keys that have no lease
+    size: int  # the bytes of those keys and their values
+    prevents_downgrade: bool  # a replacement would raise the log version
+
+
 # --- Queries ---
 
 

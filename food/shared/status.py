@@ -136,11 +136,12 @@ class HashMismatch:
 
 @dataclass(frozen=True, slots=True)
 class Importing:
-    """An unfinished import of an etcd snapshot. No key is served until it ends."""
+    """An unfinished import of an etcd snapshot, or `foodctl restore --replace`. No key is written until it ends."""
 
     keys: int = wire("keys", count)  # imported so far
     announced: int = wire("announced", count)
     giving_up: bool = wire("giving_up", flag)
+    replacing: bool = wire("replacing", flag)  # it is `foodctl restore --replace`
 
 
 @dataclass(frozen=True, slots=True)

@@ -146,6 +146,8 @@ class Disk:
         self.staged = []
         state = self.state()
         whole = self.marks.index(state.revision) + 1 if state.revision in self.marks else 0
+        if state.imported.is_partial:  # its history may have outlived a snapshot, and would not fit its rows
+            whole = 0
         del self.history[whole:], self.marks[whole:]
         state.recent.resize(history_bytes)
         state.recent.restore(reversed(self.history), state.rows, state.compacted)

@@ -42,6 +42,16 @@ class Session:
         self.results: dict[int, tuple[Any, Any]] = {}
 
 
+class Replacement:
+    """A running attempt to replace the keys."""
+
+    def __init__(self, keys: int, revision: int, former: dict[bytes, Row] | None) -> None:
+        self.keys, self.revision = keys, revision
+        self.former = former  # the rows that readers saw last; None until they are saved
+        self.step = "saved" if former is None else "clear"  # the next one
+        self.examined, self.received = b"", 0
+
+
 class Model:
     """The state after all committed entries so far, with the history of every key."""
 
@@ -69,8 +79,11 @@ class Model:
         ] = {}  # (session, seq): status and value, which never change
         self.importing: list[Any] | None = None  # the arguments that began the running import
         self.imported: tuple[str, int] | None = None  # the name and revision of the last completed import
-        self.served: dict[int, dict[bytes, list[Any]]] = {1: {}}  # the rows of each revision
-        self.keeps_served = False  # whether to fill `served`; too slow for any runs but those of importing.py
+        self.served: dict[int, dict[bytes, list[Any]]] = {0: {}, 1: {}}  # the rows of each revision
+        self.keeps_served = False  # whether to fill `served`; only importing.py and replacing.py can afford it
+        self.replacing: Replacement | None = None
+        self.attempt = 0  # the index of the entry that began the newest one
+        self.cleared_keys = 10_000  # examined by one command
         self.fingerprints: list[bytes] = [self._fingerprint()]  # state fingerprints by index
 
     def skip(self, revisions: int = 0) -> None:
@@ -108,6 +121,10 @@ class Model:
     def _execute(self, op: str, args: list[Any]) -> tuple[Any, Any]:
         if not self._may(op, args):
             return "denied", None
+        if op.startswith("replace_"):
+            return self._replace(op.removeprefix("replace_"), *args)
+        if self.replacing and op not in ("open", "close"):
+            return "refused", None
         if op.startswith("import_"):
             return self._import(op.removeprefix("import_"), *args)
         if self.importing and op not in ("open", "close"):
@@ -206,6 +223,43 @@ class Model:
         else:
             return "refused", None
         return 0, self.revision if step == "end" else len(self.rows)
+
+    def _replace(self, step: str, attempt: int, *args: Any) -> tuple[Any, Any]:
+        """Apply a step of a replacement. Its result is not modeled, because simulated operators have no sessions."""
+        run = self.replacing
+        if attempt != self.attempt:
+            return "refused", None
+        if step == "begin" and args[0] == bool(run):
+            former = run and run.former
+            lowest = max(self.revision + 2, run.revision + 1 if run and former is not None else 0)
+            self.attempt, self.replacing = self.index, Replacement(args[2], max(args[4], lowest), former)
+        elif run and run.step == {"give_up": "saved", "end": "rows"}.get(step, step):
+            self._continue_replacing(run, step, *args)
+        return 0, None
+
+    def _continue_replacing(self, run: Replacement, step: str, *args: Any) -> None:
+        if step == "give_up":
+            self.replacing = None
+        elif step == "saved" and args[0] == self.revision:
+            run.former, run.step = {**self.rows}, "clear"
+        elif step == "clear":
+            for key in sorted(key for key in self.rows if key > run.examined)[: self.cleared_keys]:
+                run.examined = key
+                if not self.rows[key].lease:
+                    del self.rows[key]
+            run.step = "rows" if all(row.lease for row in self.rows.values()) else "clear"
+        elif step == "rows" and args[0] == run.received:
+            for key, value in msgpack.unpackb(args[1]):
+                self.rows.setdefault(key, Row(value, run.revision - 1, run.revision - 1, 1, 0))
+                run.received += 1
+        elif step == "end" and run.received == run.keys:
+            assert run.former is not None
+            self.revision = self.compacted = run.revision
+            for key in {*run.former, *self.rows}:
+                if (row := self.rows.get(key)) != run.former.get(key):
+                    self.history.setdefault(key, []).append(Version(self.index, row and row.value, run.revision - 1))
+            self.replacing = None
+            self._serve()
 
     def _transact(self, compares: list[Any], then: list[Any], otherwise: list[Any]) -> tuple[Any, Any]:
         """Apply a transaction. Simulated clients only compare key versions, and do not nest transactions."""

@@ -28,11 +28,21 @@ BATCHED_QUERIES_MAX = 4  # queries in one request, which all see the same state
 
 # The newest log version that this release can apply. Any change to a command's effect needs a new version, even a
 # new value of a limit that `State.apply` checks. Otherwise nodes of different releases would diverge.
-LOG_VERSION = 4
-# The primary raises the log to this version only when a command needs it. Until then, nodes can be downgraded.
-ON_DEMAND_VERSION = 4
+LOG_VERSION = 5
+# The primary raises the log to these versions only when a command needs them. Until then, nodes can be downgraded.
+ON_DEMAND_VERSION, REPLACE_VERSION = 4, 5
+ON_DEMAND_RELEASES = {ON_DEMAND_VERSION: "0.2.0", REPLACE_VERSION: "0.4.1"}  # the first release that supports each
 CLUSTER_SESSIONS_VERSION = 3  # from this version on, session IDs also depend on the cluster ID
 IMPORT_OPS = ("import_begin", "import_rows", "import_end", "import_give_up")  # food/core/state/imports.py
+REPLACE_OPS = (  # food/core/state/replacement.py
+    "replace_begin",
+    "replace_give_up",
+    "replace_saved",
+    "replace_clear",
+    "replace_rows",
+    "replace_end",
+    "replace_reported",
+)
 # Operations that are not listed exist since version 1.
 MIN_LOG_VERSION = {
     "txn": 2,
@@ -42,9 +52,13 @@ MIN_LOG_VERSION = {
     "raise": 2,
     "auth": 4,
     **dict.fromkeys(IMPORT_OPS, 4),
+    **dict.fromkeys(REPLACE_OPS, 5),
 }
 # Operations that are allowed on a full disk. `auth` is one because the table of users has its own size limit.
-NEED_NO_SPACE = ("open", "close", "del", "revoke", "compact", "raise", "auth", "import_end", "import_give_up")
+NEED_NO_SPACE = (
+    *("open", "close", "del", "revoke", "compact", "raise", "auth", "import_end", "import_give_up"),
+    *(op for op in REPLACE_OPS if op != "replace_rows"),  # but see `Admission.check_replacement`
+)
 
 # The types of each operation's arguments.
 OPS: dict[str, list[type]] = {
@@ -63,6 +77,13 @@ OPS: dict[str, list[type]] = {
     "import_rows": [str, bytes, bytes],
     "import_end": [str],
     "import_give_up": [],
+    "replace_begin": [int, bool, str, int, int, int],
+    "replace_give_up": [int],
+    "replace_saved": [int, int, int, int, str, bytes],
+    "replace_clear": [int],
+    "replace_rows": [int, int, bytes],
+    "replace_end": [int],
+    "replace_reported": [int],
 }
 
 # The types of all parts of a well-formed command: one comparison checks them together.
@@ -85,8 +106,9 @@ class InvalidCommand(ValueError):
 class NeedsVersion(InvalidCommand):
     """Raised for a valid command that needs a newer log format version, which the primary enables on demand."""
 
-    def __init__(self, what: str):
-        super().__init__("refused", f"{what}: that needs food 0.2.0 or newer on every member")
+    def __init__(self, what: str, version: int = ON_DEMAND_VERSION):
+        super().__init__("refused", f"{what}: that needs food {ON_DEMAND_RELEASES[version]} or newer on every member")
+        self.version = version
 
 
 def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from food.core.state import imports
+from food.core.state import imports, replacement
 from food.core.state.machine import State
 from food.core.state.transaction import span
 
@@ -48,6 +48,8 @@ def puts(op: str, args: Sequence[Any]) -> Iterator[Put]:
         yield Put(*args)
     elif op == imports.ROWS:
         yield from (Put(row[0], row[1]) for row in msgpack.unpackb(args[2]))
+    elif op == replacement.ROWS:
+        yield from (Put(*pair) for pair in msgpack.unpackb(args[2]))
 
 
 def new_leases(state: State, op: str, args: Sequence[Any]) -> int:
@@ -61,6 +63,12 @@ def of_import(args: Sequence[Any]) -> int:
     """Return the state's size after the import that these `import_begin` arguments announce."""
     _, keys, leases, data_bytes, *_ = args
     return int(data_bytes + KEY_BYTES * keys + LEASE_BYTES * leases)
+
+
+def after_replacement(state: State, keys: int, data_bytes: int) -> int:
+    """Return the most that the state's size can be once `keys` keys have replaced all those without a lease."""
+    old_keys, old_bytes = replacement.replaceable(state)
+    return size(state) + data_bytes - old_bytes + KEY_BYTES * (keys - old_keys)
 
 
 def upper_bound(op: str, args: Sequence[Any]) -> int:

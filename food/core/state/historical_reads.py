@@ -10,6 +10,7 @@ from sortedcontainers import SortedList
 
 from food.core.state.change_block import KeyIndex, index_range
 from food.core.state.commands import SCAN_MAX
+from food.core.state.imports import Import
 from food.core.state.recent_changes import RecentChanges
 from food.core.state.result import Result
 from food.core.state.rows import Row
@@ -30,6 +31,7 @@ class State(Protocol):
     rows: dict[bytes, Row]
     keys: SortedList
     recent: RecentChanges
+    imported: Import
 
     def count(self, start: bytes, end: bytes | None) -> int:
         """Return the number of keys in [start, end)."""
@@ -86,7 +88,8 @@ def check_revision(state: State, revision: int) -> Result | None:
     oldest = max(state.compacted, recent.since)
     if revision < oldest:
         text = f"revision {revision} can no longer be read here, only those from {oldest} on"
-        return Result("compacted", {"text": text, "revision": oldest})
+        is_replaced = revision < state.imported.since  # so a listing must not continue at the current revision
+        return Result("compacted", {"text": text, "revision": oldest} | ({"everywhere": 1} if is_replaced else {}))
     if jump := recent.jump_containing(revision):
         return Result(
             "compacted",

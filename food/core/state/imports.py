@@ -13,6 +13,7 @@ Invariants:
 - Once an abort has begun, the import can only be aborted further. That leaves the revision and the users unchanged.
 
 An import's progress is a record in the replicated state, so it survives restarts, failovers and snapshots.
+replacement.py uses the same record, and the same refusal of other requests, to import into a store that has keys.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from food.core.state.commands import (
     IMPORT_OPS,
     ON_DEMAND_VERSION,
     RAISED_REVISION_MAX,
+    REPLACE_OPS,
     TTL_MS_MAX,
     TTL_MS_MIN,
     InvalidCommand,
@@ -47,11 +49,12 @@ from food.core.state.users import Table
 from food.shared.unpack import is_int64, is_uint63, unpack_one
 
 BEGIN, ROWS, END, ABORT = IMPORT_OPS
-INACTIVE, FILLING, ABORTING = range(3)
+INACTIVE, FILLING, ABORTING, BLOCKED, CLEARING, LOADING = range(6)  # the last three are a replacement's phases
 NAME_CHARS_MAX = 128
 ITEMS_MAX = 4_000  # leases, and rows, in one command: about 30 ms on every node
 ROW_TYPES = [bytes, bytes, int, int, int, int]
-KEYLESS_READS = ("may", "auth", "history")  # queries that are still served during an import
+KEYLESS_READS = ("may", "auth", "history", "replacement")  # queries that are still served during an import
+LEASE_READS = ("renew", "lease", "leases")  # also served during a replacement, so that holders keep their locks
 
 IMPORT_IN_PROGRESS = Result(
     "refused",
@@ -61,6 +64,33 @@ IMPORT_IN_PROGRESS = Result(
         "reason": Reason.IMPORTING,
     },
 )
+REPLACEMENT_IN_PROGRESS = Result(
+    "refused",
+    {
+        "text": "foodctl restore --replace is unfinished: wait for it. If it was interrupted, run it again, or run"
+        " foodctl restore --give-up (food 0.4.1 or newer), which goes back to the former keys",
+        "reason": Reason.IMPORTING,
+    },
+)
+
+
+class Replacement(NamedTuple):
+    """The progress and announced totals of the running or most recent replacement (replacement.py)."""
+
+    attempt: int = 0  # the log index of the newest `replace_begin`
+    name: str = ""  # identifies the content; chosen by the client, "" if it gave up before anything was deleted
+    keys: int = 0
+    size: int = 0  # total bytes of keys and values
+    revision: int = 0  # the store's revision after the replacement, at least
+    saved_name: str = ""  # identifies the former keys; "" until they are saved
+    saved_at: bytes = b""  # HOST:PATH of their file
+    cursor: bytes = b""  # the keys before this one all have a lease
+    loaded_keys: int = 0  # including those that were skipped
+    loaded_size: int = 0
+    unreported: bool = False  # it has ended, but its client may have been killed before it could say so
+
+
+NO_REPLACEMENT = Replacement()
 
 
 class Import(NamedTuple):
@@ -74,19 +104,34 @@ class Import(NamedTuple):
     size: int = 0  # total bytes of keys and values
     revision: int = 0  # the store's revision after the import
     users: bytes = b""  # a packed table, kept until the end; b"" keeps the cluster's own users
+    replacement: Replacement = NO_REPLACEMENT  # stored only once there was one, from log version 5 on
+
+    @property
+    def is_replacing(self) -> bool:
+        return self.phase >= BLOCKED
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the store may lack keys, so that none must be read."""
+        return self.phase not in (INACTIVE, BLOCKED)
+
+    @property
+    def refusal(self) -> Result:
+        """The reply to a request that this import does not allow."""
+        return REPLACEMENT_IN_PROGRESS if self.is_replacing else IMPORT_IN_PROGRESS
 
     def pack(self) -> bytes:
-        packed: bytes = msgpack.packb(self)
+        packed: bytes = msgpack.packb(self[:-1] if self.replacement == NO_REPLACEMENT else self)
         return packed
 
     @classmethod
     def unpack(cls, data: bytes) -> Import:
         """Decode a packed import record. Raise ValueError if it is malformed."""
-        match unpack_one(data, len(cls._fields)):
-            case [0 | 1 | 2 as phase, since, str(name), keys, leases, size, revision, bytes(users)] if all(
-                map(is_uint63, (phase, since, keys, leases, size, revision))
-            ):
-                return cls(phase, since, name, keys, leases, size, revision, users)
+        match unpack_one(data, len(Replacement._fields)):
+            case [*own] if _is_like(own, NO_IMPORT[:-1]) and own[0] < BLOCKED:
+                return cls(*own)
+            case [*own, more] if _is_like(own, NO_IMPORT[:-1]) and own[0] <= LOADING and _is_like(more, NO_REPLACEMENT):
+                return cls(*own)._replace(replacement=Replacement(*more))
         raise ValueError("the stored progress record of an etcd snapshot import is damaged: its fields are invalid")
 
     @property
@@ -98,6 +143,12 @@ class Import(NamedTuple):
 
 
 NO_IMPORT = Import()
+
+
+def _is_like(fields: Any, example: Sequence[Any]) -> bool:
+    """Return whether `fields` is a list of values of the same types as those of `example`, with no negative number."""
+    has_types = type(fields) is list and [*map(type, fields)] == [*map(type, example)]
+    return has_types and all(is_uint63(field) for field in fields if type(field) is int)
 
 
 class State(Protocol):
@@ -142,7 +193,7 @@ def check(state: State, op: str, args: Sequence[Any]) -> None:
     An import that would be refused must not raise the log version, because that prevents a downgrade.
     """
     if op == BEGIN:
-        _check_announcement(*args)
+        check_announcement(*args)
     elif op == ROWS:
         _check_items(*args[1:])
     if state.log_version < ON_DEMAND_VERSION:
@@ -152,7 +203,7 @@ def check(state: State, op: str, args: Sequence[Any]) -> None:
         raise NeedsVersion("cannot import an etcd snapshot yet")
 
 
-def _check_announcement(name: str, keys: int, leases: int, size: int, revision: int, users: bytes) -> None:
+def check_announcement(name: str, keys: int, leases: int, size: int, revision: int, users: bytes) -> None:
     if not 0 < len(name) <= NAME_CHARS_MAX or not all(map(is_uint63, (keys, leases, size))):
         raise InvalidCommand(
             "bad_request",
@@ -170,13 +221,13 @@ def _check_announcement(name: str, keys: int, leases: int, size: int, revision: 
 
 
 def _check_items(leases: bytes, rows: bytes) -> None:
-    for lease in _unpack_list(leases):
+    for lease in unpack_list(ROWS, leases):
         match lease:
             case [number, int(ttl_ms)] if is_int64(number) and number and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
                 continue
         text = f"an imported lease must be [ID, ttl_ms], with a nonzero ID and a TTL of {TTL_MS_MIN} to {TTL_MS_MAX} ms"
         raise InvalidCommand("bad_request", text)
-    for row in _unpack_list(rows):
+    for row in unpack_list(ROWS, rows):
         if type(row) is not list or [*map(type, row)] != ROW_TYPES:
             raise InvalidCommand(
                 "bad_request", "an imported row must be [key, value, revision, created, version, lease]"
@@ -189,7 +240,8 @@ def _check_items(leases: bytes, rows: bytes) -> None:
             raise InvalidCommand("bad_request", text)
 
 
-def _unpack_list(packed: bytes) -> list[Any]:
+def unpack_list(op: str, packed: bytes) -> list[Any]:
+    """Decode a list of at most ITEMS_MAX items that the command `op` carries. Raise InvalidCommand if it is none."""
     try:
         found = unpack_one(packed, ITEMS_MAX)
     except ValueError:
@@ -197,7 +249,7 @@ def _unpack_list(packed: bytes) -> list[Any]:
     if type(found) is not list:
         raise InvalidCommand(
             "bad_request",
-            f"invalid {ROWS} request: leases and keys must be msgpack lists of at most {ITEMS_MAX} items each",
+            f"invalid {op} request: leases and keys must be msgpack lists of at most {ITEMS_MAX} items each",
         )
     return found
 
@@ -208,10 +260,16 @@ def _unpack_list(packed: bytes) -> list[Any]:
 def allows(running: Import, op: str) -> bool:
     """Return whether operation `op` may run during the import `running`.
 
-    Only session and import commands may, and changes of users if the import brings none. Otherwise the import's end
+    Only session commands and its own may, and changes of users if the import brings none. Otherwise the import's end
     would overwrite those changes.
     """
-    return op in ("open", "close", *IMPORT_OPS) or (op == "auth" and not running.users)
+    own = REPLACE_OPS if running.is_replacing else IMPORT_OPS
+    return op in ("open", "close", *own) or (op == "auth" and not running.users)
+
+
+def serves(running: Import, op: object) -> bool:
+    """Return whether the query `op` is served during the import `running`."""
+    return not running.is_partial or op in KEYLESS_READS or (running.is_replacing and op in LEASE_READS)
 
 
 def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
@@ -280,13 +338,18 @@ def _end(state: State, index: int, name: str) -> int:
     if announced.users:
         assert not state.access.table.is_customized, "users were changed during an import that brings its own"
         state.change_users(index, "load", [announced.users])
-    # etcd clients watch from the revision at which they read. So the revision before it must be valid too, and must
-    # be one that no client has seen.
-    state.revision = state.compacted = max(announced.revision, state.revision + 2)
-    since = state.revision - 1
-    state.begin_history(since)
+    since = jump_to(state, announced.revision)
     state.record_import(announced._replace(phase=INACTIVE, since=since, revision=state.revision, users=b""))
     return state.revision
+
+
+def jump_to(state: State, revision: int) -> int:
+    """Raise the revision to at least `revision`, and compact all earlier ones. Return where the new history begins."""
+    # etcd clients watch from the revision at which they read. So the revision before it must be valid too, and must
+    # be one that no client has seen.
+    state.revision = state.compacted = max(revision, state.revision + 2)
+    state.begin_history(state.revision - 1)
+    return state.revision - 1
 
 
 def _abort(state: State) -> int:

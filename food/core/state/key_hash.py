@@ -12,7 +12,6 @@ from typing import Any, Protocol
 
 from food.core.state import historical_reads
 from food.core.state.access import AccessControl
-from food.core.state.imports import Import
 from food.core.state.leases import Lease
 from food.core.state.result import Result
 from food.shared import queries
@@ -25,7 +24,6 @@ class State(historical_reads.State, Protocol):
     hash: int
     leases: dict[int, Lease]
     access: AccessControl
-    imported: Import
 
 
 def query(state: State, args: list[Any]) -> Result:

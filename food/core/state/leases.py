@@ -126,6 +126,10 @@ class LeaseClock:
         self._first_expiry_ms = min(map(EXPIRY_OF, self._countdowns.values()), default=None)
         return expired
 
+    def restart(self) -> None:
+        """Give every lease its full TTL again, counted from the next check. No revoke of ours may be in flight."""
+        self._countdowns, self._first_expiry_ms = {}, None
+
     def needs_tick(self, now_ms: int) -> bool:
         """Return whether an expiry check is needed: a lease may have expired, or a new lease has no timer yet."""
         has_expired = self._first_expiry_ms is not None and self._first_expiry_ms <= now_ms

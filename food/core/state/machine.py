@@ -15,6 +15,7 @@ historical_reads.py  reads at an older revision
 users.py           users and roles
 access.py          permission checks
 imports.py         loading another store's keys, with their revisions
+replacement.py     exchanging all keys for those of a file
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ import msgpack
 from sortedcontainers import SortedList
 
 from food.conditions.refusals import Reason
-from food.core.state import access, historical_reads, imports, key_hash, transaction, users
+from food.core.state import access, historical_reads, imports, key_hash, replacement, transaction, users
 from food.core.state.access import AccessControl, Rights
 from food.core.state.callers import CALLER_MARKER, NODE
 from food.core.state.commands import (
@@ -44,6 +45,7 @@ from food.core.state.commands import (
     ON_DEMAND_VERSION,
     PARTS_MAX,
     RAISED_REVISION_MAX,
+    REPLACE_OPS,
     SCAN_MAX,
     TTL_MS_MAX,
     TTL_MS_MIN,
@@ -143,8 +145,9 @@ class State:
 
     Invariants: `revision` rises by one for each command that changes a key. It jumps only with `raise`, with a new
     cluster identity, with log version 2 and at the end of an import. `keys` holds the keys of `rows`, sorted.
-    `bytes` is the size of all keys and values. A lease's keys are those whose rows name it. `hash` is the XOR of the
-    hashes of rows, leases, users and the import, so it does not depend on the order of writes.
+    `bytes` is the size of all keys and values, and `leased_bytes` of those with a lease. A lease's keys are those whose
+    rows name it. `hash` is the XOR of the hashes of rows, leases, users and the import, so it does not depend on the
+    order of writes.
     """
 
     def __init__(self) -> None:
@@ -154,7 +157,7 @@ class State:
         self.log_version = 1
         self.compacted = 0
         self.rows: dict[bytes, Row] = {}
-        self.bytes = 0
+        self.bytes = self.leased_bytes = 0
         self.keys = SortedList()
         self.sessions: dict[int, Session] = {}  # least recently used first
         self.session_base = 0  # see `set_session_base`
@@ -192,6 +195,8 @@ class State:
             self._check_auth(*args)
         elif op in IMPORT_OPS:
             imports.check(self, op, args)
+        elif op in REPLACE_OPS:
+            replacement.check(self, op, args)
         elif MIN_LOG_VERSION.get(op, 1) > self.log_version:
             raise InvalidCommand("refused", f"{op} needs a newer log version: upgrade food on every member")
         elif op == "txn":
@@ -295,7 +300,7 @@ class State:
     def _execute_as(self, rights: Rights, index: int, op: str, args: list[Any]) -> Result:
         if op == "put" and rights.ranges and rights.ranges[users.WRITE].cover(args[0], args[0] + b"\0"):
             if self.importing:
-                return imports.IMPORT_IN_PROGRESS
+                return self.imported.refusal
             self.put(args[0], args[1])  # fast path for the most common command; see `access.command_requirements`
             return Result(0, self._finish())
         if not rights.unrestricted and (
@@ -323,7 +328,7 @@ class State:
     def _execute(self, index: int, op: str, args: list[Any]) -> Result:
         # Refuse here and not before the log: a retried write may have been executed before the import began.
         if self.importing and not imports.allows(self.imported, op):
-            return imports.IMPORT_IN_PROGRESS
+            return self.imported.refusal
         if op == "put":
             self.put(args[0], args[1])
             return new(Result, (0, self._finish()))
@@ -383,6 +388,8 @@ class State:
                 return Result(0, number)
         if op in IMPORT_OPS:
             return Result(0, imports.run(self, index, op, args))
+        if op in REPLACE_OPS:
+            return Result(0, replacement.run(self, index, op, args))
         assert op == "close", op
         self._drop_session(args[0])
         return Result(0, None)
@@ -418,10 +425,12 @@ class State:
         else:
             self.bytes += len(key) + len(value)
             self.keys.add(key)
-        if old_lease:
+        if old_lease and old:
             self.leases[old_lease].keys.discard(key)
+            self.leased_bytes -= len(key) + len(old) - VALUE_AT
         if lease:
             self.leases[lease].keys.add(key)
+            self.leased_bytes += len(key) + len(value)
         return revision
 
     def _create(self, values: dict[bytes, bytes]) -> int:
@@ -448,6 +457,7 @@ class State:
         self.keys.remove(key)
         if old.lease:
             self.leases[old.lease].keys.discard(key)
+            self.leased_bytes -= len(key) + old.size
 
     def _record_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
         """Record a key's change for running snapshots and exports, for the next flush, and in the watch history.
@@ -478,7 +488,7 @@ class State:
             self._has_written = False
         return self.revision
 
-    # --- For imports.py, whose `State` protocol documents these methods ---
+    # --- For imports.py, whose `State` protocol documents these methods, and replacement.py ---
 
     def record_import(self, imported: Import) -> None:
         self.hash ^= self.imported.hash ^ imported.hash
@@ -493,20 +503,23 @@ class State:
         self._emptied = True
 
     def load_row(self, key: bytes, row: Row | None) -> None:
-        assert self.importing and (key in self.rows) == (row is None)
+        assert self.imported.is_partial and (key in self.rows) == (row is None)
         self._record_imported(key, row)
         if row is None:
             row = self.rows.pop(key)
             self.keys.remove(key)
-            self.bytes -= len(key) + row.size
+            growth = -len(key) - row.size
         else:
             self.rows[key] = row
             self.keys.add(key)
-            self.bytes += len(key) + row.size
+            growth = len(key) + row.size
         row_hash, _, _, _, lease = NUMBERS_OF_ROW(row)
         self.hash ^= row_hash
+        self.bytes += growth
         if lease:
+            assert not self.imported.is_replacing, "a replacement must leave the keys of leases alone"
             self.leases[lease].keys ^= {key}
+            self.leased_bytes += growth
         self.work += 1 + (len(row) >> 10)
 
     def _record_imported(self, key: bytes, row: Row | None) -> None:
@@ -592,6 +605,8 @@ class State:
                 return self._read_txn(args)
             case "hash", _:
                 return key_hash.query(self, args)
+            case "replacement", []:
+                return Result(0, replacement.status(self))
             case "leases", []:
                 self.work += len(self.leases) // 4
                 return Result(0, sorted(self.leases))
@@ -725,6 +740,7 @@ class State:
         self.imported, self.importing = imported, bool(imported.phase)
         self.revision, self.hash, self.log_version, self.compacted = numbers
         self.rows, self.bytes, self.views, self.leases = builder.rows, builder.bytes, [], leases
+        self.leased_bytes = builder.leased_bytes
         self.keys = SortedList(builder.rows)  # fast if the rows are in order
         sessions = ((number, Session.unpack(data)) for number, data in records if 0 < number < IMPORT)
         self.sessions = dict(sorted(sessions, key=lambda item: (item[1].used, item[0])))

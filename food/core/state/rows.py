@@ -153,7 +153,7 @@ class StateBuilder:
         self.rows: dict[bytes, Row] = {}
         self.leased: dict[int, set[bytes]] = {}  # keys by lease
         self.records: Records = {}
-        self.added = self.bytes = 0
+        self.added = self.bytes = self.leased_bytes = 0
         self.hash = 0
 
     def add(self, key: bytes, value: bytes, *numbers: int) -> None:
@@ -162,6 +162,7 @@ class StateBuilder:
         row_hash, _, _, _, lease = NUMBERS_OF_ROW(row)
         if lease:
             self.leased.setdefault(lease, set()).add(key)
+            self.leased_bytes += len(key) + len(value)
         self.hash ^= row_hash
         self.bytes += len(key) + len(value)
         self.added += 1

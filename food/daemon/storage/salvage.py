@@ -158,7 +158,13 @@ class Salvage(Store):
                 raise
             except Exception as error:
                 raise classify(self.path, error) from error
-        if self._state.importing:
+        imported = self._state.imported
+        if imported.is_partial and imported.is_replacing:
+            raise StoreBroken(
+                f"{self.path} cannot be salvaged: foodctl restore --replace was unfinished; restore its file instead,"
+                f" or the former keys, which it saved in {imported.replacement.saved_at.decode(errors='replace')}"
+            )
+        if imported.is_partial:
             raise StoreBroken(
                 f"{self.path} cannot be salvaged: it holds only a part of an import from an etcd snapshot;"
                 " restore that snapshot instead"
@@ -182,6 +188,7 @@ class Salvage(Store):
                 builder.bytes += len(key) + row.size
                 if row.lease:
                     builder.leased.setdefault(row.lease, set()).add(key)
+                    builder.leased_bytes += len(key) + row.size
         self.rows.drop_deleted()
         for number, data, checksum in self._db.rows("SELECT id, data, sum FROM sessions"):
             verify(number, data, checksum, f"session or lease {number}")

@@ -28,7 +28,7 @@ from food.core.ready import Save
 from food.core.replica_state import Recovered
 from food.core.snapshot import SnapshotHeader
 from food.core.state import growth
-from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION
+from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION, REPLACE_VERSION
 from food.core.state.machine import IMPORT, Changes, State
 from food.core.state.rows import StateMetadata
 from food.daemon.latency import Latency
@@ -46,9 +46,10 @@ FORMAT = 3
 # a kind of membership that only two-node clusters need. Older versions must refuse such a store, or they would
 # quarantine it as damaged. Other stores keep format 3, so that they can be downgraded. Format 5 has log version 2 or
 # newer (food/core/state/commands.py); a daemon that does not know the log version changes nothing. Format 6 has log
-# version 4 or newer; older versions would find the state's hash wrong before seeing the version.
-FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS = 4, 5, 6
-FORMATS_READ = (1, 2, FORMAT, FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS)
+# version 4 or newer; older versions would find the state's hash wrong before seeing the version. Format 7 has log
+# version 5 or newer; older versions would take the record of a replacement for damage.
+FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT = 4, 5, 6, 7
+FORMATS_READ = (1, 2, FORMAT, FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS, FORMAT_REPLACEMENT)
 ROW_ENTRIES_MAX = 1_000  # log entries in one row
 ROW_BYTES_MAX = 4 * 1024 * 1024
 SAVE_BYTES_MIN = 8 * 1024  # even the smallest save adds a page or two to the write-ahead log
@@ -116,7 +117,7 @@ class Store:
         self.history = HistoryFiles(directory, self.recovered.member.store)
         self.recovered.state.recent.resize(self.budget.history)
         # An import has no history. Files from before it may have outlived a snapshot, and would not fit its rows.
-        self.history.recover(self.recovered.state, load=not low_memory and not self.recovered.state.importing)
+        self.history.recover(self.recovered.state, load=not low_memory and not self.recovered.state.imported.is_partial)
         # Set only after opening, because the guardian treats the first heartbeat as the end of startup.
         self._db.feed_watchdog = feed_watchdog
 
@@ -265,7 +266,10 @@ class Store:
                     self._raise_format_for_members(unpack_members(entry.data))
 
     def _raise_format_for_version(self, version: int) -> None:
-        self._raise_format(FORMAT_USERS if version >= ON_DEMAND_VERSION else FORMAT_LOG_VERSION)
+        if version >= REPLACE_VERSION:
+            self._raise_format(FORMAT_REPLACEMENT)
+        else:
+            self._raise_format(FORMAT_USERS if version >= ON_DEMAND_VERSION else FORMAT_LOG_VERSION)
 
     def _raise_format_for_members(self, members: MemberList) -> None:
         if members.away or members.replaces:

@@ -155,6 +155,14 @@ class World:
             "import_rows": lambda: (("w", "import_rows", "a", b"\x90", b"\x90"), only_root),
             "import_end": lambda: (("w", "import_end", "a"), only_root),
             "import_give_up": lambda: (("w", "import_give_up"), only_root),
+            "replace_begin": lambda: (("w", "replace_begin", 1, True, "a", 0, 0, 9), only_root),  # no such attempt
+            "replace_saved": lambda: (("w", "replace_saved", 1, 1, 0, 0, "a", b"a"), only_root),
+            "replace_rows": lambda: (("w", "replace_rows", 1, 0, b"\x90"), only_root),
+            **{
+                op: lambda op=op: (("w", op, 1), only_root)
+                for op in ("replace_give_up", "replace_clear", "replace_end", "replace_reported")
+            },
+            "replacement": lambda: (("r", "replacement"), only_root),
             "get": lambda: ((self.rng.choice("rs"), "get", key), [(READ, one(key))]),
             "scan": lambda: (("r", "scan", *keys, 3, True), reads),
             "rows": lambda: ((self.rng.choice("rs"), "rows", *keys, 3, False, max(1, self.revision - 3)), reads),

@@ -11,7 +11,7 @@ from food.conditions.refusals import Reason
 from food.core.state import access, callers, transaction
 from food.core.state.access import Ranges
 from food.core.state.callers import GATEWAY, ROOT, UNKNOWN, Caller
-from food.core.state.commands import ON_DEMAND_VERSION, OPS, decode_committed
+from food.core.state.commands import ON_DEMAND_VERSION, OPS, REPLACE_VERSION, decode_committed
 from food.core.state.users import READ, TO_END, Permission
 
 OTHERS_LEASE, OWN_LEASE, EMPTY_LEASE, SCATTERED_LEASE = 1, 2, 3, 4
@@ -21,6 +21,7 @@ APP = [b"app/", b"app0"]
 @pytest.fixture
 def machine():
     made = MachineWithAuth()
+    made.state.raise_log_version(made.state.applied + 1, REPLACE_VERSION)
     for lease, keys in enumerate(([b"secret"], [b"app/leased"], [], [b"app/x", b"drop"]), 1):
         made("grant", lease, 60_000)
         made("txn", [], [["put", key, b"v", lease] for key in keys], [])
@@ -41,7 +42,8 @@ DENIED = [
     ("put", b"logs/k", b""), ("put", b"drop\0", b""), ("del", b"app0"), ("cas", b"drop", 0, b""),
     ("revoke", OTHERS_LEASE), ("compact", 1), ("raise", 99), ("auth", "grant_role", ["alice", "root"]),
     ("import_begin", "a", 0, 0, 0, 9, b""), ("import_rows", "a", b"\x90", b"\x90"), ("import_end", "a"),
-    ("import_give_up",),
+    ("import_give_up",), ("replace_begin", 0, False, "a", 0, 0, 9), ("replace_saved", 1, 1, 0, 0, "a", b"a"),
+    ("replace_rows", 1, 0, b"\x90"), *((f"replace_{step}", 1) for step in ("give_up", "clear", "end", "reported")),
     txn(["del", b"app/", None]), txn(["get", b"drop"], ["put", b"drop", b"", 0]),
     txn(compares=[["value", ">", b"", b"secret"]]), txn(otherwise=[["put", b"secret", b"", 0]]),
     txn(["txn", [], [], [["txn", [], [["get", b"secret"]], []]]]), txn(["put", b"app/k", b"", OTHERS_LEASE]),

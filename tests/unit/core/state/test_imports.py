@@ -2,74 +2,16 @@
 
 import msgpack
 import pytest
-from support.blank import blank_state
 from support.commands import command, copy_of
 from support.imports import NONE, RAISED, Content, content, rows_and_leases
 from support.users import ALICE, NOBODY, SHARED, WITH_ALICE, MachineWithAuth
+from unit.core.sole_node import ALL, Node, reason
 
-from food.core.memory_budget import LARGE
-from food.core.replica import Replica
 from food.core.state import growth, imports, leases
-from food.core.state.callers import ROOT
-from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION
+from food.core.state.commands import ON_DEMAND_VERSION
 
 SOME, OTHER = content(1), content(2)
 TABLE = MachineWithAuth().state.access.packed
-ALL = [b"", None]
-
-
-class Node:
-    def __init__(self):
-        self.local = blank_state(log_version=LOG_VERSION)
-        self.now, self.answers = 0, {}
-        self.replica = Replica(self.local, 0)
-        self.replica.promote(0, 5_000)
-        self.wait(200)
-        assert self.replica.role == "primary" and self.state.log_version == ON_DEMAND_VERSION - 1
-
-    @property
-    def state(self):
-        return self.local.state
-
-    def turn(self):
-        while True:
-            ready = self.replica.ready(self.now)
-            self.answers |= dict(ready.replies)
-            if not ready.save:
-                return
-            self.replica.saved(self.now)
-
-    def wait(self, ms):
-        for _ in range(ms // 100):
-            self.now += 100
-            self.replica.tick(self.now)
-            self.turn()
-
-    def write(self, *args, by=ROOT, **session):
-        for _ in range(2):  # the first attempt may raise the log's version
-            self.replica.propose("w", command(*args, **session), by)
-            self.turn()
-            if (result := self.answers.pop("w")).status != "busy":
-                break
-        return result
-
-    def run(self, commands, by=ROOT):
-        assert [self.write(*one, by=by).status for one in commands] == [0] * len(commands)
-
-    def read(self, op, *args, by=ROOT):
-        self.replica.read("r", op, [*args], self.now, by)
-        self.turn()
-        return self.answers.pop("r")
-
-    def watch(self, after, name="e"):
-        """Start a watch and return its reply, or None if it is still waiting."""
-        self.replica.watch(name, [self.local.log.members.cluster, *ALL, after], self.now)
-        self.turn()
-        return self.answers.pop(name, None)
-
-    def set_quota(self, size):
-        self.local.budget = LARGE._replace(configured_quota=size)
-        self.wait(100)
 
 
 @pytest.fixture
@@ -81,10 +23,6 @@ def node():
 def halfway(node):
     node.run(SOME.commands()[:3])
     return node
-
-
-def reason(result):
-    return result.value.get("reason") or result.status
 
 
 def test_imported_keys_keep_their_metadata_and_later_writes_continue_from_it(node):

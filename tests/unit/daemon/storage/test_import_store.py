@@ -3,6 +3,7 @@
 from contextlib import closing
 from random import Random
 
+import msgpack
 import pytest
 from support.blank import blank
 from support.commands import command
@@ -16,7 +17,7 @@ from food.core.log import pack_version
 from food.core.messages import Entry, Kind, Member
 from food.core.replica_state import FLUSH_MS, ReplicaState
 from food.core.snapshot import SnapshotReceiver, SnapshotSender
-from food.core.state import imports
+from food.core.state import imports, replacement
 from food.core.state.commands import LOG_VERSION
 from food.daemon.storage import segments
 from food.daemon.storage.errors import StoreBroken
@@ -108,6 +109,23 @@ class World:
         for _ in range(self.dice.randrange(4)):  # so that segments are swept
             self.write("put", b"large", bytes(2_000), served=True)
 
+    def one_replacement(self):
+        """Replace the keys, after attempts that have loaded other values for the same keys."""
+        state, old = self.leader.state, rows_and_leases(self.leader.state)
+        for is_last in [False] * self.dice.randrange(3) + [True]:
+            pairs = [row[:2] for row in content(self.dice.randrange(9)).rows]
+            seen, totals = replacement.status(state), (len(pairs), sum(len(key) + len(value) for key, value in pairs))
+            attempt = self.write("replace_begin", *seen[:2], "a", *totals, 1, served=None if seen.is_running else old)
+            if not seen.is_running:
+                self.write("replace_saved", attempt, seen.revision, seen.keys, seen.size, "a", b"n1:/a", served=None)
+            while self.write("replace_clear", attempt, served=None):
+                pass
+            for at in range(0, len(pairs) if is_last else 10, 5):
+                self.write("replace_rows", attempt, at, msgpack.packb(pairs[at : at + 5]), served=None)
+        self.write("replace_end", attempt, served=True)
+        for _ in range(self.dice.randrange(4)):  # so that segments are swept
+            self.write("put", b"large", bytes(2_000), served=True)
+
     def empty(self):
         self.write("txn", [], [["del", b"", None]], [], served=True)
         for lease in [*self.leader.state.leases]:
@@ -128,6 +146,7 @@ def small(monkeypatch):
     monkeypatch.setattr(segments, "SWEEP_BYTES_MAX", 100)
     monkeypatch.setattr(snapshot, "CHUNK_BYTES_MAX", 1_000)
     monkeypatch.setattr(imports, "CHANGED_KEYS_MAX", 8)
+    monkeypatch.setattr(replacement, "CHANGED_KEYS_MAX", 8)
 
 
 @pytest.mark.parametrize("seed", range(size(3, 30, 100)))
@@ -136,6 +155,7 @@ def test_a_store_serves_all_of_an_import_or_nothing(tmp_path, seed):
     for _ in range(4):
         world.empty()
         world.one_import()
+        world.one_replacement()
     world.restart()
     assert world.salvaged(tmp_path / "scratch") == rows_and_leases(world.leader.state)[0]
 
@@ -163,3 +183,15 @@ def test_partial_import_is_not_salvaged(tmp_path):
         world.write(*step, served=None)
     with pytest.raises(StoreBroken, match="import"):
         world.salvaged(tmp_path / "scratch")
+
+
+def test_replacement_is_salvaged_only_until_it_deletes_keys(tmp_path):
+    world = World(tmp_path, Random(0))
+    world.write("put", b"k", b"v", served=True)
+    attempt = world.write("replace_begin", 0, False, "a", 0, 0, 1, served=True)
+    assert [row[0] for row in world.salvaged(tmp_path / "whole")] == [b"k"]
+    world.store = None
+    world.restart()
+    world.write("replace_saved", attempt, 2, 1, 2, "a", b"n1:/saved", served=None)
+    with pytest.raises(StoreBroken, match="n1:/saved"):
+        world.salvaged(tmp_path / "partial")

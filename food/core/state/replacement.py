@@ -1,0 +1,237 @@
+"""Replacements: an import into a store that is in use. It exchanges all keys without a lease for those of a file.
+
+    command            phase before         after      effect
+    replace_begin      none, BLOCKED        BLOCKED    refuses writes from now on; starts a new attempt
+                       CLEARING, LOADING    CLEARING   starts a new attempt, with the same or other content
+    replace_give_up    BLOCKED              none       accepts writes again
+    replace_saved      BLOCKED              CLEARING   records where the client has saved the keys; refuses reads too
+    replace_clear      CLEARING             the same   deletes one batch; the last one leads to LOADING
+    replace_rows       LOADING              the same   adds one batch
+    replace_end        LOADING              none       makes the new keys visible
+    replace_reported   none                 none       records that the operator knows the outcome
+
+Invariants (protocol.md, R1 to R8):
+- No key is deleted before a client has confirmed a saved copy of exactly the current keys. No write is accepted from
+  before that copy until the end.
+- From the first deletion on, the only way to serve keys again is to load one file completely.
+- Only the newest attempt can proceed, and it first deletes whatever an earlier one has loaded. So files never mix.
+- Leases, their keys and the users do not change. A key of the file that a lease holds is skipped.
+- Each attempt gives its keys a revision above all earlier ones, and the end raises the store's revision above that.
+- The old keys are deleted before the first new one is added, so memory never holds both.
+
+The texts of refusals are replicated, and must not be reworded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import Any, Protocol
+
+import msgpack
+
+from food.conditions.refusals import Reason
+from food.core.state import imports
+from food.core.state.commands import (
+    REPLACE_OPS,
+    REPLACE_VERSION,
+    InvalidCommand,
+    NeedsVersion,
+    check_key,
+    check_value,
+)
+from food.core.state.imports import BLOCKED, CLEARING, INACTIVE, LOADING, NAME_CHARS_MAX, Replacement
+from food.core.state.rows import Row
+from food.core.state.transaction import CHANGED_KEYS_MAX
+from food.shared.queries import ReplacementStatus
+from food.shared.restore_leases import RESTORE_LEASES
+
+BEGIN, GIVE_UP, SAVED, CLEAR, ROWS, END, REPORTED = REPLACE_OPS
+PHASE_OF = {GIVE_UP: BLOCKED, SAVED: BLOCKED, CLEAR: CLEARING, ROWS: LOADING, END: LOADING, REPORTED: INACTIVE}
+LOCATION_BYTES_MAX = 4_500  # a host name and a path
+
+
+class State(imports.State, Protocol):
+    """The part of the replicated state that replacements use."""
+
+    work: int
+    leased_bytes: int
+
+
+def leased_keys(state: State) -> int:
+    return sum(len(lease.keys) for lease in state.leases.values())
+
+
+def replaceable(state: State) -> tuple[int, int]:
+    """Return the number of keys without a lease, and the size of those keys and their values."""
+    state.work += len(state.leases) // 4
+    return len(state.rows) - leased_keys(state), state.bytes - state.leased_bytes
+
+
+def status(state: State) -> ReplacementStatus:
+    """Serve the `replacement` query."""
+    record = state.imported.replacement
+    return ReplacementStatus(
+        record.attempt,
+        state.imported.is_replacing,
+        record.name,
+        record.saved_name,
+        record.saved_at,
+        record.unreported,
+        state.revision,
+        *replaceable(state),
+        state.log_version < REPLACE_VERSION,
+    )
+
+
+# --- Before a command enters the log ---
+
+
+def check(state: State, op: str, args: Sequence[Any]) -> None:
+    """Validate a replacement's command before it enters the log, and raise InvalidCommand if it is refused.
+
+    A replacement that would be refused must not raise the log version, because that prevents a downgrade.
+    """
+    if op == BEGIN:
+        name, keys, size, revision = args[2:]
+        imports.check_announcement(name, keys, 0, size, revision, b"")
+    elif op == SAVED:
+        _check_saved(*args[-2:])
+    elif op == ROWS:
+        _check_pairs(args[-1])
+    if state.log_version < REPLACE_VERSION:
+        if op != BEGIN:
+            raise _superseded_error()
+        if state.imported.phase:
+            raise InvalidCommand("refused", imports.IMPORT_IN_PROGRESS.value["text"], Reason.IMPORTING)
+        _require_may_begin(state, *args[:2])
+        raise NeedsVersion("cannot replace the keys yet", REPLACE_VERSION)
+
+
+def _check_saved(name: str, location: bytes) -> None:
+    if not (0 < len(name) <= NAME_CHARS_MAX and 0 < len(location) <= LOCATION_BYTES_MAX):
+        raise InvalidCommand(
+            "bad_request",
+            f"invalid {SAVED} request: the saved file's name must have 1 to {NAME_CHARS_MAX} characters, and its"
+            f" location 1 to {LOCATION_BYTES_MAX} bytes",
+        )
+
+
+def _check_pairs(packed: bytes) -> None:
+    for pair in imports.unpack_list(ROWS, packed):
+        if type(pair) is not list or [*map(type, pair)] != [bytes, bytes]:
+            raise InvalidCommand("bad_request", f"invalid {ROWS} request: each item must be [key, value]")
+        check_key(pair[0])
+        check_value(pair[1])
+
+
+# --- While it is applied ---
+
+
+def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
+    """Apply a replacement's command and return its result. If this raises InvalidCommand, nothing has changed."""
+    if op == BEGIN:
+        return _begin(state, index, *args)
+    record = state.imported.replacement
+    if not record.attempt or (args[0], PHASE_OF[op]) != (record.attempt, state.imported.phase):
+        raise _superseded_error()
+    if op == SAVED:
+        return _saved(state, record, *args[1:])
+    if op == CLEAR:
+        return _clear(state, record)
+    if op == ROWS:
+        return _add(state, record, args[1], msgpack.unpackb(args[2]))
+    if op == END:
+        return _end(state, record)
+    assert op == REPORTED or not record.saved_name, "writes would resume on a store that has lost keys"
+    ended = record._replace(unreported=False) if op == REPORTED else Replacement(record.attempt, unreported=True)
+    _record(state, INACTIVE, ended)
+    return state.revision
+
+
+def _begin(state: State, index: int, seen: int, resumes: bool, name: str, keys: int, size: int, revision: int) -> int:
+    """Start an attempt, which supersedes all earlier ones, and return its number."""
+    _require_may_begin(state, seen, resumes)
+    record = Replacement(index, name, keys, size, max(revision, state.revision + 2))
+    if state.imported.is_partial:
+        former = state.imported.replacement
+        # Storage tells a key's current row from an obsolete one by its revision, so no two attempts may share one.
+        revision = max(record.revision, former.revision + 1)
+        record = record._replace(revision=revision, saved_name=former.saved_name, saved_at=former.saved_at)
+    _record(state, CLEARING if record.saved_name else BLOCKED, record)
+    return index
+
+
+def _require_may_begin(state: State, seen: int, resumes: bool) -> None:
+    """Raise InvalidCommand unless the client has seen the newest attempt, and whether that is still running.
+
+    Otherwise a client that meant to finish a replacement could begin another, and discard the writes since the end.
+    """
+    if (seen, resumes) != (state.imported.replacement.attempt, state.imported.is_replacing):
+        raise _superseded_error()
+    if any(lease in state.leases for lease in RESTORE_LEASES):  # they would stay, and so would its temporary role root
+        text = "a restore without --replace is unfinished: finish it, or run foodctl restore --give-up"
+        raise InvalidCommand("refused", text, Reason.NOT_EMPTY)
+
+
+def _saved(state: State, record: Replacement, revision: int, keys: int, size: int, name: str, location: bytes) -> int:
+    """Record the saved copy of the current keys, which allows their deletion. Return the number of keys to delete."""
+    if (revision, keys, size) != (state.revision, *replaceable(state)):
+        text = f"the saved file has {keys} keys at revision {revision}, which are not the cluster's current keys"
+        raise InvalidCommand("refused", text, Reason.INCOMPLETE)
+    state.begin_history(state.revision)  # it would keep the deleted rows in memory
+    _record(state, CLEARING, record._replace(saved_name=name, saved_at=location))
+    return keys
+
+
+def _clear(state: State, record: Replacement) -> int:
+    """Delete the keys without a lease among the next CHANGED_KEYS_MAX keys, and return how many such keys remain."""
+    assert record.saved_name, "keys would be deleted although they were not saved"
+    keys = [*islice(state.keys.irange(record.cursor, None, inclusive=(True, False)), CHANGED_KEYS_MAX)]
+    state.work += len(keys) // 4
+    for key in keys:
+        if not state.rows[key].lease:
+            state.load_row(key, None)
+    left, _ = replaceable(state)
+    assert len(keys) == CHANGED_KEYS_MAX or not left, "a key without a lease was passed over"
+    _record(state, CLEARING if left else LOADING, record._replace(cursor=keys[-1] + b"\0" if left else b""))
+    return left
+
+
+def _add(state: State, record: Replacement, offset: int, pairs: Sequence[Sequence[bytes]]) -> int:
+    """Load the file's keys from number `offset` on, and return how many were skipped because they exist."""
+    keys, size = offset + len(pairs), record.loaded_size + sum(len(key) + len(value) for key, value in pairs)
+    if offset != record.loaded_keys:
+        text = f"the replacement has received {record.loaded_keys} keys, but this batch follows key {offset}"
+        raise InvalidCommand("refused", text, Reason.INCOMPLETE)
+    if keys > record.keys or size > record.size:
+        raise InvalidCommand("bad_request", "the replacement has more keys or bytes than announced")
+    # A client may watch from the final revision, and gets no event for these keys. So they must be older.
+    revision, skipped = record.revision - 1, 0
+    for key, value in pairs:
+        if key in state.rows:
+            skipped += 1
+        else:
+            state.load_row(key, Row.of(key, value, revision, revision, 1))
+    _record(state, LOADING, record._replace(loaded_keys=keys, loaded_size=size))
+    return skipped
+
+
+def _end(state: State, record: Replacement) -> int:
+    """Make the loaded keys visible, and return the store's new revision."""
+    if (record.loaded_keys, record.loaded_size) != (record.keys, record.size):
+        text = f"the replacement has {record.loaded_keys} of {record.keys} keys: run foodctl restore again"
+        raise InvalidCommand("refused", text, Reason.INCOMPLETE)
+    since = imports.jump_to(state, record.revision)
+    ended = record._replace(unreported=True)
+    state.record_import(state.imported._replace(phase=INACTIVE, since=since, replacement=ended))
+    return state.revision
+
+
+def _record(state: State, phase: int, record: Replacement) -> None:
+    state.record_import(state.imported._replace(phase=phase, replacement=record))
+
+
+def _superseded_error() -> InvalidCommand:
+    text = "another foodctl restore has begun, continued or ended a replacement of the keys meanwhile"
+    return InvalidCommand("refused", text, Reason.OTHER_IMPORT)

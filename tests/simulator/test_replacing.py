@@ -1,0 +1,92 @@
+"""Replacements keep their guarantees in random runs, and the clients of those runs notice a missing rule."""
+
+from collections import Counter
+
+import pytest
+from support.long import size
+from support.marks import only_long
+
+from food.core.state import imports, replacement
+from food.core.state.machine import State
+from simulator import invariants, replacing
+from simulator.replacing import NO_MIXTURE, ONE_HOLDER, WATCHER_LISTS_AGAIN, WRITES_ARE_SAVED, run
+
+USUAL = "replaced", "taken over", "write refused", "page refused", "told to list again", "renewed while replacing"
+RARE = "went back", "unblocked", "a lease held a key of the file", "page compacted"
+
+
+def test_replacements_violate_no_rule():
+    seen, seeds = Counter(), range(size(2, 40, 600))
+    for seed in seeds:
+        outcome = run(seed)
+        assert outcome.broken is None, (seed, outcome.broken)
+        seen.update(outcome.faults)
+    assert all(seen[what] for what in (USUAL + RARE if len(seeds) > 2 else USUAL)), seen
+
+
+def reads_are_served(patch):
+    patch.setattr(imports, "serves", lambda *_: True)
+
+
+def old_revisions_stay_readable(patch):
+    def jump_to(state, revision):
+        state.revision = max(revision, state.revision + 2)
+        return 0
+
+    patch.setattr(imports, "jump_to", jump_to)
+
+
+def only_readers_learn_of_the_jump(patch):
+    def jump_to(state, revision):
+        state.revision = state.compacted = max(revision, state.revision + 2)
+        return 0
+
+    patch.setattr(imports, "jump_to", jump_to)
+
+
+def keys_of_leases_are_deleted(patch):
+    clear = replacement._clear
+
+    def detach_and_clear(state, record):
+        for lease in state.leases.values():
+            for key in sorted(lease.keys):
+                State.delete(state, key)
+        state.begin_history(state.revision)
+        state._has_written = False
+        return clear(state, record)
+
+    patch.setattr(replacement, "_clear", detach_and_clear)
+
+
+def renewals_are_refused(patch):
+    patch.setattr(imports, "LEASE_READS", ())
+
+
+def writes_continue_while_saving(patch):
+    allows, saved = imports.allows, replacement._saved
+    patch.setattr(imports, "allows", lambda running, op: not running.is_partial or allows(running, op))
+
+    def trusting(state, record, *args):
+        return saved(state, record, state.revision, *replacement.replaceable(state), *args[-2:])
+
+    patch.setattr(replacement, "_saved", trusting)
+
+
+@pytest.mark.parametrize(
+    ("defect", "rule"),
+    [
+        (reads_are_served, NO_MIXTURE),
+        pytest.param(keys_of_leases_are_deleted, ONE_HOLDER, marks=only_long),
+        pytest.param(old_revisions_stay_readable, NO_MIXTURE, marks=only_long),
+        pytest.param(only_readers_learn_of_the_jump, WATCHER_LISTS_AGAIN, marks=only_long),
+        pytest.param(renewals_are_refused, ONE_HOLDER, marks=only_long),
+        pytest.param(writes_continue_while_saving, WRITES_ARE_SAVED, marks=only_long),
+    ],
+)
+def test_clients_notice_a_missing_rule(monkeypatch, defect, rule):
+    """Only this rule is checked, or the comparison of each node's state with the model would fail first."""
+    must = replacing.must
+    monkeypatch.setattr(invariants, "must", lambda *_: None)
+    monkeypatch.setattr(replacing, "must", lambda holds, checked: must(holds or checked is not rule, checked))
+    defect(monkeypatch)
+    assert any(rule.sentence in (run(seed).broken or "") for seed in range(30))
