@@ -451,7 +451,8 @@ class Keys:
 
         Raises:
             BadRequest: `limit` is negative or not an integer.
-            Compacted: Raised during iteration if revision `at` is no longer in the history.
+            Compacted: Raised during iteration if revision `at` is no longer in the history, or if a restore has
+                replaced the keys.
             Refused: Raised during iteration if revision `at` is in the future.
 
         Example:
@@ -484,11 +485,26 @@ class Keys:
             size = min(limit, PAGE_KEYS)
             try:
                 page = await self._page(next_key, end, size, revision, keys_only, stale)
-            except Compacted:
+            except Compacted as error:
+                if error.everywhere:  # the earlier pages are from before a restore
+                    raise
                 page = await self._page(next_key, end, size, 0, keys_only, stale)
+            if stale and 0 < revision < page.revision:
+                await self._require_not_replaced(revision)
             for item in page.items:
                 yield item
             next_key, revision, limit = page.next, page.revision, limit - len(page.items)
+
+    async def _require_not_replaced(self, revision: int) -> None:
+        """Raise Compacted if a node reports that a restore has replaced the keys since `revision`."""
+        try:
+            await self._list("rows", (b"", b"", 1, True, revision), True)
+        except Compacted as error:
+            if error.everywhere:
+                raise
+        except Refused as error:
+            if error.code != "future":  # another node has replied, which lags behind
+                raise
 
     async def _page(
         self, start: bytes, end: bytes, limit: int, revision: int = 0, keys_only: bool = False, stale: bool = False

@@ -449,7 +449,8 @@ class Keys:
 
         Raises:
             BadRequest: `limit` is negative or not an integer.
-            Compacted: Raised during iteration if revision `at` is no longer in the history.
+            Compacted: Raised during iteration if revision `at` is no longer in the history, or if a restore has
+                replaced the keys.
             Refused: Raised during iteration if revision `at` is in the future.
 
         Example:
@@ -481,10 +482,25 @@ class Keys:
             size = min(limit, PAGE_KEYS)
             try:
                 page = self._page(next_key, end, size, revision, keys_only, stale)
-            except Compacted:
+            except Compacted as error:
+                if error.everywhere:  # the earlier pages are from before a restore
+                    raise
                 page = self._page(next_key, end, size, 0, keys_only, stale)
+            if stale and 0 < revision < page.revision:
+                self._require_not_replaced(revision)
             yield from page.items
             next_key, revision, limit = page.next, page.revision, limit - len(page.items)
+
+    def _require_not_replaced(self, revision: int) -> None:
+        """Raise Compacted if a node reports that a restore has replaced the keys since `revision`."""
+        try:
+            self._list("rows", (b"", b"", 1, True, revision), True)
+        except Compacted as error:
+            if error.everywhere:
+                raise
+        except Refused as error:
+            if error.code != "future":  # another node has replied, which lags behind
+                raise
 
     def _page(
         self, start: bytes, end: bytes, limit: int, revision: int = 0, keys_only: bool = False, stale: bool = False

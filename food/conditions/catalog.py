@@ -236,8 +236,8 @@ class Code(Enum):
     LOW_MEMORY = Entry(Kind.MEMORY, WARNING, "short of memory, so food keeps less watch history and replication log",
         "delete keys, or give food more memory", doc="See [sizing](concepts/memory.md).")
     IMPORT_UNFINISHED = Entry(Kind.IMPORT, CRITICAL, "import unfinished",
-        doc="No key is served. Wait for `foodctl restore`. If it has exited,"
-            " [finish the import or give it up](guides/migrate-etcd.md#finish-or-abort-an-interrupted-import).")
+        doc="An etcd snapshot is being imported, or `foodctl restore --replace` is running, so requests are refused."
+            " If foodctl has exited, [run it again or give up](guides/restore.md#if-a-restore-is-interrupted).")
     RESTORE_UNFINISHED = Entry(Kind.RESTORE, WARNING, "restore unfinished, so keys may be missing",
         "wait for foodctl restore, or run it again",
         doc="See [an interrupted restore](guides/restore.md#if-a-restore-is-interrupted).")

@@ -294,14 +294,22 @@ def parser() -> argparse.ArgumentParser:
     restoring = command(
         "restore",
         backup_commands.do_restore,
-        "Loads a backup or an etcd snapshot into a new, empty cluster. If it is interrupted, run the same "
-        "command again.",
+        "Loads a backup or an etcd snapshot into a new, empty cluster, or with --replace into one that is in use. If "
+        "it is interrupted, run the same command again.",
     )
     restoring.add_argument(
         "file",
         nargs="?",
         help="the backup or etcd snapshot to load; - reads from standard input. A pipe is copied to TMPDIR first",
     )
+    restoring.add_argument(
+        "--replace",
+        action="store_true",
+        help="replace the cluster's keys with the file's, after saving them in the current directory. Leases, their "
+        "keys, users and roles stay, and the file's are left out. Requests fail meanwhile, and food 0.4.0 cannot open "
+        "the cluster's data afterwards",
+    )
+    restoring.add_argument("--yes", action="store_true", help="do not ask for confirmation of --replace")
     restoring.add_argument(
         "--missing",
         action="store_true",
@@ -341,8 +349,8 @@ def parser() -> argparse.ArgumentParser:
     restoring.add_argument(
         "--give-up",
         action="store_true",
-        help="abort an unfinished restore; takes no file. Keys already loaded from an etcd snapshot are "
-        "deleted, and those from a food backup remain",
+        help="abort an unfinished restore; takes no file. After --replace, this goes back to the saved keys. "
+        "Otherwise, keys already loaded from an etcd snapshot are deleted, and those from a food backup remain",
     )
     _add_setup_parser(command)
     status = command(

@@ -168,10 +168,15 @@ def describe_failover_blockers(primary: NodeStatus) -> list[str]:
 
 
 def unfinished_import(node: NodeStatus | None) -> str:
-    """Describe an unfinished restore of an etcd snapshot with its remedy, or return "" if there is none."""
+    """Describe an unfinished import or `restore --replace` with its remedy, or return "" if there is none."""
     if node is None or node.importing is None:
         return ""
     keys, announced = node.importing.keys, node.importing.announced
+    if node.importing.replacing:
+        return (
+            f"restore --replace is UNFINISHED at {keys:,} of {announced:,} keys, and writes are refused: if foodctl is"
+            " no longer running, run it again, or foodctl restore --give-up, which goes back to the former keys"
+        )
     if node.importing.giving_up:
         left = "1 key is" if keys == 1 else f"{keys:,} keys are"
         return f"an import is being aborted, {left} left, and none is served: run foodctl restore --give-up"

@@ -1,4 +1,4 @@
-"""Tests backups and restores on three nodes: the loss of all disks, the backup timer, and an interrupted restore."""
+"""Tests backups and restores on three nodes: the loss of all disks, the backup timer, and interrupted restores."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import functools
 import json
 import os
 import shutil
+import subprocess
 from contextlib import ExitStack, closing
 
 import pytest
@@ -14,11 +15,12 @@ from cluster.monitoring import conditions, wait_check, wait_condition
 from cluster.operations import RESOURCE, Cluster
 from cluster.outside import HOME, Units
 from lab import packages
+from support import replace_clients
 from support.marks import only_long
-from support.paths import ROOT
+from support.paths import ROOT, SUPPORT
 
 from food.conditions.catalog import Code
-from food.foodctl.health import OK, WARNING
+from food.foodctl.health import CRITICAL, OK, WARNING
 
 pytestmark = [pytest.mark.cluster, only_long]
 
@@ -30,6 +32,15 @@ from food.foodctl.command_line import main
 one_round = Restore._round
 Restore._round = lambda *args: (one_round(*args), os._exit(137))
 sys.exit(main(sys.argv[1:]))
+"""
+KILLED_BEFORE_STEP = """
+import os, sys
+from food import Client
+from food.foodctl.command_line import main
+os.chdir("/var/lib/food")
+send = Client.replace_step
+Client.replace_step = lambda client, step, *args: os._exit(137) if step == sys.argv[1] else send(client, step, *args)
+sys.exit(main(sys.argv[2:]))
 """
 
 
@@ -135,3 +146,69 @@ def test_shared_key_loses_the_root_role_when_a_restore_is_aborted(settled: Clust
         assert with_shared_key("get", "secret") == 6 and not settled.operator("foodctl", "lease", "list")
     finally:
         remove_users_and_keys()
+
+
+def test_keys_are_replaced_under_load_through_kills_and_failovers(settled: Cluster) -> None:
+    lab, (node, other) = settled.lab, settled.backups()
+    endpoints = ",".join(f"{lab.address(name)}:{settled.client_port}" for name in settled.hosts)
+    env = {**settled.client_env(settled.directory), "PYTHONPATH": str(ROOT)}
+    saved_files, replace = "/var/lib/food/before-restore-*", ("restore", "--replace", "--yes", FILE)
+
+    def set_keys(value: str) -> None:
+        settled.foodctl("txn", *(word for n in range(50) for word in ("--then", f"put data/{n} {value}")), code=0)
+
+    def killed_before(step: str, *words: str) -> None:
+        argv = ["env", f"PYTHONPATH={ROOT}", packages.PYTHON, "-c", KILLED_BEFORE_STEP, step, "--timeout=60", *words]
+        done = lab.run(node, argv, check=False)
+        assert done.returncode == 137, done.stderr
+
+    def foodctl_on(name: str, *words: str) -> str:
+        printed = settled.sh(name, f"cd /var/lib/food; foodctl --timeout=60 {' '.join(words)} 2>&1")
+        settled.log(printed)
+        return printed
+
+    settled.empty_store()
+    set_keys("backup")
+    backup = settled.operator("foodctl", "backup", "-", node=node)
+    for name in (node, other):
+        lab.path(name, FILE).write_text(backup)
+    set_keys("live")
+    argv = [packages.PYTHON, str(SUPPORT / "replace_clients.py"), endpoints]
+    clients = lab.popen_client(argv, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    try:
+        assert clients.stdout.readline() == "ready\n"
+        killed_before("saved", *replace)
+        wait_check(settled, other, CRITICAL, "--give-up")
+        foodctl_on(other, "restore", "--give-up")
+
+        killed_before("end", *replace)
+        old = settled.primary()
+        settled.kill(old)
+        wait_condition(settled, settled.wait_primary_not(old), Code.IMPORT_UNFINISHED)
+        settled.log(settled.foodctl("restore", "--give-up", node=other, code=6).err)  # it lacks the saved file
+        killed_before("rows", "restore", "--give-up")
+        foodctl_on(node, "restore", "--give-up")
+        assert settled.operator("foodctl", "get", "data/1") == "live"
+        settled.repair()
+
+        killed_before("clear", *replace)
+        settled.log(settled.foodctl("status", code=0).out)
+        settled.operator("foodctl", "switchover", node=node)
+        killed_before("reported", *replace)
+        foodctl_on(other, *replace)
+        report = json.loads(clients.communicate("")[0])
+        saved = [settled.sh(node, f"cat {saved_files}")]
+        replace_clients.check(report, [["live", 50], ["backup", 50]], saved)
+        settled.log(f"{len(report['acknowledged'])} acknowledged writes, of which {len(report['present'])} remain")
+        foodctl_on(other, *replace)  # on purpose
+        assert settled.operator("foodctl", "list", "--count") == "50\n" and not settled.operator(
+            "foodctl", "lease", "list"
+        )
+        wait_check(settled, node, OK)
+        settled.assert_converged()
+    finally:
+        clients.kill()
+        clients.communicate()
+        lab.run(node, ["foodctl", "restore", "--give-up"], check=False)
+        for name in (node, other):
+            settled.sh(name, f"rm -f {FILE} {saved_files}")

@@ -86,7 +86,7 @@ def freeze(sample, directories, expected):
     (sample / "expected.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
-def store(sample, size=1, history=False, users=False):
+def store(sample, size=1, history=False, users=False, replaced=False):
     try:
         from support.daemons import Cluster
     except ImportError:
@@ -94,9 +94,9 @@ def store(sample, size=1, history=False, users=False):
     try:
         from food.core.commands import LOG_VERSION
     except ImportError:
-        LOG_VERSION = 1  # noqa: N806  # the first release has no such constant
+        LOG_VERSION = 5 if replaced else 1  # noqa: N806  # the first release has no such constant; later ones moved it
 
-    log_version = LOG_VERSION if users else min(LOG_VERSION, 3)  # it rises to 4 only with the first user or role
+    log_version = LOG_VERSION if users or replaced else min(LOG_VERSION, 3)  # it rises further only on demand
     with Cluster(size, PORT) as cluster, zmq.Context() as context, context.socket(zmq.REQ) as socket:
         cluster.promote("n1", 60)
         socket.connect(f"ipc://{cluster['n1'].run_dir}/client.sock")
@@ -126,6 +126,12 @@ def store(sample, size=1, history=False, users=False):
 
         while LOG_VERSION > 1 and ask("w", [0, 0, 0, "txn", [], [], []])[0]:  # until the log's version has risen
             time.sleep(0.1)
+        if replaced:
+            with tempfile.TemporaryDirectory(prefix="food-") as name:
+                endpoint, prelude = cluster["n1"].run_dir / "client.sock", SAVE_ON_N1.format(name)
+                assert ask("w", [0, 0, 0, "put", b"restored", b"from a file"])[0] == 0
+                for argv in (["backup", "file"], ["restore", "--replace", "--yes", "file"]):
+                    run_foodctl("--endpoints", endpoint, *argv, prelude=prelude)
         expected = fill(lambda command: ask("w", command), pause, leases=LOG_VERSION > 1, compact=not history)
         status = ask("i", None)[1]
         expected |= {"store": status["self"]["store"], "revision": status["revision"], "log_version": log_version}
@@ -180,6 +186,10 @@ def store_with_history(sample):
 
 def store_with_users(sample):
     store(sample, users=True)
+
+
+def store_with_replacement(sample):
+    store(sample, replaced=True)
 
 
 # --- Other files ---
@@ -333,6 +343,16 @@ def first_row(rows):
     os._exit(137)
 etcd_import._pieces = first_row
 """
+SAVE_ON_N1 = """
+import socket
+socket.gethostname = lambda: "n1"
+os.chdir({!r})
+"""
+KILL_REPLACEMENT = """
+from food import Client
+send = Client.replace_step
+Client.replace_step = lambda client, step, *args: os._exit(137) if step == "end" else send(client, step, *args)
+"""
 SCHEDULE_ON_N1 = """
 import socket
 from food.foodctl.backups import series
@@ -425,6 +445,23 @@ def interrupted_restore(sample):
         run_foodctl(*remote, "restore", backup, prelude=KILL_RESTORE, code=137)
         expected["leases"] = [[lease, client.lease_info(lease).ttl_s] for lease in sorted(client.leases())]
         kill_and_freeze(backup.parent, node, expected)
+
+
+def interrupted_replacement(sample):
+    """Write a backup, a store whose keys were being replaced with it, and the file with the store's former keys."""
+    directory = sample / "replace"
+    directory.mkdir()
+    with new_primary() as (node, socket, client):
+        new = add_keys_and_users(client)["rows"]
+        run_foodctl("--endpoints", socket, "backup", directory / "new.backup")
+        client.delete(b"empty")
+        client.put(b"later", b"write")
+        client.put(b"lock", b"held", lease=client.grant(3_600))
+        expected = {"former": client.range(b""), "new": sorted([*new, [b"lock", b"held"]])}
+        prelude, file = SAVE_ON_N1.format(str(directory)) + KILL_REPLACEMENT, "new.backup"
+        run_foodctl("--endpoints", socket, "restore", "--replace", "--yes", file, prelude=prelude, code=137)
+        time.sleep(FLUSH_S)
+        kill_and_freeze(directory, node, {name: [row[:2] for row in rows] for name, rows in expected.items()})
 
 
 def backup_mounts(sample):

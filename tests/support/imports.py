@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, contextmanager
 from random import Random
 from typing import NamedTuple
+from unittest.mock import patch
 
 import msgpack
 
+from food.client.client import Client
 from food.etcd_snapshot.writer import Writer
 
 RAISED = 10**10
@@ -67,3 +69,17 @@ def rows_and_leases(state):
     for number, lease in state.leases.items():
         assert lease.keys == {row[0] for row in rows if row[5] == number}
     return rows, {number: lease.ttl_ms for number, lease in state.leases.items()}
+
+
+@contextmanager
+def before_replace_step(wanted, action):
+    """Run `action` once, before foodctl in this process sends the step `wanted` of a replacement."""
+    real, actions = Client.replace_step, [action]
+
+    def replace_step(self, step, *args):
+        if step == wanted and actions:
+            actions.pop()()
+        return real(self, step, *args)
+
+    with patch.object(Client, "replace_step", replace_step):
+        yield

@@ -14,7 +14,7 @@ def test_wall_clock_time_decides_nothing() -> None:
     The guardian treats a jump as a possible pause, which only makes food more cautious.
     """
     found, in_doctor = set(), ("x509.py", "locations.py")
-    in_backups = "save.py", "file.py", "rotation.py", "etcd_save.py"
+    in_backups = "save.py", "file.py", "rotation.py", "etcd_save.py", "replace.py"
     for path in [*(ROOT / "food").rglob("*.py"), AGENT, *AGENT.parent.glob("*.py")]:
         text = path.read_text()
         if not re.search(r"\.(time|strftime|localtime|gmtime)(_ns)?\b|datetime", text):  # parsing every file is slow
@@ -39,7 +39,8 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("call_metrics.py", "time.time"),  # Prometheus shows when a series began
         ("feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
         ("etcd_import.py", "time.time"),  # how far an import raises the revision beyond a fixed minimum
-        ("restore_steps.py", "time.time"),  # the same for a restore, like the next one
+        ("restore_steps.py", "time.time"),  # the same for a restore, like the next two
+        ("replace.py", "time.time"),
         ("writer.py", "time.time"),
         ("rotation.py", "datetime.fromtimestamp(header.created_s, UTC).strftime"),  # in a backup's name
         ("alarm.py", "time.time"),  # to warn of an overdue backup, like the next one

@@ -2,4 +2,5 @@
 
 food's own files (file.py) are written by save.py and rotation.py, and restored by restore*.py. etcd_*.py do the same
 for snapshots of etcd. alarm.py, directory.py and unit_settings.py support the scheduled backups of rotation.py.
+replace*.py restore a file of either format into a cluster that is in use.
 """

@@ -72,21 +72,22 @@ def _summary(header: BackupHeader) -> str:
 
 
 def do_restore(options: argparse.Namespace) -> int:
-    from food.foodctl.backups import (
-        etcd_import,
-        file_kind,  # other commands need not load their modules
-    )
+    from food.foodctl.backups import etcd_import, file_kind, replace  # other commands need not load their modules
 
+    if options.replace and options.missing:
+        raise ValueError("--replace discards the cluster's keys, and --missing keeps them: give only one of the two")
     if options.give_up:
         if options.file is not None:  # it would look as if that file had been restored
             raise ValueError(
                 f"--give-up takes no file: run it alone to abort the unfinished restore, then restore {options.file}"
             )
-        return etcd_import.abort_import(options)
+        return replace.give_up(options)
     if options.file is None:
         raise ValueError("restore needs a file, or - for standard input")
     with open_input(options.file) as (file, name):
         file, is_etcd = file_kind.detect_format(file)
+        if options.replace:
+            return replace.replace(options, file, name, is_etcd)
         if is_etcd:
             return etcd_import.restore(options, file, name)
         return _restore(options, file, name)

@@ -44,9 +44,16 @@ class Contents:
     `blockers` lists the reasons why food cannot import it, and is empty if it can.
     """
 
-    def __init__(self, snapshot: reader.Snapshot, without: Sequence[bytes], with_users: bool, need_hash: bool):
-        """Analyze the snapshot, skipping keys with a prefix in `without`."""
-        self.snapshot = snapshot
+    def __init__(
+        self,
+        snapshot: reader.Snapshot,
+        without: Sequence[bytes],
+        with_users: bool,
+        need_hash: bool,
+        with_leases: bool = True,
+    ):
+        """Analyze the snapshot, skipping keys with a prefix in `without`, and with a lease unless `with_leases`."""
+        self.snapshot, self._with_leases = snapshot, with_leases
         self._without = tuple(sorted({*without}))
         self.name = sha256(pack([snapshot.digest, self._without])).hexdigest()  # equal if the same keys are imported
         self.blockers: list[ImportBlocker] = []
@@ -60,7 +67,7 @@ class Contents:
         if snapshot.revision > REVISION_MAX:
             self._add_blocker(f"the snapshot's revision is {snapshot.revision}, the limit is {REVISION_MAX}")
         self._measure_keys()
-        self.leases = self._leases()
+        self.leases = self._leases() if with_leases else []
         self.users = (self._embedded_users() or self._users()) if with_users else NO_USERS
 
     @property
@@ -73,8 +80,11 @@ class Contents:
         return self.bytes + KEY_BYTES * self.keys + LEASE_BYTES * len(self.leases)
 
     def rows(self) -> Iterator[Row]:
-        """Iterate over the snapshot's key-value rows that --without does not exclude. May raise InvalidSnapshot."""
-        return (row for row in self.snapshot.rows() if not row[0].startswith(self._without))
+        """Iterate over the snapshot's key-value rows that are not skipped. May raise InvalidSnapshot."""
+        return (row for row in self.snapshot.rows() if not self._is_skipped(row[0], row[5]))
+
+    def _is_skipped(self, key: bytes, lease: int) -> bool:
+        return key.startswith(self._without) or (lease != 0 and not self._with_leases)
 
     def _add_blocker(self, text: str, key: bytes | None = None) -> None:
         self.blockers.append(ImportBlocker(text, key))
@@ -82,7 +92,7 @@ class Contents:
     def _measure_keys(self) -> None:
         leased = Counter[int]()
         for key, value_bytes, lease in self.snapshot.sizes():
-            if key.startswith(self._without):
+            if self._is_skipped(key, lease):
                 continue
             self.keys += 1
             self.bytes += len(key) + value_bytes

@@ -10,7 +10,7 @@ import os
 import shutil
 import stat
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from typing import IO, Any
 
@@ -19,7 +19,6 @@ from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.users import ROOT, SHARED
 from food.conditions.refusals import Reason
 from food.etcd_snapshot import reader
-from food.etcd_snapshot.records import Row
 from food.foodctl.backups import restore_plan as plan
 from food.foodctl.backups import restore_steps
 from food.foodctl.backups.etcd_contents import Contents
@@ -57,8 +56,13 @@ SHARED_IS_ROOT = (
 
 
 @contextmanager
-def _contents(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterator[tuple[Contents, float]]:
-    """Verify an etcd snapshot, and yield what it would import and its creation time (else the file's mtime)."""
+def open_contents(
+    options: argparse.Namespace, file: IO[bytes], name: str, only_keys: bool = False
+) -> Iterator[tuple[Contents, float]]:
+    """Verify an etcd snapshot, and yield what it would import and its creation time (else the file's mtime).
+
+    With `only_keys`, leave out its users, its leases and their keys.
+    """
     if refusal := blake2b_error():
         raise Unavailable(refusal)
     with ExitStack() as stack:
@@ -68,9 +72,8 @@ def _contents(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterat
         try:
             with Progress("checked", status.st_size, "bytes") as progress:
                 snapshot = reader.read(file, name, False, lambda done, _: progress.add(done - progress.done))
-            contents = Contents(
-                snapshot, [*map(argument_bytes, options.without)], not options.no_users, not options.no_hash
-            )
+            without, with_users = [*map(argument_bytes, options.without)], not (options.no_users or only_keys)
+            contents = Contents(snapshot, without, with_users, not options.no_hash, with_leases=not only_keys)
         except reader.InvalidSnapshot as error:
             raise Refused(str(error)) from None
         except MemoryError:
@@ -95,7 +98,7 @@ def _copied(pipe: IO[bytes], name: str, copy: IO[bytes]) -> IO[bytes]:
 
 
 def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
-    with _contents(options, file, name) as (contents, _):
+    with open_contents(options, file, name) as (contents, _):
         snapshot, blockers = contents.snapshot, contents.blockers
     users = f"{pluralize(len(snapshot.users), 'user')} and {pluralize(len(snapshot.roles), 'role')}"
     lines = [
@@ -131,10 +134,10 @@ def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
 def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     if options.missing:
         raise ValueError(
-            f"{name} is a snapshot of etcd, which can be restored only into an empty cluster: leave out --missing"
+            f"{name} is a snapshot of etcd, whose keys cannot be added to others: leave out --missing, or use --replace"
         )
-    with _contents(options, file, name) as (contents, created_at_s):
-        _require_importable(contents, name)
+    with open_contents(options, file, name) as (contents, created_at_s):
+        require_importable(contents, name)
         with make_client(options) as client:
             present = client.users()
             loads = plan.loads_users(contents.users, present, in_use=False)
@@ -168,7 +171,7 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     return 0
 
 
-def _require_importable(contents: Contents, name: str) -> None:
+def require_importable(contents: Contents, name: str) -> None:
     if texts := [blocker.text for blocker in contents.blockers[:BLOCKERS_SHOWN]]:
         more = len(contents.blockers) - len(texts)
         texts += [f"foodctl check-backup names {more:,} more"] if more else []
@@ -203,6 +206,8 @@ def _import(client: Client, contents: Contents, revision: int, with_users: bool)
             if with_users and client.users().empty:
                 raise Refused(IMPORTED_WITHOUT_USERS) from None
             return contents.keys
+        if error.reason == Reason.NOT_EMPTY:
+            raise Refused(f"{error}. To replace the cluster's keys, use --replace") from None
         raise Refused(f"{error}, or use --no-users") if error.reason == Reason.PLAINTEXT else error from None
     with _with_remedy(UNFINISHED):
         _send(client, contents)
@@ -215,13 +220,14 @@ def _send(client: Client, contents: Contents) -> None:
     for at in range(0, len(contents.leases), CHUNK_ITEMS):
         client.import_step("rows", contents.name, pack(contents.leases[at : at + CHUNK_ITEMS]), none)
     with Progress("imported", contents.keys) as progress:
-        for chunk in _chunks(contents.rows()):
+        for chunk in in_chunks(contents.rows()):
             client.import_step("rows", contents.name, none, pack(chunk))
             progress.add(len(chunk))
 
 
-def _chunks(rows: Iterable[Row]) -> Iterator[list[Any]]:
-    chunk, size = list[Row](), 0
+def in_chunks(rows: Iterable[Sequence[Any]]) -> Iterator[list[Any]]:
+    """Group rows that begin with a key and its value into lists that each fit into one command."""
+    chunk, size = list[Any](), 0
     for row in rows:
         chunk.append(row)
         size += ROW_BYTES + len(row[0]) + len(row[1])

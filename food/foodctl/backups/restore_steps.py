@@ -104,8 +104,7 @@ def restoring(
         unfinished = ", from an unfinished restore of another file" if marks.leases else ""
         raise Refused(
             f"the cluster has {pluralize(keys, 'key', grouped=False)}{unfinished}: a backup can be restored only"
-            " into an empty one. To add only the missing keys, use --missing. To undo all later writes, see"
-            " 'Go back to a backup' in handbook/guides/restore.md"
+            " into an empty one. To add only the missing keys, use --missing. To undo all later writes, use --replace"
         )
     steps = _plan_steps(client, saved, bool(keys), marks, options)
     needed = RESTORE_LEASES if steps.has_grant else [RESTORE_LEASE]

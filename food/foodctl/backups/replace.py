@@ -1,0 +1,240 @@
+"""`foodctl restore --replace`, and `--give-up` for it. food/core/state/replacement.py enforces the order of the steps.
+
+All progress is in the cluster, so any machine can continue. Each run is a new attempt, which supersedes a running one
+and sends the whole file. Going back is the same as finishing, with the saved file.
+
+Invariants:
+- Nothing changes before the whole file is verified and the operator has agreed.
+- A run that fails before it could delete a key unblocks writes, if it can reach the cluster.
+- A run that finds its file already restored, and nobody told, only tells. It must not discard the writes since.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from typing import IO, Any
+
+from food.client.client import Client
+from food.client.errors import FoodError, OutcomeUnknown, ProtocolError, Refused, Unavailable
+from food.conditions.refusals import Reason
+from food.foodctl.backups import etcd_import, restore_plan
+from food.foodctl.backups.replace_saved import SavedFile, open_saved
+from food.foodctl.backups.replace_source import Source, Tally, open_backup, open_snapshot
+from food.foodctl.confirmation import confirm
+from food.foodctl.interface import make_client, print_result
+from food.foodctl.messages import warn
+from food.foodctl.progress import Progress
+from food.shared.codec import pack
+from food.shared.plurals import pluralize
+from food.shared.queries import ReplacementStatus
+
+STATUS_TYPES = [int, bool, str, str, bytes, bool, int, int, int, bool]
+WAYS_OUT = "run the same command again, or foodctl restore --give-up, which goes back to the former keys"
+UNFINISHED = f"the restore may be unfinished, and the cluster then refuses requests: {WAYS_OUT}"
+UNCHANGED = "no key was changed, and the cluster accepts writes again"
+UNPROTECTED = (
+    "the file's keys were protected by its users, but this cluster has authentication disabled, and --replace keeps"
+    f" that setting: add users and run foodctl auth enable first, {restore_plan.OPEN_INSTEAD}"
+)
+
+
+def replace(options: argparse.Namespace, file: IO[bytes], name: str, is_etcd: bool) -> int:
+    """Replace the cluster's keys with those of a backup or an etcd snapshot, and print the result."""
+    opening = open_snapshot(options, file, name) if is_etcd else open_backup(file, name, options.without)
+    with opening as source, make_client(options) as client:
+        seen = _status(client)
+        if seen.unreported and seen.name == source.totals.name:
+            text = (
+                "an interrupted run had already restored this file, so nothing was changed now, and later writes"
+                " remain. To discard those too, run the command once more"
+            )
+            return _report(options, client, seen, text, {"changed": False})
+        with _noting_unfinished(seen):
+            saved_file = _prepare(options, client, seen, source)
+        ended, present = _run(client, seen, source, options.above, saved_file)
+        written = source.totals.keys - present
+        text = f"{pluralize(written, 'key')} restored at revision {ended.revision}"
+        text += f", {present:,} not restored because a lease holds the key" if present else ""
+        text += f", {source.left_out:,} left out" if source.left_out else ""
+        fields = {"written": written, "present": present, "left_out": source.left_out, "revision": ended.revision}
+        return _report(options, client, ended, text, {"changed": True, **fields})
+
+
+def give_up(options: argparse.Namespace) -> int:
+    """Abort an unfinished restore of any kind. A replacement goes back to the former keys."""
+    try:
+        return etcd_import.abort_import(options)
+    except Refused as error:
+        if error.reason not in (Reason.IMPORTING, Reason.NO_IMPORT):
+            raise
+        refusal = error
+    with make_client(options) as client:
+        try:
+            seen = _status(client)
+        except Refused:  # the primary is too old for replacements
+            raise refusal from None
+        if seen.is_running and seen.saved_name:
+            with open_saved(seen) as source:
+                seen, _ = _run(client, seen, source, options.above, None)
+        elif seen.is_running:
+            client.replace_step("give_up", seen.attempt)
+        elif not seen.unreported:
+            raise refusal
+        elif seen.name != seen.saved_name:
+            raise Refused(
+                "the restore has already finished, so there is nothing to give up. To go back, run foodctl restore"
+                f" --replace with the file {os.fsdecode(seen.saved_at)}"
+            )
+        text = "the restore was aborted: the cluster has its former keys, and serves again"
+        return _report(options, client, seen, text, {"given_up": True})
+
+
+def _status(client: Client) -> ReplacementStatus:
+    reply = client.replacement_status()
+    fields = reply[: len(STATUS_TYPES)] if type(reply) is list else []  # a newer daemon may append more
+    if [*map(type, fields)] != STATUS_TYPES:
+        raise ProtocolError("invalid reply to the query for the state of foodctl restore --replace")
+    return ReplacementStatus(*fields)
+
+
+# --- Before anything changes ---
+
+
+def _prepare(options: argparse.Namespace, client: Client, seen: ReplacementStatus, source: Source) -> SavedFile | None:
+    """Check what can be checked here, show the plan, and ask. Return the file to save the keys in, if one is needed."""
+    resumes = seen.is_running and seen.name == source.totals.name
+    if source.is_protected and not (options.no_users or resumes or client.users_on()):
+        raise Refused(UNPROTECTED)
+    saved_file = None if seen.is_running and seen.saved_name else SavedFile(client)
+    made = datetime.fromtimestamp(source.origin.created_s, UTC).isoformat(timespec="seconds")
+    new_keys = f"{pluralize(source.totals.keys, 'key')} from {source.name}, saved {made}"
+    if seen.is_running:
+        warn(f"this takes over an unfinished restore of {'the same' if resumes else 'ANOTHER'} file")
+    if saved_file:
+        saved_file.require_usable(seen)
+        warn(f"the cluster's {pluralize(seen.keys, 'key')} will be replaced with {new_keys}")
+        warn(f"the current keys are first saved in {saved_file.directory}; leases, their keys, users and roles stay")
+    else:
+        warn(f"the cluster will get {new_keys}; its former keys stay saved in {os.fsdecode(seen.saved_at)}")
+    warn("requests fail meanwhile: pause Patroni, and stop Kubernetes' API servers first")
+    if seen.prevents_downgrade:
+        warn("this prevents a downgrade: food 0.4.0 and older cannot open the cluster's data afterwards")
+    confirm(options, "Replace the keys?")
+    return saved_file
+
+
+@contextmanager
+def _noting_unfinished(seen: ReplacementStatus) -> Iterator[None]:
+    """Print a reminder if the block fails while an earlier run's replacement keeps the cluster from serving."""
+    try:
+        yield
+    except (FoodError, OSError):
+        if seen.is_running:
+            warn("an earlier restore is unfinished, and the cluster refuses requests: see foodctl status")
+        raise
+
+
+# --- The steps ---
+
+
+def _run(
+    client: Client, seen: ReplacementStatus, source: Source, above: int, saved_file: SavedFile | None
+) -> tuple[ReplacementStatus, int]:
+    """Run one attempt. Return its final status, and the number of keys that were skipped because leases hold them."""
+    revision = restore_plan.first_revision(source.origin, time.time(), above)
+    try:
+        with _noting_unfinished(seen):
+            attempt = client.replace_step("begin", seen.attempt, seen.is_running, *source.totals, revision)
+    except (OutcomeUnknown, KeyboardInterrupt) as error:
+        raise _unfinished_error(error) from None
+    try:
+        status = _save_once(client, attempt, saved_file)
+        _clear(client, attempt, status.keys)
+        present = _send(client, attempt, source)
+        return status._replace(revision=client.replace_step("end", attempt)), present
+    except _Unblocked as unblocked:
+        raise unblocked.error from None
+    except (FoodError, OSError, KeyboardInterrupt) as error:
+        raise _unfinished_error(error) from None
+
+
+def _unfinished_error(error: BaseException) -> BaseException:
+    """Return the error to raise after writes may have been blocked: exit code 4 or Ctrl-C, with the ways out."""
+    if isinstance(error, KeyboardInterrupt):
+        warn(UNFINISHED)
+        return error
+    if isinstance(error, Refused) and error.reason == Reason.OTHER_IMPORT:
+        return OutcomeUnknown(f"{error}: foodctl status shows whether that one is unfinished")
+    return OutcomeUnknown(f"{error}; {UNFINISHED}")
+
+
+class _Unblocked(Exception):
+    """The keys could not be saved because of `error`, and the attempt was given up without changing any."""
+
+    def __init__(self, cause: BaseException):
+        self.error = cause
+        if isinstance(cause, KeyboardInterrupt):
+            warn(UNCHANGED)
+        else:
+            kind = Unavailable if isinstance(cause, Unavailable | OutcomeUnknown) else Refused
+            self.error = kind(f"{cause}; {UNCHANGED}")
+
+
+def _save_once(client: Client, attempt: int, saved_file: SavedFile | None) -> ReplacementStatus:
+    """Save the cluster's keys unless an earlier attempt has, and return a status that says where they are."""
+    status = _status(client)
+    if status.attempt != attempt or not status.is_running:
+        raise OutcomeUnknown("another foodctl restore has taken over")
+    if status.saved_name:
+        return status
+    assert saved_file, "a running replacement does not forget its saved file"
+    try:
+        location, totals = saved_file.write(status.revision)
+        client.replace_step("saved", attempt, status.revision, totals.keys, totals.size, totals.name, location)
+    except (FoodError, OSError, KeyboardInterrupt) as error:
+        try:
+            client.replace_step("give_up", attempt)  # refused if `saved` took effect after all
+        except FoodError:
+            raise error from None
+        raise _Unblocked(error) from None
+    warn(f"writes are blocked, and the current keys are saved in {os.fsdecode(location)}")
+    return status._replace(saved_name=totals.name, saved_at=location)
+
+
+def _clear(client: Client, attempt: int, keys: int) -> None:
+    with Progress("deleted", keys) as progress:
+        while left := client.replace_step("clear", attempt):
+            progress.add(keys - left - progress.done)
+
+
+def _send(client: Client, attempt: int, source: Source) -> int:
+    """Send the file's keys, and return how many the cluster skipped. Raise Refused if the file has changed."""
+    tally, present = Tally(), 0
+    with Progress("restored", source.totals.keys) as progress:
+        for chunk in etcd_import.in_chunks(source.pairs()):
+            present += client.replace_step("rows", attempt, tally.totals.keys, pack(chunk))
+            tally.add(chunk)
+            progress.add(len(chunk))
+    if tally.totals != source.totals:
+        raise Refused(f"{source.name} was changed while it was read")
+    return present
+
+
+def _report(
+    options: argparse.Namespace, client: Client, ended: ReplacementStatus, text: str, fields: dict[str, Any]
+) -> int:
+    """Print the outcome, and only then record in the cluster that it was printed."""
+    saved = os.fsdecode(ended.saved_at)
+    lines = [text, f"the former keys are saved in {saved}"] if saved else [text]
+    print_result(options, lines, fields | {"saved": saved or None})
+    try:
+        client.replace_step("reported", ended.attempt)
+    except FoodError as error:
+        if error.reason != Reason.OTHER_IMPORT:
+            warn(f"the next run with this file may take itself for a repetition, and change nothing: {error}")
+    return 0

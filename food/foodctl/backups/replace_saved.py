@@ -1,0 +1,130 @@
+"""The file in which `foodctl restore --replace` saves the cluster's keys before it deletes them.
+
+Invariant: `SavedFile.write` returns only if the file and its name are on a disk, and it was read back completely. An
+existing file is never overwritten.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from hashlib import sha256
+
+from food.client.client import Client
+from food.client.errors import Refused, Unavailable
+from food.foodctl.backups.file import InvalidBackup
+from food.foodctl.backups.replace_source import Source, Tally, Totals, open_backup
+from food.foodctl.backups.save import check, open_export, open_input, save, sync_directory
+from food.foodctl.disk_space import explain_write_errors, require_space
+from food.foodctl.messages import warn
+from food.foodctl.mounts import mount_of_directory
+from food.foodctl.progress import MIB
+from food.shared.queries import ReplacementStatus
+
+IN_MEMORY_TYPES = ("tmpfs", "ramfs", "devtmpfs")
+LINE_BYTES = 40  # the least that a key's line takes, besides the key and its value
+ELSEWHERE = "change to another directory, and run the command there"
+
+
+class SavedFile:
+    """The saved file in the current directory. Its name has the cluster and the revision, so a later run finds it."""
+
+    def __init__(self, client: Client):
+        known = client.status().best_informed
+        if not (known and known.cluster):
+            raise Unavailable("no node reports the cluster ID for the saved file's name: see foodctl status")
+        self._client, self._cluster = client, sha256(known.cluster.encode()).hexdigest()[:8]
+        try:
+            self.directory = os.getcwd()
+        except FileNotFoundError:
+            raise Refused(f"the current directory was deleted: {ELSEWHERE}") from None
+
+    def _path(self, revision: int) -> str:
+        return os.path.join(self.directory, f"before-restore-{self._cluster}-{revision}.backup")
+
+    def require_usable(self, status: ReplacementStatus) -> None:
+        """Raise Refused or OSError if it is clear already that the keys cannot be saved durably here."""
+        refusal = f"the current keys cannot be saved in the current directory, {self.directory}"
+        mount, path = mount_of_directory(self.directory), self._path(status.revision)
+        if mount and mount.type in IN_MEMORY_TYPES:
+            raise Refused(f"{refusal}, because a reboot erases a {mount.type}: {ELSEWHERE}")
+        if os.path.lexists(path):
+            return
+        if not os.access(self.directory, os.R_OK | os.W_OK | os.X_OK):
+            raise Refused(f"{refusal}, because it is not writable: {ELSEWHERE}")
+        needed, disk = status.size + LINE_BYTES * status.keys, os.statvfs(self.directory)
+        free = disk.f_bavail * disk.f_frsize
+        if disk.f_blocks and free < needed:  # some FUSE file systems report no size
+            space = f"they need {needed / MIB:,.1f} MiB, and {free / MIB:,.1f} MiB are free"
+            raise Refused(f"{refusal}, because {space}: free some space, or {ELSEWHERE}")
+        require_space(path, needed)
+
+    def write(self, revision: int) -> tuple[bytes, Totals]:
+        """Save the keys, which must stay at `revision`, and return the file as HOST:PATH and the totals that it holds.
+
+        The file of an earlier run is kept if it has the same keys as the cluster.
+        """
+        path, tally = self._path(revision), Tally()
+        _remove_parts(path)
+        try:
+            save(self._client, path, warn)
+            expected = None  # the checksum proves that it is read back as it was written
+        except FileExistsError:
+            expected = self._cluster_totals()
+        unusable = f"{path} does not hold the cluster's current keys: move it away"
+        if not os.path.isfile(path):
+            raise Refused(unusable)
+        with explain_write_errors(path), open(path, "rb") as file:
+            os.fsync(file.fileno())  # it may be a copy, or its writer may have been killed
+            sync_directory(path)
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # verify what is on disk, not the page cache
+            try:
+                header = check(file, path, on_chunk=tally.add)
+            except InvalidBackup as error:
+                raise Refused(f"{error}: move it away") from None
+        if header.revision != revision or expected not in (None, tally.totals):
+            raise Refused(unusable)
+        return os.fsencode(f"{socket.gethostname()}:{path}"), tally.totals
+
+    def _cluster_totals(self) -> Totals:
+        tally = Tally()
+        with open_export(self._client) as (export, _):
+            for rows in export.pieces:
+                tally.add(rows)
+        return tally.totals
+
+
+def _remove_parts(path: str) -> None:
+    """Delete the incomplete copies of the file `path` that killed runs have left."""
+    for part in glob.glob(f"{glob.escape(path)}.part-[0-9]*"):
+        with suppress(OSError):
+            os.unlink(part)
+
+
+@contextmanager
+def open_saved(status: ReplacementStatus) -> Iterator[Source]:
+    """Yield the saved keys of an unfinished replacement, from their recorded path or else the current directory.
+
+    Raise Refused, with the ways to continue, if neither place has a file with exactly those keys.
+    """
+    host, _, path = os.fsdecode(status.saved_at).partition(":")
+    why = "it is not on this machine"
+    for candidate in filter(os.path.isfile, (path, os.path.join(os.curdir, os.path.basename(path)))):
+        with ExitStack() as stack:
+            try:
+                source = stack.enter_context(open_backup(*stack.enter_context(open_input(candidate))))
+            except (InvalidBackup, OSError) as error:
+                why = str(error)
+                continue
+            if source.totals.name == status.saved_name:
+                yield source
+                return
+            why = f"{candidate} has other keys"
+    raise Refused(
+        f"cannot go back to the former keys, which were saved in {path} on {host}: {why}. Run foodctl restore --give-up"
+        " there, or copy that file into the current directory. If it is lost, run foodctl restore --replace with any"
+        " backup. Until then, no key is served"
+    )

@@ -1,0 +1,91 @@
+"""The keys that `foodctl restore --replace` loads, from a verified file of either format."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from hashlib import sha256
+from typing import IO, Any, NamedTuple
+
+from food.client.errors import Refused
+from food.etcd_snapshot.reader import InvalidSnapshot
+from food.foodctl.backups import etcd_import
+from food.foodctl.backups.file import Pair
+from food.foodctl.backups.restore_plan import BackupOrigin
+from food.foodctl.backups.save import verified_backup
+from food.foodctl.interface import argument_bytes
+
+
+class Totals(NamedTuple):
+    """The digest, number and size of a sequence of keys. They do not depend on the file's format."""
+
+    name: str
+    keys: int
+    size: int  # bytes of keys and values
+
+
+class Tally:
+    """A counter that computes the `Totals` of keys as they pass."""
+
+    def __init__(self) -> None:
+        self._digest, self._keys, self._size = sha256(), 0, 0
+
+    def add(self, rows: Iterable[Sequence[Any]]) -> None:
+        """Count rows that begin with a key and its value."""
+        for key, value, *_ in rows:
+            self._digest.update(b"%d %d %b%b" % (len(key), len(value), key, value))
+            self._keys += 1
+            self._size += len(key) + len(value)
+
+    @property
+    def totals(self) -> Totals:
+        return Totals(self._digest.hexdigest(), self._keys, self._size)
+
+
+class Source(NamedTuple):
+    """A file that was read and verified completely, and the keys to load from it."""
+
+    name: str
+    totals: Totals
+    left_out: int  # the file's other keys: those that --without excludes, and those with a lease
+    origin: BackupOrigin
+    is_protected: bool  # authentication was enabled when it was saved
+    pairs: Callable[[], Iterable[Pair]]  # reads the file again
+
+
+@contextmanager
+def open_backup(file: IO[bytes], name: str, without: Sequence[str] = ()) -> Iterator[Source]:
+    """Verify a backup in food's format, and yield its keys except those with a prefix in `without`."""
+    prefixes, tally = tuple(map(argument_bytes, without)), Tally()
+
+    def wanted(chunk: list[Pair]) -> list[Pair]:
+        return [pair for pair in chunk if not pair[0].startswith(prefixes)]
+
+    with verified_backup(file, name, lambda chunk: tally.add(wanted(chunk))) as read:
+
+        def pairs() -> Iterator[Pair]:
+            for chunk in read().chunks():
+                yield from wanted(chunk)
+
+        reader, totals = read(), tally.totals
+        origin = BackupOrigin(reader.header.revision, reader.header.created_s)
+        yield Source(name, totals, reader.header.keys - totals.keys, origin, reader.users.enabled, pairs)
+
+
+@contextmanager
+def open_snapshot(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterator[Source]:
+    """Verify an etcd snapshot, and yield its keys that have no lease and that --without does not exclude."""
+    with etcd_import.open_contents(options, file, name, only_keys=True) as (contents, created_s):
+        etcd_import.require_importable(contents, name)
+
+        def pairs() -> Iterator[Pair]:
+            try:
+                yield from ((row[0], row[1]) for row in contents.rows())
+            except InvalidSnapshot as error:
+                raise Refused(str(error)) from None
+
+        snapshot, tally = contents.snapshot, Tally()
+        tally.add(pairs())
+        origin = BackupOrigin(snapshot.revision, created_s)
+        yield Source(name, tally.totals, contents.skipped, origin, snapshot.auth_enabled, pairs)
