@@ -231,6 +231,21 @@ def test_restore_grant_of_0_4_0_is_revoked_without_the_backup_file(capsys):
         assert (root.users().users["shared"].roles, root.leases(), root.count()) == ([], [], 1)
 
 
+@pytest.mark.parametrize(
+    ("words", "keys"), [(["--give-up"], "former"), (["--replace", "--yes", "new.backup"], "new")], ids=["back", "on"]
+)
+def test_interrupted_replacement_is_finished_or_given_up(words, keys, monkeypatch, capsys):
+    sample = SAMPLES / "75dc9e3b/replace"
+    expected = json.loads((sample / "expected.json").read_text())
+    with primary(sample) as (_, root), monkeypatch.context() as patch:
+        with pytest.raises(Refused) as refusal:
+            root.get("lamp")
+        assert refusal.value.reason == "importing"
+        patch.chdir(sample)
+        json_of_foodctl(capsys, "restore", *words)
+        assert in_hex([item[:2] for item in root.range(b"")]) == expected[keys]
+
+
 def test_released_scheduled_backup_stays_in_the_rotation(tmp_path, monkeypatch, capsys):
     backups = shutil.copytree(FOURTH / "scheduled/backups", tmp_path / "backups")
     [released] = backups.iterdir()
