@@ -275,7 +275,7 @@ PARAMETERS = (
     Parameter("failover_s", Integer(1, 3_600, "s"), "Longest pause that a failover may cause",
         "The longest time for which the loss of a node may stop writes. Clients derive their [default timeout and"
         " TTL](concepts/failover.md#clients-during-a-failover) from it, and use 10 seconds without it. It does not"
-        " change how long a failover takes. `foodctl doctor` recommends a value.",
+        " change how long a failover takes. `foodctl setup` sets it, and `foodctl doctor` checks it.",
         if_unset="none", reloadable=True),
     Parameter("quota_mib", Integer(1, MIB_MAX, "MiB"), "Size quota of the store",
         "Writes that would grow the store beyond this [quota](concepts/memory.md#the-quota) are rejected. Lower it if"
