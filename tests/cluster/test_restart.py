@@ -193,12 +193,12 @@ def test_a_ban_that_arrives_after_the_primarys_death_does_not_stop_the_survivor(
 
 
 @only_release
-def test_the_only_node_restarts(tmp_path):
-    with new_cluster("restart", 1, tmp_path) as cluster:
-        cluster.operator("pcs", "resource", "create", RESOURCE, "ocf:food:food", "promotable")
-        cluster.wait_primary_not()
+def test_a_learner_and_the_only_member_restart(tmp_path):
+    with new_cluster("restart", 2, tmp_path) as cluster:
+        cluster.create()
+        member, [learner], pids = cluster.primary(), cluster.backups(), daemons(cluster)
+        cluster.foodctl("member", "remove", learner, code=0)
         cluster.foodctl("put", "lamp", "on", code=0)
-        pids = daemons(cluster)
-        assert restart(cluster)["restarted"] == ["n1"]
+        assert restart(cluster, node=member) == {"restarted": [learner, member], "primary": member, "dependents": []}
         assert_all_new(cluster, pids)
         assert cluster.foodctl("get", "lamp", code=0).out.strip() == "on"

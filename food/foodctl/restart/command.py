@@ -95,6 +95,7 @@ class RollingRestart:
         self._wait_s, self._move_s = timeout_s or RESTART_S, timeout_s or SWITCHOVER_S
         self._view: View | None = None
         self._nodes: set[str] = set()  # where food ran whenever the cluster was ready, and so must run again
+        self._old_processes: dict[str, str] = {}  # by node: the processes to replace
         self.restarted: list[str] = []
 
     def run(self, old_processes: dict[str, str]) -> View:
@@ -102,9 +103,10 @@ class RollingRestart:
 
         An error after the first step is raised as OutcomeUnknown, because the others promise that nothing was changed.
         """
+        self._old_processes = old_processes
         steps: Counter[str] = Counter()
         try:
-            while pending := self._pending(view := self.wait_until_ready(), old_processes):
+            while pending := self._pending(view := self.wait_until_ready()):
                 _check_would_start(view, pending)
                 node = in_order(view, pending)[0]
                 if steps[node] == STEPS_PER_NODE_MAX:
@@ -120,13 +122,13 @@ class RollingRestart:
             raise OutcomeUnknown(f"{error}. The restart is unfinished; to continue it, run {command}") from None
         return view
 
-    def _pending(self, view: View, old_processes: dict[str, str]) -> list[str]:
+    def _pending(self, view: View) -> list[str]:
         """Record and report the nodes that have a new process, and return the others."""
-        for node, old in old_processes.items():
+        for node, old in self._old_processes.items():
             if node not in self.restarted and view.process(node) != old:
                 self.restarted.append(node)
                 warn(f"{node} is back, and runs version {view.food.versions[node]}")
-        return [node for node in old_processes if node not in self.restarted]
+        return [node for node in self._old_processes if node not in self.restarted]
 
     def _step(self, view: View, node: str) -> None:
         if view.needs_switchover(node):
@@ -163,7 +165,8 @@ class RollingRestart:
         view = self._view = View(self._facts, self._resource, _is_idle(cib), self._client.status(everybody=True))
         nodes = sorted({*self._nodes, *view.nodes})
         self._check_lasting_obstacles(nodes or self._facts.nodes)
-        return command_in_progress(cib, self._resource) or view.why_not_ready(nodes)
+        why = command_in_progress(cib, self._resource) or view.why_not_ready(nodes)
+        return why or view.why_not_back(self._old_processes)
 
     def _read_cib(self) -> Cib:
         """Update the facts and the resource's settings from the CIB, and return it."""

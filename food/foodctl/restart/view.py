@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
 
@@ -80,6 +80,12 @@ class View:
         """Return why food would not come back on these nodes, as far as they know."""
         found = ((node, one) for node, one in self.food.conditions if node in nodes and one.code in FATAL_AT_START)
         return [f"food would not come back on {node}: {one}" for node, one in found]
+
+    def why_not_back(self, old_processes: Mapping[str, str]) -> str:
+        """Return the fault of a restarted node that would spread to the next one without blocking a failover, or ""."""
+        restarted = (node for node, old in old_processes.items() if self.process(node) != old)
+        faults = ((node, one) for node in restarted for one in self.status.conditions.get(node, ()))
+        return next((f"{node}: {one}" for node, one in faults if one.code is Code.GATEWAY_DOWN), "")
 
     def why_not_ready(self, nodes: Collection[str]) -> str:
         """Return why no step may begin now, or "" if one may. food must run on `nodes`."""

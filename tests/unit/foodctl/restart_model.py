@@ -55,7 +55,7 @@ class Model:
     def __init__(self, monkeypatch, members, learners=0):
         self.nodes = {f"n{place + 1}": Node(votes=place < members) for place in range(members + learners)}
         self.primary, self.epoch, self.clone, self.options = "n1", 1, CLONE, {}
-        self.constraints, self.stops = {}, []
+        self.constraints, self.stops, self.action_points = {}, [], ACTION_POINTS
         self.point, self.faults, self.holder_dies = 0, {}, False
         self._action, self._action_ends, self._disturbed = None, 0, False
         for module in (command, promoted_role, temporary_constraints):
@@ -90,7 +90,7 @@ class Model:
         if self._action and self.point >= self._action_ends:
             self._finish(*self._action)
         if not self._action:
-            self._action, self._action_ends = self._next_action(), self.point + ACTION_POINTS
+            self._action, self._action_ends = self._next_action(), self.point + self.action_points
         self.faults.pop(self.point, lambda: None)()
 
     def _members(self):
@@ -164,6 +164,7 @@ class Model:
         self.advance()
         if name in self.constraints:
             raise temporary_constraints.ConstraintExists(name)
+        assert self._disturbed or not self._action, "a step begins while Pacemaker is busy"
         self.constraints[name] = constraint
         try:
             self.advance()

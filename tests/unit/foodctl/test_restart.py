@@ -105,6 +105,24 @@ def test_a_node_that_does_not_come_back_is_the_last_to_be_stopped(monkeypatch):
     assert model.stops == ["n2", "n3"] and not model.constraints
 
 
+def test_no_step_begins_during_the_slow_stop_that_a_killed_run_has_caused(monkeypatch):
+    model = Model(monkeypatch, 3)
+    model.action_points = 20
+    model.faults = {point: lambda: model.stops and kill() for point in range(SETTLE_POINTS)}
+    with pytest.raises(Killed):
+        restart()
+    model.faults = {}
+    restart("n3")
+    assert model.stops == ["n2", "n3"]
+
+
+def test_a_gateway_that_stays_down_ends_the_restart(monkeypatch):
+    model = Model(monkeypatch, 3)
+    model.nodes["n2"].condition = Code.GATEWAY_DOWN(cause="x")
+    restart(code=OUTCOME_UNKNOWN)
+    assert model.stops == ["n2"]
+
+
 def test_a_ban_that_pacemaker_ignores_is_not_repeated_forever(monkeypatch):
     model = Model(monkeypatch, 2)
     attributes, bans = model._attributes, []
