@@ -71,7 +71,7 @@ def running(endpoints: Sequence[str]) -> Iterator[dict[str, Any]]:
         Client(endpoints, TIMEOUT_S) as food,
         food.lease(TTL_S) as lease,
         food.lease(TTL_S) as rival,
-        food.lock(LOCK, "holder", lease) as term,
+        food.lock(LOCK, lease, "holder") as term,
     ):
         note("watched", food.range(PREFIX))
         write()

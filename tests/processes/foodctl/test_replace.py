@@ -90,7 +90,7 @@ def test_replacement_as_seen_by_etcds_clients_and_by_operators(directory):
         eventually("the next one gets the lock", lambda: not waiter.is_alive())
 
 
-STEPS = {"begin": only_release, "saved": only_long, "clear": only_release, "rows": only_long, "end": only_long}
+STEPS = {"begin": only_release, "saved": only_long, "clear": only_release, "rows": only_long, "end": only_release}
 
 
 @pytest.mark.parametrize("step", [pytest.param(step, marks=marks) for step, marks in STEPS.items()])
