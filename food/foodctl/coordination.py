@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING, Any, cast
 
 from food.client.client import Client
 from food.client.conditions import Condition, absent
-from food.client.errors import FoodError, LeaseLost, OutcomeUnknown, Taken, Unavailable
+from food.client.errors import FoodError, LeaseLost, OutcomeUnknown, Refused, Taken, Unavailable
 from food.client.leases import Lease, Term, acquire, now_s
 from food.client.listing import Event, Item
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put
+from food.conditions.refusals import Reason
 from food.foodctl.backups.file import json_field
 from food.foodctl.interface import COMPARE, argument_bytes, defer_signals, make_client, print_result
 from food.foodctl.messages import warn
@@ -245,7 +246,9 @@ def _acquire(options: argparse.Namespace, client: Client, lease: Lease, wait_s: 
                 raise
             attempt_s = LEASE_CHECK_EVERY_S
             is_explained = is_explained or _warn_if_permanent(client, key)
-        except (LeaseLost, OutcomeUnknown, Unavailable) as error:
+        except (LeaseLost, OutcomeUnknown, Unavailable, Refused) as error:
+            if isinstance(error, Refused) and error.reason != Reason.IMPORTING:  # a restore is an outage too
+                raise
             if time.monotonic() >= until_s:
                 raise Unavailable(f"{options.key} was not acquired: {error}") from None
             warn(f"{error}; still waiting for {options.key}")

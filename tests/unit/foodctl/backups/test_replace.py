@@ -20,6 +20,7 @@ from food.client.errors import Compacted, OutcomeUnknown
 from food.core.state import replacement
 from food.core.state.callers import ROOT
 from food.core.state.exports import Exports
+from food.foodctl import coordination
 from food.foodctl.backups import etcd_import, replace_saved
 from food.foodctl.backups.file import BackupHeader, Reader, Writer
 from food.foodctl.mounts import Mount
@@ -316,6 +317,15 @@ def test_users_stay_and_only_the_role_root_may_replace(world):
     world.foodctl(*REPLACE, protected, code=6)
     world.foodctl(*REPLACE, "--no-users", protected, code=0)
     assert not world.cluster.state.access.in_use
+
+
+def test_foodctl_keeps_waiting_for_a_lock_while_writes_are_blocked(world, monkeypatch):
+    monkeypatch.setattr(coordination, "RETRY_S", 0)
+    monkeypatch.setattr(coordination, "warn", lambda _: world.foodctl(*REPLACE, world.file, code=0))
+    with Client(world.cluster.endpoints) as client, client.lease(3_600) as lease:
+        world.kill_before("end", *REPLACE, world.file)
+        term = coordination._acquire(SimpleNamespace(key="free", name="waiter"), client, lease, None)
+        assert term.held and world.keys == NEW | HELD | {b"free": b"waiter"}
 
 
 @pytest.mark.parametrize("stale", [False, True])
