@@ -67,7 +67,7 @@ class Lease:
 
     def __init__(self, food: Keys, ttl_s: float | None):
         self.food = food
-        self._given_ttl_s = ttl_s
+        self.ttl_s = ttl_s
         # Invariant: `ttl_s` is at most the TTL with which the held lease was granted, or a lock could have two holders.
         # So the default changes only between two leases. It never shrinks, because a late renewal of the former lease
         # may still set `_expires_at`.
@@ -113,8 +113,13 @@ class Lease:
         return self._default_ttl_s if self._given_ttl_s is None else self._given_ttl_s
 
     @ttl_s.setter
-    def ttl_s(self, seconds: float) -> None:
-        self._given_ttl_s = seconds
+    def ttl_s(self, seconds: float | None) -> None:
+        vars(self)["ttl_s"] = seconds  # like a plain attribute, so that `mock.patch.object` can restore it
+
+    @property
+    def _given_ttl_s(self) -> float | None:
+        """The TTL that the program has chosen, or None if the default applies."""
+        return vars(self).get("ttl_s")
 
     @property
     def held(self) -> bool:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Self, SupportsIndex
 
 from food.client.channels import Channels, Settings
 from food.client.conditions import Checkable, Text, at_revision, to_bytes
-from food.client.defaults import REPORT_AGE_S_MAX
+from food.client.defaults import REPORT_AGE_S_MAX, TIMEOUT_S
 from food.client.endpoints import default_endpoints
 from food.client.errors import (
     BadRequest,
@@ -119,7 +119,9 @@ class Keys:
             ValueError: An endpoint is malformed, or the key file cannot be used.
             FoodError: The operating system is not Linux.
         """
-        self._given_timeout_s = timeout_s
+        # A subclass that defines `timeout_s` itself hides the property, so its default cannot come from the cluster.
+        self._overrides_timeout = type(self).timeout_s is not Keys.timeout_s
+        self.timeout_s = TIMEOUT_S if timeout_s is None and self._overrides_timeout else timeout_s
         self._channels = Channels(Settings(endpoints or default_endpoints(node_id), node_id, key_file))
         self._cluster = ""  # the cluster's name, cached by the first watch or snapshot
 
@@ -129,11 +131,17 @@ class Keys:
 
         The default is 10 s until a node has reported `failover_s`.
         """
-        return self._channels.defaults.timeout_s if self._given_timeout_s is None else self._given_timeout_s
+        given_s: float | None = vars(self)["timeout_s"]
+        return self._channels.defaults.timeout_s if given_s is None else given_s
 
     @timeout_s.setter
     def timeout_s(self, seconds: float | None) -> None:
-        self._given_timeout_s = seconds
+        vars(self)["timeout_s"] = seconds  # like a plain attribute, so that `mock.patch.object` can restore it
+
+    @property
+    def _given_timeout_s(self) -> float | None:
+        """The timeout that the program has chosen, or None if the default applies."""
+        return self.timeout_s if self._overrides_timeout else vars(self)["timeout_s"]
 
     def __enter__(self) -> Self:
         return self
