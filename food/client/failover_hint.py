@@ -13,7 +13,7 @@ from food.shared.roles import Role
 from food.shared.status import NodeStatus
 
 NAME_CHARS_MAX = 60
-WAIT_LONGER = "raise the timeout (the cluster's parameter failover_s, or else timeout_s or foodctl --timeout)"
+WAIT_LONGER = "raise the timeout (timeout_s or foodctl --timeout; the cluster's parameter failover_s sets the default)"
 NO_NODE_ANSWERS = (
     "No node responds, so this client cannot tell whether a failover is in progress: "
     "check the network, and that the endpoints include every node"
