@@ -257,9 +257,7 @@ def _pending_restart(status: Status) -> str:
     for endpoint, node in status.nodes.items():
         if endpoint.startswith(("/", "ipc://")) and node.version != __version__:
             name, running = _name(node.node), _name(node.version or "an older one")
-            return (
-                f"Version {__version__} is installed here, but {name} runs {running} until foodctl restart restarts it."
-            )
+            return f"Version {__version__} is installed here, but {name} runs {running} until you run foodctl restart."
     return ""
 
 

@@ -107,3 +107,14 @@ def test_an_instance_that_would_move_to_a_spare_node_is_refused(tmp_path):
     xml = f'<rsc_location id="off" rsc="food-clone" node="{spare}" score="-INFINITY"/>'
     scheduler.root.find(".//constraints").append(ET.fromstring(xml))
     assert make_plan(view_of(scheduler, ["n1", backup]), [backup]).nodes == [backup]
+
+
+@only_long
+@pytest.mark.parametrize(
+    ("nodes", "members", "constraints"),
+    [(2, ["n1"], []), (3, [], [PREFERRED.replace('"n1" score="5000"', '"n2" score="5"')])],
+    ids=["the only member", "a preferred backup"],
+)
+def test_a_node_returns_without_a_score_and_so_displaces_no_instance(tmp_path, nodes, members, constraints):
+    view = view_of(cluster(tmp_path, nodes, *constraints), members)
+    assert make_plan(view, view.nodes).nodes[-1] == "n1"

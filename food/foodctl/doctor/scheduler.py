@@ -17,7 +17,7 @@ from xml.etree.ElementTree import Element, SubElement
 
 from food.client.errors import Unavailable
 from food.foodctl.doctor import fencing, locations, placement
-from food.foodctl.doctor.cib import PROMOTED, Resource, is_true, score
+from food.foodctl.doctor.cib import PROMOTED, Cib, Resource, is_true, score
 from food.foodctl.doctor.cli import run
 from food.foodctl.doctor.facts import Facts, FoodResource, Forecast, Location, Outage
 
@@ -144,12 +144,20 @@ class Scheduler:
         self._end_move(resource, preference, source, target)
         return actions + self._settle()
 
-    def actions_of_ban(self, ban: Element) -> list[Action]:
-        """Simulate the creation and then the deletion of a constraint, and return all actions that they cause."""
+    def actions_of_restart(self, resource: Resource, ban: Element, node: str) -> list[Action]:
+        """Simulate a restart of the resource on a node by a temporary ban, and return all actions that it causes.
+
+        The node has no promotion score until it has started again, as with food. With a score, Pacemaker 2.1.5 would
+        move another node's instance there.
+        """
         self._add(ban)
-        actions = self._settle()
-        self._write(self._without(ban))
-        return actions + self._settle()
+        actions, root, name = self._settle(), self._without(ban), f"master-{resource.id}"
+        for value in ("-INFINITY", Cib(root).attributes(node)[name]):
+            set_attribute(root, node, name, value)
+            self._write(root)
+            actions += self._settle()
+            root = ElementTree.parse(self._cib).getroot()
+        return actions
 
     def _add(self, constraint: Element) -> None:
         root = ElementTree.parse(self._cib).getroot()

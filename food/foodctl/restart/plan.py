@@ -47,7 +47,8 @@ def make_plan(view: View, nodes: Collection[str]) -> Plan:
             if view.needs_switchover(node):
                 constraint = preference(resource, Purpose.RESTART, successor, RESTART_S)
                 actions += scheduler.actions_of_move(resource, constraint, node, successor)
-            step = scheduler.actions_of_ban(ban(resource, node, view.ban_attributes(node), RESTART_S))
+            constraint = ban(resource, node, view.ban_attributes(node), RESTART_S)
+            step = scheduler.actions_of_restart(resource, constraint, node)
             _check_restarts_only(view, node, step)
             actions += step
     # The move of a fence device disturbs nothing.
