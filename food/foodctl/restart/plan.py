@@ -33,7 +33,10 @@ def in_order(view: View, nodes: Collection[str]) -> list[str]:
 def choose_successor(view: View) -> str:
     """Return the node to promote before the primary restarts, or raise Refused if there is none."""
     assert view.status.primary
-    return choose_target(view.facts_with_food, view.resource, view.status.primary, None)
+    try:
+        return choose_target(view.facts_with_food, view.resource, view.status.primary, None)
+    except Refused as error:
+        raise Refused(f"another node must become the primary before {view.food.primary} restarts: {error}") from None
 
 
 def make_plan(view: View, nodes: Collection[str]) -> Plan:
