@@ -511,7 +511,7 @@ def _add_common_options(to: argparse.ArgumentParser, suppress: dict[str, Any]) -
         help=f"timeout for each request (default: the cluster's parameter failover_s plus {MARGIN_S}, and at least "
         f"{TIMEOUT_S:g}; check, doctor, history, collect and bench ignore failover_s); "
         "for the whole command in the case of `member` "
-        f"(default: {WAIT_S:g}) and switchover (default: {SWITCHOVER_S:g})",
+        f"(default: {WAIT_S:g}) and switchover (default: {SWITCHOVER_S:g}); for each wait of restart",
         **suppress,
     )
     how = "output format: text, or json for scripts (default: text)"
