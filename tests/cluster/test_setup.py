@@ -68,17 +68,24 @@ def kill_setup(cluster, at, *words, node="n1"):
 
 
 def test_an_existing_clone_is_completed_without_a_restart(settled):
+    def wait_reported(value):
+        settled.wait(
+            lambda: all(settled.status(node).get("failover_s") == value for node in settled.hosts), "the reload"
+        )
+
     before = recipes.undisturbed(settled)
     assert "many" in setup(settled, "port=many", code=USAGE)["error"]
     try:
         result = setup(settled)
-        assert (result["changed"], result["safe"], result["findings"]) == (True, True, [])
-        assert [step["name"] for step in result["steps"]] == ["other-nodes", "fencing-test", "backups"]
-        assert settled.status("n3")["failover_s"] == result["failover_s"]
+        assert result["changed"] and result["safe"]
+        assert {one["name"] for one in result["findings"]} <= {doctor.HEALTH_CONDITION}  # an earlier test's may linger
+        assert {"other-nodes", "fencing-test"} <= {step["name"] for step in result["steps"]}
+        wait_reported(result["failover_s"])
         assert recipes.undisturbed(settled) == before
     finally:
         settled.set_property("transition-delay", None)
         settled.lab.run("n1", ["crm_resource", "--resource", RESOURCE, "--delete-parameter=failover_s"], check=False)
+    wait_reported(None)
 
 
 @pytest.mark.parametrize(
@@ -119,7 +126,9 @@ def test_a_killed_setup_is_finished_by_the_next_one(tmp_path):
         assert complete != empty
         for at in AFTER_COMMIT:
             kill_setup(cluster, at)
-        assert not setup(cluster)["changed"] and configuration(cluster) == complete
+        result = setup(cluster)
+        assert not result["changed"] and configuration(cluster) == complete
+        assert [step["name"] for step in result["steps"]] == ["other-nodes", "fencing-test", "backups"]
         cluster.foodctl("check", code=0)
 
         # The next run starts in the middle of a failover, and waits for its end.

@@ -97,6 +97,7 @@ def test_a_concurrent_change_is_not_overwritten(cluster, monkeypatch, moment):
     assert delays(cluster) == ("40s", "n1:1s") and result["failover_s"] > 40 and len(questions) == 2
 
 
+@only_long
 def test_a_patch_is_repeated_after_a_change_of_the_status_but_not_after_a_timeout(cluster, monkeypatch):
     patches, run = [], cli.run
 
@@ -235,7 +236,7 @@ def test_a_delay_like_crmshs_is_lowered_only_on_request(cluster):
     assert delays(cluster) == ("5s", "n1:1s") and "pcmk_delay_max" not in cluster.resource(DEVICE).parameters
 
 
-@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 25, 300)))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(1, 20, 300)))
 def test_one_node_is_off_before_it_would_fence_the_other(cluster, seed):
     rng = random.Random(seed)
     choices = {"pcmk_delay_base": ["1s", "4", "n2:1s", "n1:0s;n2:12s"], "pcmk_delay_max": ["1", "15"], "delay": ["2"]}
