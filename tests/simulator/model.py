@@ -254,7 +254,7 @@ class Model:
                 run.received += 1
         elif step == "end" and run.received == run.keys:
             assert run.former is not None
-            self.revision = self.compacted = run.revision
+            self.revision = self.compacted = max(run.revision, self.revision + 2)
             for key in {*run.former, *self.rows}:
                 if (row := self.rows.get(key)) != run.former.get(key):
                     self.history.setdefault(key, []).append(Version(self.index, row and row.value, run.revision - 1))

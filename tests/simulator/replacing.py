@@ -52,13 +52,15 @@ class Scripted(Application):
         self.model = sim.invariants.model
         self._script = self.play()
         self._request: tuple[str, list[Any]] | None = None
-        self._wake_ms = 0
+        self._wake_ms = self._first_sent_ms = 0
 
     def play(self) -> Script:
         raise NotImplementedError
 
     def send_next(self) -> None:
-        if self._request:
+        if self._request and self._request[1][0] == "grant" and self.sim.now - self._first_sent_ms >= TTL_MS // 2:
+            self._continue(Result("unknown", {}))  # it could revive an expired lease, which a session would prevent
+        elif self._request:
             primaries = [node.name for node in self.sim.nodes if node.replica and node.replica.primary]
             anywhere = self._request[0] in ("stale", "watch") or not primaries
             self.target = self.rng.choice(self.sim.names if anywhere else primaries)
@@ -74,7 +76,7 @@ class Scripted(Application):
         if isinstance(wanted, int):
             self._request, self._wake_ms = None, self.sim.now + wanted
         else:
-            self._request = wanted
+            self._request, self._first_sent_ms = wanted, self.sim.now
             self.send_next()
 
     def listing(self, pause_ms: int) -> Script:

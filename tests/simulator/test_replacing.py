@@ -9,6 +9,7 @@ from support.marks import only_long
 from food.core.state import imports, replacement
 from food.core.state.machine import State
 from simulator import invariants, replacing
+from simulator.model import Model
 from simulator.replacing import NO_MIXTURE, ONE_HOLDER, WATCHER_LISTS_AGAIN, WRITES_ARE_SAVED, run
 
 USUAL = "replaced", "taken over", "write refused", "page refused", "told to list again", "renewed while replacing"
@@ -63,13 +64,25 @@ def renewals_are_refused(patch):
 
 
 def writes_continue_while_saving(patch):
+    """The model gets this defect too, because the scripts look up each revision there."""
     allows, saved = imports.allows, replacement._saved
     patch.setattr(imports, "allows", lambda running, op: not running.is_partial or allows(running, op))
 
     def trusting(state, record, *args):
         return saved(state, record, state.revision, *replacement.replaceable(state), *args[-2:])
 
+    def execute(model, op, args, real=Model._execute):
+        running = model.replacing
+        if op == "replace_saved":
+            args = [args[0], model.revision]
+        if not running or running.former is not None or op.startswith("replace_"):
+            return real(model, op, args)
+        model.replacing = None
+        result, model.replacing = real(model, op, args), running
+        return result
+
     patch.setattr(replacement, "_saved", trusting)
+    patch.setattr(Model, "_execute", execute)
 
 
 @pytest.mark.parametrize(
