@@ -180,6 +180,33 @@ def test_a_restart_needs_its_own_permission(cluster):
 
 
 @only_long
+def test_a_restart_is_refused_if_a_node_fails_during_the_question(cluster, monkeypatch):
+    cluster.load(recorded("the recipe for three nodes"))
+    offline = """cibadmin --modify --xml-text '<node_state id="3" in_ccm="false" crmd="offline"/>'"""
+    monkeypatch.setattr(command, "confirm", lambda *_: cluster.sh(offline))
+    assert "n3" in Foodctl()("setup", "etcd_port=2379", code=REFUSED).err
+    assert not cluster.resource().parameters
+
+
+@only_long
+def test_a_failed_start_is_refused_with_the_command_that_corrects_its_parameter(cluster):
+    cluster.load(recorded("the recipe for three nodes"))
+    cluster.sh("crm_attribute --node n2 --name 'fail-count-food#start_0' --update INFINITY")
+    error = cluster.setup("--yes", "--allow-restart", "port=10010", code=REFUSED).json()["error"]
+    assert "pcs resource update food port=10010" in error and "pcs resource cleanup food node=n2" in error
+
+
+def test_a_shadow_cib_is_refused(cluster, monkeypatch, tmp_path):
+    """Pacemaker's tools prefer CIB_shadow to CIB_file, so even a dry run would change the operator's shadow copy."""
+    shadow = tmp_path / "shadow.mine"
+    shadow.write_text(cluster.path.read_text())
+    monkeypatch.setenv("CIB_shadow_dir", str(tmp_path))
+    monkeypatch.setenv("CIB_shadow", "mine")
+    cluster.setup("--dry-run", code=USAGE)
+    assert shadow.read_text() == cluster.path.read_text()
+
+
+@only_long
 def test_a_parameter_restarts_if_the_agent_that_started_food_could_not_reload_it(cluster):
     root = recorded("the recipe for three nodes")
     cluster.load(root)

@@ -32,7 +32,7 @@ from food.foodctl.setup.planner import Planner
 from food.foodctl.setup.readiness import Readiness
 from food.foodctl.setup.request import Request, choose_name, parse_parameters, read_declarations
 
-PLANS_MAX = 5  # a new one is made if the configuration changes first. food itself changes it once per node
+PLANS_MAX = 5  # a new one is made if the cluster changes first. food itself changes the CIB once per node
 
 
 def do_setup(options: argparse.Namespace) -> int:
@@ -40,6 +40,8 @@ def do_setup(options: argparse.Namespace) -> int:
         raise ValueError("setup uses this machine's Pacemaker: run it on a node, without --endpoints and --key-file")
     if os.geteuid() != 0:
         raise Refused("only root can configure the cluster: run `sudo foodctl setup` on a node")
+    if os.environ.get("CIB_shadow"):  # noqa: SIM112  # the tools would change that copy instead of the draft
+        raise ValueError("CIB_shadow is set, but setup works only on the live cluster: leave the shadow CIB first")
     with scratch_directory() as directory:
         try:
             plan = _plan_and_commit(options, directory)
@@ -69,7 +71,7 @@ def do_setup(options: argparse.Namespace) -> int:
 
 
 def _plan_and_commit(options: argparse.Namespace, directory: str) -> Plan:
-    """Show the plan and, unless this is a dry run, ask and apply it. Plan again if the configuration changes first."""
+    """Show the plan and, unless this is a dry run, ask and apply it. Plan again if the cluster changes first."""
     declared = read_declarations()
     parameters = parse_parameters(options.parameters, declared)
     confirmed: list[Change] | None = None
@@ -82,7 +84,7 @@ def _plan_and_commit(options: argparse.Namespace, directory: str) -> Plan:
         plan = Planner(facts, request, draft).make_plan()
         if plan.changes != confirmed:
             if confirmed:
-                warn("the cluster's configuration has changed meanwhile, so the plan has changed, too")
+                warn("the cluster has changed meanwhile, so the plan has changed, too")
             _show(options, report.plan_lines(plan))
             if options.dry_run or not plan.changes:
                 return plan

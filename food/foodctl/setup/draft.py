@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 from xml.etree.ElementTree import Element, SubElement
 
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
-from food.foodctl.doctor import cli
+from food.foodctl.doctor import cli, instances
 from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.gather import read_cib
 
@@ -59,7 +59,7 @@ class Draft:
         self.cib = Cib(ElementTree.parse(self._path).getroot())
 
     def commit(self) -> bool:
-        """Apply the differences to the cluster as one patch. Return False if its configuration has changed meanwhile.
+        """Apply the differences to the cluster as one patch. Return False if the plan's premises no longer hold.
 
         Pacemaker applies a patch only to the version that it names. Raises OutcomeUnknown if it may have been applied.
         """
@@ -70,11 +70,11 @@ class Draft:
             cli.run("crm_diff", "--no-version", "--original", old, "--new", new, accepted=(FILES_DIFFER,))
         ).findall("change")
         for _ in range(PATCH_ATTEMPTS_MAX):
-            live = read_cib().root
-            if any(live.get(name) != self._base.root.get(name) for name in ("admin_epoch", "epoch")):
+            live = read_cib()
+            if _premises(live) != _premises(self._base):
                 return False
             try:
-                cli.run("cibadmin", "--patch", "--xml-file", self._write("patch", _patch(live, changes)))
+                cli.run("cibadmin", "--patch", "--xml-file", self._write("patch", _patch(live.root, changes)))
                 return True
             except Unavailable as error:
                 if not isinstance(error, cli.CliFailed) or error.status != CRM_EX_OLD:
@@ -91,6 +91,12 @@ class Draft:
         path = f"{self._directory}/{name}.xml"
         ElementTree.ElementTree(root).write(path, "utf-8")
         return path
+
+
+def _premises(cib: Cib) -> tuple[list[str | None], set[str]]:
+    """Return the configuration's version, the quorum and the online nodes. A node can fail while the question waits."""
+    online = {node for node in cib.names.values() if instances.is_online(cib, node)}
+    return [cib.root.get(name) for name in ("admin_epoch", "epoch", "have-quorum")], online
 
 
 def _patch(live: Element, changes: list[Element]) -> Element:

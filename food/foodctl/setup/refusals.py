@@ -38,6 +38,14 @@ def check_plan(plan: Plan, *, creates: bool) -> None:
             "nodes. Create the clone and its constraints yourself (handbook/guides/create-clone.md), and then run "
             "this command"
         )
+    # A cleanup alone would repeat a start that failed because of a parameter, such as a port that is in use.
+    failures = [failure for node in hosts if (failure := causes.failure(facts, food.resource, node))]
+    if plan.restarts and failures:
+        command = next(change.command for change in plan.changes if change.restarts)
+        raise Refused(
+            f"nothing was changed: {'; '.join(map(str, failures))}. If the old parameters are the cause, first change "
+            f"them yourself, which restarts food on all nodes: {command}"
+        )
     if dangers := [finding for finding in run_checks(facts) if finding.level == DANGER]:
         raise Unsafe(dangers)
     if creates or plan.restarts:
