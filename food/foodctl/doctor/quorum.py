@@ -128,17 +128,24 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
         return
     first = [first_level(facts, node) for node in facts.nodes]
     priority_s = possible_priority_delay_s(facts)
-    delay_s = priority_s + max(delay_range_s(level, node)[1] for level, node in zip(first, facts.nodes, strict=True))
+    devices_s = max(delay_range_s(level, node)[1] for level, node in zip(first, facts.nodes, strict=True))
+    delay_s = priority_s + devices_s
     if delay_s <= DELAY_S_MAX or not all(first):
         return
     if len(facts.nodes) == 2 and not facts.has_quorum_device:
+        msgwait_s = max(facts.sbd.msgwait_s.values(), default=0.0)
+        enough_s = max(SLOW_DEVICE_S, int(msgwait_s) + TIE_DELAY_S + 1)  # sbd may take that long to turn a node off
+        if delay_s <= enough_s + TIE_DELAY_S:
+            return
         remedy = (
             f"Shorten the delays, but keep {PRIORITY_DELAY} longer than your fence device takes to switch a node off "
             f"({PRIORITY_DELAY_S} s is enough for a fast one)"
         )
-        is_suitable = 2 * TIE_DELAY_S <= priority_s <= SLOW_DEVICE_S
-        commands = [] if is_suitable else [facts.commands.option(PRIORITY_DELAY, f"{SLOW_DEVICE_S}s")]
-        commands.append(_recommended_delay_commands(facts, first, SLOW_DEVICE_S))
+        commands = []
+        if devices_s > TIE_DELAY_S:  # otherwise the delay was probably chosen for a slow device, as with --fence-s
+            if not max(2 * TIE_DELAY_S, msgwait_s + TIE_DELAY_S) <= priority_s <= enough_s:
+                commands.append(facts.commands.option(PRIORITY_DELAY, f"{enough_s}s"))
+            commands.append(_recommended_delay_commands(facts, first, enough_s))
     else:
         remedy = "Remove the delays, because quorum decides which nodes may fence"
         commands = [facts.commands.option(PRIORITY_DELAY, "")] if priority_s else []

@@ -9,7 +9,7 @@ import pytest
 from support.misconfigurations import facts_of, recorded
 
 from food.foodctl.doctor import quorum
-from food.foodctl.doctor.facts import Facts
+from food.foodctl.doctor.facts import Facts, SbdTimeouts
 
 OLD, NEW = "3.20.1", "3.20.5"  # the feature sets of Pacemaker 3.0.1 and 3.0.2
 
@@ -39,6 +39,16 @@ def test_the_delays_that_crmsh_sets_are_shortened() -> None:
         ]
     }
     assert commands(cluster("15s", pcmk_delay_base="n1:1s")) == {}
+
+
+def test_no_command_shortens_the_delay_that_a_slow_device_needs() -> None:
+    def with_sbd(facts: Facts) -> dict[str, list[str]]:
+        return commands(dataclasses.replace(facts, sbd=SbdTimeouts({"fencing": 30.0})))
+
+    assert commands(cluster("32s", pcmk_delay_base="n1:1s")) == {"long-fencing-delay": [""]}
+    assert with_sbd(cluster("32s", pcmk_delay_base="n1:1s")) == {}
+    shorten, _ = with_sbd(cluster("60", pcmk_delay_max="30"))["long-fencing-delay"]
+    assert shorten == "pcs property set priority-fencing-delay=32s"
 
 
 def test_delays_are_removed_if_quorum_decides() -> None:
