@@ -486,16 +486,23 @@ class Keys:
     def _items(self, start: bytes, end: bytes, limit: int, keys_only: bool, stale: bool) -> Iterator[Item]:
         next_key: bytes | None = start
         revision = 0
+        oldest = 0  # of the first stale page's keys without a lease. A restore makes all such keys newer than before
         while next_key is not None and limit > 0:
-            size = min(limit, PAGE_KEYS)
+            body = next_key, end, min(limit, PAGE_KEYS), keys_only
             try:
-                page = self._page(next_key, end, size, revision, keys_only, stale)
+                reply = self._list("rows", (*body, 0 if stale else revision), stale)
             except Compacted as error:
                 if error.everywhere:  # the earlier pages are from before a restore
                     raise
-                page = self._page(next_key, end, size, 0, keys_only, stale)
+                reply = self._list("rows", (*body, 0), stale)
+            page = parse_page(reply, next_key)
+            if page.revision < oldest:
+                text = f"the listing has moved to a node at revision {page.revision}, which may have missed a restore"
+                raise Compacted(f"{text}: read the keys again", 0)
             if stale and 0 < revision < page.revision:
                 self._require_not_replaced(revision)
+            if stale and not oldest:  # a row is [key, value, revision, created, version, lease]
+                oldest = min((row[2] for row in reply[0] if not any(row[5:6])), default=0)
             yield from page.items
             next_key, revision, limit = page.next, page.revision, limit - len(page.items)
 
@@ -510,12 +517,9 @@ class Keys:
             if error.code != "future":  # another node has replied, which lags behind
                 raise
 
-    def _page(
-        self, start: bytes, end: bytes, limit: int, revision: int = 0, keys_only: bool = False, stale: bool = False
-    ) -> Page:
-        """Fetch one page of keys at `revision`, or at the current revision if that is 0 or the read is stale."""
-        body = (start, end, limit, keys_only, 0 if stale else revision)
-        return parse_page(self._list("rows", body, stale), start)
+    def _page(self, start: bytes, end: bytes, limit: int, revision: int = 0, keys_only: bool = False) -> Page:
+        """Fetch one page of keys at `revision`, or at the current revision if that is 0."""
+        return parse_page(self._list("rows", (start, end, limit, keys_only, revision), False), start)
 
     def range(self, prefix: Text, limit: int | None = None, stale: bool = False) -> list[Item]:
         """Read the keys with a prefix into a list, all at one revision.
