@@ -345,7 +345,9 @@ etcd_import._pieces = first_row
 """
 SAVE_ON_N1 = """
 import socket
+from food.foodctl.backups import replace_saved
 socket.gethostname = lambda: "n1"
+replace_saved.EMPTIED_AT_BOOT = ()
 os.chdir({!r})
 """
 KILL_REPLACEMENT = """

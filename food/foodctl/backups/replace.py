@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -20,7 +21,7 @@ from datetime import UTC, datetime
 from typing import IO, Any
 
 from food.client.client import Client
-from food.client.errors import FoodError, OutcomeUnknown, ProtocolError, Refused, Unavailable
+from food.client.errors import FoodError, NoSpace, OutcomeUnknown, ProtocolError, Refused, Unavailable
 from food.conditions.refusals import Reason
 from food.foodctl.backups import etcd_import, restore_plan
 from food.foodctl.backups.replace_saved import SavedFile, open_saved
@@ -79,8 +80,7 @@ def give_up(options: argparse.Namespace) -> int:
         except Refused:  # the primary is too old for replacements
             raise refusal from None
         if seen.is_running and seen.saved_name:
-            with open_saved(seen) as source:
-                seen, _ = _run(client, seen, source, options.above, None)
+            seen = _load_saved(client, seen, options.above)
         elif seen.is_running:
             client.replace_step("give_up", seen.attempt)
         elif not seen.unreported:
@@ -92,6 +92,16 @@ def give_up(options: argparse.Namespace) -> int:
             )
         text = "the restore was aborted: the cluster has its former keys, and serves again"
         return _report(options, client, seen, text, {"given_up": True})
+
+
+def _load_saved(client: Client, seen: ReplacementStatus, above: int) -> ReplacementStatus:
+    """End an unfinished replacement with the former keys, and return its final status."""
+    with open_saved(seen) as source:
+        try:
+            return _run(client, seen, source, above, None)[0]
+        except NoSpace as error:  # a full store may have used the reserve beyond its quota
+            command = f"foodctl restore --replace {shlex.quote(source.name)} --without PREFIX"
+            raise NoSpace(f"{error}. --give-up loads all former keys; to leave some out, run {command}") from None
 
 
 def _status(client: Client) -> ReplacementStatus:

@@ -25,6 +25,7 @@ from food.foodctl.progress import MIB
 from food.shared.queries import ReplacementStatus
 
 IN_MEMORY_TYPES = ("tmpfs", "ramfs", "devtmpfs")
+EMPTIED_AT_BOOT = ("/tmp/",)  # by systemd-tmpfiles, as on Debian 12, although it is on a disk
 LINE_BYTES = 40  # the least that a key's line takes, besides the key and its value
 ELSEWHERE = "change to another directory, and run the command there"
 
@@ -51,6 +52,8 @@ class SavedFile:
         mount, path = mount_of_directory(self.directory), self._path(status.revision)
         if mount and mount.type in IN_MEMORY_TYPES:
             raise Refused(f"{refusal}, because a reboot erases a {mount.type}: {ELSEWHERE}")
+        if path.startswith(EMPTIED_AT_BOOT):
+            raise Refused(f"{refusal}, because a reboot may erase it: {ELSEWHERE}")
         if os.path.lexists(path):
             return
         if not os.access(self.directory, os.R_OK | os.W_OK | os.X_OK):

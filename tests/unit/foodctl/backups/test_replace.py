@@ -1,9 +1,11 @@
 """`foodctl restore --replace` against a real primary's core, interrupted at each of its requests."""
 
 import os
-from contextlib import contextmanager
+import shlex
+from contextlib import chdir, contextmanager, nullcontext
 from itertools import count
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 
 import pytest
@@ -17,12 +19,15 @@ from support.users import SHARED, WITH_ALICE
 
 from food.client.client import Client
 from food.client.errors import Compacted, OutcomeUnknown
+from food.core.admission import Admission
 from food.core.state import replacement
 from food.core.state.callers import ROOT
 from food.core.state.exports import Exports
+from food.core.state.machine import Result
 from food.foodctl import coordination
 from food.foodctl.backups import etcd_import, replace_saved
 from food.foodctl.backups.file import BackupHeader, Reader, Writer
+from food.foodctl.backups.replace_saved import EMPTIED_AT_BOOT
 from food.foodctl.mounts import Mount
 
 OLD = {b"a": b"old", b"b": b"old", b"z": b"old"}
@@ -133,6 +138,7 @@ def fake_primary():
 def world(fake_primary, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(replace_saved, "mount_of_directory", lambda _: None)  # tmp_path may be on a tmpfs
+    monkeypatch.setattr(replace_saved, "EMPTIED_AT_BOOT", ())
     monkeypatch.setattr(etcd_import, "CHUNK_ITEMS", 2)
     monkeypatch.setattr(replacement, "CHANGED_KEYS_MAX", 3)
     return World(fake_primary, tmp_path)
@@ -234,6 +240,16 @@ def test_give_up_refuses_without_the_saved_keys_and_accepts_a_copy(world):
     assert world.keys == OLD | HELD
 
 
+def test_give_up_over_the_quota_names_a_command_that_leaves_keys_out(world, monkeypatch):
+    world.kill_before("end", *REPLACE, world.file)
+    with monkeypatch.context() as patch:
+        patch.setattr(Admission, "check_replacement", lambda *_: Result("no_space", {"text": "too large"}))
+        advice = world.foodctl("restore", "--give-up", code=6).err.rpartition("foodctl ")[2]
+    assert world.keys is None
+    world.foodctl(*shlex.split(advice.replace("PREFIX", "z")), "--yes", code=0)
+    assert world.keys == {b"a": b"old", b"b": b"old"} | HELD
+
+
 @pytest.mark.parametrize("step", ["rows", *(pytest.param(one, marks=only_long) for one in ("begin", "saved", "end"))])
 def test_of_two_runs_at_once_one_wins_and_the_other_says_so(world, step):
     other, results = world.backup("other", {b"other": b""}), []
@@ -260,6 +276,9 @@ def test_refusals_come_before_any_change(world, monkeypatch):
     refused("--yes", "--missing", world.file, code=2)
     with monkeypatch.context() as patch:
         patch.setattr(replace_saved, "mount_of_directory", lambda _: Mount("/tmp", "0:1", "tmpfs"))
+        refused("--yes", world.file)
+    with monkeypatch.context() as patch, TemporaryDirectory(dir="/tmp") as name, chdir(name):
+        patch.setattr(replace_saved, "EMPTIED_AT_BOOT", EMPTIED_AT_BOOT)
         refused("--yes", world.file)
     with monkeypatch.context() as patch:
         patch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_blocks=9, f_bavail=1, f_frsize=10))
@@ -339,3 +358,19 @@ def test_slow_listing_does_not_continue_with_the_new_keys(world, monkeypatch, st
         world.foodctl(*REPLACE, world.file, code=0)
         with pytest.raises(Compacted):
             next(items)
+
+
+@pytest.mark.parametrize("has_missed_restore", [False, True])
+def test_stale_listing_moves_to_a_lagging_node_only_if_that_has_the_same_keys(world, monkeypatch, has_missed_restore):
+    monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
+    if has_missed_restore:
+        world.foodctl(*REPLACE, world.file, "--without", "c", code=0)  # the first page also has the old lock
+        world.write("put", b"z", b"new")
+    else:
+        world.write("put", b"a", b"new")
+    with Client(world.cluster.endpoints) as client:
+        items = client.items(stale=True)
+        assert next(items).value == b"new" and next(items)
+        world.reset()  # the state of a node that has none of these changes
+        with pytest.raises(Compacted) if has_missed_restore else nullcontext():
+            assert [item.key for item in items] == [b"lock", b"z"]
