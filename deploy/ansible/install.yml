@@ -133,6 +133,7 @@
       register: food_firewall
       changed_when: "'opened' in food_firewall.stdout_lines"
 
+    # The shell module, because the command module would expand variables inside quotes.
     - name: Run foodctl setup
       when: food_applies | bool
       run_once: true

@@ -55,6 +55,7 @@ class Scripted(Application):
         self._wake_ms = self._first_sent_ms = 0
 
     def play(self) -> Script:
+        """Yield this client's requests. Each subclass has its own script."""
         raise NotImplementedError
 
     def send_next(self) -> None:

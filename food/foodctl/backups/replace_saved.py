@@ -103,7 +103,7 @@ class SavedFile:
 def _remove_parts(path: str) -> None:
     """Delete the incomplete copies of the file `path` that killed runs have left."""
     for part in glob.glob(f"{glob.escape(path)}.part-[0-9]*"):
-        with suppress(OSError):
+        with suppress(OSError):  # a leftover only wastes space
             os.unlink(part)
 
 

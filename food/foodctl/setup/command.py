@@ -40,7 +40,8 @@ def do_setup(options: argparse.Namespace) -> int:
         raise ValueError("setup uses this machine's Pacemaker: run it on a node, without --endpoints and --key-file")
     if os.geteuid() != 0:
         raise Refused("only root can configure the cluster: run `sudo foodctl setup` on a node")
-    if os.environ.get("CIB_shadow"):  # noqa: SIM112  # the tools would change that copy instead of the draft
+    # With a shadow CIB, Pacemaker's tools would change that copy instead of the draft.
+    if os.environ.get("CIB_shadow"):  # noqa: SIM112  # the name is Pacemaker's
         raise ValueError("CIB_shadow is set, but setup works only on the live cluster: leave the shadow CIB first")
     with scratch_directory() as directory:
         try:
@@ -126,5 +127,5 @@ def _wait_and_report(options: argparse.Namespace, plan: Plan, directory: str, fi
 
 def _show(options: argparse.Namespace, lines: list[str]) -> None:
     """Print lines before the result. With -w json, they go to standard error, where the question is asked."""
-    with suppress(OSError):
+    with suppress(OSError):  # a closed pipe must not abort the command halfway
         print("\n".join(map(escape_line, lines)), file=sys.stderr if options.output == "json" else None, flush=True)
