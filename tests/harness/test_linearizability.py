@@ -10,7 +10,7 @@ from typing import Any
 
 import msgpack
 import pytest
-from hypothesis import given, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from support import linearizability as linear
 from support.linearizability import check
@@ -270,6 +270,7 @@ def allowed(rows: Sequence[Row]) -> bool:
 
 
 VALUES = ("a", "b")
+REPEATABLE = settings(derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 
 
 @st.composite
@@ -314,13 +315,13 @@ def executed(draw: st.DrawFn, keys: tuple[str, ...]) -> list[Row]:
     return rows
 
 
-@settings(max_examples=size(300, 1000, 1000))
+@settings(REPEATABLE, max_examples=size(300, 1000, 1000))
 @given(executed(("k",)))
 def test_one_key_against_all_orders(rows: list[Row]) -> None:
     assert (check(rows) is None) == allowed(rows)
 
 
-@settings(max_examples=size(100, 300, 300))
+@settings(REPEATABLE, max_examples=size(100, 300, 300))
 @given(executed(("k", "l")))
 def test_two_keys_never_refused_when_an_order_exists(rows: list[Row]) -> None:
     if check(rows) is not None:

@@ -38,7 +38,7 @@ def run(tmp_path, monkeypatch):
 
     def run(lanes=1):
         StageRecords(tmp_path / "stage").start_run()
-        stage = stages.Stage("stage", "-p conftest some --import-mode=importlib")
+        stage = stages.Stage("stage", "-p conftest some --import-mode=importlib --disable-plugin-autoload -p timeout")
         return [share.status for share in stages.run([[stage] for _ in range(lanes)], "plain", tmp_path)]
 
     return run
