@@ -16,12 +16,13 @@ def writes_in_flight_not_counted(self):
 
 
 @pytest.mark.parametrize(
-    ("method", "defect", "rule"),
+    ("method", "defect", "rule", "known_seeds"),
     [
-        pytest.param("_recount", writes_in_flight_not_counted, WITHIN_QUOTA, marks=only_long),
-        ("_is_repeated", lambda self, command: False, REFUSED_IS_NOT_DONE),
+        pytest.param("_recount", writes_in_flight_not_counted, WITHIN_QUOTA, [307], marks=only_long),
+        ("_is_repeated", lambda self, command: False, REFUSED_IS_NOT_DONE, []),
     ],
 )
-def test_missing_quota_rule_is_detected(monkeypatch, method, defect, rule):
+def test_missing_quota_rule_is_detected(monkeypatch, method, defect, rule, known_seeds):
+    """The known seeds only shorten the search."""
     monkeypatch.setattr(Admission, method, defect)
-    assert any(str(rule) in (run(seed).broken or "") for seed in range(SEEDS_MAX) if has_quota(seed))
+    assert any(str(rule) in (run(seed).broken or "") for seed in (*known_seeds, *range(SEEDS_MAX)) if has_quota(seed))

@@ -49,6 +49,16 @@ DEFECTS = {
     "a tool delays the deletion of a dead daemon's score": (Reconciler, "may_outlive_daemon", lambda *_: True),
     "a text bypasses the check": (food_state, "conditions_for_peers", lambda conditions: ()),
 }
+# Seeds that are known to expose a defect, and are tried first. If a change alters the runs, the search finds others.
+KNOWN_SEEDS = {
+    "a stop does not wait for slow tools": [24],
+    "each request restarts the peer check": [3],
+    "a slow peer check is too old for a score": [3],
+    "a promote does not wait for its peer check": [3],
+    "commits are not watched": [2],
+    "the role is not offered": [5],
+    "a tool delays the deletion of a dead daemon's score": [154],
+}
 
 
 @only_long
@@ -56,5 +66,5 @@ DEFECTS = {
 def test_oracle_detects_seeded_defect(defect, monkeypatch):
     monkeypatch.setattr(*DEFECTS[defect])
     with pytest.raises(AssertionError):
-        for seed in range(RUNS_MAX):
+        for seed in (*KNOWN_SEEDS.get(defect, ()), *range(RUNS_MAX)):
             play(seed)

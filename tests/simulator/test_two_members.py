@@ -17,7 +17,7 @@ from food.core.proof import PeerCheck, ProcessId
 from simulator.defects import DEFECTS
 from simulator.false_fencing import UndetectableLoss
 from simulator.false_reports import both_have_written_alone, pair_with_evicted_peer, report_fenced
-from simulator.profiles import PAIR, SLOW
+from simulator.profiles import PAIR, SLOW, Profile
 from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from simulator.seed_runs import missing_faults, run_checked
 
@@ -38,16 +38,24 @@ def test_default_two_member_seeds_violate_no_rule() -> None:
     assert faults["continued alone"] > len(DEFAULT_SEEDS) // 5 and faults["rejoined"] > len(DEFAULT_SEEDS) // 10, faults
 
 
+def profile_of(seed: int) -> Profile:
+    return SLOW if seed % 3 == 0 else PAIR
+
+
 @only_long
 @pytest.mark.parametrize("offset", range(0, ADDITIONAL_RUNS, BATCH))
 def test_additional_two_member_seeds_violate_no_rule(offset: int) -> None:
     for seed in range(SEED + offset, SEED + offset + BATCH):
-        run_checked(seed, SLOW if seed % 3 == 0 else PAIR)
+        run_checked(seed, profile_of(seed))
 
 
 @only_long
 def test_the_rare_faults_occur() -> None:
-    assert not missing_faults(RARE, range(RARE_SEEDS_MAX), PAIR)
+    """The seeds whose outcomes the previous test has cached come first."""
+    cached = [
+        seed for seed in range(RARE_SEEDS_MAX) if SEED <= seed < SEED + ADDITIONAL_RUNS and profile_of(seed) is PAIR
+    ]
+    assert not missing_faults(RARE, (*cached, *range(RARE_SEEDS_MAX)), PAIR)
 
 
 def stopped(node: str, operation: tuple[int, int] = (2, 1)) -> PeerCheck:
