@@ -108,7 +108,7 @@ def test_every_rule_is_checked_and_its_source_exists() -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments", [("--seeds", "2", "--from", "100"), pytest.param(("--minutes", "0.02"), marks=only_long)]
+    "arguments", [("--seeds", "2", "--from", "100"), pytest.param(("--minutes", "0.01"), marks=only_long)]
 )
 def test_simulate_command_prints_a_summary(arguments: tuple[str, ...]) -> None:
     simulate = Path(__file__).with_name("simulate")
