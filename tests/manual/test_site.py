@@ -52,10 +52,12 @@ def test_the_site_loads_only_its_own_files(site: Path) -> None:
 
 
 def test_a_broken_link_fails_the_build(tmp_path: Path) -> None:
-    shutil.copytree(ROOT / "deploy", tmp_path / "deploy")
+    """Two short pages stand in for the handbook, which takes much longer to build."""
+    shutil.copytree(ROOT / "deploy", tmp_path / "deploy", ignore=shutil.ignore_patterns("*.md"))
     for name in (".venv", "food"):
         (tmp_path / name).symlink_to(ROOT / name)
-    with (tmp_path / "deploy/handbook/tutorial.md").open("a") as page:
-        page.write("\n[nowhere](guides/install.md#no-such-heading)\n")
+    (tmp_path / "deploy/handbook/README.md").write_text("# Handbook\n\n## Pages\n\n- [Tutorial](tutorial.md)\n")
+    (tmp_path / "deploy/handbook/tutorial.md").write_text("# Tutorial\n\n[nowhere](README.md#no-such-heading)\n")
     built = build(tmp_path, tmp_path / "site")
     assert built.returncode != 0 and "no-such-heading" in built.stderr
+    assert built.stderr.count("WARNING") == 1, "the link must be the only reason"
