@@ -48,6 +48,7 @@ def slug(heading: str) -> str:
     return re.sub(r"[^\w\- ]", "", re.sub(r"\]\([^)]*\)", "", heading).strip().lower()).replace(" ", "-")
 
 
+@functools.cache
 def anchors(text: str) -> set[str]:
     found = set(re.findall(r'<a (?:id|name)="([^"]+)"', text))
     for heading in re.findall(r"^#+ (.*)$", FENCE.sub("", text), re.M):
@@ -179,7 +180,7 @@ def wrong_words(words: list[str]) -> Iterator[str]:
     if name == "foodctl":
         yield from wrong_arguments(built(foodctl_parser), rest)
     elif words[:2] == ["food", "install"]:
-        yield from wrong_arguments(install_parser(), words[2:])
+        yield from wrong_arguments(built(install_parser), words[2:])
     elif name == "food" and options:
         yield from (option for option in options if option not in food_usage())
     elif re.match(r"(deploy|tests)/", name) and (ROOT / name).is_file():
@@ -342,15 +343,21 @@ def table(text: str, first: str) -> list[list[str]]:
 def messages() -> frozenset[str]:
     """Return all strings in the product's code except docstrings, with NUL in place of each interpolated value."""
     files = [*ROOT.glob("food/**/*.py"), *ROOT.glob("agent/*.py"), ROOT / "agent" / "food"]
-    trees = [ast.parse(file.read_text()) for file in files]
-    constants = {
-        target.id: node.value.value
-        for tree in trees
-        for node in tree.body
-        if isinstance(node, ast.Assign) and isinstance(node.value, ast.Constant) and isinstance(node.value.value, str)
-        for target in node.targets
-        if isinstance(target, ast.Name)
-    }
+    found = {re.sub(r"\{\w+\}", "\0", code.value.template) for code in Code}
+    constants, f_strings = {}, []
+    for file in files:  # one tree at a time, because the garbage collector would scan them all again and again
+        tree = ast.parse(file.read_text())
+        for node in tree.body:
+            match node:
+                case ast.Assign(targets, ast.Constant(str(text))):
+                    constants |= {target.id: text for target in targets if isinstance(target, ast.Name)}
+        nodes = list(ast.walk(tree))
+        docstrings = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
+        for node in nodes:
+            if isinstance(node, ast.JoinedStr):
+                f_strings.append(node)
+            elif isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in docstrings:
+                found.add(re.sub(r"\{[^{}]*\}", "\0", node.value))  # for str.format
 
     def part(value: ast.expr) -> str:
         if isinstance(value, ast.Constant):
@@ -362,16 +369,7 @@ def messages() -> frozenset[str]:
         name = inner.id if isinstance(inner, ast.Name) else inner.attr if isinstance(inner, ast.Attribute) else ""
         return constants.get(name, "\0")
 
-    found = {re.sub(r"\{\w+\}", "\0", code.value.template) for code in Code}
-    for tree in trees:
-        nodes = list(ast.walk(tree))
-        docstrings = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
-        for node in nodes:
-            if isinstance(node, ast.JoinedStr):
-                found.add("".join(map(part, node.values)))
-            elif isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in docstrings:
-                found.add(re.sub(r"\{[^{}]*\}", "\0", node.value))  # for str.format
-    return frozenset(found)
+    return frozenset(found | {"".join(map(part, node.values)) for node in f_strings})
 
 
 def is_in_the_code(quote: str) -> bool:

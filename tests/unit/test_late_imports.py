@@ -1,6 +1,7 @@
 """Tests that each process imports everything at startup, because an upgrade replaces its files while it runs."""
 
 import ast
+import re
 
 import pytest
 from support.paths import ROOT
@@ -29,7 +30,10 @@ def imports_food(node):
 def test_functions_import_food_only_at_the_start_of_a_process():
     found = {}
     for path in (ROOT / "food").rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
+        text = path.read_text()
+        if not re.search(r"^ +(from|import) ", text, re.M):  # parsing them all takes seconds
+            continue
+        for node in ast.walk(ast.parse(text)):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and any(map(imports_food, ast.walk(node))):
                 found.setdefault(str(path.relative_to(ROOT / "food")), set()).add(node.name)
     assert found == AT_THE_START

@@ -6,6 +6,7 @@ import ast
 import graphlib
 import itertools
 import re
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
@@ -119,12 +120,20 @@ def name_of(path: Path) -> str:
     return ".".join(path.relative_to(ROOT / "food").with_suffix("").parts)
 
 
+def statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield all statements below a node. This is much faster than ast.walk, which also visits the expressions."""
+    for field in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for child in getattr(node, field, ()):
+            yield child
+            yield from statements(child)
+
+
 @cache
 def imports(path: Path) -> set[str]:
     """Return the absolute names of the modules that a file imports: `from . import x` in food/core is food.core.x."""
     package = ".".join(path.relative_to(ROOT).parent.parts)
     found: set[str] = set()
-    for node in ast.walk(ast.parse(path.read_text(), str(path))):
+    for node in statements(ast.parse(path.read_text(), str(path))):
         if isinstance(node, ast.Import):
             found |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom):
@@ -143,6 +152,7 @@ def is_package(name: str) -> bool:
     return (ROOT / name.replace(".", "/")).is_dir()
 
 
+@cache
 def reachable(name: str) -> set[str]:
     """Return the names of all modules that importing food's module `name` loads, transitively."""
     seen: set[str] = set()
@@ -252,7 +262,7 @@ def test_no_test_file_is_imported() -> None:
         text = path.read_text()
         if not re.search(r"(?<!def )\btest_|conftest", text):  # parsing them all takes seconds
             continue
-        for node in ast.walk(ast.parse(text)):
+        for node in statements(ast.parse(text)):
             if isinstance(node, ast.Import | ast.ImportFrom):
                 words = f"{getattr(node, 'module', None)}.{'.'.join(alias.name for alias in node.names)}".split(".")
                 if any(word.startswith("test_") or word == "conftest" for word in words):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 
 from support.virtual_time import VirtualLoop, now
 from unit.gateway.state_daemons import CLUSTER, StateDaemons
@@ -88,12 +89,17 @@ class Outages(StateDaemons):
 
     async def status(self):
         kind = self.kind if now() >= self.began + ISOLATION_S else ""
-        silent = {"": (), FAILOVER: ("n1",), CUT_OFF: ("n1", "n3")}[kind]
-        members = [
-            {"node": name, "voting": True, "answers": name not in silent, "role": "primary" * (name == "n1")}
-            for name in ("n1", "n2", "n3")[: self.members]
-        ]
-        return parse({"cluster": CLUSTER, "epoch": [1, "s"], "node": "n2", "members": members})
+        return status_during(kind, self.members)
+
+
+@functools.cache  # a gateway polls the status, and parsing it would take half of a test's time
+def status_during(kind, size):
+    silent = {"": (), FAILOVER: ("n1",), CUT_OFF: ("n1", "n3")}[kind]
+    members = [
+        {"node": name, "voting": True, "answers": name not in silent, "role": "primary" * (name == "n1")}
+        for name in ("n1", "n2", "n3")[:size]
+    ]
+    return parse({"cluster": CLUSTER, "epoch": [1, "s"], "node": "n2", "members": members})
 
 
 def in_virtual_time(members, test):

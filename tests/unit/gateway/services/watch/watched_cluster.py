@@ -8,6 +8,7 @@ with a delay. The etcd model gets every write too, and never compacts.
 from __future__ import annotations
 
 import asyncio
+import functools
 from contextlib import suppress
 
 from support.blank import blank
@@ -228,15 +229,20 @@ class Channels:
         return self._cluster.r.choice([0.001, 0.001, 0.004, 0.03])
 
 
+@functools.lru_cache  # gateways poll the status, and parsing it is slow
+def parsed_status(**fields):
+    return parse(fields or None)
+
+
 class NodeDaemons(Daemons):
     def __init__(self, cluster, own):
         self._member, self._channels = cluster.members[own], Channels(cluster, own)
 
     async def status(self):
         if not self._member.is_healthy:
-            return parse(None)
+            return parsed_status()
         local = self._member.local
-        return parse({"cluster": local.log.members.cluster, "revision": local.state.revision})
+        return parsed_status(cluster=local.log.members.cluster, revision=local.state.revision)
 
     async def statuses(self):
         return []
