@@ -21,6 +21,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
 import pytest
@@ -83,12 +84,17 @@ def running(argv: list[str], directory: Path, **keywords) -> Iterator[subprocess
         try:
             yield process
         finally:
-            if process.poll() is None:
-                os.killpg(process.pid, signal.SIGKILL)
-            if is_busy(directory) and (directory / "pids").exists():
-                for pid in (directory / "pids").read_text().split():
-                    with suppress(ProcessLookupError):
-                        os.kill(int(pid), signal.SIGKILL)
+            kill_job(process, directory)
+
+
+def kill_job(process: subprocess.Popen | ForkedFoodctl, directory: Path) -> None:
+    if process.poll() is None:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+    if is_busy(directory) and (directory / "pids").exists():
+        for pid in (directory / "pids").read_text().split():
+            with suppress(ProcessLookupError):
+                os.kill(int(pid), signal.SIGKILL)
 
 
 @contextmanager
@@ -115,27 +121,76 @@ class Case(NamedTuple):
     point: str = ""  # by default, the signal is sent once the command runs
 
 
-def play(food: Client, directory: Path, case: Case) -> None:
+class ForkedFoodctl:
+    """A foodctl that an idle `launcher` (interrupted_foodctl.py) forks."""
+
+    def __init__(self, launcher: subprocess.Popen[bytes], arguments: list[object]):
+        launcher.stdin.write(f"{json.dumps([*map(str, arguments)])}\n".encode())
+        self._output, self.returncode = launcher.stdout, None
+        self.pid = int(self._output.readline())
+
+    def poll(self, timeout_s: float = 0.0) -> int | None:
+        """Return the exit code, or None if foodctl does not exit within the timeout."""
+        if self.returncode is None and select.select([self._output], [], [], timeout_s)[0]:
+            self.returncode = int(self._output.readline())
+        return self.returncode
+
+    def send_signal(self, number: int) -> None:
+        if self.poll() is None:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+
+class Launchers:
+    """A pool of interrupted_foodctl.py processes, which grows on demand. They exit when `stack` is closed."""
+
+    def __init__(self, stack: ExitStack):
+        self._stack, self._idle = stack, SimpleQueue()
+
+    @contextmanager
+    def running(self, arguments: list[object], directory: Path) -> Iterator[ForkedFoodctl]:
+        """Fork a foodctl. Afterwards, kill it and what is left of FAMILY in the directory."""
+        try:
+            launcher = self._idle.get_nowait()
+        except Empty:
+            argv = [sys.executable, Path(__file__).with_name("interrupted_foodctl.py")]
+            launcher = subprocess.Popen(argv, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            self._stack.enter_context(launcher)
+        process = ForkedFoodctl(launcher, arguments)
+        try:
+            yield process
+        finally:
+            kill_job(process, directory)
+            if process.poll(HANG_TIMEOUT_S) is not None:
+                self._idle.put(launcher)
+
+
+@pytest.fixture(scope="module")
+def launchers() -> Iterator[Launchers]:
+    with ExitStack() as stack:
+        yield Launchers(stack)
+
+
+def play(food: Client, launchers: Launchers, directory: Path, case: Case) -> None:
     """Signal foodctl, and assert the invariant. Points that come later are reached by first sending it SIGTERM."""
     directory.mkdir()
-    argv = [sys.executable, Path(__file__).with_name("interrupted_foodctl.py"), directory, case.point, case.number]
-    argv += [case.target, case.verb, "--ttl", TTL_S, directory, "sh", "-c", f"{FAMILY}wait", "sh", directory]
+    arguments = [directory, case.point, case.number, case.target]
+    arguments += [case.verb, "--ttl", TTL_S, directory, "sh", "-c", f"{FAMILY}wait", "sh", directory]
     signaled = (directory / "signaled").exists
-    with running([*map(str, argv)], directory) as process:
+    with launchers.running(arguments, directory) as process:
         eventually("the start", lambda: (directory / "begun").exists() or signaled() or process.poll() is not None)
         assert (directory / "begun").exists() or signaled(), f"foodctl exited with {process.returncode}"
         if not case.point:
             os.kill(-process.pid if case.target == "group" else process.pid, case.number)
         elif not signaled():
-            process.terminate()
+            process.send_signal(signal.SIGTERM)
         with next_holder(food, directory):
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGCONT)
-            with suppress(subprocess.TimeoutExpired):  # a resumed foodctl gets time to do something wrong
-                process.wait(1)
+            process.poll(1)  # a resumed foodctl gets time to do something wrong
 
             def has_ended() -> bool:
-                process.terminate()
+                process.send_signal(signal.SIGTERM)
                 process.send_signal(signal.SIGCONT)  # the point may be on its way out
                 return process.poll() is not None
 
@@ -143,13 +198,13 @@ def play(food: Client, directory: Path, case: Case) -> None:
     assert process.returncode not in (0, 1, 3), "the exit code says that the command succeeded, or did not run"
 
 
-def sweep(food: Client, directory: Path, cases: list[Case]) -> None:
+def sweep(food: Client, launchers: Launchers, directory: Path, cases: list[Case]) -> None:
     with ThreadPoolExecutor(PARALLEL_RUNS) as pool:
-        runs = {case: pool.submit(play, food, directory / str(number), case) for number, case in enumerate(cases)}
+        runs = {case: pool.submit(play, food, launchers, directory / str(at), case) for at, case in enumerate(cases)}
     assert not {case: run.exception() for case, run in runs.items() if run.exception()}
 
 
-def test_command_ends_before_the_next_holder_begins(food: Client, tmp_path: Path) -> None:
+def test_command_ends_before_the_next_holder_begins(food: Client, launchers: Launchers, tmp_path: Path) -> None:
     cases = [
         Case("lock", signal.SIGHUP, "process"),
         Case("elect", signal.SIGKILL, "group"),
@@ -157,22 +212,25 @@ def test_command_ends_before_the_next_holder_begins(food: Client, tmp_path: Path
         Case("lock", signal.SIGTSTP, "group"),
         Case("lock", signal.SIGINT, "group"),
     ]
-    sweep(food, tmp_path, cases)
+    sweep(food, launchers, tmp_path, cases)
 
 
 @only_long
-def test_no_signal_lets_the_command_outlive_the_lock(food: Client, tmp_path: Path) -> None:
+def test_no_signal_lets_the_command_outlive_the_lock(food: Client, launchers: Launchers, tmp_path: Path) -> None:
     """Only the first and the last real-time signal have names. --release also sends those between them."""
     numbers = sorted((signal.valid_signals() if RELEASE else {*signal.Signals}) - HARMLESS)
     verbs = itertools.cycle(("lock", "elect", "elect"))
-    sweep(food, tmp_path, [Case(next(verbs), int(number), to) for number in numbers for to in ("process", "group")])
+    cases = [Case(next(verbs), int(number), to) for number in numbers for to in ("process", "group")]
+    sweep(food, launchers, tmp_path, cases)
 
 
 @only_long
 @pytest.mark.parametrize("number", AT_EVERY_POINT, ids=lambda number: number.name)
-def test_no_moment_lets_the_command_outlive_the_lock(food: Client, tmp_path: Path, number: int) -> None:
+def test_no_moment_lets_the_command_outlive_the_lock(
+    food: Client, launchers: Launchers, tmp_path: Path, number: int
+) -> None:
     """With --long the signals take turns at the points. With --release each is sent at every point."""
-    play(food, tmp_path / "record", Case("lock", 0, "process", "record"))
+    play(food, launchers, tmp_path / "record", Case("lock", 0, "process", "record"))
     points = sorted({*(tmp_path / "record/points").read_text().split()})
     assert {point.partition(":")[0] for point in points} == {"coordination.py", "supervisor.py"}
     cases = []
@@ -181,7 +239,7 @@ def test_no_moment_lets_the_command_outlive_the_lock(food: Client, tmp_path: Pat
         turn, signal_turn = divmod(int(point.partition(":")[2]), len(AT_EVERY_POINT))
         if RELEASE or AT_EVERY_POINT[signal_turn] == number:
             cases.append(Case(("lock", "elect")[turn // 2 % 2], number, ("process", "group")[turn % 2], point))
-    sweep(food, tmp_path, cases)
+    sweep(food, launchers, tmp_path, cases)
 
 
 @only_long
