@@ -4,7 +4,8 @@ After an exception at any point, a `close()` from any thread, or a `fork()`, no 
 nobody believes that they hold a lost lock, no waiter hangs, and the client still works or says that it is closed. A
 fork never affects the parent. `check_invariant` asserts this.
 
-The plain run tries evenly spaced points. --long tries all points of some scenarios, and --release those of all.
+The plain run tries evenly spaced points. --long sweeps some scenarios: all points in the clients' methods, and every
+fourth in the code below them, which the scenarios share. --release tries all points of all scenarios.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ import zmq
 from processes.client.client_scenarios import DEEP, KEY, LOCK, SCENARIOS, Program, do, enter, following, leave
 from processes.client.interruption_points import FOOD, Point, Tracer
 from support.daemons import Cluster
+from support.long import size
 from support.marks import only_long, only_release
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
@@ -41,6 +43,7 @@ PORT = 21_880
 SAMPLE_POINTS = 8  # for each client and disturbance
 PLAIN_SCENARIOS = ("put", "lock", "unlock", "leave_lease")
 LONG_SCENARIOS = ("put", "close", "unlock", "elect", "finish_job")  # all scenarios together take over an hour
+STRIDE = size(4, 4, 1)  # between the points of a sweep that are outside API_FILES
 POLL_S = 0.001
 API_FILES = ("keys.py", "leases.py", "client.py", "waiting.py")
 
@@ -337,6 +340,13 @@ def sweep(store: Store, disturbance: Disturbance, targets: list[tuple[str, Point
     assert reached
 
 
+def sweep_scenario(store: Store, disturbance: Disturbance, scenario: str) -> None:
+    """Sweep a scenario's points in API_FILES, and the others with STRIDE. Scenarios begin at different offsets."""
+    points = enumerate(points_of(store, disturbance, scenario), start=[*SCENARIOS].index(scenario))
+    chosen = [one for number, one in points if number % STRIDE == 0 or one.stack[0][0].co_filename.endswith(API_FILES)]
+    sweep(store, disturbance, [(scenario, point) for point in chosen])
+
+
 # --- Tests ---
 
 
@@ -365,8 +375,8 @@ def test_invariant_holds_at_a_sample_of_points(store: Store, disturbance: Distur
     "scenario", [pytest.param(name, marks=only_long if name in LONG_SCENARIOS else only_release) for name in SCENARIOS]
 )
 @pytest.mark.parametrize("disturbance", DISTURBANCES, ids=str)
-def test_invariant_holds_at_every_point(store: Store, disturbance: Disturbance, scenario: str) -> None:
-    sweep(store, disturbance, [(scenario, point) for point in points_of(store, disturbance, scenario)])
+def test_invariant_holds_throughout_a_scenario(store: Store, disturbance: Disturbance, scenario: str) -> None:
+    sweep_scenario(store, disturbance, scenario)
 
 
 @pytest.mark.parametrize("disturbance", [DISTURBANCES[0], DISTURBANCES[3]], ids=str)
@@ -380,7 +390,7 @@ def test_write_after_one_that_was_sent_but_not_recorded_is_executed(store: Store
 
 @only_long
 def test_invariant_holds_when_the_event_loop_is_interrupted_during_a_read(store: Store) -> None:
-    sweep(store, DISTURBANCES[3], [("get", point) for point in points_of(store, DISTURBANCES[3], "get")])
+    sweep_scenario(store, DISTURBANCES[3], "get")
 
 
 def test_lock_of_a_closed_client_expires(store: Store) -> None:
