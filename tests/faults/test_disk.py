@@ -19,11 +19,12 @@ from support.marks import only_long
 # A check, its seed, and the least counts that show that it had enough to do.
 PLAIN = (
     ("power_losses_of_one_run", 0, {"disks": 300}),
-    ("set_aside", 0, {"disks": 1}),
-    ("one_fault_per_call_of_short_runs", 0, {"faults": 150, "failed runs": 100}),
+    ("one_fault_per_fifth_call_of_short_runs", 0, {"faults": 15, "failed runs": 10}),
     ("flipped_bits", 0, {"refused": 3}),
 )
 LONG = (
+    ("set_aside", 0, {"disks": 1}),
+    ("one_fault_per_call_of_short_runs", 0, {"faults": 150, "failed runs": 100}),
     ("power_losses", 0, {"disks": 1_000}),
     *(("power_losses", seed, {"disks": 1}) for seed in range(1, size(2, 2, 8))),
     ("one_fault_per_call", 0, {"faults": 150, "failed runs": 100}),

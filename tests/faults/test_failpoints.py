@@ -32,7 +32,6 @@ PLAIN = {
     "daemon-backup-commit-before-all",
     "daemon-commit-before-sqlite-SQLITE_IOERR",
     "daemon-lose-publish-before-skip",
-    "guardian-adopt-before-die",
 }
 # These represent their kinds in the long run. Any other kind is represented by its last failpoint.
 LONG = {
@@ -41,6 +40,7 @@ LONG = {
     "daemon-promoted-after-die",
     "daemon-set-aside-before-die",
     "daemon-members-row-after-die",
+    "guardian-adopt-before-die",
     "guardian-detach-before-die",
     "guardian-stop-score-before-die",
     "guardian-take-over-after-die",

@@ -146,7 +146,15 @@ class DiskCheck:
         with patch.object(workload, "STEPS_MAX", 3):
             self._check_faults((0, 1), ())
 
-    def _check_faults(self, runs: tuple[int, ...], faults: tuple[Fault, ...]) -> None:
+    def one_fault_per_fifth_call_of_short_runs(self) -> None:
+        """Repeat a store's first two runs, each of the fewest steps, with one kind of fault at every fifth call.
+
+        The stride has no factor in common with the number of FAULTS, so every kind gets its turn.
+        """
+        with patch.object(workload, "STEPS_MAX", 3):
+            self._check_faults((0, 1), (), stride=5)
+
+    def _check_faults(self, runs: tuple[int, ...], faults: tuple[Fault, ...], stride: int = 1) -> None:
         rng, tree, begin = Random(self.seed), Tree(), BLANK
         for run_number in range(max(runs) + 1):
             seed = rng.random()
@@ -155,7 +163,7 @@ class DiskCheck:
             self._expect(not result.error, f"run {run_number} failed although no fault was injected: {result.error}")
             next_tree, next_begin = read_tree(self._root), result.saved[-1]
             exhausted: set[int] = set()  # kinds of calls, of which the run has no further one
-            for number in range(1, result.calls + 1) if run_number in runs else ():
+            for number in range(1, result.calls + 1, stride) if run_number in runs else ():
                 for kind in faults or [FAULTS[(number + self.seed) % len(FAULTS)]]:
                     fault = kind._replace(at=number)
                     if fault.kinds in exhausted or not self._check_fault(seed, tree, begin, fault, rng, run_number):
