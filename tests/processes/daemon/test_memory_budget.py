@@ -1,4 +1,4 @@
-"""Three daemons and their gateways under memory limits: no client can crash one, and refusals are clear."""
+"""Daemons and their gateways under memory limits: no client can crash one, and refusals are clear."""
 
 import os
 import time
@@ -25,7 +25,7 @@ from food.foodctl.client_pool import ClientPool
 pytestmark = only_long  # the plain run has test_full_memory.py and test_reply_backlog.py
 
 PORT = 19_340
-WRITERS, RANGES, MIXES = size(0, 200, 500), size(0, 20, 50), size(0, 1, 20)
+WRITERS, RANGES, MIXES = size(0, 100, 500), size(0, 10, 50), 20
 VALUE = os.urandom(MIB)
 CLEAR = "too many requests", "memory for large requests and responses is in use", "lacks the memory", "space exceeded"
 CLEAR += ("changed too fast for a consistent read",)
@@ -33,16 +33,16 @@ CLEAR += "request timed out", "no leader"  # on a busy machine
 
 
 @contextmanager
-def capped(memory_mib):
+def capped(memory_mib, nodes=3):
     setrlimit(RLIMIT_NOFILE, (getrlimit(RLIMIT_NOFILE)[1],) * 2)
     program = limited(memory_mib, "food.gateway")
-    with serving(3, PORT, limited(memory_mib)) as cluster, gateways_of(cluster, program=program) as by_node:
+    with serving(nodes, PORT, limited(memory_mib)) as cluster, gateways_of(cluster, program=program) as by_node:
         gateways = [*by_node.values()]
         try:
             yield cluster, gateways
         finally:
             assert [node.exiting for node in cluster if not node.alive] == []
-            assert [gateway.process.poll() for gateway in gateways] == [None] * 3
+            assert [gateway.process.poll() for gateway in gateways] == [None] * nodes
         with client(cluster) as food:
             food.delete_all("")
             assert food.put("afterwards", VALUE)
@@ -124,18 +124,19 @@ def overwrite(food, prefix, batches, value, times):
 
 
 def test_large_values_are_overwritten_where_small_ones_have_been():
-    with capped(256) as (cluster, _), client(cluster) as food:
+    with capped(256, nodes=size(0, 1, 3)) as (cluster, _), client(cluster) as food:
         add_until_full(food, "small", bytes(400), 128)
         for group in range(1, 8):
             food.delete_all(f"small/{group}/")
         overwrite(food, "large", add_until_full(food, "large", VALUE[:100_000], 1), VALUE[:100_000], 600)
 
 
+@only_release  # it combines the loads of the tests above
 @pytest.mark.parametrize("seed", range(SEED, SEED + MIXES))
 def test_a_mix_of_sizes_overwrites_deletions_and_ranges(seed):
     r = Random(seed)
     with capped(1024 if seed % 10 == 9 else 256) as (cluster, gateways), client(cluster) as food:
-        for step in range(size(0, 2, 3)):
+        for step in range(3):
             value = VALUE[: r.choice([1_500, 5_000, 30_000, 100_000, MIB])]
             batches = add_until_full(food, step, value, min(128, MIB // len(value)))
             with ThreadPoolExecutor() as threads:

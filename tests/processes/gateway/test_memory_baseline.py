@@ -22,13 +22,18 @@ from processes.gateway.call_outcomes import DATA_KEYS, HELD_LOCK, HOLDER_LEASE, 
 from support import certificates
 from support.daemons import Cluster, client, promote_best
 from support.gateways import Gateway, tls_options
-from support.long import SEED, size
+from support.long import RELEASE, SEED, size
+from support.marks import only_long
 from support.waiting import HANG_TIMEOUT_S, HOUR_S, GaveUp, eventually
 
 from food import Client, FoodError, Put, aio
 
+pytestmark = only_long  # the plain run has test_full_memory.py and test_reply_backlog.py
+
 PORT, GATEWAY_PORT = 19_400, 23_800
-SEEDS = range(SEED, SEED + size(2, 24, 200))
+SEEDS = range(SEED, SEED + size(24, 24, 200))
+# With SEED 0, each client meets a crash and a switchover, and the blocking one an outage.
+CLIENT_SEEDS = SEEDS if RELEASE else [SEED + offset for offset in (0, 1, 5, 6, 9, 12, 17, 18, 20)]
 CALLS = 24  # at the same time, in each seed
 SLACK_BYTES = len(VALUE) * 2 // 3  # for bounded caches; less than one value
 SHORT_TIMEOUT_S = 0.3
@@ -147,7 +152,7 @@ def abandon_connection(connect, identity, data):
         connection.sendall(data)
 
 
-@pytest.mark.parametrize("seed", SEEDS[: size(1, None, None)])
+@pytest.mark.parametrize("seed", SEEDS)
 def test_gateway_and_daemons_free_ended_calls(system, seed):
     random = Random(seed)
     pid, connect = system.gateway(VARIANTS[seed % len(VARIANTS)])
@@ -249,7 +254,7 @@ def traced_without_collector():
         gc.unfreeze()
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", CLIENT_SEEDS)
 def test_clients_and_daemons_free_ended_calls(system, seed):
     random = Random(seed)
     check = partial(wait_for_baseline, memory_probe.measure, 0, SLACK_BYTES)
