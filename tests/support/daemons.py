@@ -279,9 +279,9 @@ class Cluster:
         assert reply["rc"] == 0, reply
 
     @contextlib.contextmanager
-    def load(self) -> Iterator[LoadProcess]:
-        """Run a paced load during the body, which begins after the first writes."""
-        options = "--timeout", HANG_TIMEOUT_S
+    def load(self, *options: object) -> Iterator[LoadProcess]:
+        """Run a paced load with these options of load.py during the body, which begins after the first writes."""
+        options = "--timeout", HANG_TIMEOUT_S, *options
         with LoadProcess(self.directory / "load.jsonl", ",".join(self.endpoints), *options) as load:
             load.wait_for_progress(4)
             yield load

@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 import pytest
-from support.long import SEED, size
+from support.long import RELEASE, SEED
 from support.marks import only_long
 from support.paths import ROOT
 from support.scratch import HANGS_S, NAMESPACES
@@ -15,7 +15,8 @@ from support.scratch import HANGS_S, NAMESPACES
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount")
 
 TOUR_SEED = 17  # a clone that is not called food, no --id, and a share that is not in /etc/fstab
-SEEDS = size(20, 20, 200)
+# With SEED 0, the nine and the tour have every layout, place, form of address and kind of wrong name or usage.
+SEEDS = [SEED + offset for offset in (range(200) if RELEASE else (0, 1, 2, 3, 7, 9, 10, 12, 14))]
 SEEDS_PER_TEST = 50
 
 
@@ -24,9 +25,9 @@ def test_one_night_of_each_kind() -> None:
 
 
 @only_long
-@pytest.mark.parametrize("offset", range(0, SEEDS, SEEDS_PER_TEST))
+@pytest.mark.parametrize("offset", range(0, len(SEEDS), SEEDS_PER_TEST))
 def test_a_backup_is_made_or_check_warns_and_the_store_keeps_its_disk(offset: int) -> None:
-    generate(*range(SEED, SEED + SEEDS)[offset : offset + SEEDS_PER_TEST])
+    generate(*SEEDS[offset : offset + SEEDS_PER_TEST])
 
 
 def generate(*arguments: object) -> None:

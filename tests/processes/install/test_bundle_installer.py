@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from support import bundle
-from support.marks import only_long
+from support.marks import only_long, only_release
 from support.paths import ROOT
 from support.scratch import run_to_end
 
@@ -46,7 +46,14 @@ def run_on_node(directory: Path, script: str) -> None:
     run_to_end(directory, "\n".join([bundle.PRIVATE_OPT, "PATH=/usr/local/bin:$PATH", FUNCTIONS, "set -x", script]))
 
 
-@pytest.mark.parametrize(("arch", "version", "elf_machine"), [("aarch64", "3.11", 183), ("x86_64", "3.12", 62)])
+@pytest.mark.parametrize(
+    ("arch", "version", "elf_machine"),
+    [
+        ("aarch64", "3.12", 183),
+        pytest.param("aarch64", "3.11", 183, marks=only_release),
+        pytest.param("x86_64", "3.12", 62, marks=only_release),
+    ],
+)
 def test_wheels_suit_the_nodes_and_need_only_unpacking(tmp_path: Path, arch, version, elf_machine) -> None:
     compiled, projects = set(), set()
     with zipfile.ZipFile(bundle.build(tmp_path, version, arch, "98.0")) as archive:

@@ -73,13 +73,13 @@ def test_each_nodes_problem_is_reported_while_versions_differ(release, tmp_path)
     with cluster:
         primary = cluster["n3"]
         cluster.promote(primary.name)
-        with cluster.load() as load:
+        with cluster.load("--writers", 1, "--readers", 1) as load:
             for name in cluster.nodes:
                 cluster[name].kill(signal.SIGTERM)
                 install(cluster[name], ROOT)
                 cluster[name].start()
                 reporting.add(name)
-                for successor in (cluster[name], cluster["n3"]):  # n3 is the last one to be upgraded
+                for successor in dict.fromkeys((cluster[name], cluster["n3"])):  # n3 is the last one to be upgraded
                     assert primary.request("demote")["rc"] == 0
                     cluster.promote(successor.name)
                     primary = successor
