@@ -87,6 +87,7 @@ def test_timeout_names_the_failover_with_three_nodes(cluster: Cluster) -> None:
     wait_for_error(cluster, "yet to promote")
 
 
+@only_long
 def test_foodctl_takes_its_defaults_from_the_members(pair: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the commands that look into an outage keep their timeouts."""
     for node in pair:

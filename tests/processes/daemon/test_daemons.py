@@ -194,6 +194,7 @@ def test_a_deposed_primary_whose_role_stays_is_reported_as_failed(cluster: Clust
 # --- Catching up ---
 
 
+@only_long
 def test_a_backup_that_is_down_degrades_the_primary_and_catches_up_by_entries(cluster: Cluster) -> None:
     n1 = cluster["n1"]
     settings = {"watchdog_ms": "2000", "isolation_ms": None, "degraded": "true", "log_level": None}

@@ -210,6 +210,7 @@ def test_txn_lease_and_watch_print_their_results() -> None:
 # --- history ---
 
 
+@only_long
 def test_history_shows_each_new_primary_and_the_length_of_the_outage() -> None:
     began_ms = time.time() * 1000
     with serving(3, PORT) as cluster:

@@ -172,11 +172,11 @@ def counting(cluster):
 # When to interrupt: before a step, or this many seconds into it.
 POINTS = [(0, 0.002), (1, None), (1, 0.001), (2, 0.002), (6, None), (7, 0.003), (STEPS - 2, 0.002), (STEPS - 1, None)]
 POINTS += [(STEPS - 1, 0.0005), (STEPS - 1, 0.003)]
-DEPTHS = {(6, None): (), (1, 0.001): only_long, (7, 0.003): only_long, (STEPS - 1, 0.0005): only_long}
+LONG_POINTS = {(1, 0.001), (6, None), (STEPS - 1, 0.0005)}
 
 
 @pytest.mark.parametrize(
-    ("step", "delay_s"), [pytest.param(*one, marks=DEPTHS.get(one, only_release)) for one in POINTS]
+    ("step", "delay_s"), [pytest.param(*one, marks=only_long if one in LONG_POINTS else only_release) for one in POINTS]
 )
 def test_the_primary_is_killed(tmp_path, wanted, step, delay_s):
     """The next primary is promoted too late for the command. The former one returns once it needs a snapshot."""

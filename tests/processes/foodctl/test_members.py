@@ -110,6 +110,7 @@ def test_a_node_is_added_and_one_removed_under_load() -> None:
         assert members(n4) == ["n1", "n2", "n4"]
 
 
+@only_long
 def test_two_of_three_bootstrap_and_the_third_is_added() -> None:
     with Cluster(3, PORT) as cluster:
         n1, n2, n3 = cluster

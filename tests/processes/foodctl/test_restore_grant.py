@@ -120,8 +120,9 @@ def test_an_interrupted_restore_with_the_shared_key_is_finished(site_of, daemon,
         assert site.root.users() == USERS
 
 
-@pytest.mark.parametrize("begins", ["0.3.0", pytest.param("0.2.0", marks=only_long)])
-@pytest.mark.parametrize("words", [[], *(pytest.param([one], marks=only_long) for one in ("--missing", "--no-users"))])
+@only_long
+@pytest.mark.parametrize("begins", ["0.3.0", "0.2.0"])
+@pytest.mark.parametrize("words", [[], ["--missing"], ["--no-users"]])
 def test_a_released_versions_grant_is_revoked_although_the_users_have_changed(site_of, begins, words):
     with site_of() as site:
         site.foodctl(begins, "restore", site.file, code=KILLED)

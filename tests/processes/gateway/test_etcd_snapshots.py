@@ -18,7 +18,7 @@ from processes.gateway import real_etcd
 from support.certificates import issue
 from support.daemons import client, promote_best, serving, wait_for_same_state
 from support.gateways import EVERYTHING, etcdctl, gateway_of, gateways
-from support.long import LONG, size
+from support.long import size
 from support.marks import only_long, only_release
 from support.memory import Growth, mib
 from support.waiting import HANG_TIMEOUT_S, POLL_S, eventually
@@ -114,6 +114,7 @@ def test_etcd_restores_and_runs_on_a_snapshot_from_a_backup_node(shared, tmp_pat
         assert content(etcd) == (newest, *left) and 0 < len(left[0]) < len(keys) / 2
 
 
+@only_long
 def test_foodctl_and_json_give_the_same_keys(shared, tmp_path):
     cluster, _, backup = shared
     with unread_snapshot(backup) as response:
@@ -165,6 +166,7 @@ def test_hashkv_and_defrag(shared):
     assert "pcs resource move" in primary.etcdctl("move-leader", "1", fails=True)
 
 
+@only_long
 def test_clients_that_do_not_read_take_little_and_leave_nothing(alone, tmp_path):
     _, gateway = alone
     growth = Growth(gateway.process.pid)
@@ -199,6 +201,7 @@ def test_client_that_never_reads_loses_its_snapshot_slot(alone):
     assert "read nothing" in json.loads(last)["error"]["message"]
 
 
+@only_long
 def test_snapshot_with_authentication_needs_the_root_role_and_keeps_users(shared, tmp_path, monkeypatch):
     cluster, primary, backup = shared
     monkeypatch.delenv("FOOD_KEY_FILE")  # so foodctl counts as root
@@ -254,8 +257,7 @@ def assert_closed_in_etcd_until_root_comes_by_certificate(directory):
         etcdctl(*as_root, "user", "passwd", "alice", "--interactive=false", cwd=directory, typed="new\n")
         assert etcd.etcdctl("--user=alice:new", "get", "leased") == "leased\n1\n"
         etcdctl(*as_root, "snapshot", "save", "back.db", cwd=directory)
-    if LONG:
-        assert_closed_in_food(directory / "back.db", {"alice": "new"})
+    assert_closed_in_food(directory / "back.db", {"alice": "new"})
 
 
 @only_long

@@ -7,6 +7,7 @@ import subprocess
 
 from support.daemons import Cluster
 from support.gateways import ETCDCTL_ENVIRONMENT, Gateway
+from support.marks import only_long
 from support.older_versions import install, source_tree
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
@@ -30,6 +31,7 @@ def test_a_gateway_takes_its_first_grpc_connection_after_its_files_are_gone(clus
         gateway.close()
 
 
+@only_long
 def test_the_released_gateway_that_imports_late_serves_after_its_files_are_replaced(tmp_path):
     cluster = Cluster(1, PORT)
     install(cluster["n1"], source_tree("5bac40c", tmp_path))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 
 from support.daemons import Cluster, client, query_node, wait_for_same_state
+from support.marks import only_long
 from support.next_version import NEXT
 from support.paths import SUPPORT
 from support.waiting import eventually
@@ -16,6 +17,7 @@ REPLACE = [1, "w", pack([0, 0, 0, "replace", b"k", b"new"])]
 GRANT = [1, "w", pack([0, 0, 0, "grant", 1, 60_000])]
 
 
+@only_long
 def test_a_new_operation_comes_into_use_with_the_last_member_that_is_updated() -> None:
     with Cluster(3, PORT) as cluster:
         n1, n2, n3 = cluster
