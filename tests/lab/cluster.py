@@ -47,6 +47,7 @@ class Lab:
     The last `spare` nodes are off at first, and Corosync does not know them: see `list_nodes`.
     `disk_mib`: /var/lib/food is a separate tmpfs of this size, so that a test can fill it.
     `links`: the number of Corosync links between the nodes, 1 or 2.
+    `install_cache`: a directory through which several labs share one run of deploy/install, see `install.new_cache`.
     `print_progress` takes progress lines. All methods raise LabError, with the remedy, for what the lab itself cannot
     do.
     """
@@ -67,11 +68,23 @@ class Lab:
         spare: int = 0,
         disk_mib: int = 0,
         links: int = 1,
+        install_cache: str = "",
         print_progress: Callable[[str], None] = _print_to_stderr,
     ) -> None:
         given = dict(properties or {})
         self.settings = Settings(
-            name, nodes, fencing, token_ms, install, reboot, reboot_delay_s, given, spare, disk_mib, links
+            name,
+            nodes,
+            fencing,
+            token_ms,
+            install,
+            reboot,
+            reboot_delay_s,
+            given,
+            spare,
+            disk_mib,
+            links,
+            install_cache,
         )
         self.directory = layout.BASES[0] / name
         self._background = background

@@ -6,13 +6,16 @@ The scratch namespace has overlays over /usr and /etc, whose upper directories b
 
 from __future__ import annotations
 
+import atexit
 import os
 import shlex
+import shutil
 import subprocess
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from lab import layout
+from lab import layers, layout
 from lab.errors import LabError
 from lab.nodes import SPAWN
 
@@ -34,6 +37,35 @@ def script(lab: Path, installer: Path) -> str:
         f"exec {shlex.quote(str(installer))}",
     ]
     return "\n".join(lines)
+
+
+def new_cache() -> str:
+    """Create a directory for `run_or_copy`, which is removed when this process exits.
+
+    It lies beside the labs, because another file system may lose the overlay's extended attributes.
+    """
+    cache = tempfile.mkdtemp(prefix=".install-", dir=layers.choose_base())
+    atexit.register(shutil.rmtree, cache, ignore_errors=True)
+    return cache
+
+
+def run_or_copy(lab: Path, cache: str, print_progress: Callable[[str], object]) -> None:
+    """Fill the lab's `install/` directory from `cache`, or run the installer and leave a copy there, if it is set."""
+    saved = Path(cache, "install")
+    if cache and saved.is_dir():
+        _copy(saved, lab / "install")
+        return
+    run(lab, print_progress)
+    if cache:
+        partial = Path(cache, f"partial-{os.getpid()}")
+        _copy(lab / "install", partial)
+        partial.rename(saved)
+
+
+def _copy(source: Path, target: Path) -> None:
+    done = subprocess.run(["cp", "--archive", source, target], capture_output=True, text=True, check=False)
+    if done.returncode != 0:
+        raise LabError(f"cannot copy {source} to {target}: {done.stderr.strip()}")
 
 
 def run(lab: Path, print_progress: Callable[[str], object]) -> None:

@@ -64,6 +64,7 @@ class Settings:
     spare: int = 0
     disk_mib: int = 0
     links: int = 1
+    install_cache: str = ""
 
     def __post_init__(self) -> None:
         if not _NAME.fullmatch(self.name):

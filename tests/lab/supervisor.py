@@ -224,7 +224,7 @@ def run(directory: Path, settings: Settings) -> None:
         layout.write(directory / "lab.json", settings.to_json(), 0o600)
         initial_files.write_shared_layer(directory / "layer", settings)
         if settings.install:
-            install.run(directory, print)
+            install.run_or_copy(directory, settings.install_cache, print)
         control = stack.enter_context(listen(directory / "supervisor.sock"))
         fence = stack.enter_context(listen(directory / "fence.sock"))
         supervisor = Supervisor(directory, settings)
