@@ -62,6 +62,7 @@ from support.history import (
 )
 from support.long import SEED
 
+from food.client import discovery
 from food.client.client import Client
 from food.client.endpoints import split_endpoints
 from food.client.errors import CompareFailed, FoodError
@@ -75,6 +76,7 @@ __all__ = [
 ]  # fmt: skip
 
 PROBE_EVERY_S = 0.025  # this load measures failovers, so it looks for a new primary more often than a client does
+MEASURING_RATE_MIN = 10  # a slower load cannot measure them, and probes like a client
 FLUSH_EVERY_S = 0.1
 DRAIN_S = 30.0  # wait for the last replies; requests without one then have an unknown outcome
 FINAL_S = 120.0  # for reading the final state
@@ -276,7 +278,8 @@ class Load:
         self.key_file: str | None = options.key_file
         self.contender_pause_s = 1 / options.contender_rate
         clients = options.writers + options.readers + options.contenders
-        self.pool = ClientPool(self.endpoints, clients, PROBE_EVERY_S, self.key_file)
+        probe_every_s = discovery.PROBE_EVERY_S if 0 < options.rate < MEASURING_RATE_MIN else PROBE_EVERY_S
+        self.pool = ClientPool(self.endpoints, clients, probe_every_s, self.key_file)
         self.writers = [Writer(self, number) for number in range(options.writers)]
         name, count = options.read_counters or (self.name, options.writers)
         counters = [counter_key(name, number) for number in range(count)]
