@@ -7,11 +7,12 @@ test_doctor.py runs the commands whose effect shows only in a running cluster.
 from __future__ import annotations
 
 from typing import NamedTuple
+from xml.etree import ElementTree
 
 import pytest
 from cluster.cib_files import CibFiles, examine, findings
 from support.marks import only_long
-from support.misconfigurations import CASES, filled_in
+from support.misconfigurations import CASES, filled_in, recorded
 
 pytestmark = [pytest.mark.cluster, only_long]
 
@@ -24,10 +25,19 @@ class Mistake(NamedTuple):
     finding: str
     disturbs: bool = False  # the mistake itself stops or moves food, so the remedy must start or move it
     keeps: str = ""  # a text in the configuration that the remedy must not remove
+    case: str = ""  # the case of misconfigurations.xml that has the result of `typed`
 
 
 def like(case: str, **fields) -> Mistake:
-    return Mistake(CASES[case].typed, CASES[case].found.split()[-1], **fields)
+    typed, found, nodes, _ = CASES[case]
+    return Mistake(typed, found.split()[-1], case=case if nodes == len(MEMBERS) else "", **fields)
+
+
+def as_recorded(healthy: str, case: str) -> str:
+    """Return the CIB with the configuration that pcs made for a case. test_doctor_with_pcs.py runs pcs itself."""
+    cib = ElementTree.fromstring(healthy)
+    cib.find("configuration")[:] = recorded(case).find("configuration")
+    return ElementTree.tostring(cib, "unicode")
 
 
 WEAK = "pcs stonith create weak fence_lab pcmk_host_list=n1 pcmk_reboot_action=status"
@@ -102,7 +112,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> CibFiles:
 @pytest.mark.parametrize("name", MISTAKES)
 def test_command_ends_its_finding_and_disturbs_nothing(files: CibFiles, name: str) -> None:
     mistake, healthy = MISTAKES[name], files.after_recipes(2)
-    broken = files.run(healthy, mistake.typed)
+    broken = as_recorded(healthy, mistake.case) if mistake.case else files.run(healthy, mistake.typed)
     facts = examine(broken, members=MEMBERS)
     has_two_forms = findings(facts, has_pcs=True) != findings(facts, has_pcs=False)
     for has_pcs in (True, False) if has_two_forms else (False,):
