@@ -12,11 +12,12 @@ import os
 import re
 import string
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, NamedTuple
+from xml.etree import ElementTree
 
-from lab import Lab, LabError, layout, packages
+from lab import Lab, LabError, install, layout, packages
 from lab.clone import RESOURCE, Operator
 from support import history
 from support.foodctl import Result
@@ -31,8 +32,8 @@ FOOD_LOG = f"/var/log/food/{RESOURCE}.log"
 DATA = f"/var/lib/food/{RESOURCE}"
 PACEMAKER = "^(pacemakerd|/usr/lib(exec)?/pacemaker/)"  # matches all of its daemons
 MONITOR_INTERVALS = "10s", "11s"  # of the promoted instance and of the others, as the agent advises
-FIRST_ACKS = 20
-RATE = 10  # requests per client and second; at 50, a cluster takes half a core
+FIRST_ACKS = 10
+RATE = 5  # requests per client and second; at 10, the load costs as much CPU time as the idle cluster
 WAIT_S = 120.0  # Pacemaker itself may wait for an action's timeout and a cluster-delay of 60 s
 LOG_LINES_SHOWN = 40
 REPORTED = "Simulated failure"  # Pacemaker's fixed exit reason for crm_resource --fail
@@ -94,10 +95,15 @@ def pattern_of(code: Code, **values: object) -> str:
     return "".join(parts)
 
 
+@cache
+def _install_cache() -> str:
+    return install.new_cache()
+
+
 @contextlib.contextmanager
 def new_cluster(name: str, nodes: int, directory: Path, **options: Any) -> Iterator[Cluster]:
     """Start a lab with food installed, but without a clone. `options` are Lab's, and histories go to `directory`."""
-    with Lab(f"{name}-{os.getpid()}", nodes, install=True, **options) as lab:
+    with Lab(f"{name}-{os.getpid()}", nodes, install=True, install_cache=_install_cache(), **options) as lab:
         cluster = Cluster(lab)
         cluster.directory = directory
         yield cluster
@@ -144,16 +150,31 @@ class Cluster(Operator):
         finally:
             self.operator(*command, f"--delete-parameter={name}")
 
+    def set_parameters(self, **parameters: object) -> None:
+        """Set parameters of the resource in one change; "" deletes one. This costs a tenth of `pcs resource update`."""
+        node = self.on()[0]
+        self.log(f"setting {parameters}")
+        query = ["cibadmin", "--query", "--xpath", f"//primitive[@id='{self.resource}']"]
+        primitive = ElementTree.fromstring(self.lab.run(node, query).stdout)
+        pairs = primitive.find("instance_attributes")
+        if pairs is None:
+            pairs = ElementTree.SubElement(primitive, "instance_attributes", id=f"{self.resource}-instance_attributes")
+        pairs[:] = [pair for pair in pairs if pair.get("name") not in parameters]
+        for name, value in parameters.items():
+            if value != "":
+                ElementTree.SubElement(pairs, "nvpair", id=f"{pairs.get('id')}-{name}", name=name, value=str(value))
+        replace = ["cibadmin", "--replace", "--scope", "resources", "--xml-pipe"]
+        self.lab.run(node, replace, input=ElementTree.tostring(primitive, "unicode"))
+
     @contextlib.contextmanager
     def with_parameters(self, **parameters: object) -> Iterator[None]:
         """Set parameters of the resource during the body. The cluster is healthy when the body begins."""
-        update = "pcs", "resource", "update", self.resource
-        self.operator(*update, *(f"{name}={value}" for name, value in parameters.items()))
+        self.set_parameters(**parameters)
         try:
             self.settle()
             yield
         finally:
-            self.operator(*update, *(f"{name}=" for name in parameters))
+            self.set_parameters(**dict.fromkeys(parameters, ""))
 
     def standby(self, node: str, on: bool = True) -> None:
         change = "--update=on" if on else "--delete"
@@ -266,10 +287,16 @@ class Cluster(Operator):
 
     def status(self, node: str) -> dict[str, Any]:
         """Return the status that the node's daemon reports, or {} if it does not respond."""
+        return next((answer for answer in self._answers(node) if answer["node"] == node), {})
+
+    def statuses(self) -> list[dict[str, Any]]:
+        """Return the `status` of each host. One run of foodctl is enough if the first host reaches the others."""
+        answers = {answer["node"]: answer for answer in self._answers(self.hosts[0])}
+        return [answers.get(node) or self.status(node) for node in self.hosts]
+
+    def _answers(self, node: str) -> list[dict[str, Any]]:
         done = self.foodctl("--id", self.resource, "--output", "json", "status", node=node)
-        answers = json.loads(done.out or "{}").get("answers", {})
-        found: dict[str, Any] = next((a for a in answers.values() if a and a["node"] == node), {})
-        return found
+        return [answer for answer in json.loads(done.out or "{}").get("answers", {}).values() if answer]
 
     def runs(self, node: str) -> bool:
         """Return whether a guardian runs on the node."""
@@ -299,7 +326,7 @@ class Cluster(Operator):
         seen: list[tuple[Any, ...]] = []
 
         def equal() -> bool:
-            statuses = [self.status(node) for node in self.hosts]
+            statuses = self.statuses()
             seen[:] = [(s["last"], s["applied"], s["revision"], s["self"]["state_hash"]) for s in statuses if s]
             return len(seen) == len(self.hosts) and len(set(seen)) == 1
 

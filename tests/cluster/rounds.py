@@ -193,8 +193,8 @@ def main() -> None:
     rounds.calibrate()
     print(json.dumps({"rehearsed_ms": {action: round(s * 1000) for action, s in rounds.took_s.items()}}), flush=True)
     for number in range(count):
-        for action in ACTIONS:
-            print(json.dumps(rounds.round(action, VICTIMS[number % len(VICTIMS)])), flush=True)
+        for turn, action in enumerate(ACTIONS, number):
+            print(json.dumps(rounds.round(action, VICTIMS[turn % len(VICTIMS)])), flush=True)
 
 
 if __name__ == "__main__":

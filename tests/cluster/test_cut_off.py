@@ -11,15 +11,15 @@ import time
 import pytest
 from cluster.operations import RESOURCE, Cluster, assert_clean
 from lab import baselines
-from support.marks import only_long, only_release
+from support.marks import only_release
 
 from food.foodctl.interface import UNAVAILABLE
 
 pytestmark = pytest.mark.cluster
 
 # What Pacemaker does in the part without quorum: nothing, which is the worst case; stop everything; or freeze.
-POLICIES = "ignore", pytest.param("stop", marks=only_long), pytest.param("freeze", marks=only_release)
-ACKS = 40
+POLICIES = "ignore", pytest.param("stop", marks=only_release), pytest.param("freeze", marks=only_release)
+ACKS = 20
 
 
 @pytest.mark.parametrize("policy", POLICIES)

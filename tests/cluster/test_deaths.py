@@ -40,6 +40,7 @@ def test_the_primary_is_killed(settled: Cluster, part: str) -> None:
     assert_clean(load)
 
 
+@only_long
 def test_a_primary_that_an_operator_reports_as_failed_is_restarted(settled: Cluster) -> None:
     old = settled.primary()
     pid = settled.daemon(old)

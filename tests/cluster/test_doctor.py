@@ -50,6 +50,7 @@ def assert_mended(cluster: Cluster) -> doctor.Report:
     return doctor.assert_silent(cluster)
 
 
+@only_long
 def test_two_nodes_lack_only_what_their_recipe_sets(two_nodes: Cluster) -> None:
     two_nodes.settle()
     finding = doctor.wait_only_finding(two_nodes, "danger no-fencing-delay")

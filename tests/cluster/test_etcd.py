@@ -25,14 +25,21 @@ GATEWAY = r"food\.gateway"
 ETCD = {"ETCDCTL_API": "3"}
 
 
+@pytest.fixture(scope="module")
+def with_gateways(cluster: Cluster) -> Iterator[None]:
+    """Set the parameters once for several tests, because each change restarts all instances."""
+    cluster.repair()
+    with cluster.with_parameters(etcd_port=PORT, etcd_local="group"):
+        yield
+    cluster.repair()
+
+
 @pytest.fixture
-def served(settled: Cluster) -> Iterator[Cluster]:
+def served(with_gateways: None, settled: Cluster) -> Cluster:
     """Provide the cluster with a gateway on every node's loopback."""
-    with settled.with_parameters(etcd_port=PORT, etcd_local="group"):
-        for node in settled.hosts:
-            wait_healthy(settled, node)
-        yield settled
-        settled.repair()
+    for node in settled.hosts:
+        wait_healthy(settled, node)
+    return settled
 
 
 def wait_healthy(cluster: Cluster, node: str) -> None:
@@ -42,29 +49,6 @@ def wait_healthy(cluster: Cluster, node: str) -> None:
 def etcdctl(cluster: Cluster, node: str, *arguments: str) -> str:
     done = cluster.lab.run(node, ["etcdctl", *arguments], env=ETCD, check=False)
     return done.stdout + done.stderr
-
-
-def test_etcdctl_watches_and_writes_while_the_primarys_node_dies(served: Cluster) -> None:
-    old, (first, second) = served.primary(), served.backups()
-    for address in ("127.0.0.1", "[::1]"):
-        nobody, url = ["runuser", "-u", "nobody", "--"], f"http://{address}:{PORT}"
-        for argv in (["etcdctl", f"--endpoints={url}", "get", "a"], ["curl", "-sg", f"{url}/v3/kv/range", "-d{}"]):
-            done = served.lab.run(first, [*nobody, *argv], env=ETCD, check=False)
-            assert "user nobody" in done.stdout + done.stderr
-    log = served.directory / "watch"
-    with log.open("w") as file:
-        since = served.status(first)["revision"] + 1  # the put may be faster than the watch
-        argv = ["etcdctl", "watch", "lamp", f"--rev={since}"]
-        watch = served.lab.popen(first, argv, env=ETCD, stdout=file, stderr=file)
-        assert etcdctl(served, second, "put", "lamp", "on") == "OK\n"
-        served.wait(lambda: "on" in log.read_text().split(), "the first event")
-        served.lab.kill(old)
-        waits = etcdctl(served, second, "--command-timeout=110s", "put", "lamp", "off")
-        assert waits == "OK\n", "a write waits for the next primary"
-        served.wait(lambda: "off" in log.read_text().split(), "the event after the failover")
-        watch.kill()
-        watch.wait()
-    assert log.read_text().split() == ["PUT", "lamp", "on", "PUT", "lamp", "off"]
 
 
 def test_a_node_that_is_cut_off_sends_its_clients_elsewhere(settled: Cluster, figures) -> None:
@@ -88,7 +72,7 @@ def test_a_node_that_is_cut_off_sends_its_clients_elsewhere(settled: Cluster, fi
             return log
 
         leases, logs = [], []
-        for _ in range(20):
+        for _ in range(size(0, 12, 20)):
             leases.append(etcdctl(settled, primary, "lease", "grant", str(ttl_s)).split()[1])
             logs.append(start(settled.hosts, "lease", "keep-alive", leases[-1]))
         watch = start([cut_off], "watch", "lamp")
@@ -138,6 +122,32 @@ def test_an_indented_authority_admits_its_clients_until_it_is_removed(settled: C
             assert put("stranger", value)
             settled.wait(lambda value=value: seen("stranger", value), "the event")
         assert not seen("client", "new")
+
+
+# --- These share the parameters of `with_gateways`, and so come last ---
+
+
+def test_etcdctl_watches_and_writes_while_the_primarys_node_dies(served: Cluster) -> None:
+    old, (first, second) = served.primary(), served.backups()
+    for address in ("127.0.0.1", "[::1]"):
+        nobody, url = ["runuser", "-u", "nobody", "--"], f"http://{address}:{PORT}"
+        for argv in (["etcdctl", f"--endpoints={url}", "get", "a"], ["curl", "-sg", f"{url}/v3/kv/range", "-d{}"]):
+            done = served.lab.run(first, [*nobody, *argv], env=ETCD, check=False)
+            assert "user nobody" in done.stdout + done.stderr
+    log = served.directory / "watch"
+    with log.open("w") as file:
+        since = served.status(first)["revision"] + 1  # the put may be faster than the watch
+        argv = ["etcdctl", "watch", "lamp", f"--rev={since}"]
+        watch = served.lab.popen(first, argv, env=ETCD, stdout=file, stderr=file)
+        assert etcdctl(served, second, "put", "lamp", "on") == "OK\n"
+        served.wait(lambda: "on" in log.read_text().split(), "the first event")
+        served.lab.kill(old)
+        waits = etcdctl(served, second, "--command-timeout=110s", "put", "lamp", "off")
+        assert waits == "OK\n", "a write waits for the next primary"
+        served.wait(lambda: "off" in log.read_text().split(), "the event after the failover")
+        watch.kill()
+        watch.wait()
+    assert log.read_text().split() == ["PUT", "lamp", "on", "PUT", "lamp", "off"]
 
 
 def test_stalled_gateway_is_restarted_without_disturbing_the_daemon(served: Cluster) -> None:

@@ -11,7 +11,7 @@ import pytest
 from cluster.operations import CLONE, Cluster, assert_clean, pattern_of
 from cluster.pairs import times_logged, wait_served
 from lab.demo import broken_fencing
-from support.marks import only_long
+from support.marks import only_long, only_release
 
 from food.conditions.catalog import Code
 from food.daemon.cluster_status import INTERVAL_MS
@@ -125,7 +125,7 @@ def test_survivor_reports_missing_promotion_once_its_peer_is_fenced(pair: Cluste
     assert_clean(load)
 
 
-@only_long
+@only_release
 def test_three_nodes_report_a_blocked_failover_except_while_fencing_is_pending(settled: Cluster) -> None:
     lab, first = settled.lab, settled.primary()
     before = [times_logged(settled, node, NOBODY_PROMOTED) for node in lab.nodes]

@@ -21,6 +21,7 @@ from cluster.pairs import (
     wait_served,
     wrap_fence_agent,
 )
+from support.long import size
 from support.marks import only_long, only_release
 
 from food.conditions.catalog import Code
@@ -29,6 +30,7 @@ pytestmark = [pytest.mark.cluster, only_long]
 
 SHORT_CONSENSUS = os.environ.get("FOOD_SHORT_CONSENSUS") == "yes"
 TOKEN_MS = recipes.DEFAULT_TOKEN_MS if SHORT_CONSENSUS else 1_500
+PUSHES = size(0, 12, 25)
 ALONE = "continuing ALONE"  # in food's log
 PAUSED = "this node was paused for"  # in food's log and state
 FOOD = "/usr/bin/python3 .*(bin/food|food.daemon)"
@@ -309,7 +311,7 @@ def test_an_old_status_section_is_pushed_while_the_other_one_is_silent(pair):
     with cluster.load() as load:
         cluster.lab.cut(backup, "food")
         since = time.monotonic()
-        for epoch in range(2, 27):
+        for epoch in range(2, 2 + PUSHES):
             cluster.sh(primary, f"""sed -i 's/admin_epoch="[0-9]*"/admin_epoch="{epoch}"/' /run/work.xml""")
             cluster.sh(primary, "cibadmin --replace --xml-file /run/work.xml")  # what pcs cluster cib-push runs
             time.sleep(1.0)

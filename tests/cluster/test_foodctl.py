@@ -8,11 +8,12 @@ import pytest
 from cluster.monitoring import wait_check
 from cluster.operations import FOOD_LOG, PACEMAKER_LOG, RESOURCE, Cluster
 from lab import initial_files
+from support.marks import only_long
 
 from food.conditions.catalog import Code
 from food.foodctl.health import OK, WARNING
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, only_long]
 
 
 def test_status_works_on_a_node_whose_food_is_down(settled: Cluster) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from cluster import wiretap
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
+from cluster.operations import RESOURCE, Cluster, assert_clean
 from lab import packages
 from support.marks import only_long
 
@@ -21,18 +21,19 @@ WRITES_MIN, SEEN_BYTES_MIN = 100, 25_000
 
 
 def keys_of(cluster: Cluster) -> set[str]:
-    return {str(cluster.status(node).get("self", {}).get("keys")) for node in cluster.lab.nodes}
+    return {str(status.get("self", {}).get("keys")) for status in cluster.statuses()}
 
 
-def start_afresh(cluster: Cluster, parameter: str) -> None:
-    """Set a parameter while the clone is stopped, and refresh the resource's history.
+def start_afresh(cluster: Cluster, **parameters: object) -> None:
+    """Set parameters while the clone is stopped, and refresh the resource's history.
 
     After the cleanup of an earlier test's failure, Pacemaker sometimes restarts food instead of reloading it.
     """
-    cluster.operator("pcs", "resource", "disable", CLONE, "--wait")
-    cluster.operator("pcs", "resource", "update", RESOURCE, parameter)
-    cluster.operator("crm_resource", "--refresh", "--resource", RESOURCE)
-    cluster.operator("pcs", "resource", "enable", CLONE, "--wait")
+    with cluster.with_meta("target-role", "Stopped"):
+        cluster.operator("crm_resource", "--wait")
+        cluster.set_parameters(**parameters)
+        cluster.operator("crm_resource", "--refresh", "--resource", RESOURCE)
+    cluster.operator("crm_resource", "--wait")
     cluster.settle()
 
 
@@ -40,14 +41,14 @@ def start_afresh(cluster: Cluster, parameter: str) -> None:
 def test_keys_change_under_load_without_a_change_of_role(settled: Cluster, figures) -> None:
     """On a busy machine, the nodes reload further apart than the default isolation_ms."""
     lab = settled.lab
-    start_afresh(settled, "isolation_ms=60000")
+    start_afresh(settled, isolation_ms=60000)
     for node in lab.nodes:
         lab.run(node, ["sh", "-c", MAKE])
     before = settled.primary(), settled.epoch("n1"), [settled.daemon(node) for node in lab.nodes]
     old = keys_of(settled)
     assert len(old) == 1 and "/etc/corosync/authkey" in str(old)
     try:
-        with settled.load() as load:
+        with settled.load(rate=10) as load:
             event = time.monotonic()
             settled.operator("pcs", "resource", "update", RESOURCE, f"key_file={SECRET}")
             settled.wait(lambda: all(SECRET in keys for keys in keys_of(settled)), "the new keys on every node")
@@ -61,7 +62,7 @@ def test_keys_change_under_load_without_a_change_of_role(settled: Cluster, figur
         assert not settled.failures()
         assert_clean(load)
     finally:
-        settled.operator("pcs", "resource", "update", RESOURCE, "key_file=", "isolation_ms=")
+        settled.set_parameters(key_file="", isolation_ms="")
     settled.wait(lambda: keys_of(settled) == old, "the cluster's own keys again")
 
 
@@ -70,7 +71,7 @@ def test_nothing_readable_goes_over_the_wires(settled: Cluster) -> None:
     """Neither keys nor values, between nodes and to clients. Every new connection sends the name of its encryption
     mechanism in the clear. The search must find that name, which shows that the search works."""
     secret, port = "a value that nobody may read", settled.client_port - 2
-    with settled.load() as load:
+    with settled.load(rate=20) as load:
         words = ["CURVE", "NULL", load.name, secret]
         argv = [packages.PYTHON, wiretap.__file__, str(port), *words]
         with settled.lab.popen_client(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as tap:

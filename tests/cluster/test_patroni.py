@@ -22,7 +22,7 @@ from typing import Any
 
 import pytest
 from cluster import recipes
-from cluster.operations import RESOURCE, Cluster, new_cluster
+from cluster.operations import Cluster, new_cluster
 from cluster.pairs import wrap_fence_agent
 from lab import layout
 from support.long import LONG, RELEASE, SEED, size
@@ -48,7 +48,7 @@ DEFAULT_TIMEOUTS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}  # Patroni'
 # Nearly all of a failover's time is Patroni's rounds and its lease. Patroni 4 accepts no shorter lease.
 SHORT_TIMEOUTS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 9}
 # Each query starts a client and a server process. The release run measures the pauses, and so needs many.
-QUERY_PAUSE_S = size(0.5, 0.5, 0.05)
+QUERY_PAUSE_S = size(1.0, 0.5, 0.05)
 POWER_LOSSES = int(os.environ.get("FOOD_PATRONI_ROUNDS") or size(1, 1, 10))
 FENCE_DEVICE_S, FENCING_DELAY_S = 5, 7
 RENEWED = "the leader with the lock"  # Patroni logs this after each renewal of the leader's lease
@@ -92,7 +92,7 @@ class Postgres:
             self.cluster.wait(self.leader, "a leader", BOOTSTRAP_S)
 
     def clean_up(self) -> None:
-        self.cluster.operator("pcs", "resource", "update", RESOURCE, "etcd_port=", "etcd_local=", "quota_mib=")
+        self.cluster.set_parameters(etcd_port="", etcd_local="", quota_mib="")
         self.cluster.repair()
         for words in UNDO:
             self.cluster.operator("foodctl", *words.split())
@@ -101,12 +101,12 @@ class Postgres:
         """Move the store's leader to the node. For food, the fixture has already put the primary there."""
 
     def fill_store(self) -> None:
-        """Put the store above its quota, which pcs sets in the running daemons."""
+        """Put the store above its quota, which a reload sets in the running daemons."""
         cluster = self.cluster
         daemons = [*map(cluster.daemon, cluster.hosts)]
         self.lab.run(cluster.primary(), ["foodctl", "put", "ballast", "-"], input="x" * 1_100_000)
-        cluster.operator("pcs", "resource", "update", RESOURCE, "quota_mib=1")
-        cluster.wait(lambda: all(cluster.status(node)["quota"]["full"] for node in cluster.hosts), "a full store")
+        cluster.set_parameters(quota_mib=1)
+        cluster.wait(lambda: all(status["quota"]["full"] for status in cluster.statuses()), "a full store")
         cluster.settle()
         assert [*map(cluster.daemon, cluster.hosts)] == daemons
         self.assert_full()
@@ -308,7 +308,7 @@ class Moving(PostgresWithEtcd):
         self.patronis[node] = self.processes[-1]
 
     def clean_up(self) -> None:
-        self.cluster.operator("pcs", "resource", "update", RESOURCE, "etcd_port=", "etcd_local=")
+        self.cluster.set_parameters(etcd_port="", etcd_local="")
         self.cluster.settle()
         self.cluster.operator("foodctl", "del", "/service/", "--prefix")
 

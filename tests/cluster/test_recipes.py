@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 from cluster import doctor, recipes
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
+from cluster.operations import CLONE, Cluster, assert_clean
 from cluster.pairs import wait_served
 from support.marks import only_long
 
@@ -21,7 +21,7 @@ def without_vip(settled: Cluster) -> Iterator[Cluster]:
     yield settled
     node = settled.on()[0]
     settled.lab.run(node, ["pcs", "resource", "delete", VIP_RESOURCE], check=False, timeout_s=90)
-    settled.operator("pcs", "resource", "update", RESOURCE, "client_addresses=")
+    settled.set_parameters(client_addresses="")
 
 
 @only_long

@@ -10,7 +10,7 @@ import pytest
 from cluster.operations import AGENT, CLONE, FOOD_LOG, RESOURCE, Cluster, assert_clean
 from cluster.pairs import times_logged, wait_served
 from lab import LabError
-from support.marks import only_long
+from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
 
@@ -20,11 +20,11 @@ STOOD_STILL_S = 3.0  # twice the default of the limits
 NEVER_MS = "600000"  # their greatest value
 
 
-@pytest.mark.parametrize("to_a_named_node", [False, pytest.param(True, marks=only_long)], ids=["away", "to a node"])
+@pytest.mark.parametrize("to_a_named_node", [False, pytest.param(True, marks=only_release)], ids=["away", "to a node"])
 def test_pcs_moves_the_role(settled: Cluster, to_a_named_node: bool) -> None:
     """`pcs resource move` waits, removes its constraint, and fails if the role then moves again."""
     old, target = settled.primary(), settled.backups()[-1:] * to_a_named_node
-    with settled.load() as load:
+    with settled.load(rate=10) as load:
         settled.operator("pcs", "resource", "move", CLONE, *target, "--promoted", node=old)  # LabError if it fails
         new = settled.primary()
         assert new != old and target in ([], [new])
@@ -107,10 +107,10 @@ def same_lives(cluster: Cluster) -> tuple[str, int, list[int]]:
 
 
 def reload(cluster: Cluster, **parameters: str) -> None:
-    """Run `pcs resource update`, and wait until every guardian has the new values. "" unsets a parameter."""
+    """Change the parameters, and wait until every guardian has the new values. "" unsets a parameter."""
     logs = {node: cluster.lab.path(node, FOOD_LOG) for node in cluster.lab.nodes}
     ends = {node: path.stat().st_size for node, path in logs.items()}
-    cluster.operator("pcs", "resource", "update", RESOURCE, *(f"{name}={value}" for name, value in parameters.items()))
+    cluster.set_parameters(**parameters)
 
     def reloaded() -> bool:
         return all("parameters reloaded: " in logs[node].read_bytes()[end:].decode() for node, end in ends.items())
@@ -130,8 +130,8 @@ def monitor_if_degraded(cluster: Cluster, node: str) -> int:
 def test_reloadable_parameters_take_effect_without_a_restart(settled: Cluster, request: pytest.FixtureRequest) -> None:
     """Each reloadable parameter takes effect, and loses it again, without a change of role, epoch or process."""
     before, backup, primary = same_lives(settled), settled.backups()[0], settled.primary()
-    unset = "watchdog_ms=", "degraded=", "log_level=", "isolation_ms="
-    request.addfinalizer(lambda: settled.operator("pcs", "resource", "update", RESOURCE, *unset))  # after a failure
+    unset = dict.fromkeys(("watchdog_ms", "degraded", "log_level", "isolation_ms"), "")
+    request.addfinalizer(lambda: settled.set_parameters(**unset))  # after a failure
     notify = {"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_RESKEY_CRM_meta_notify_type": "post"}
     notify |= {"OCF_RESKEY_CRM_meta_notify_operation": "start", "OCF_RESKEY_CRM_meta_notify_start_uname": "nowhere"}
 

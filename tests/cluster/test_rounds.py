@@ -21,7 +21,7 @@ from support.marks import only_long
 
 pytestmark = [pytest.mark.cluster, only_long]
 
-ROUNDS = int(os.environ.get("FOOD_ROUNDS") or size(0, 3, 20))  # three give each victim a turn
+ROUNDS = int(os.environ.get("FOOD_ROUNDS") or size(0, 1, 20))  # one has every victim, and three every combination
 MOVES = int(os.environ.get("FOOD_ROUNDS") or size(0, 1, 20))
 NAME, PORT = "rounds", 9200
 ROUND_LIMIT_S = 120

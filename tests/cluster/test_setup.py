@@ -69,9 +69,7 @@ def kill_setup(cluster, at, *words, node="n1"):
 
 def test_an_existing_clone_is_completed_without_a_restart(settled):
     def wait_reported(value):
-        settled.wait(
-            lambda: all(settled.status(node).get("failover_s") == value for node in settled.hosts), "the reload"
-        )
+        settled.wait(lambda: all(status.get("failover_s") == value for status in settled.statuses()), "the reload")
 
     before = recipes.undisturbed(settled)
     assert "many" in setup(settled, "port=many", code=USAGE)["error"]

@@ -22,6 +22,7 @@ schema.assertValid(etree.fromstring(sys.stdin.buffer.read()))
 DTD_COMPLAINT = "does not conform to ra-api-1.dtd"
 
 
+@only_long
 def test_pcs_describes_the_agent(cluster: Cluster) -> None:
     text = cluster.operator("pcs", "resource", "describe", "ocf:food:food")
     for word in ("port", "watchdog_ms", "interval=10s", "role=Promoted", "role=Unpromoted"):

@@ -447,14 +447,8 @@ def test_the_primary_wins_the_fence_race(loaded: tuple[Cluster, Load]) -> None:
 # --- Both die, or the one that was alone ---
 
 
-@only_long
-@pytest.mark.parametrize(
-    "kind",
-    [
-        "fence_race",
-        *(pytest.param(kind, marks=only_release) for kind in ("stale_first", "shut_down", "dies_at_return")),
-    ],
-)
+@only_release
+@pytest.mark.parametrize("kind", ["fence_race", "stale_first", "shut_down", "dies_at_return"])
 def test_repeated_two_node_faults_lose_nothing(settled_pair: Cluster, kind: str) -> None:
     """Afterwards both nodes are in sync by themselves. Long: tests/cluster/soak --nodes 2 --only KIND --rounds N"""
     report = Soak(settled_pair, SEED, [kind]).run(rounds=ROUNDS)
