@@ -17,6 +17,8 @@ from support.paths import ROOT
 PLAYBOOKS = ROOT / "deploy/ansible"
 OLDEST = ("ansible-core==2.14.*",)  # RHEL 9 and Debian 12
 NEWEST = ("ansible-core==2.19.*", "ansible-lint==26.11.0")  # pinned like ruff: other versions find other faults
+NODE_PYTHON = ROOT / "tests/cluster/ansible_python.py"
+CONFIGURATION = "[defaults]\ninternal_poll_interval = 0.02\n"  # the default of 1 ms keeps Ansible busy while it waits
 PLAYBOOK_S = 1200.0
 SUDO_PATH = "/sbin:/bin:/usr/sbin:/usr/bin"  # RHEL's, without food's commands
 
@@ -46,6 +48,7 @@ class Ansible:
         # The inventory's names differ from Pacemaker's, as they often do.
         hosts = "".join(f"{node}.example ansible_host={node}\n" for node in lab.nodes)
         layout.write(directory / "inventory", f"[food]\n{hosts}")
+        layout.write(directory / "ansible.cfg", CONFIGURATION)
 
     def play(self, playbook: str, *options: str, unreachable: str = "", **variables: object) -> Run:
         """Run a playbook. `unreachable` is a shell condition on `$host` and the command `$2` under which ssh fails."""
@@ -53,13 +56,14 @@ class Ansible:
         environment = {
             **ENVIRONMENT,
             "HOME": str(self._directory),
+            "ANSIBLE_CONFIG": str(self._directory / "ansible.cfg"),
             "ANSIBLE_SSH_EXECUTABLE": str(self._directory / "ssh"),
             "ANSIBLE_SSH_ARGS": "-C",
             "ANSIBLE_SSH_TRANSFER_METHOD": "piped",
             "ANSIBLE_PIPELINING": "true",
             "ANSIBLE_REMOTE_USER": "root",
             "ANSIBLE_REMOTE_TMP": "/run/ansible",
-            "ANSIBLE_PYTHON_INTERPRETER": wheel.SYSTEM_PYTHON,
+            "ANSIBLE_PYTHON_INTERPRETER": str(NODE_PYTHON),
         }
         argv = [self._programs / "ansible-playbook", "-i", "inventory", PLAYBOOKS / playbook, *options]
         done = subprocess.run(
