@@ -16,7 +16,7 @@ from cluster.upgrading import INSTALL_S, install, versions
 from lab import Lab, layout
 from lab.cluster import ENVIRONMENT
 from lab.initial_files import FENCE_DEVICE
-from support import file_cluster, wheel
+from support import file_cluster, long, wheel
 from support.bundle import SYSTEM_VERSION, build
 from support.marks import only_long, only_release
 from support.older_versions import checkout
@@ -159,14 +159,16 @@ def test_two_nodes_are_installed_and_upgraded(tmp_path, bundle, next_bundle):
         assert ansible.play("install.yml", **variables).succeeded
         doctor.assert_silent(cluster)
         assert consensus_ms(cluster) == {600}
-        assert_changes_nothing(cluster, ansible, "install.yml", **variables)
 
-        # An incomplete short setting is kept unless the operator asks, and then it is completed.
+        # An existing clone and an incomplete short setting are changed only on request.
+        variables["food_parameters"] = {"quota_mib": 64}
+        assert "quota_mib=64" in assert_changes_nothing(cluster, ansible, "install.yml", **variables).output
         run_consensus_recipe(cluster, "unset")
         write_short_consensus(cluster)
-        assert_changes_nothing(cluster, ansible, "install.yml", food_bundle=bundle)
-        run = ansible.play("install.yml", **variables)
-        assert run.succeeded and run.changed == {*lab.nodes}
+        if long.RELEASE:  # test_three_nodes_are_installed also shows that the timeout is left alone by default
+            assert_changes_nothing(cluster, ansible, "install.yml", food_bundle=bundle)
+        run = ansible.play("install.yml", food_apply=True, **variables)
+        assert run.succeeded and run.changed == {*lab.nodes} and (RESOURCE, "quota_mib", "64") in settings(cluster)
         run_consensus_recipe(cluster, "verify")
 
         assert_recipes_add_nothing(cluster, "two-nodes.pcs.sh", "transition-delay.sh")
@@ -203,11 +205,11 @@ def test_three_nodes_are_installed(tmp_path, bundle):
         given = {(RESOURCE, name, str(value).lower()) for name, value in parameters.items()}
         assert before | given <= settings(cluster)
 
-        # An existing clone is changed only on request.
-        parameters["quota_mib"] = 64
-        assert "quota_mib=64" in assert_changes_nothing(cluster, ansible, "install.yml", **variables).output
-        run = ansible.play("install.yml", food_apply=True, **variables)
-        assert run.succeeded and run.changed and (RESOURCE, "quota_mib", "64") in settings(cluster)
+        if long.RELEASE:  # test_two_nodes_are_installed_and_upgraded does this with the oldest Ansible
+            parameters["quota_mib"] = 64
+            assert "quota_mib=64" in assert_changes_nothing(cluster, ansible, "install.yml", **variables).output
+            run = ansible.play("install.yml", food_apply=True, **variables)
+            assert run.succeeded and run.changed and (RESOURCE, "quota_mib", "64") in settings(cluster)
 
 
 @only_release
