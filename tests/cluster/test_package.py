@@ -11,9 +11,16 @@ import pytest
 from cluster.operations import Cluster, assert_clean
 from cluster.page_reader import Reader
 from cluster.pairs import wait_served
-from cluster.upgrading import install, restart, restart_by_standby, upgrade_command, versions
+from cluster.upgrading import (
+    build_package,
+    install,
+    restart,
+    restart_by_standby,
+    speed_up_apt,
+    upgrade_command,
+    versions,
+)
 from lab import Lab
-from support.built_package import build
 from support.marks import only_long
 from support.wheel import copy_source
 
@@ -27,6 +34,7 @@ def version_of(package: Path) -> str:
 def test_the_pages_lead_from_no_food_to_the_first_write_to_a_newer_package_and_back(tmp_path: Path) -> None:
     checkout = copy_source(tmp_path / "food")
     with Lab("package-tests", 3) as lab:
+        speed_up_apt(lab)
         cluster = Cluster(lab)
         cluster.directory, reader = tmp_path, Reader(cluster, checkout)
         reader.follow("deploy/handbook/guides/install.md", "Install the Debian package")
@@ -34,7 +42,8 @@ def test_the_pages_lead_from_no_food_to_the_first_write_to_a_newer_package_and_b
         for heading in ("Check the cluster", "Write the first key"):
             reader.follow("deploy/handbook/guides/create-clone.md", heading)
 
-        (older,), newer = checkout.glob("*.deb"), build(tmp_path)  # the version contains the build time in seconds
+        (older,) = checkout.glob("*.deb")
+        newer = build_package(tmp_path)  # the version contains the build time in seconds
         node = cluster.backups()[0]
         with cluster.load(writers=2, readers=1) as load:
             install(cluster, node, "apt", "install", str(newer))

@@ -12,10 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from cluster.operations import Cluster, assert_clean
 from cluster.playbooks import NEWEST, Ansible
-from cluster.upgrading import daemons, install, restart, versions
+from cluster.upgrading import build_package, daemons, install, restart, speed_up_apt, versions
 from lab import Lab
 from support import bundle, wheel
-from support.built_package import build
 from support.gateways import ETCDCTL_ENVIRONMENT
 from support.marks import only_long, only_release
 from support.older_versions import checkout
@@ -34,7 +33,7 @@ EARLIEST = "6071b96"  # it has no `food install`, writes no snapshots, and keeps
 
 
 def by_package(tree, directory):
-    return ["apt", "install", str(build(directory, tree=tree))]
+    return ["apt", "install", str(build_package(directory, tree))]
 
 
 def by_pip(tree, directory):
@@ -129,7 +128,7 @@ class EtcdClients:
 def assert_problem_is_reported(cluster, node, released_tree):
     """Make the node report a failed backup, and then clear that. Both versions of foodctl must follow."""
     note, text = "/etc/food/food.backup-note", "scheduled backup failed: the share is gone"
-    released = ["env", f"PYTHONPATH={released_tree}", "python3", "-B", "-P", "-m", "food.foodctl"]
+    released = ["env", f"PYTHONPATH={released_tree}", "python3", "-P", "-m", "food.foodctl"]
 
     def wait_for_check(host, foodctl, exit_code):
         def matches():
@@ -162,6 +161,7 @@ def test_no_request_fails(readable_path, release, old_way, new_way):
     with Lab(f"upgrade-{release}", 3, token_ms=3000) as lab:
         cluster = Cluster(lab)
         cluster.directory, clients = directory, EtcdClients(cluster)
+        speed_up_apt(lab)
         command = old_way(checkout(release, directory / "old"), directory)
         for node in lab.nodes:
             install(cluster, node, *command)

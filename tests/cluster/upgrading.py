@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import re
+from pathlib import Path
+from unittest.mock import patch
 
 from cluster.operations import Cluster
+from lab import Lab
+from support import built_package
 from support.paths import ROOT
 
 INSTALL_S = 300.0
@@ -19,6 +24,18 @@ def upgrade_command(beginning: str, name: str = "", to: object = "") -> list[str
     found = re.search(f"^ *(?:n1# )?({re.escape(beginning)}.*)$", page, re.M)
     assert found, f"the handbook has no {beginning}"
     return found[1].replace(name, str(to)).split()
+
+
+def build_package(folder: Path, tree: Path = ROOT) -> Path:
+    """Build a Debian package without compression, which would take a quarter of the time."""
+    with patch.dict(os.environ, DPKG_DEB_COMPRESSOR_TYPE="none"):
+        return built_package.build(folder, tree=tree)
+
+
+def speed_up_apt(lab: Lab) -> None:
+    """Keep apt on the nodes from indexing all manual pages and the archive's packages at every installation."""
+    for node in lab.nodes:
+        lab.run(node, ["sh", "-ec", "ln -sf /bin/true /usr/bin/mandb; mount -n -t tmpfs lists /var/lib/apt/lists"])
 
 
 def install(cluster: Cluster, node: str, *argv: str) -> None:
