@@ -6,20 +6,26 @@ that needs one of them must fail for that reason alone.
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
-from collections.abc import Iterator
+import subprocess
+from collections.abc import Callable, Iterator
+from functools import partial
 from xml.etree import ElementTree
 
 import pytest
 from cluster.operations import Cluster, new_cluster
-from lab import layout
+from lab import layout, packages
 from lab.clone import COMMAND_S
 from support.marks import only_long
+from support.paths import ROOT
 from support.pcs_extraction import all_commands, sources
 from support.pcs_samples import CIB_FILE, COROSYNC_FILE, SAVED_CIB_FILE, Needs, Sample, to_sample
 
 pytestmark = [pytest.mark.cluster, only_long]
+
+Runner = Callable[[Sample], tuple[int, str]]  # returns a command's exit code and output
 
 EXPECTED_ERRORS = {
     # pcs learns the address of a new node when it authenticates with that node's pcsd.
@@ -90,26 +96,47 @@ def samples(*needs: Needs) -> dict[Sample, list[str]]:
     return chosen
 
 
-def run(cluster: Cluster, sample: Sample, cib: str = "") -> tuple[int, str]:
-    """Run a command on n1, and return its exit code and output."""
+@pytest.fixture
+def on_files(pair: Cluster, cib: str) -> Iterator[Runner]:
+    """Provide a runner that gives each command a new copy of the CIB or of corosync.conf."""
+    argv, pipe = [packages.PYTHON, "-I", str(ROOT / "tests/cluster/preloaded_pcs.py")], subprocess.PIPE
+    with pair.lab.popen("n1", argv, env={"TMPDIR": "/run"}, stdin=pipe, stdout=pipe, text=True) as pcs:
+
+        def run(sample: Sample) -> tuple[int, str]:
+            if sample.needs is Needs.COROSYNC_CONF:
+                pair.lab.run("n1", ["cp", layout.COROSYNC_CONF, COROSYNC_FILE])
+                options = "--corosync_conf", COROSYNC_FILE
+            else:
+                text = without_resource(cib, sample.words[2]) if sample.words[1:2] == ("create",) else cib
+                pair.lab.run("n1", ["tee", CIB_FILE], input=text)
+                options = "-f", CIB_FILE
+            print(json.dumps([*sample.words, *options]), file=pcs.stdin, flush=True)
+            code, output = json.loads(pcs.stdout.readline())
+            return code, output
+
+        yield run
+        pcs.kill()
+
+
+@pytest.fixture
+def on_cluster(pair: Cluster) -> Runner:
+    return partial(run_on_cluster, pair)
+
+
+def run_on_cluster(cluster: Cluster, sample: Sample) -> tuple[int, str]:
     script, stdin = str(sample), ""
-    if sample.needs in (Needs.CIB, Needs.SBD):
-        script = f"cat >{CIB_FILE} && {script} -f {CIB_FILE}"
-        stdin = without_resource(cib, sample.words[2]) if sample.words[1:2] == ("create",) else cib
-    elif sample.needs is Needs.COROSYNC_CONF:
-        script = f"cp {layout.COROSYNC_CONF} {COROSYNC_FILE} && {script} --corosync_conf {COROSYNC_FILE}"
-    elif sample.needs in (Needs.LOST_PEER, Needs.DISPOSABLE_NODE):  # pcs asks for a confirmation only on a terminal
+    if sample.needs in (Needs.LOST_PEER, Needs.DISPOSABLE_NODE):  # pcs asks for a confirmation only on a terminal
         script, stdin = shlex.join(["script", "--quiet", "--return", "--command", script, "/dev/null"]), "yes\n"
     elif sample.words[:2] == ("host", "auth"):
         stdin = "hacluster\nsample\n"
     done = cluster.lab.run("n1", ["sh", "-c", script], check=False, timeout_s=COMMAND_S, input=stdin)
-    print(f"n1# {sample}: exit code {done.returncode}\n{done.stderr}", end="")
     return done.returncode, done.stdout + done.stderr
 
 
-def check(cluster: Cluster, sample: Sample, files: list[str], cib: str = "") -> list[str]:
+def check(run: Runner, sample: Sample, files: list[str]) -> list[str]:
     """Run a command, and return a report if it does not end as expected or draws a deprecation warning."""
-    code, output = run(cluster, sample, cib)
+    code, output = run(sample)
+    print(f"n1# {sample}: exit code {code}")
     if sample.needs in EXPECTED_ERRORS:
         errors = [line for line in output.splitlines() if "Error: " in line and line != SUMMARY_ERROR]
         is_expected = (
@@ -122,15 +149,16 @@ def check(cluster: Cluster, sample: Sample, files: list[str], cib: str = "") -> 
     return [f"{sample} ({', '.join(sorted(set(files)))}): exit code {code}\n{output}"]
 
 
-def test_commands_on_files(pair: Cluster, cib: str) -> None:
+def test_commands_on_files(on_files: Runner) -> None:
     chosen = samples(Needs.CIB, Needs.COROSYNC_CONF, Needs.SBD)
-    reports = [report for sample, files in chosen.items() for report in check(pair, sample, files, cib)]
+    reports = [report for sample, files in chosen.items() for report in check(on_files, sample, files)]
     assert not reports, "\n".join(reports)
 
 
-def test_errors_and_deprecation_warnings_are_reported(pair: Cluster, cib: str) -> None:
+def test_errors_and_deprecation_warnings_are_reported(pair: Cluster, on_files: Runner, on_cluster: Runner) -> None:
     def reported(needs: Needs, command: str) -> str:
-        return "".join(check(pair, Sample(needs, tuple(command.split())), [], cib))
+        run = on_files if needs is Needs.CIB else on_cluster
+        return "".join(check(run, Sample(needs, tuple(command.split())), []))
 
     assert "exit code 1" in reported(Needs.CIB, "resource update food no_such_parameter=1")
     assert "exit code 1" in reported(Needs.PCSD, "cluster node add n4 --promoted")
@@ -150,18 +178,18 @@ def test_location_rules_given_as_xml_are_valid(pair: Cluster, cib: str) -> None:
         assert "<expression " in pair.lab.run("n1", ["sh", "-ec", script], input=cib).stdout
 
 
-def test_commands_that_need_services_accept_their_arguments(pair: Cluster) -> None:
+def test_commands_that_need_services_accept_their_arguments(on_cluster: Runner) -> None:
     chosen = samples(Needs.PCSD, Needs.SYSTEMD)
-    reports = [report for sample, files in chosen.items() for report in check(pair, sample, files)]
+    reports = [report for sample, files in chosen.items() for report in check(on_cluster, sample, files)]
     assert not reports, "\n".join(reports)
 
 
-def test_commands_on_a_running_cluster(pair: Cluster) -> None:
+def test_commands_on_a_running_cluster(pair: Cluster, on_cluster: Runner) -> None:
     reports = []
     for sample, files in samples(Needs.CLUSTER, Needs.SETTLED_CLUSTER).items():
-        reports += check(pair, sample, files)
+        reports += check(on_cluster, sample, files)
         if sample.words[:2] == ("node", "standby"):
-            pair.operator("pcs", "node", "unstandby", "--all")
+            pair.standby("n2", on=False)
         elif sample.words[:2] == ("resource", "debug-stop"):
             pair.operator("crm_resource", "--refresh", "--resource", "food")  # sooner than the next monitor
         if sample.needs is Needs.SETTLED_CLUSTER:
@@ -169,14 +197,14 @@ def test_commands_on_a_running_cluster(pair: Cluster) -> None:
     assert not reports, "\n".join(reports)
 
 
-def test_commands_on_a_node_that_boots_alone(pair: Cluster) -> None:
+def test_commands_on_a_node_that_boots_alone(pair: Cluster, on_cluster: Runner) -> None:
     """This test comes last, because it destroys the cluster."""
     lab, reports = pair.lab, []
     for sample, files in samples(Needs.LOST_PEER).items():
         lab.kill(*pair.on())
         lab.start("n1")
         pair.wait(pair.idle, "n1 to become the DC without quorum")
-        reports += check(pair, sample, files)
+        reports += check(on_cluster, sample, files)
     for sample, files in samples(Needs.DISPOSABLE_NODE).items():
-        reports += check(pair, sample, files)
+        reports += check(on_cluster, sample, files)
     assert not reports, "\n".join(reports)
