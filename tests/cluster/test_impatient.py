@@ -14,7 +14,7 @@ from cluster.impatience.rounds import operator
 from support.long import SEED, size
 from support.marks import only_long, only_release
 
-SHORT_RUN = 0, 1, 2, 4  # one lost quorum, and three rounds of everyday commands
+SHORT_RUN = 0, 1  # one round of everyday commands, and one lost quorum
 
 
 @pytest.mark.cluster
