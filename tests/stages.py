@@ -72,8 +72,8 @@ LANES = {
     "long": [
         [THREE_NODES, OWN_CLUSTERS, PROCESSES],
         [TWO_NODES, OWN_CLUSTERS, PROCESSES],
-        [INSTALL, PROCESSES],
-        [STYLE, CORE, UNIT, SIMULATOR, PROCESSES],
+        [INSTALL, PROCESSES, OWN_CLUSTERS],
+        [STYLE, CORE, UNIT, SIMULATOR, PROCESSES, OWN_CLUSTERS],  # two clusters alone keep only one core busy
     ],
     "kubernetes": [[KUBERNETES]],
     "machines": [[MACHINES]],
