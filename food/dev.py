@@ -23,9 +23,9 @@ import zmq
 from food.client.endpoints import dev_run_dir
 from food.guardian.parameters import BY_NAME, InvalidParameter, Value
 from food.guardian.startup.validation import gateway_options
-from food.shared.codec import pack, unpack
-from food.shared.encryption_keys import derive
-from food.shared.guardian_packets import Hello, ToDaemon, ToGuardian
+from food.shared.security.encryption_keys import derive
+from food.shared.wire.codec import pack, unpack
+from food.shared.wire.guardian_packets import Hello, ToDaemon, ToGuardian
 
 NAME, ADDRESS = "dev", "127.0.0.1"
 PYTHON = (sys.executable, "-P")  # -P: a secrets.py in the current directory must not replace Python's own

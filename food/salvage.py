@@ -17,7 +17,7 @@ from food.client.errors import FoodError
 from food.client.keys import ChunkedExport
 from food.client.text import display_text
 from food.client.users import parse_users
-from food.core.replica_state import LogTooNew
+from food.core.raft.replica_state import LogTooNew
 from food.core.state.growth import KEY_BYTES
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.salvage import DiskRows, Salvage, ScratchFailed

@@ -9,7 +9,7 @@ from prometheus_client.core import Metric
 from food.client.status import Promotion
 from food.conditions.catalog import Code
 from food.gateway.services.metrics import Metrics
-from food.shared.status import MemberStatus, NodeStatus, Trouble
+from food.shared.wire.status import MemberStatus, NodeStatus, Trouble
 from generators import markdown
 
 INTRODUCTION = """\

@@ -27,7 +27,7 @@ from food.client.connection import Connection
 from food.client.errors import FoodError, OutcomeUnknown, Unavailable
 from food.client.retry import REQUESTER_SHIFT, Outcome, Request, Requester, is_reply, parse_reply
 from food.client.status import Status
-from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, pack_batch
+from food.shared.wire.codec import BATCH_BYTES, BATCH_PARTS_MAX, pack_batch
 
 SIGNALS_MAX = 16  # epoll events per call; the event loop reports the rest in its next iteration
 POLL_S = POLL_MS / 1000

@@ -15,7 +15,7 @@ from food.client.retry import Request
 from food.client.status import Promotion, Status, parse_history
 from food.client.users import NO_USERS, ROOT, SHARED, Users, parse_users
 from food.conditions.refusals import Reason
-from food.shared.restore_leases import RESTORE_GRANT_LEASE
+from food.shared.wire.restore_leases import RESTORE_GRANT_LEASE
 
 HISTORY_S = 1.0  # timeout for each member's reply to `history`
 

@@ -12,7 +12,7 @@ from dataclasses import replace
 from food.conditions.catalog import Code
 from food.conditions.entry import Kind
 from food.conditions.refusals import Reason
-from food.shared.status import MemberStatus, NodeStatus
+from food.shared.wire.status import MemberStatus, NodeStatus
 
 _STATES = {"primary": Code.PRIMARY, "in sync": Code.IN_SYNC, "catching up": Code.CATCHING_UP}
 _SECRET_CHANGED = "has changed: a node that starts now could not talk to the others"

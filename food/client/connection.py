@@ -14,9 +14,9 @@ import zmq
 from food.client.discovery import zmq_address
 from food.client.keyring import Keyring
 from food.client.retry import REPLY_BYTES_MAX
-from food.shared import credentials
-from food.shared.addresses import is_numeric_address
-from food.shared.curve import (
+from food.shared.net.addresses import is_numeric_address
+from food.shared.net.keepalive import enable_keepalive
+from food.shared.security.curve import (
     CRYPTOGRAPHIC,
     FAILED,
     FAILED_AUTH,
@@ -25,8 +25,8 @@ from food.shared.curve import (
     SocketMonitor,
     encrypt_connection,
 )
-from food.shared.encryption_keys import ClientKeys
-from food.shared.keepalive import enable_keepalive
+from food.shared.security.encryption_keys import ClientKeys
+from food.shared.wire import credentials
 
 HANDSHAKE_MS, DEAD_MS = 8_000, 5_000  # the same as the servers' (food/daemon/net/transport.py)
 KEY_HINT = "create a key file with `foodctl client-key` on a node, and pass it with --key-file or FOOD_KEY_FILE"

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 from food.client.defaults import Defaults
 from food.client.failover_hint import NO_NODE_ANSWERS, PRIMARY_AND_ALL_SILENT, failover_hint
 from food.client.status import NodeStatus, parse
-from food.shared.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address
-from food.shared.codec import pack
+from food.shared.net.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address
+from food.shared.wire.codec import pack
 
 PROBE_EVERY_S = 0.1  # probe interval while a request waits for a primary
 ANNOUNCEMENT_TTL_S = 1.0  # how long a node's announcement that it is primary stays valid

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from food.client.compat import refusal_detail, refusal_reason
-from food.shared.codec import short_repr
+from food.shared.wire.codec import short_repr
 
 
 class FoodError(Exception):

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 
 from food.client.text import printable
 from food.conditions.catalog import Code
-from food.shared.roles import Role
-from food.shared.status import NodeStatus
+from food.shared.wire.roles import Role
+from food.shared.wire.status import NodeStatus
 
 NAME_CHARS_MAX = 60
 WAIT_LONGER = "raise the timeout (timeout_s or foodctl --timeout; the cluster's parameter failover_s sets the default)"

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from zmq.utils import z85
 
-from food.shared.curve import public_key_of
-from food.shared.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable
-from food.shared.text_file import UnreadableFile, decode_text, read_bytes
+from food.shared.files.text_file import UnreadableFile, decode_text, read_bytes
+from food.shared.security.curve import public_key_of
+from food.shared.security.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable
 
 FILE_BYTES_MAX = 64 * 1024
 KEY_FILE_HINT = "create one with `foodctl client-key` on a node"

@@ -16,9 +16,9 @@ from food.client.discovery import zmq_address
 from food.client.endpoints import is_listening
 from food.client.errors import Unavailable
 from food.client.key_file import read_key_file
-from food.shared.codec import InvalidFrame, pack, unpack
-from food.shared.credentials import PROOF_BYTES
-from food.shared.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable
+from food.shared.security.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable
+from food.shared.wire.codec import InvalidFrame, pack, unpack
+from food.shared.wire.credentials import PROOF_BYTES
 
 LOCAL_WAIT_MS, LOCAL_WAIT_MS_MAX = 500, 4_000  # timeout for the local daemon's reply; doubles after each failure
 RENEW_EVERY_S = 1.0

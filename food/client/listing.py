@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from food.client.conditions import Condition, Text, to_bytes
 from food.client.errors import BadRequest, ProtocolError
 from food.client.retry import KEY_BYTES_MAX, check_key
-from food.shared.codec import short_repr
+from food.shared.wire.codec import short_repr
 
 PAGE_KEYS = 1_000  # the servers allow 10,000, but the primary serves nobody else while it builds a page
 LEGACY_LIST_KEYS, LEGACY_LIST_BYTES = 10_000, 1024 * 1024  # legacy nodes silently truncate a list at these limits

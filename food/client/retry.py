@@ -38,8 +38,8 @@ from food.client.errors import (
 )
 from food.client.text import display_text, printable
 from food.conditions.refusals import Reason
-from food.shared.codec import FRAME_BYTES_MAX, InvalidFrame, pack, short_repr, unpack
-from food.shared.unpack import new
+from food.shared.wire.codec import FRAME_BYTES_MAX, InvalidFrame, pack, short_repr, unpack
+from food.shared.wire.unpack import new
 
 BYTES = (bytes, bytearray, memoryview)  # what msgpack packs as bytes
 KEY_BYTES_MAX = 1024
@@ -90,7 +90,7 @@ class Request(NamedTuple):
     op: str
     args: tuple[Any, ...]
     endpoint: str | None = None  # if set, send only to this node, whether or not it is primary
-    credential: bytes | None = None  # the user on whose behalf a gateway sends it: food/shared/credentials.py
+    credential: bytes | None = None  # the user on whose behalf a gateway sends it: food/shared/wire/credentials.py
     until_known: bool = False  # for a write: ignore the timeout once it may have been executed
     small: bool = False  # validated by the gateway; request and reply both fit into PACKET_BYTES_MAX
 

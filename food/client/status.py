@@ -1,6 +1,6 @@
 """Parse the nodes' status documents and promotion history, and combine the statuses of several nodes.
 
-food/shared/status.py defines the status document.
+food/shared/wire/status.py defines the status document.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 
 from food.client.compat import add_status_codes
 from food.conditions.catalog import Condition
-from food.shared.schema import from_wire
-from food.shared.status import AT_MS_MAX, Importing, MemberStatus, NodeStatus, Trouble, Usage
+from food.shared.wire.schema import from_wire
+from food.shared.wire.status import AT_MS_MAX, Importing, MemberStatus, NodeStatus, Trouble, Usage
 
 __all__ = [
     "Importing",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from food.shared.codec import short_repr
+from food.shared.wire.codec import short_repr
 
 TEXT_CHARS_MAX = 500
 

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Protocol
 
-from food.core.messages import Fetch, Message
-from food.core.ready import Save, Severity
+from food.core.raft.messages import Fetch, Message
+from food.core.raft.ready import Save, Severity
 from food.core.replica import Replica
 from food.core.state.machine import Result, State
 

@@ -33,7 +33,7 @@ class MemoryBudget(NamedTuple):
     """The memory limits of one daemon, all in bytes."""
 
     memory: int  # what the daemon's process may take
-    default_quota: int  # what this node's memory allows. food/core/quota.py finds the cluster's
+    default_quota: int  # what this node's memory allows. food/core/requests/quota.py finds the cluster's
     configured_quota: int | None
     history: int
     kept_log: int  # applied entries

@@ -31,16 +31,15 @@ from typing import Any
 
 from food.conditions.catalog import Code, Condition
 from food.conditions.refusals import Reason
-from food.core import quorum
-from food.core.backup import Backup
-from food.core.candidate import Candidate
-from food.core.commit_stall import CommitStall
-from food.core.divergence import START_MS, Divergence
-from food.core.donor import Donor
+from food.core.catch_up.donor import Donor
 from food.core.environment import Environment
-from food.core.former_primary import LONG_MS, FormerPrimary
-from food.core.membership import RESPONSIVE_MS, MembershipChange, next_membership, set_bootstrap_nodes
-from food.core.messages import (
+from food.core.failover.commit_stall import CommitStall
+from food.core.failover.former_primary import LONG_MS, FormerPrimary
+from food.core.failover.promotion_score import SCORE_PRIMARY, DesiredScore, Hysteresis, ScoreInputs, promotion_score
+from food.core.raft import quorum
+from food.core.raft.divergence import START_MS, Divergence
+from food.core.raft.membership import RESPONSIVE_MS, MembershipChange, next_membership, set_bootstrap_nodes
+from food.core.raft.messages import (
     START,
     Ack,
     Append,
@@ -62,19 +61,20 @@ from food.core.messages import (
     Sealed,
     SupportedVersion,
 )
-from food.core.pair import Pair
-from food.core.peers import Peer, Peers
-from food.core.primary import Primary
-from food.core.promotion_score import SCORE_PRIMARY, DesiredScore, Hysteresis, ScoreInputs, promotion_score
-from food.core.promotions import pack_promotion
-from food.core.quota import Quota
-from food.core.ready import Ready
-from food.core.replica_state import ReplicaState
+from food.core.raft.peers import Peer, Peers
+from food.core.raft.promotions import pack_promotion
+from food.core.raft.ready import Ready
+from food.core.raft.replica_state import ReplicaState
+from food.core.requests.quota import Quota
+from food.core.requests.watches import NOT_FOLLOWING, Watches
+from food.core.roles.backup import Backup
+from food.core.roles.candidate import Candidate
+from food.core.roles.primary import Primary
 from food.core.state.callers import ROOT
 from food.core.state.commands import ON_DEMAND_RELEASES, ON_DEMAND_VERSION, NeedsVersion
 from food.core.state.machine import Result
-from food.core.watches import NOT_FOLLOWING, Watches
-from food.shared.roles import Role
+from food.core.two_nodes.pair import Pair
+from food.shared.wire.roles import Role
 
 IN_SYNC_MS = 1_000  # a backup is in sync if it had all that the primary had this recently
 REELECTION_TIMEOUT_MS = 2_000  # for an election that a primary starts by itself

@@ -24,16 +24,16 @@ try:
     import msgpack
     import zmq
 
-    from food.core.pair import DeclaredDead
+    from food.core.raft.replica_state import LogTooNew
     from food.core.replica import StoreUnusable
-    from food.core.replica_state import LogTooNew
+    from food.core.two_nodes.pair import DeclaredDead
     from food.daemon import hugepages
     from food.daemon.daemon import Daemon
     from food.daemon.guardian_pipe import GuardianExited, GuardianPipe
     from food.daemon.net.transport import CannotListen
     from food.daemon.storage.errors import NO_MEMORY, StoreBroken, StoreCorrupt
     from food.daemon.storage.low_memory_start import start_marker
-    from food.shared.blake2b_check import blake2b_error
+    from food.shared.host.blake2b_check import blake2b_error
 except ImportError as error:
     print(f"ImportError: {error}", file=sys.stderr)  # the guardian reports this line as the exit reason
     sys.exit(EXIT_INSTALLED)

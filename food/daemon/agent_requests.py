@@ -15,14 +15,14 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from food.conditions.catalog import Code
-from food.core.promotion_score import SCORE_IN_SYNC
+from food.core.failover.promotion_score import SCORE_IN_SYNC
 from food.core.replica import Replica
 from food.daemon.food_state import summary
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.handover import Handover
-from food.shared.codec import REQUEST_ITEMS_MAX, InvalidFrame, pack, short_repr, unpack
-from food.shared.roles import Role
+from food.shared.wire.codec import REQUEST_ITEMS_MAX, InvalidFrame, pack, short_repr, unpack
+from food.shared.wire.roles import Role
 
 OCF_SUCCESS, OCF_ERR_GENERIC, OCF_ERR_ARGS = 0, 1, 2
 OCF_NOT_RUNNING, OCF_RUNNING_PROMOTED, OCF_FAILED_PROMOTED = 7, 8, 9

@@ -12,10 +12,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from food.conditions.catalog import Code, Condition
-from food.core.membership import RESPONSIVE_MS
+from food.core.raft.membership import RESPONSIVE_MS
 from food.core.replica import Replica
-from food.shared.deliberate_bans import is_deliberate_ban
-from food.shared.roles import Role
+from food.shared.cluster.deliberate_bans import is_deliberate_ban
+from food.shared.wire.roles import Role
 
 IDLE_INTERVAL_MS = 10_000  # measured from the end of a poll, so that a slow crm_mon does not run continuously
 # The interval while there is no primary. The first poll is delayed by it too, so a normal failover causes none. It also

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
 from food.conditions.refusals import Reason
-from food.shared.guardian_packets import Hello, ToDaemon
+from food.shared.wire.guardian_packets import Hello, ToDaemon
 
 _DENIAL_REMEDIES = ": foodctl role grant allows it", ": foodctl client-key --user makes another one"
 

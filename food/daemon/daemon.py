@@ -20,11 +20,11 @@ from food.conditions.catalog import Code
 from food.core import iteration
 from food.core.environment import Environment
 from food.core.memory_budget import LOW_MEMORY_BYTES, MemoryBudget
-from food.core.messages import Ack, Goodbye, Message
-from food.core.quota import format_mib
-from food.core.ready import Save, Severity
+from food.core.raft.messages import Ack, Goodbye, Message
+from food.core.raft.ready import Save, Severity
+from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
-from food.core.replica_state import ReplicaState
+from food.core.requests.quota import format_mib
 from food.core.state import growth
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result, State
@@ -45,12 +45,12 @@ from food.daemon.status import keys_text
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import Store, quarantine
 from food.daemon.ticks import LIMIT_MS_MIN, TickScheduler
-from food.shared import memory
-from food.shared.codec import InvalidFrame
-from food.shared.encryption_keys import DaemonKeys
-from food.shared.guardian_packets import Hello, Keys
+from food.shared.host import memory
 from food.shared.logger import Logger
 from food.shared.plurals import pluralize
+from food.shared.security.encryption_keys import DaemonKeys
+from food.shared.wire.codec import InvalidFrame
+from food.shared.wire.guardian_packets import Hello, Keys
 
 HEARTBEAT_EVERY = 16  # client requests or replies between watchdog heartbeats; each may take a millisecond
 REMIND_MS = 3_000  # how often to tell a snapshot's sender that it is still loading; well within its idle timeout

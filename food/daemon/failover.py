@@ -7,12 +7,12 @@ blocker. The core is only read. The texts contain no changing numbers, because t
 from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
-from food.core import quorum
-from food.core.membership import IN_SYNC_ENTRIES, join_command
-from food.core.messages import Member, MemberList
-from food.core.peers import Peer
-from food.core.primary import Primary
+from food.core.raft import quorum
+from food.core.raft.membership import IN_SYNC_ENTRIES, join_command
+from food.core.raft.messages import Member, MemberList
+from food.core.raft.peers import Peer
 from food.core.replica import Replica
+from food.core.roles.primary import Primary
 from food.daemon.food_state import write_stall_condition
 
 
@@ -69,7 +69,8 @@ class FailoverAssessment:
     def _rename_blocker(self, member: Member) -> Condition | None:
         """Return a failover blocker if this member of a two-node cluster has a renamed node, otherwise None.
 
-        In a two-node cluster, a member may take over only under the name that the membership lists (food/core/pair.py).
+        In a two-node cluster, a member may take over only under the name that the membership lists
+        (food/core/two_nodes/pair.py).
         """
         node = self.name(member)
         return Code.BLOCKED_RENAMED(node=node, former=member.node) if node != member.node else None

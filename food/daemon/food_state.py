@@ -11,9 +11,9 @@ from itertools import pairwise
 
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind, Severity
-from food.core.messages import Member
+from food.core.raft.messages import Member
 from food.core.replica import Replica
-from food.shared.restore_leases import RESTORE_LEASES
+from food.shared.wire.restore_leases import RESTORE_LEASES
 
 CONDITIONS_MAX, TEXT_CHARS_MAX = 16, 1_000  # limits on the conditions sent in every poll reply
 AFTER_COMMA = (Code.QUOTA_REACHED, Code.IMPORT_UNFINISHED, Code.NO_SPACE)  # short enough to continue a clause

@@ -1,7 +1,7 @@
 """Tracks whether this node ever had the store of a bootstrapped cluster, and builds the commands to restore it.
 
 The guardian persists this across restarts (food/guardian/startup/bootstrap_record.py). A quarantined store is also
-evidence, even without a guardian. The core then never bootstraps automatically (food/core/promotion_score.py).
+evidence, even without a guardian. The core then never bootstraps automatically (food/core/failover/promotion_score.py).
 """
 
 from __future__ import annotations

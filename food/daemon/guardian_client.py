@@ -1,8 +1,8 @@
 """The daemon's requests to the guardian, which reads and updates Pacemaker's state on its behalf.
 
 The daemon publishes its promotion score and node attributes when they change, and reports a failure if Pacemaker leaves
-the Promoted role on a deposed primary. A member of a two-node cluster also requests peer checks (food/core/pair.py),
-and a backup requests cluster status polls (cluster_status.py).
+the Promoted role on a deposed primary. A member of a two-node cluster also requests peer checks
+(food/core/two_nodes/pair.py), and a backup requests cluster status polls (cluster_status.py).
 """
 
 from __future__ import annotations
@@ -10,18 +10,18 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from food.conditions.catalog import Code, Condition
-from food.core import quorum
-from food.core.messages import MemberList
-from food.core.promotion_score import DesiredScore
-from food.core.proof import Moment, PeerCheck, ProcessId
+from food.core.failover.promotion_score import DesiredScore
+from food.core.raft import quorum
+from food.core.raft.messages import MemberList
 from food.core.replica import Replica
+from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId
 from food.daemon import food_state
 from food.daemon.cluster_status import ClusterStatus, ClusterStatusPoller
 from food.daemon.condition_log import ConditionLog
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.status import store_text
-from food.shared import guardian_packets
-from food.shared.roles import Role
+from food.shared.wire import guardian_packets
+from food.shared.wire.roles import Role
 
 ATTRIBUTE_QUIET_MS = 1_500  # debounce: an attribute change during a transition makes Pacemaker compute a new one
 ATTRIBUTE_LATE_MS = 10_000  # an attribute that keeps changing is written after this long anyway

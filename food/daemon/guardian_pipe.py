@@ -1,7 +1,7 @@
 """The daemon's end of the pipe to its guardian.
 
 The daemon sends heartbeats and requests, such as a new promotion score. The guardian executes and confirms each
-request. The packets are defined in food/shared/guardian_packets.py, where `order` is a request's number.
+request. The packets are defined in food/shared/wire/guardian_packets.py, where `order` is a request's number.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import json
 import socket
 from typing import Any, Unpack
 
-from food.shared.guardian_packets import GuardianRequest, Hello, ToDaemon, ToGuardian
+from food.shared.wire.guardian_packets import GuardianRequest, Hello, ToDaemon, ToGuardian
 
 PACKET_BYTES_MAX = 64 * 1024
 HEARTBEAT_MS = 50

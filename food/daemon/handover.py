@@ -1,13 +1,13 @@
 """Decides whether a primary should delay its demotion because its only successor is not ready.
 
 Pacemaker considers a node ready as soon as its start action returns. But in a two-node cluster, only a primary can let
-the peer rejoin, and the peer can continue alone only once it is paired (food/core/pair.py). If the primary stepped down
-earlier, no node could take over. The core is only read; the caller limits the wait.
+the peer rejoin, and the peer can continue alone only once it is paired (food/core/two_nodes/pair.py). If the primary
+stepped down earlier, no node could take over. The core is only read; the caller limits the wait.
 """
 
 from __future__ import annotations
 
-from food.core.membership import RESPONSIVE_MS
+from food.core.raft.membership import RESPONSIVE_MS
 from food.core.replica import Replica
 
 # A node that has just started replies within this time, because food/daemon/net/transport.py reconnects every 500 ms.

@@ -8,10 +8,10 @@ from __future__ import annotations
 import os
 import weakref
 
-from food.core.replica_state import ReplicaState
+from food.core.raft.replica_state import ReplicaState
 from food.core.state import growth
 from food.core.state.machine import State
-from food.shared import memory
+from food.shared.host import memory
 
 STEPS = 8  # the safety margin is divided into this many steps
 STEPS_MAX = 16 * STEPS  # with swap or cgroup's memory.high, the free memory can be negative

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from food.core import quorum
-from food.core.messages import Ack, Heartbeat, Member, Message
-from food.core.replica_state import ReplicaState
+from food.core.raft import quorum
+from food.core.raft.messages import Ack, Heartbeat, Member, Message
+from food.core.raft.replica_state import ReplicaState
 
 HELD_MS = 10
 

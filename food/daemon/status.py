@@ -1,4 +1,4 @@
-"""Builds the status document (food/shared/status.py) and the attributes food-store and food-keys.
+"""Builds the status document (food/shared/wire/status.py) and the attributes food-store and food-keys.
 
 It reads the core and changes nothing.
 """
@@ -9,12 +9,12 @@ from dataclasses import replace
 
 from food import __version__
 from food.conditions.catalog import Code, Condition
-from food.core.membership import join_command
-from food.core.messages import Member
-from food.core.peers import Peer
+from food.core.raft.membership import join_command
+from food.core.raft.messages import Member
+from food.core.raft.peers import Peer
+from food.core.raft.replica_state import ReplicaState
+from food.core.raft.snapshot import SnapshotProgress
 from food.core.replica import Replica
-from food.core.replica_state import ReplicaState
-from food.core.snapshot import SnapshotProgress
 from food.core.state import growth
 from food.core.state.imports import ABORTING
 from food.core.state.machine import State
@@ -27,10 +27,10 @@ from food.daemon.food_state import (
     write_stall_condition,
 )
 from food.daemon.net.transport import Transport
-from food.shared import memory
-from food.shared.encryption_keys import DaemonKeys
-from food.shared.roles import Role
-from food.shared.status import HashMismatch, Importing, MemberStatus, NodeStatus, PrimaryAddress, Trouble
+from food.shared.host import memory
+from food.shared.security.encryption_keys import DaemonKeys
+from food.shared.wire.roles import Role
+from food.shared.wire.status import HashMismatch, Importing, MemberStatus, NodeStatus, PrimaryAddress, Trouble
 
 ESTIMATE_AFTER_MS = 1_000  # a snapshot transfer must run this long before its remaining time is estimated
 

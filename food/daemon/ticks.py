@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from food.core.messages import Ack, Append, Digest, Heartbeat, Message, Poll, PollReply, SupportedVersion
-from food.core.peers import POLL_INTERVAL_MS
-from food.core.primary import HEARTBEAT_MS
+from food.core.raft.messages import Ack, Append, Digest, Heartbeat, Message, Poll, PollReply, SupportedVersion
+from food.core.raft.peers import POLL_INTERVAL_MS
 from food.core.replica import Replica
+from food.core.roles.primary import HEARTBEAT_MS
 
 TICK_MS = 20
 IDLE_TICK_MS = POLL_INTERVAL_MS

@@ -34,8 +34,8 @@ from food.foodctl.interface import (
 )
 from food.foodctl.members import WAIT_S
 from food.foodctl.wildcards import warn_about_wildcards
-from food.shared.text_file import format_size
-from food.shared.unpack import NUMBER_MAX
+from food.shared.files.text_file import format_size
+from food.shared.wire.unpack import NUMBER_MAX
 
 WAIT_S_MAX = 1_000_000  # largest accepted timeout
 FENCE_S_MAX = 600

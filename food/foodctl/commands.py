@@ -60,9 +60,9 @@ from food.foodctl.members import (
 from food.foodctl.messages import warn
 from food.foodctl.status_text import describe, describe_history, describe_members, sorted_members, table
 from food.foodctl.users import key_id
-from food.shared.curve import public_key_of
-from food.shared.encryption_keys import INSECURE, KEY_BYTES, ClientKeys
 from food.shared.plurals import pluralize
+from food.shared.security.curve import public_key_of
+from food.shared.security.encryption_keys import INSECURE, KEY_BYTES, ClientKeys
 
 if TYPE_CHECKING:
     from food.foodctl.doctor.diagnosis import Diagnosis

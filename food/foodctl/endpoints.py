@@ -17,11 +17,11 @@ from food.client.errors import Unavailable
 from food.client.key_file import format_key_file
 from food.foodctl.messages import warn
 from food.foodctl.parameters import in_effect, is_external, read_clones
-from food.shared.addresses import is_numeric_address
-from food.shared.curve import client_keys
-from food.shared.encryption_keys import INSECURE, derive, read_secret
-from food.shared.ip_version import preferred_address
-from food.shared.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
+from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
+from food.shared.net.addresses import is_numeric_address
+from food.shared.net.ip_version import preferred_address
+from food.shared.security.curve import client_keys
+from food.shared.security.encryption_keys import INSECURE, derive, read_secret
 
 COROSYNC_CONF = "/etc/corosync/corosync.conf"
 PACEMAKER_CIB = "/var/lib/pacemaker/cib/cib.xml"

@@ -21,7 +21,7 @@ from food.foodctl.status_text import (
     other_conditions,
     unfinished_import,
 )
-from food.shared.x509 import DAY_S, format_date
+from food.shared.security.x509 import DAY_S, format_date
 
 OK, WARNING, CRITICAL, UNKNOWN = range(4)  # the exit codes that Nagios and its successors expect
 LEVEL_NAMES = ("OK", "WARNING", "CRITICAL", "UNKNOWN")

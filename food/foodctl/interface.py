@@ -16,7 +16,7 @@ from food.client.errors import OutcomeUnknown, Unavailable
 from food.client.text import display_text, escape_line, printable
 from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.messages import warn
-from food.shared.codec import short_repr
+from food.shared.wire.codec import short_repr
 
 NOT_FOUND, USAGE, UNAVAILABLE, OUTCOME_UNKNOWN, COMPARE, REFUSED, INTERRUPTED = 1, 2, 3, 4, 5, 6, 130
 SWITCHOVER_S = 60.0

@@ -1,7 +1,7 @@
 """`foodctl member`: change the voting membership, one step at a time.
 
 Each step is derived from the primary's current status alone, so an interrupted command can simply be run again. The
-primary checks that a step is safe (food/core/membership.py); this module only chooses the next one.
+primary checks that a step is safe (food/core/raft/membership.py); this module only chooses the next one.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
 from food.conditions.catalog import Code
 from food.foodctl.interface import after_change
-from food.shared.addresses import is_numeric_address
+from food.shared.net.addresses import is_numeric_address
 
 WAIT_S = 300.0  # default time for a new store to catch up
 REMIND_FIRST_S, REMIND_S = 5.0, 30.0  # when a waiting command first prints its remaining time, and how often afterwards

@@ -10,7 +10,7 @@ import shlex
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Mapping
 
-from food.shared.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_bytes, read_text
+from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_bytes, read_text
 from food.shared.unit_options import read_options
 
 CIB_BYTES_MAX = 16 * 1024 * 1024

@@ -14,7 +14,7 @@ from food.client.status import MemberStatus, NodeStatus, Promotion, Status, Usag
 from food.client.text import printable
 from food.conditions.entry import Kind
 from food.foodctl.members import MembershipView, describe_fault_tolerance
-from food.shared.roles import Role
+from food.shared.wire.roles import Role
 
 NAME_CHARS_MAX = 60
 STATE_CHARS_MAX = 400  # a member's state may name a remedy, and what that can lose

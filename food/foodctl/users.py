@@ -23,8 +23,8 @@ from food.foodctl.interface import (
     standard_input,
 )
 from food.foodctl.messages import warn
-from food.shared import passwords
-from food.shared.text_file import UnreadableFile, decode_text, read_bytes
+from food.shared.files.text_file import UnreadableFile, decode_text, read_bytes
+from food.shared.security import passwords
 
 KEY_ID_BYTES = 6
 PASSWORD_FILE_BYTES_MAX = 4 * passwords.PASSWORD_BYTES_MAX + 16  # as UTF-32, with a line end

@@ -32,7 +32,7 @@ from food.gateway.services.maintenance import Maintenance
 from food.gateway.services.range_selection import LARGE_KEYS
 from food.gateway.services.snapshots import Snapshots
 from food.gateway.services.watch.service import Watches
-from food.shared import memory
+from food.shared.host import memory
 
 HAS_METRICS = find_spec("prometheus_client") is not None
 if HAS_METRICS:

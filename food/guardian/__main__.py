@@ -20,8 +20,8 @@ from food.guardian.startup.preflight import (
 )
 from food.guardian.startup.store_location import NotMounted
 from food.guardian.startup.validation import validate
-from food.shared.encryption_keys import KeyMissing, KeyUnusable
 from food.shared.logger import escape_control_chars
+from food.shared.security.encryption_keys import KeyMissing, KeyUnusable
 
 SWITCHES = {"foreground", "check", "clear", "version", "help"}
 

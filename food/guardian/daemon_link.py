@@ -1,6 +1,6 @@
 """The guardian's side of its protocol with the daemon.
 
-shared/guardian_packets.py defines the fields, and daemon_process.py holds the socket. In packets, "order" is a request,
+guardian_packets.py defines the fields, and daemon_process.py holds the socket. In packets, "order" is a request,
 "look" a peer check, "survey" a cluster status poll, "will" the exit attributes, and "complaints" health conditions.
 """
 
@@ -24,7 +24,7 @@ from food.shared.logger import escape_control_chars
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.guardian_packets import Addresses, Hello, Keys, Settings, ToDaemon, ToGuardian
+    from food.shared.wire.guardian_packets import Addresses, Hello, Keys, Settings, ToDaemon, ToGuardian
 
 TEXT_CHARS_MAX = 200  # length limit for a tool's error, which the daemon passes on to the other nodes
 

@@ -16,7 +16,7 @@ from food.guardian.processes import SIGNALS, Owner, environment, set_oom_score
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.guardian_packets import ToDaemon
+    from food.shared.wire.guardian_packets import ToDaemon
 
 PR_SET_PDEATHSIG = 1
 PACKET_BYTES_MAX = 64 * 1024

@@ -63,7 +63,7 @@ from food.guardian.startup.preflight import (
 from food.guardian.startup.start_check import StartCheck
 from food.guardian.startup.store_location import location_file, record_location
 from food.guardian.startup.validation import check_start, gateway_options
-from food.shared.encryption_keys import INSECURE
+from food.shared.security.encryption_keys import INSECURE
 
 PAUSE_THRESHOLD_S = 0.2
 UNIT_START_S = 600.0  # TimeoutStartSec in deploy/food@.service

@@ -4,8 +4,8 @@ They read the fencing history, the node's state in the CIB, and Corosync's membe
 """
 
 from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, xpath_literal
-from food.shared.cluster_options import NEW_NAMES, ClusterOptions, NvSet, is_false, is_true
-from food.shared.pause_threshold import CMAP_PREFIXES, pause_threshold_ms
+from food.shared.cluster.cluster_options import NEW_NAMES, ClusterOptions, NvSet, is_false, is_true
+from food.shared.cluster.pause_threshold import CMAP_PREFIXES, pause_threshold_ms
 
 FENCING_ENABLED, MAINTENANCE = "stonith-enabled", "maintenance-mode"
 OPTION_NAMES = (FENCING_ENABLED, NEW_NAMES[FENCING_ENABLED], MAINTENANCE)

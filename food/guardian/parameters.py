@@ -11,8 +11,8 @@ This module reads no files. Every start of the guardian imports it, so it import
 
 from collections.abc import Callable, Mapping, Sequence
 
-from food.shared.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address, parse_address
-from food.shared.encryption_keys import CLUSTER_SECRET, INSECURE
+from food.shared.net.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address, parse_address
+from food.shared.security.encryption_keys import CLUSTER_SECRET, INSECURE
 
 Value = str | int | bool | None
 

@@ -7,7 +7,7 @@ not mean that the node was suspended.
 
 import time
 
-from food.shared.pause_threshold import HARDWARE_S_MIN
+from food.shared.cluster.pause_threshold import HARDWARE_S_MIN
 
 HARDWARE_CLOCK = "/sys/class/rtc/rtc0/since_epoch"
 

@@ -27,7 +27,7 @@ from food.guardian.pacemaker import Argv, Instance
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.guardian_packets import Moment
+    from food.shared.wire.guardian_packets import Moment
 
 CLEANUP_TIMEOUT_S = 2.0  # how long a stop or a release waits for Pacemaker's tools, unless they were seen to be slow
 # With `external`, whoever started the daemon must start it again after it died, even if Pacemaker asks for no stop (in

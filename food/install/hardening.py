@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
-from food.shared import fapolicyd, firewalld
+from food.shared.host import fapolicyd, firewalld
 
 DEFAULT_PORTS = (9999, 10000, 10001)
 

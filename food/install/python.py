@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from food.install import Refused
-from food.shared import blake2b_check, fapolicyd
+from food.shared.host import blake2b_check, fapolicyd
 
 SYSTEM_PYTHON = "/usr/bin/python3"
 NEEDED = {"zmq": "pyzmq", "msgpack": "msgpack", "sortedcontainers": "sortedcontainers"}  # module: its name for pip

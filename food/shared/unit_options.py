@@ -2,13 +2,15 @@
 
 systemd reads that file (EnvironmentFile in systemd.exec(5)), and skips what it does not understand. food would then
 start with its defaults, perhaps with another port or an empty directory. So this module finds such lines.
+
+Do not move this module: a running guardian of 0.2.0 imports it late, perhaps after an upgrade.
 """
 
 import errno
 import re
 from collections.abc import Collection, Iterator
 
-from food.shared.text_file import CONFIG_BYTES_MAX, SAVE_AS_UTF8, UnreadableFile, encoding_of, read_bytes
+from food.shared.files.text_file import CONFIG_BYTES_MAX, SAVE_AS_UTF8, UnreadableFile, encoding_of, read_bytes
 
 PATH = "/etc/default/food@{}"
 VARIABLE = "FOOD_OPTIONS"

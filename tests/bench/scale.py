@@ -32,9 +32,9 @@ from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.retry import Outcome, Request
-from food.core.messages import Position
-from food.core.ready import Save
-from food.core.snapshot import SnapshotHeader, StagedChunk
+from food.core.raft.messages import Position
+from food.core.raft.ready import Save
+from food.core.raft.snapshot import SnapshotHeader, StagedChunk
 from food.core.state.rows import StateBuilder, StateMetadata
 from food.daemon.storage.store import Store
 from food.foodctl.client_pool import ClientPool, PooledClient

@@ -22,10 +22,10 @@ sys.path[:0] = [str(ROOT)]
 
 from food.core import iteration as driver
 from food.core.environment import Environment
-from food.core.messages import Message
-from food.core.ready import Save
+from food.core.raft.messages import Message
+from food.core.raft.ready import Save
+from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
-from food.core.replica_state import ReplicaState
 from food.core.state.callers import NODE, ROOT, Caller
 from food.core.state.commands import CLUSTER_SESSIONS_VERSION, LOG_VERSION
 from food.core.state.machine import Result
@@ -33,7 +33,7 @@ from food.daemon.__main__ import GC_THRESHOLD
 from food.daemon.net.wire import decode, encode
 from food.daemon.storage.store import Store
 from food.daemon.ticks import TICK_MS
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 ITERATIONS = {1: 4_000, 64: 200, 500: 40}  # iterations per round, by writes per iteration
 ROUNDS = 5

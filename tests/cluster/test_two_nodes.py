@@ -24,7 +24,7 @@ from support.long import SEED, size
 from support.marks import only_long, only_release
 
 from food.conditions.catalog import Code
-from food.core.replica_state import LOST_REVISIONS
+from food.core.raft.replica_state import LOST_REVISIONS
 from food.foodctl.interface import REFUSED, UNAVAILABLE
 
 pytestmark = pytest.mark.cluster

@@ -24,7 +24,7 @@ from food.foodctl.mounts import Mount
 from food.guardian.parameters import InvalidParameter
 from food.guardian.startup import last_good, store_location
 from food.guardian.startup.bootstrap_record import BootstrapRecord
-from food.shared.backup_status import BACKUP_STATUS_FILE, read_backup_status
+from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
 
 PORT = 21_350
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(SAMPLES.glob("*/expected.json"))}

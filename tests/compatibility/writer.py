@@ -154,9 +154,8 @@ def store_without_daemon(sample):
     """The first commit with a store had no daemon yet. This does what a primary would."""
     from food.core.entries import pack_members
     from food.core.message import Entry, Epoch, MemberList
-    from food.storage import Store
-
     from food.core.ready import Save
+    from food.storage import Store
 
     with tempfile.TemporaryDirectory() as name, closing(Store(Path(name), "n1")) as opened:
         member, state = opened.recovered.member, opened.recovered.state

@@ -32,8 +32,8 @@ from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 from food.client.client import Client
 from food.client.key_file import format_key_file
 from food.guardian import locks
-from food.shared.curve import client_keys
-from food.shared.encryption_keys import derive
+from food.shared.security.curve import client_keys
+from food.shared.security.encryption_keys import derive
 
 PORT = 18_700
 NODES = ("n1", "n2", "n3")

@@ -42,17 +42,17 @@ from food.client.endpoints import split_endpoints
 from food.client.errors import Refused
 from food.client.retry import Request, Requester
 from food.client.status import Status, parse
+from food.core.catch_up.fetcher import Fetcher
 from food.core.environment import Environment
-from food.core.fetcher import Fetcher
-from food.core.log import pack_members, unpack_members
-from food.core.messages import Chunk, Entry, Epoch, Kind, Member, MemberList, Message, PollReply, Position
-from food.core.promotions import Promotion, pack_promotion, with_barrier
+from food.core.raft.log import pack_members, unpack_members
+from food.core.raft.messages import Chunk, Entry, Epoch, Kind, Member, MemberList, Message, PollReply, Position
+from food.core.raft.promotions import Promotion, pack_promotion, with_barrier
+from food.core.raft.replica_state import LogTooNew, ReplicaState
+from food.core.raft.snapshot import SnapshotSender
 from food.core.replica import Replica, StoreUnusable
-from food.core.replica_state import LogTooNew, ReplicaState
-from food.core.snapshot import SnapshotSender
+from food.core.requests.watches import WAIT_MS
 from food.core.state.commands import LOG_VERSION, InvalidCommand, decode
 from food.core.state.machine import IMPORT, Session, State
-from food.core.watches import WAIT_MS
 from food.daemon.agent_requests import AgentRequests
 from food.daemon.clients.requests import ClientRequests
 from food.daemon.daemon import Daemon
@@ -88,10 +88,11 @@ from food.guardian.controllers.attributes import ATTRIBUTES_MAX
 from food.guardian.guardian import Guardian
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
-from food.shared import codec, encryption_keys
-from food.shared.encryption_keys import INSECURE
 from food.shared.logger import LINE_LIMIT_BYTES, PRIORITIES, Logger
-from food.shared.unpack import unpackb
+from food.shared.security import encryption_keys
+from food.shared.security.encryption_keys import INSECURE
+from food.shared.wire import codec
+from food.shared.wire.unpack import unpackb
 
 IN_MEMORY = "/dev/shm" if os.path.isdir("/dev/shm") else None  # for the files of one input
 TEXT_MAX = 1_000  # characters in the text of a refusal

@@ -137,7 +137,7 @@ POINTS = [
         ("rename-table", EXECUTE, "fall behind", "staged_sessions RENAME TO sessions"),
         ("tidy", EXECUTE, "fall behind", "DROP TABLE discarded"),
         ("discard-half", STAGING + "_discard_table", "start with half a snapshot", "staged_segments"),
-        ("donate", "food.core.snapshot:SnapshotSender.chunk", "let another fall behind"),
+        ("donate", "food.core.raft.snapshot:SnapshotSender.chunk", "let another fall behind"),
     ),
     # --- Quarantine, members, parameters and keys ---
     *_sides(
@@ -155,7 +155,7 @@ POINTS = [
     *_sides(
         "guardian",
         ("run-directory", "food.guardian.guardian:make_owned_directory", "start"),
-        ("key", "food.shared.encryption_keys:read_secret", "start"),
+        ("key", "food.shared.security.encryption_keys:read_secret", "start"),
         ("apply-reload", GUARDIAN + "apply_reload", "reload"),
         ("lock", "food.guardian.locks:acquire", "start", "guardian.lock"),
         ("sign", "food.guardian.locks:write_holder", "start"),
@@ -186,7 +186,9 @@ POINTS = [
     ),
     Point("guardian", "exec", "os:execve", "start", expected_text="signal 9"),  # the child that becomes the daemon
     Point("guardian", "forked", "signal:set_wakeup_fd", "start", where=r"^\(-1,", mode="parent"),
-    Point("guardian", "reload-key", "food.shared.encryption_keys:read_secret", "reload", mode="both"),  # in a child
+    Point(
+        "guardian", "reload-key", "food.shared.security.encryption_keys:read_secret", "reload", mode="both"
+    ),  # in a child
     # --- The agent, and an operator's command ---
     *_sides(
         "agent",
@@ -391,7 +393,8 @@ def load_agent() -> Any:
 
 def _small_limits() -> None:
     """Lower the limits so that a second of writes causes flushes, checkpoints, compaction and multi-chunk snapshots."""
-    from food.core import donor, replica_state, snapshot
+    from food.core.catch_up import donor
+    from food.core.raft import replica_state, snapshot
     from food.daemon.storage import database, segments
 
     # Flushes follow the writes. By time they are rare, because each one sweeps, even on an idle node.

@@ -25,7 +25,7 @@ from typing import Any
 import msgpack
 from faults.decoders import DECODERS, Decoder
 
-from food.shared.unpack import unpackb
+from food.shared.wire.unpack import unpackb
 
 ROOT = Path(__file__).resolve().parents[2]
 FOOD = f"{ROOT}/food/"

@@ -27,7 +27,7 @@ from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
 from food.client.errors import TooLarge
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 PORT = 18_610
 MIB = 1024 * 1024

@@ -16,8 +16,8 @@ from faults.decoders import DECODERS, Decoder, _disk, pack, parts
 from faults.fuzzing import INSERTS, Fuzzer, TooSlow, limited, mutated, outcome, within
 from support.long import LONG, SEED, size
 
-from food.shared import codec
-from food.shared.codec import ITEMS_MAX, InvalidFrame
+from food.shared.wire import codec
+from food.shared.wire.codec import ITEMS_MAX, InvalidFrame
 
 SLOW = {"control": 40, "guardian": 60, "store": 40, "peers": 60, "arguments": 60}
 EXAMPLES = 120

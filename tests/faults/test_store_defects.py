@@ -27,10 +27,10 @@ from support.stores import (
 )
 from unit.daemon.storage import test_database, test_segments, test_sqlite_wal, test_staging, test_store
 
-from food.core.log import pack_members
-from food.core.messages import Position
-from food.core.ready import Save
-from food.core.snapshot import StagedChunk
+from food.core.raft.log import pack_members
+from food.core.raft.messages import Position
+from food.core.raft.ready import Save
+from food.core.raft.snapshot import StagedChunk
 from food.daemon.storage import sqlite_wal, store
 from food.daemon.storage.database import Database
 from food.daemon.storage.errors import StoreBroken

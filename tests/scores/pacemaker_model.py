@@ -15,14 +15,14 @@ from scores.scheduler import RESOURCE, Scheduler
 from simulator.node import Node
 from simulator.scripted import ScriptedSimulation
 
-from food.core.messages import Append, Chunk, FetchReply, Message
+from food.core.raft.messages import Append, Chunk, FetchReply, Message
 from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, OCF_SUCCESS, AgentRequests
 from food.daemon.guardian_client import GuardianClient
 from food.guardian.guardian import Guardian
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
-from food.shared.codec import pack, unpack
-from food.shared.encryption_keys import INSECURE
+from food.shared.security.encryption_keys import INSECURE
+from food.shared.wire.codec import pack, unpack
 
 ITERATION_MS = 50
 QUIET_MS = 5_000  # longer than any delay before food reports something to Pacemaker

@@ -15,7 +15,7 @@ from food.foodctl.doctor.scheduler import set_attribute
 from food.foodctl.restart.plan import make_plan
 from food.foodctl.restart.view import View
 from food.foodctl.temporary_constraints import Purpose, ban, is_in_effect
-from food.shared.schema import to_wire
+from food.shared.wire.schema import to_wire
 
 OTHER = '<primitive id="other" class="ocf" provider="pacemaker" type="Dummy"/>'
 ON_N2 = '<rsc_location id="on-n2" rsc="other" node="n2" score="INFINITY"/>'

@@ -17,8 +17,10 @@ import pytest
 from scores.pacemaker_model import PacemakerModel
 from support.marks import only_long
 
-from food.core import promotion_score, quorum, replica
-from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
+from food.core import replica
+from food.core.failover import promotion_score
+from food.core.failover.promotion_score import SCORE_IN_SYNC, DesiredScore
+from food.core.raft import quorum
 from food.core.replica import Replica
 from food.guardian import pacemaker
 from food.guardian.controllers.base import Job

@@ -23,9 +23,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from food.core.membership import RESPONSIVE_MS
-from food.core.messages import MemberList
-from food.core.quorum import majority
+from food.core.raft.membership import RESPONSIVE_MS
+from food.core.raft.messages import MemberList
+from food.core.raft.quorum import majority
 from simulator.clock import SPEEDS
 from simulator.node import TICK_MS, Node
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple
 
-from food.core.proof import PeerCheck, ProcessId
+from food.core.two_nodes.proof import PeerCheck, ProcessId
 from simulator.false_fencing import FalseFencing
 
 if TYPE_CHECKING:

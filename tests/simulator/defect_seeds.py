@@ -14,7 +14,7 @@ SCRIPTS = (
     "simulator/test_broken_rules.py",
     "simulator/test_applications.py",
     "simulator/test_two_members.py",
-    "unit/core/test_divergence.py",
+    "unit/core/raft/test_divergence.py",
 )
 
 

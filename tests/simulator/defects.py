@@ -10,15 +10,16 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 from unittest.mock import patch
 
-from food.core import membership as members
-from food.core import promotion_score, quorum, replica
-from food.core.backup import Backup
-from food.core.candidate import Candidate
-from food.core.divergence import Divergence
+from food.core import replica
+from food.core.failover import promotion_score
+from food.core.failover.promotion_score import SCORE_IN_SYNC, DesiredScore
 from food.core.iteration import Shell
-from food.core.log import Log, pack_members
-from food.core.membership import MembershipChange
-from food.core.messages import (
+from food.core.raft import membership as members
+from food.core.raft import quorum
+from food.core.raft.divergence import Divergence
+from food.core.raft.log import Log, pack_members
+from food.core.raft.membership import MembershipChange
+from food.core.raft.messages import (
     START,
     Ack,
     Chunk,
@@ -37,15 +38,15 @@ from food.core.messages import (
     Sealed,
     Verdict,
 )
-from food.core.pair import ABSENT_MS, Pair
-from food.core.peers import Peer, Peers
-from food.core.primary import PendingRead, Primary
-from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
-from food.core.proof import Baseline, PeerCheck, ProcessId, Termination, TerminationProofs
-from food.core.ready import Ready, Save
+from food.core.raft.peers import Peer, Peers
+from food.core.raft.ready import Ready, Save
+from food.core.raft.replica_state import Recovered, ReplicaState
+from food.core.raft.snapshot import StagedChunk
 from food.core.replica import Replica, StoreUnusable
-from food.core.replica_state import Recovered, ReplicaState
-from food.core.snapshot import StagedChunk
+from food.core.requests.watches import Watches
+from food.core.roles.backup import Backup
+from food.core.roles.candidate import Candidate
+from food.core.roles.primary import PendingRead, Primary
 from food.core.state import machine as state_machine
 from food.core.state import transaction
 from food.core.state.commands import decode
@@ -53,7 +54,8 @@ from food.core.state.leases import Countdown, LeaseClock
 from food.core.state.machine import Result, Session, State
 from food.core.state.recent_changes import RecentChanges
 from food.core.state.rows import Row
-from food.core.watches import Watches
+from food.core.two_nodes.pair import ABSENT_MS, Pair
+from food.core.two_nodes.proof import Baseline, PeerCheck, ProcessId, Termination, TerminationProofs
 from simulator import node as sim_node
 from simulator.disk import Disk
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from food.core.log import Log, unpack_members
 from food.core.memory_budget import LARGE
-from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
-from food.core.ready import Save
-from food.core.replica_state import Recovered
-from food.core.snapshot import StagedChunk
+from food.core.raft.log import Log, unpack_members
+from food.core.raft.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
+from food.core.raft.ready import Save
+from food.core.raft.replica_state import Recovered
+from food.core.raft.snapshot import StagedChunk
 from food.core.state.machine import State
 from food.core.state.recent_changes import SavedHistory, UnsavedHistory
 from food.core.state.rows import Row, StateBuilder, StateMetadata

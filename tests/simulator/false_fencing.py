@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from food.core.messages import Member, PollReply
-from food.core.proof import PeerCheck
+from food.core.raft.messages import Member, PollReply
+from food.core.two_nodes.proof import PeerCheck
 
 if TYPE_CHECKING:
     from simulator.node import Node

@@ -2,7 +2,7 @@
 
 from unittest.mock import patch
 
-from food.core.messages import PollReply
+from food.core.raft.messages import PollReply
 from simulator import invariants
 from simulator.invariants import Invariants
 from simulator.scripted import ScriptedSimulation, paired

@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from food.core import replica_state
 from food.core.memory_budget import LARGE
+from food.core.raft import replica_state
 from food.core.state import recent_changes
 from simulator.limits import Limits
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgpack
 
-from food.core.log import Log, unpack_members
-from food.core.membership import MembershipChange
-from food.core.messages import (
+from food.core.raft.log import Log, unpack_members
+from food.core.raft.membership import MembershipChange
+from food.core.raft.messages import (
     NO_EPOCH,
     START,
     Ack,
@@ -29,9 +29,9 @@ from food.core.messages import (
     Seal,
     Sealed,
 )
-from food.core.primary import Primary
-from food.core.quorum import majority
-from food.core.ready import Save
+from food.core.raft.quorum import majority
+from food.core.raft.ready import Save
+from food.core.roles.primary import Primary
 from food.core.state.machine import Result, State
 from simulator import rules
 from simulator.disk import build_staged

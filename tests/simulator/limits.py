@@ -7,7 +7,10 @@ from contextlib import AbstractContextManager, contextmanager
 from types import ModuleType
 from typing import NamedTuple
 
-from food.core import donor, iteration_budget, primary, replica_state, snapshot, throttle, watches
+from food.core.catch_up import donor, throttle
+from food.core.raft import iteration_budget, replica_state, snapshot
+from food.core.requests import watches
+from food.core.roles import primary
 from food.core.state import machine as state
 
 SMALL = {

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from food.conditions.catalog import Code
-from food.core.promotion_score import DesiredScore
+from food.core.failover.promotion_score import DesiredScore
 from simulator.node import Node
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
-from food.core.messages import Member, Message
+from food.core.raft.messages import Member, Message
 
 
 class LinkQuality(NamedTuple):

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from food.core.environment import Environment
 from food.core.iteration import finish_iteration
-from food.core.membership import MembershipChange
 from food.core.memory_budget import LARGE
-from food.core.messages import Goodbye, Member, Message, PollReply
-from food.core.pair import DeclaredDead
-from food.core.ready import Save
+from food.core.raft.membership import MembershipChange
+from food.core.raft.messages import Goodbye, Member, Message, PollReply
+from food.core.raft.ready import Save
+from food.core.raft.replica_state import LogTooNew, ReplicaState
 from food.core.replica import Replica, StoreUnusable
-from food.core.replica_state import LogTooNew, ReplicaState
 from food.core.state.machine import Result, State
+from food.core.two_nodes.pair import DeclaredDead
 from food.daemon.net.wire import LENIENT
 from simulator.clock import Clock
 from simulator.disk import Disk

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from food.core.membership import MembershipChange
-from food.core.messages import Member, MemberList
+from food.core.raft.membership import MembershipChange
+from food.core.raft.messages import Member, MemberList
 from food.core.state.machine import Result
 from simulator.invariants import Violation
 from simulator.node import Frame, Node

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import msgpack
 
 from food.core.memory_budget import LARGE
-from food.core.messages import Epoch, Kind
+from food.core.raft.messages import Epoch, Kind
 from food.core.state.machine import State
 from simulator.invariants import must
 from simulator.model_users import unwrapped

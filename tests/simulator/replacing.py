@@ -14,7 +14,7 @@ import msgpack
 from food.core.state import replacement
 from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION
 from food.core.state.machine import Result
-from food.shared.queries import ReplacementStatus
+from food.shared.wire.queries import ReplacementStatus
 from simulator.applications import TTL_MS, Application, ApplicationRequest, Applications, Versions
 from simulator.clients import BEHAVIORS, KEYS, Client, Clients, Write
 from simulator.invariants import must

@@ -43,7 +43,7 @@ EPOCHS_RISE = Rule("epochs never fall along a log", "L1; Raft 5.3")
 BARRIER_FIRST = Rule("the first entry of an epoch is its barrier", "P5; Raft 8, no-op")
 NO_CUT = Rule("no truncation at or below the commit index", "L3")
 COMMITTED_STAYS = Rule("a committed entry is never truncated", "L3; Raft 5.4.3")
-DISK_IS_MEMORY = Rule("the log in memory equals the log on disk after a loop iteration", "L5; food/core/ready.py")
+DISK_IS_MEMORY = Rule("the log in memory equals the log on disk after a loop iteration", "L5; food/core/raft/ready.py")
 SAVED_COMMIT = Rule("the saved commit index is in the saved log", "L6")
 SEALED_IS_DURABLE = Rule("the log position in a Sealed message is durable", "L5; VSR 4.2, do-view-change")
 

@@ -11,13 +11,13 @@ from typing import Any
 import msgpack
 
 from food.conditions.catalog import Code
-from food.core.membership import MembershipChange
 from food.core.memory_budget import LARGE
-from food.core.messages import Digest, Member, MemberList, Message, Poll, PollReply
-from food.core.proof import PeerCheck, ProcessId
+from food.core.raft.membership import MembershipChange
+from food.core.raft.messages import Digest, Member, MemberList, Message, Poll, PollReply
 from food.core.replica import Replica
 from food.core.state.machine import Result
 from food.core.state.rows import Row
+from food.core.two_nodes.proof import PeerCheck, ProcessId
 from simulator.clients import Operation
 from simulator.cluster import Cluster
 from simulator.histories import Histories

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING
 
-from food.core.membership import MembershipChange
-from food.core.messages import Ack, MemberList, Poll, PollReply
+from food.core.raft.membership import MembershipChange
+from food.core.raft.messages import Ack, MemberList, Poll, PollReply
 from simulator.node import Node
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from support import linearizability as linear
 
-from food.core import donor
-from food.core.messages import Message
+from food.core.catch_up import donor
+from food.core.raft.messages import Message
 from food.core.state.commands import ON_DEMAND_VERSION
 from food.daemon.net.wire import decode, encode
 from simulator import histories

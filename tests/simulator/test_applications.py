@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from food.conditions.catalog import Code
-from food.core import watches
-from food.core.messages import Ack, Heartbeat
+from food.core.raft.messages import Ack, Heartbeat
+from food.core.requests import watches
 from simulator.defects import DEFECTS
 from simulator.limits import limited
 from simulator.scripted import ScriptedSimulation, bootstrapped

@@ -9,7 +9,7 @@ import msgpack
 import pytest
 
 from food.conditions.catalog import Code
-from food.core.messages import (
+from food.core.raft.messages import (
     Ack,
     Append,
     Chunk,

@@ -1,4 +1,4 @@
-"""Members detect corrupted states under random schedules. tests/unit/core/test_divergence.py has the single cases."""
+"""Members detect corrupted states under random schedules. test_divergence.py has the single cases."""
 
 from random import Random
 

@@ -20,11 +20,11 @@ from support.commands import FIRST_EPOCH
 from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put, Range, Txn, WatchCancelled
 from support.long import size
 
-from food.core.messages import Chunk, Kind, Position
-from food.core.snapshot import SnapshotReceiver, SnapshotSender
+from food.core.raft.messages import Chunk, Kind, Position
+from food.core.raft.snapshot import SnapshotReceiver, SnapshotSender
+from food.core.requests.watches import WAIT_MS, Watches
 from food.core.state.commands import InvalidCommand
 from food.core.state.machine import Result
-from food.core.watches import WAIT_MS, Watches
 
 OPERATIONS = size(8_000, 60_000, 1_000_000)
 SLICES = size(4, 8, 8)  # each with a seed of its own

@@ -3,7 +3,7 @@
 import pytest
 from support.marks import only_long
 
-from food.core.admission import Admission
+from food.core.requests.admission import Admission
 from food.core.state.growth import size
 from simulator.quotas import REFUSED_IS_NOT_DONE, WITHIN_QUOTA, has_quota
 from simulator.simulation import run

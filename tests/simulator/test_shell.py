@@ -4,8 +4,8 @@ import pytest
 from support.long import SEED, size
 from support.marks import only_long
 
-from food.core.commit_stall import CommitStall
-from food.core.pair import ABSENT_MS, Pair
+from food.core.failover.commit_stall import CommitStall
+from food.core.two_nodes.pair import ABSENT_MS, Pair
 from food.daemon import food_state
 from food.guardian import adaptive_timeout
 from food.guardian.controllers.peer_check import PeerCheckController

@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 from support.marks import only_long
 
-from food.core import replica_state
-from food.core.messages import Append, Chunk, FetchReply, Heartbeat
+from food.core.raft import replica_state
+from food.core.raft.messages import Append, Chunk, FetchReply, Heartbeat
 from food.daemon.net.wire import encode
 from simulator.limits import bounded
 from simulator.scripted import ScriptedSimulation

@@ -12,8 +12,8 @@ import pytest
 from support.long import SEED, size
 from support.marks import only_long
 
-from food.core.messages import Ack, Member, Poll, PollReply
-from food.core.proof import PeerCheck, ProcessId
+from food.core.raft.messages import Ack, Member, Poll, PollReply
+from food.core.two_nodes.proof import PeerCheck, ProcessId
 from simulator.defects import DEFECTS
 from simulator.false_fencing import UndetectableLoss
 from simulator.false_reports import both_have_written_alone, pair_with_evicted_peer, report_fenced

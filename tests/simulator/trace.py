@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from food.core.messages import (
+from food.core.raft.messages import (
     Ack,
     Append,
     Digest,

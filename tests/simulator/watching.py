@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from food.core import replica_state, watches
+from food.core.raft import replica_state
+from food.core.requests import watches
 from food.core.state.machine import Result
 from simulator.applications import ApplicationRequest, Applications, Versions, Watcher
 from simulator.clients import Behavior, Client, Clients

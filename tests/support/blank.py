@@ -3,10 +3,10 @@
 from support.commands import FIRST_EPOCH
 
 from food.core.environment import Environment
-from food.core.log import Log, pack_members, pack_version
 from food.core.memory_budget import LARGE
-from food.core.messages import NO_EPOCH, Entry, Kind, Member, MemberList
-from food.core.replica_state import Recovered, ReplicaState
+from food.core.raft.log import Log, pack_members, pack_version
+from food.core.raft.messages import NO_EPOCH, Entry, Kind, Member, MemberList
+from food.core.raft.replica_state import Recovered, ReplicaState
 from food.core.state.machine import State
 
 FIRST_MEMBER = Member("n1", FIRST_EPOCH.candidate)

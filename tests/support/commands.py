@@ -6,7 +6,7 @@ from typing import Any
 
 import msgpack
 
-from food.core.messages import Entry, Epoch, Kind
+from food.core.raft.messages import Entry, Epoch, Kind
 from food.core.state.machine import Result, State
 from food.core.state.rows import StateBuilder
 

@@ -30,13 +30,13 @@ from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 from food.client.client import Client
 from food.client.key_file import format_key_file
 from food.conditions.catalog import Code, Condition
-from food.core.replica_state import Recovered
+from food.core.raft.replica_state import Recovered
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.store import Store
 from food.guardian.controllers.peer_check import parse_store_attribute
-from food.shared.codec import pack, unpack
-from food.shared.curve import client_keys, encrypt_connection
-from food.shared.encryption_keys import ClientKeys, derive
+from food.shared.security.curve import client_keys, encrypt_connection
+from food.shared.security.encryption_keys import ClientKeys, derive
+from food.shared.wire.codec import pack, unpack
 
 LIVENESS_POLL_MS = 100  # how often to check that a daemon is still alive while waiting for its reply
 

@@ -17,7 +17,7 @@ from food.core.state.commands import InvalidCommand
 from food.core.state.exports import Exports
 from food.core.state.leases import LeaseClock
 from food.core.state.machine import Result, State
-from food.shared.codec import InvalidFrame, pack, pack_batch, unpack
+from food.shared.wire.codec import InvalidFrame, pack, pack_batch, unpack
 
 POLL_MS = 5  # how soon a change of `stopped` takes effect
 

@@ -9,15 +9,15 @@ from support.commands import command
 from support.fake_cluster import FakeCluster
 
 from food.core.environment import Environment
-from food.core.messages import Epoch, Member, MemberList
-from food.core.primary import Primary
-from food.core.replica_state import ReplicaState
+from food.core.raft.messages import Epoch, Member, MemberList
+from food.core.raft.replica_state import ReplicaState
+from food.core.roles.primary import Primary
 from food.core.state import access, callers
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result
-from food.shared.codec import pack, unpack
-from food.shared.credentials import PROOF_BYTES
-from food.shared.encryption_keys import KEY_BYTES
+from food.shared.security.encryption_keys import KEY_BYTES
+from food.shared.wire.codec import pack, unpack
+from food.shared.wire.credentials import PROOF_BYTES
 
 
 class SolePrimary:

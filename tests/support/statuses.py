@@ -1,7 +1,7 @@
 """Status documents of replicas that run without a daemon."""
 
 from food.daemon.status import node_status
-from food.shared.schema import to_wire
+from food.shared.wire.schema import to_wire
 
 
 def report(replica, transport, now_ms):

@@ -12,11 +12,11 @@ import pytest
 from support.commands import put
 from support.paths import ROOT
 
-from food.core.log import Log, pack_members
-from food.core.messages import Entry, Epoch, Kind, Member, MemberList, Position
-from food.core.ready import Save
-from food.core.replica_state import Recovered
-from food.core.snapshot import SnapshotHeader, StagedChunk
+from food.core.raft.log import Log, pack_members
+from food.core.raft.messages import Entry, Epoch, Kind, Member, MemberList, Position
+from food.core.raft.ready import Save
+from food.core.raft.replica_state import Recovered
+from food.core.raft.snapshot import SnapshotHeader, StagedChunk
 from food.core.state.machine import State
 from food.daemon.storage.errors import StoreCorrupt
 from food.daemon.storage.store import Store
@@ -86,7 +86,7 @@ def killed_after(directory: Path, saves: int) -> None:
     """Save `saves` times in a subprocess that is then killed, leaving its write-ahead log behind."""
     program = (
         "import os, sys; from pathlib import Path; from food.daemon.storage.store import Store\n"
-        "from food.core.messages import Entry, Epoch; from food.core.ready import Save\n"
+        "from food.core.raft.messages import Entry, Epoch; from food.core.raft.ready import Save\n"
         "store = Store(Path(sys.argv[1]), 'n1'); first = store.recovered.log.last.index + 1\n"
         "for n in range(first, first + int(sys.argv[2])):\n"
         "    log = [Entry(n, Epoch(1, 'a'), 0, b'%d' % n * 9000)]\n"

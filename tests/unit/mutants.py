@@ -72,8 +72,14 @@ class Mutant(NamedTuple):
 # --- Generating mutants ---
 
 
+def source_of(module: str) -> Path:
+    """Return the file of the core's module with this name, in whichever subpackage it is."""
+    (path,) = (ROOT / "food/core").rglob(f"{module}.py")
+    return path
+
+
 def mutants(module: str) -> Iterator[Mutant]:
-    path = ROOT / f"food/core/{module}.py"
+    path = source_of(module)
     tree = ast.parse(path.read_text(), str(path))
     seen: Counter[str] = Counter()
     for where, parent, field, index, node in list(_places(tree, module)):
@@ -163,10 +169,11 @@ def _test_mutant(module: str, mutant: Mutant | None, seeds: int) -> int:
     for descriptor in (1, 2):
         os.dup2(quiet, descriptor)
     if mutant:
-        sys.meta_path.insert(0, _Finder(f"food.core.{module}", mutant.code))
+        import_name = ".".join(source_of(module).relative_to(ROOT).with_suffix("").parts)
+        sys.meta_path.insert(0, _Finder(import_name, mutant.code))
     tests = ROOT / "tests"
-    own = tests / f"unit/core/test_{module}.py"
-    others = sorted(path for path in own.parent.glob("test_*.py") if path != own)
+    own = tests / "unit" / source_of(module).relative_to(ROOT / "food").with_stem(f"test_{module}")
+    others = sorted({*tests.glob("unit/core/**/test_*.py")} - {own, *tests.glob("unit/core/state/*")})
     others += [tests / "simulator" / name for name in SCRIPTS]
     for found, paths in ((BY_OWN, [own]), (BY_OTHERS, others)):
         code = pytest.main(["-x", "-q", "--tb=no", "-p", "no:cacheprovider", *map(str, paths)])

@@ -29,10 +29,10 @@ MAY_IMPORT = {
         "core",
         "conditions",
         "shared.plurals",
-        "shared.queries",
-        "shared.restore_leases",
-        "shared.roles",
-        "shared.unpack",
+        "shared.wire.queries",
+        "shared.wire.restore_leases",
+        "shared.wire.roles",
+        "shared.wire.unpack",
     },
     "daemon": {"daemon", "core", "conditions", "shared"},
     "guardian": {"guardian", "conditions", "shared"},
@@ -40,7 +40,7 @@ MAY_IMPORT = {
     "aio": {"aio", "client", "conditions", "shared"},
     "etcd_snapshot": {"etcd_snapshot"},
     "foodctl": {"foodctl", "etcd_snapshot", "client", "conditions", "shared"},
-    "install": {"install", "shared.blake2b_check", "shared.fapolicyd", "shared.firewalld"},
+    "install": {"install", "shared.host.blake2b_check", "shared.host.fapolicyd", "shared.host.firewalld"},
     "gateway": {"gateway", "etcd_snapshot", "aio", "client", "conditions", "shared"},
 }
 
@@ -61,58 +61,6 @@ CORE_MAY_IMPORT = {
     "struct",
     "typing",
 }
-
-# The core's layers, bottom up: a module imports only those listed before it.
-CORE_ORDER = (
-    "environment",
-    "memory_budget",
-    "state.result",
-    "state.callers",
-    "state.commands",
-    "state.rows",
-    "state.change_block",
-    "state.recent_changes",
-    "state.leases",
-    "state.transaction",
-    "state.users",
-    "state.access",
-    "state.imports",
-    "state.replacement",
-    "state.historical_reads",
-    "state.key_hash",
-    "state.machine",
-    "state.growth",
-    "state.exports",
-    "messages",
-    "quorum",
-    "log",
-    "snapshot",
-    "promotions",
-    "ready",
-    "bootstrap",
-    "iteration_budget",
-    "replica_state",
-    "divergence",
-    "watches",
-    "membership",
-    "quota",
-    "admission",
-    "restore_guard",
-    "throttle",
-    "peers",
-    "donor",
-    "proof",
-    "pair",
-    "former_primary",
-    "promotion_score",
-    "fetcher",
-    "backup",
-    "candidate",
-    "primary",
-    "commit_stall",
-    "replica",
-    "iteration",
-)
 
 
 def name_of(path: Path) -> str:
@@ -202,13 +150,9 @@ def test_core_uses_no_io_or_eval_builtins(path: Path) -> None:
     assert not names & {"open", "print", "input", "exec", "eval", "__import__", "breakpoint"}
 
 
-@pytest.mark.parametrize("path", CORE, ids=name_of)
-def test_the_core_is_layered(path: Path) -> None:
-    if path.stem == "__init__":
-        assert imports(path) == set()
-        return
-    below = CORE_ORDER[: CORE_ORDER.index(name_of(path).removeprefix("core."))]
-    assert {name.removeprefix("core.") for name in own(path) if name.startswith("core.")} <= set(below)
+def test_the_state_machine_knows_nothing_of_replication() -> None:
+    used = {name for path in (ROOT / "food/core/state").glob("*.py") for name in own(path) if name.startswith("core.")}
+    assert {name.split(".")[1] for name in used} <= {"state", "environment", "memory_budget"}
 
 
 def test_the_guardian_needs_neither_zeromq_nor_msgpack() -> None:

@@ -15,7 +15,7 @@ import msgpack
 
 from food.conditions.refusals import Reason
 from food.core.state.callers import split_caller
-from food.shared.unpack import unpack_one
+from food.shared.wire.unpack import unpack_one
 
 KEY_BYTES_MAX = 1024
 VALUE_BYTES_MAX = 1536 * 1024  # as in etcd. Only the primary checks it, so changing it needs no new log version

@@ -14,7 +14,7 @@ from food.core.state.imports import Import
 from food.core.state.recent_changes import RecentChanges
 from food.core.state.result import Result
 from food.core.state.rows import Row
-from food.shared.queries import Page
+from food.shared.wire.queries import Page
 
 CORRECTIONS_MAX = 20_000  # for one page: about 10 ms
 SHARES = (1024, 256, 64, 16, 4, 1)  # decreasing limits on keys per index, tried until a page fits CORRECTIONS_MAX

@@ -46,7 +46,7 @@ from food.core.state.result import Result
 from food.core.state.rows import HASH_BYTES, Row
 from food.core.state.transaction import CHANGED_KEYS_MAX, LEASE_KEYS_MAX
 from food.core.state.users import Table
-from food.shared.unpack import is_int64, is_uint63, unpack_one
+from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
 
 BEGIN, ROWS, END, ABORT = IMPORT_OPS
 INACTIVE, FILLING, ABORTING, BLOCKED, CLEARING, LOADING = range(6)  # the last three are a replacement's phases
@@ -97,7 +97,7 @@ class Import(NamedTuple):
     """The progress and announced totals of the running or most recent import (the restore of an etcd snapshot)."""
 
     phase: int = INACTIVE
-    since: int = 0  # earlier revisions belong to the keys from before the import: food/core/watches.py
+    since: int = 0  # earlier revisions belong to the keys from before the import: food/core/requests/watches.py
     name: str = ""  # identifies the content; chosen by the importer, "" after an abort
     keys: int = 0
     leases: int = 0

@@ -14,8 +14,8 @@ from food.core.state import historical_reads
 from food.core.state.access import AccessControl
 from food.core.state.leases import Lease
 from food.core.state.result import Result
-from food.shared import queries
-from food.shared.unpack import is_uint63
+from food.shared.wire import queries
+from food.shared.wire.unpack import is_uint63
 
 CHANGES_MAX = 5_000  # per part, plus the remaining changes of the last revision
 

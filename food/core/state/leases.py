@@ -20,8 +20,8 @@ import msgpack
 
 from food.core.environment import ITERATION_MS_MAX
 from food.core.state.rows import HASH_BYTES
-from food.shared import queries
-from food.shared.unpack import is_int64, is_uint63, unpack_one
+from food.shared.wire import queries
+from food.shared.wire.unpack import is_int64, is_uint63, unpack_one
 
 LEASES_MAX = 16_000  # all of them must fit in one reply
 EXPIRY_OF = attrgetter("expires_ms")

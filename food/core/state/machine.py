@@ -72,8 +72,8 @@ from food.core.state.rows import (
     first_rows,
     rows_to_wire,
 )
-from food.shared import queries
-from food.shared.unpack import NUMBER_MAX, is_int64, is_uint63, new, unpack_one
+from food.shared.wire import queries
+from food.shared.wire.unpack import NUMBER_MAX, is_int64, is_uint63, new, unpack_one
 
 SESSIONS_MAX = 10_000
 SESSION_RESULTS_MAX = 256

@@ -43,8 +43,8 @@ from food.core.state.commands import (
 from food.core.state.imports import BLOCKED, CLEARING, INACTIVE, LOADING, NAME_CHARS_MAX, Replacement
 from food.core.state.rows import Row
 from food.core.state.transaction import CHANGED_KEYS_MAX
-from food.shared.queries import ReplacementStatus
-from food.shared.restore_leases import RESTORE_LEASES
+from food.shared.wire.queries import ReplacementStatus
+from food.shared.wire.restore_leases import RESTORE_LEASES
 
 BEGIN, GIVE_UP, SAVED, CLEAR, ROWS, END, REPORTED = REPLACE_OPS
 PHASE_OF = {GIVE_UP: BLOCKED, SAVED: BLOCKED, CLEAR: CLEARING, ROWS: LOADING, END: LOADING, REPORTED: INACTIVE}

@@ -35,7 +35,7 @@ from food.core.state.commands import (
     check_value,
 )
 from food.core.state.rows import Row
-from food.shared.unpack import is_int64, is_uint63
+from food.shared.wire.unpack import is_int64, is_uint63
 
 OPS_MAX = 1_000  # in all lists together
 CHANGED_KEYS_MAX = 10_000  # by one command; more would block every node for longer than its watchdog timeout

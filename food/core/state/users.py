@@ -19,7 +19,7 @@ from food.conditions.refusals import Reason
 from food.core.state.callers import NAME_BYTES_MAX
 from food.core.state.commands import KEY_BYTES_MAX, InvalidCommand
 from food.core.state.rows import HASH_BYTES
-from food.shared.unpack import is_uint63, unpack_one
+from food.shared.wire.unpack import is_uint63, unpack_one
 
 TABLE_BYTES_MAX = 512 * 1024  # each change copies all of it. Thousands of users fit
 ITEMS_MAX = 16_000  # per list: clients reject longer ones

@@ -12,11 +12,11 @@ import zmq
 
 from food.core.state import callers
 from food.core.state.callers import Caller
-from food.shared import credentials
-from food.shared.codec import InvalidFrame, unpack
-from food.shared.curve import public_key_of
-from food.shared.encryption_keys import KEY_BYTES, SALT, DaemonKeys, hkdf
-from food.shared.unpack import is_uint63
+from food.shared.security.curve import public_key_of
+from food.shared.security.encryption_keys import KEY_BYTES, SALT, DaemonKeys, hkdf
+from food.shared.wire import credentials
+from food.shared.wire.codec import InvalidFrame, unpack
+from food.shared.wire.unpack import is_uint63
 
 KNOWN_MAX = 10_000
 CREDENTIAL_BYTES_MAX = 255

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from food.shared.codec import FRAME_BYTES_MAX
+from food.shared.wire.codec import FRAME_BYTES_MAX
 
 KEPT_MS = 5_000  # a reservation expires if the client does not send its request
 RESERVATIONS_MAX = 256

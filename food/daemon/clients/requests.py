@@ -20,8 +20,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from food.core.membership import parse
-from food.core.messages import MemberList
+from food.core.raft.membership import parse
+from food.core.raft.messages import MemberList
 from food.core.replica import Replica
 from food.core.state import callers
 from food.core.state.commands import ON_DEMAND_VERSION
@@ -37,13 +37,13 @@ from food.daemon.net.reply_backlog import ClientBacklog
 from food.daemon.net.transport import ClientSocket, Transport
 from food.daemon.status import node_status
 from food.daemon.storage.store import Store
-from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, InvalidFrame, pack, pack_batch, unpack_request
-from food.shared.credentials import MAGIC
-from food.shared.curve import client_keys
-from food.shared.roles import Role
-from food.shared.schema import to_wire
-from food.shared.token_expiry import TokenExpiries
-from food.shared.unpack import new
+from food.shared.security.curve import client_keys
+from food.shared.wire.codec import BATCH_BYTES, BATCH_PARTS_MAX, InvalidFrame, pack, pack_batch, unpack_request
+from food.shared.wire.credentials import MAGIC
+from food.shared.wire.roles import Role
+from food.shared.wire.schema import to_wire
+from food.shared.wire.token_expiry import TokenExpiries
+from food.shared.wire.unpack import new
 
 WRONG_FORM = (
     "malformed request: a request's kind and body are w and bytes, r or s and [op, args…],"

@@ -17,7 +17,7 @@ from contextlib import suppress
 import zmq
 
 from food.conditions.refusals import ConnectionRefusal
-from food.shared.curve import (
+from food.shared.security.curve import (
     ACCEPTED,
     CRYPTOGRAPHIC,
     DISCONNECTED,
@@ -31,7 +31,7 @@ from food.shared.curve import (
     SocketMonitor,
     public_key_of,
 )
-from food.shared.encryption_keys import DaemonKeys
+from food.shared.security.encryption_keys import DaemonKeys
 
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"  # fixed by RFC 27
 PEERS, CLIENTS = b"peers", b"clients"  # ZAP domains; each request carries that of its port

@@ -11,7 +11,7 @@ import select
 import socket
 from pathlib import Path
 
-from food.shared.codec import PACKET_BYTES_MAX
+from food.shared.wire.codec import PACKET_BYTES_MAX
 
 CONNECTIONS_MAX = 8
 

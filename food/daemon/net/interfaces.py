@@ -15,7 +15,7 @@ from struct import Struct
 from typing import NamedTuple
 
 from food.conditions.catalog import Code, Condition
-from food.shared.addresses import is_loopback, parse_address
+from food.shared.net.addresses import is_loopback, parse_address
 
 CHECK_EVERY_MS = 2_000  # while no peer replies
 DUMP_PART_BYTES, DUMP_PARTS_MAX, DUMP_TIMEOUT_S = 64 * 1024, 64, 0.1

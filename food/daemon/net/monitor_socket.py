@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from food.shared.codec import InvalidFrame, pack, unpack
+from food.shared.wire.codec import InvalidFrame, pack, unpack
 
 DATAGRAM_BYTES_MAX = 16 * 1024
 

@@ -40,10 +40,10 @@ from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator, encrypt
 from food.daemon.net.monitor_socket import MonitorSocket
 from food.daemon.net.reply_backlog import MARK_BYTES, MESSAGE_BYTES, ClientBacklog, ReplyBacklog
 from food.daemon.net.wire import PEER_FRAME_BYTES_MAX
-from food.shared.codec import FRAME_BYTES_MAX
-from food.shared.curve import FAILED_AUTH, FAILED_PROTOCOL, SocketMonitor, encrypt_connection, public_key_of
-from food.shared.encryption_keys import ClientKeys, DaemonKeys
-from food.shared.keepalive import enable_keepalive
+from food.shared.net.keepalive import enable_keepalive
+from food.shared.security.curve import FAILED_AUTH, FAILED_PROTOCOL, SocketMonitor, encrypt_connection, public_key_of
+from food.shared.security.encryption_keys import ClientKeys, DaemonKeys
+from food.shared.wire.codec import FRAME_BYTES_MAX
 
 # Limits on what one loop iteration receives from a socket. An iteration must end well before the watchdog timeout.
 BATCH_MAX = 1_000

@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 from typing import Any, NamedTuple
 
-from food.core.log import unpack_members, unpack_version
-from food.core.messages import (
+from food.core.raft.log import unpack_members, unpack_version
+from food.core.raft.messages import (
     MEMBERS,
     NO_EPOCH,
     VERSION,
@@ -42,8 +42,8 @@ from food.core.messages import (
     Sealed,
     SupportedVersion,
 )
-from food.shared.codec import InvalidFrame, pack, short_repr, unpack
-from food.shared.unpack import NUMBER_MAX, new
+from food.shared.wire.codec import InvalidFrame, pack, short_repr, unpack
+from food.shared.wire.unpack import NUMBER_MAX, new
 
 WIRE_VERSION = 1
 LENIENT = "+"
@@ -52,7 +52,7 @@ _KINDS = {int(kind): kind for kind in Kind}  # a dict, because `Kind(number)` wo
 HASH_MAX = 2**64 - 1
 MARKS_MAX = 64  # (index, state hash) pairs in one Digest
 PEER_FRAME_BYTES_MAX = 8 * 1024 * 1024
-PEER_ITEMS_MAX = 36 * 1024  # per array; more than the entries in one Append (food/core/primary.py)
+PEER_ITEMS_MAX = 36 * 1024  # per array; more than the entries in one Append (food/core/roles/primary.py)
 
 
 class Envelope(NamedTuple):

@@ -12,10 +12,10 @@ from collections.abc import Iterator, MutableMapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
-from food.core.log import unpack_members, unpack_version
-from food.core.messages import COMMAND, MEMBERS, VERSION, Entry, Epoch, MemberList, Position
-from food.core.replica_state import LOST_REVISIONS, LogTooNew
-from food.core.restore_guard import is_grant_outstanding
+from food.core.raft.log import unpack_members, unpack_version
+from food.core.raft.messages import COMMAND, MEMBERS, VERSION, Entry, Epoch, MemberList, Position
+from food.core.raft.replica_state import LOST_REVISIONS, LogTooNew
+from food.core.requests.restore_guard import is_grant_outstanding
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.core.state.rows import Row, StateBuilder, StateMetadata

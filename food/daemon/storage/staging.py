@@ -7,7 +7,7 @@ discarded, because the sender starts over.
 
 from __future__ import annotations
 
-from food.core.snapshot import SnapshotHeader, StagedChunk
+from food.core.raft.snapshot import SnapshotHeader, StagedChunk
 from food.daemon.storage.database import Database
 from food.daemon.storage.segments import Segments
 

@@ -20,13 +20,13 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from food.core.log import Log, pack_members, unpack_members, unpack_version
 from food.core.memory_budget import LARGE, MemoryBudget
-from food.core.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, Kind, Member, MemberList, Position
-from food.core.promotions import Promotion
-from food.core.ready import Save
-from food.core.replica_state import Recovered
-from food.core.snapshot import SnapshotHeader
+from food.core.raft.log import Log, pack_members, unpack_members, unpack_version
+from food.core.raft.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, Kind, Member, MemberList, Position
+from food.core.raft.promotions import Promotion
+from food.core.raft.ready import Save
+from food.core.raft.replica_state import Recovered
+from food.core.raft.snapshot import SnapshotHeader
 from food.core.state import growth
 from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION, REPLACE_VERSION
 from food.core.state.machine import IMPORT, Changes, State
@@ -39,7 +39,7 @@ from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, desc
 from food.daemon.storage.history_files import HistoryFiles
 from food.daemon.storage.segments import Segments
 from food.daemon.storage.staging import SEGMENTS, SESSIONS, Staging
-from food.shared.blake2b_check import blake2b_error
+from food.shared.host.blake2b_check import blake2b_error
 
 FORMAT = 3
 # Format 1 has no commit index in the log's rows. Formats 1 and 2 have one row per key instead of segments. Format 4 has

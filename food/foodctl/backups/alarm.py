@@ -16,9 +16,9 @@ from food.client.endpoints import DEFAULT_RESOURCE, RUN_DIR, STORE_LOCATION_FILE
 from food.foodctl.endpoints import PACEMAKER_CIB
 from food.foodctl.messages import warn
 from food.foodctl.parameters import read_clones
-from food.shared.backup_status import BACKUP_STATUS_FILE, read_backup_status, write_backup_status
-from food.shared.text_file import UnreadableFile
-from food.shared.x509 import format_date
+from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status, write_backup_status
+from food.shared.files.text_file import UnreadableFile
+from food.shared.security.x509 import format_date
 
 BACKUP_S_MAX = 3_600  # a run that has not finished by then counts as failed: it may have been killed
 

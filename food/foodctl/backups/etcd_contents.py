@@ -15,9 +15,9 @@ from food.client.users import KINDS, NO_USERS, ROOT, SHARED, TO_END, Permission,
 from food.etcd_snapshot import auth, reader
 from food.etcd_snapshot.records import Row
 from food.foodctl.backups.restore_plan import KEY_BYTES, LEASE_BYTES
-from food.shared import passwords
-from food.shared.codec import InvalidFrame, pack, unpack
-from food.shared.credentials import NAME_BYTES_MAX
+from food.shared.security import passwords
+from food.shared.wire.codec import InvalidFrame, pack, unpack
+from food.shared.wire.credentials import NAME_BYTES_MAX
 
 # Copies of the daemon's limits. tests/unit/foodctl/backups/test_etcd_import.py checks that they match.
 LEASES_MAX, LEASE_KEYS_MAX = 16_000, 10_000

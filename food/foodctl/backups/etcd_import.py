@@ -27,10 +27,10 @@ from food.foodctl.disk_space import guarded_temporary_file
 from food.foodctl.interface import REFUSED, after_change, argument_bytes, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.progress import MIB, Progress
-from food.shared.blake2b_check import blake2b_error
-from food.shared.codec import pack
+from food.shared.host.blake2b_check import blake2b_error
 from food.shared.plurals import pluralize
-from food.shared.restore_leases import RESTORE_LEASES
+from food.shared.wire.codec import pack
+from food.shared.wire.restore_leases import RESTORE_LEASES
 
 CHUNK_BYTES, CHUNK_ITEMS = 256 * 1024, 4_000  # a chunk ends with the row that reaches either limit
 ROW_BYTES = 40  # of a packed row, besides its key and value

@@ -26,10 +26,10 @@ from typing import IO, Any, NamedTuple
 from food.client.errors import FoodError
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX, Request, check
 from food.client.users import NO_USERS, Users, parse_users
-from food.shared.codec import pack, unpack
-from food.shared.file_kinds import describe_file_type
+from food.shared.files.file_kinds import describe_file_type
+from food.shared.files.text_file import encoding_of, format_size
 from food.shared.plurals import pluralize
-from food.shared.text_file import encoding_of, format_size
+from food.shared.wire.codec import pack, unpack
 
 KIND, KIND_WITH_USERS = "food backup 1", "food backup 2"
 KINDS = KIND, KIND_WITH_USERS

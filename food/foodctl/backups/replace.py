@@ -30,9 +30,9 @@ from food.foodctl.confirmation import confirm
 from food.foodctl.interface import make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
-from food.shared.codec import pack
 from food.shared.plurals import pluralize
-from food.shared.queries import ReplacementStatus
+from food.shared.wire.codec import pack
+from food.shared.wire.queries import ReplacementStatus
 
 STATUS_TYPES = [int, bool, str, str, bytes, bool, int, int, int, bool]
 WAYS_OUT = "run the same command again, or foodctl restore --give-up, which goes back to the former keys"

@@ -22,7 +22,7 @@ from food.foodctl.disk_space import explain_write_errors, require_space
 from food.foodctl.messages import warn
 from food.foodctl.mounts import mount_of_directory
 from food.foodctl.progress import MIB
-from food.shared.queries import ReplacementStatus
+from food.shared.wire.queries import ReplacementStatus
 
 IN_MEMORY_TYPES = ("tmpfs", "ramfs", "devtmpfs")
 EMPTIED_AT_BOOT = ("/tmp/",)  # by systemd-tmpfiles, as on Debian 12, although it is on a disk

@@ -4,7 +4,7 @@ A restore loads the file's users before its keys. Those users may lock out the s
 another machine. So that restore loads them with the role root for the shared key, and revokes the role when it ends.
 
 Invariant: RESTORE_GRANT_LEASE is created before the role is granted, and revoked after the role is.
-food/core/restore_guard.py keeps other clients from revoking it earlier.
+food/core/requests/restore_guard.py keeps other clients from revoking it earlier.
 """
 
 from __future__ import annotations

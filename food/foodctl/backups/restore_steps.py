@@ -25,9 +25,9 @@ from food.foodctl.backups import restore_plan as plan
 from food.foodctl.backups.file import BackupHeader, Pair
 from food.foodctl.interface import after_change
 from food.foodctl.messages import warn
-from food.shared.codec import pack
 from food.shared.plurals import pluralize
-from food.shared.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
+from food.shared.wire.codec import pack
+from food.shared.wire.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
 
 MARK_S_MIN, MARK_S_MAX = 10**9, 9 * 10**9  # etcd accepts no longer TTL
 

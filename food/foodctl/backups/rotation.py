@@ -34,7 +34,7 @@ from food.foodctl.disk_space import describe_os_error
 from food.foodctl.interface import make_client, print_result
 from food.foodctl.messages import warn
 from food.shared.plurals import pluralize
-from food.shared.restore_leases import RESTORE_LEASE
+from food.shared.wire.restore_leases import RESTORE_LEASE
 
 SHRUNK_TO = 2  # spare old backups that have more than this multiple of the new one's keys
 STAMP = "%Y%m%dT%H%M%SZ"

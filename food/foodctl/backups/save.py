@@ -18,7 +18,7 @@ from food.foodctl.backups.file import BackupHeader, Reader, Writer
 from food.foodctl.disk_space import explain_write_errors, guarded_stdout, guarded_temporary_file, guarded_writer
 from food.foodctl.interface import STANDARD_STREAM, standard_input
 from food.foodctl.progress import Progress
-from food.shared.blake2b_check import blake2b_error
+from food.shared.host.blake2b_check import blake2b_error
 
 TRIES_MAX = 3  # a backup restarts if the primary changes
 # While the output is blocked, keep the export open for up to ten minutes. A node allows only four open exports.

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from food.shared.text_file import SAVE_AS_UTF8, UnreadableFile
+from food.shared.files.text_file import SAVE_AS_UTF8, UnreadableFile
 from food.shared.unit_options import MARK, read_statements
 
 PATH = "/etc/default/food-backup@{}"

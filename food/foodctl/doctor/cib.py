@@ -7,11 +7,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from xml.etree.ElementTree import Element
 
-from food.shared.cluster_options import INFINITY as INFINITY
-from food.shared.cluster_options import PACEMAKER_3_0_0, ClusterOptions, NvSet, by_precedence
-from food.shared.cluster_options import is_false as is_false
-from food.shared.cluster_options import is_true as is_true
-from food.shared.cluster_options import score as score
+from food.shared.cluster.cluster_options import INFINITY as INFINITY
+from food.shared.cluster.cluster_options import PACEMAKER_3_0_0, ClusterOptions, NvSet, by_precedence
+from food.shared.cluster.cluster_options import is_false as is_false
+from food.shared.cluster.cluster_options import is_true as is_true
+from food.shared.cluster.cluster_options import score as score
 
 PROMOTED = ("Promoted", "Master")
 LEGACY_ROLES = {"Promoted": "Master", "Unpromoted": "Slave"}

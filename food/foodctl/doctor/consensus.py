@@ -9,7 +9,7 @@ from typing import NamedTuple
 from food.foodctl.doctor import fence_agents, fencing, locations
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import WARNING, Finding
-from food.shared.pause_threshold import TOTEM_PREFIX, earliest_fencing_ms, hardware_clock_suffices
+from food.shared.cluster.pause_threshold import TOTEM_PREFIX, earliest_fencing_ms, hardware_clock_suffices
 
 SHORTEST_MS = 600  # the recipe's value, and the shortest that was tested
 DEFAULT_TOKEN_MS = 3_000  # the shortest token for which the recipe is meant

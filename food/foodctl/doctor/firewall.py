@@ -12,9 +12,9 @@ from food.foodctl.doctor.commands import join_commands
 from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.endpoints import PORT_DEFAULT
-from food.shared.addresses import is_numeric_address
-from food.shared.encryption_keys import INSECURE
-from food.shared.firewalld import Firewall, Source, UnknownFirewall, command_to_open
+from food.shared.host.firewalld import Firewall, Source, UnknownFirewall, command_to_open
+from food.shared.net.addresses import is_numeric_address
+from food.shared.security.encryption_keys import INSECURE
 
 Link = list[Source]  # a peer's addresses on one Corosync link: a host name can have several
 

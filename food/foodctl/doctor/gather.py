@@ -26,11 +26,11 @@ from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
 from food.foodctl.health import probe
 from food.foodctl.members import nodes_with_data
 from food.foodctl.parameters import in_effect, on_command_line
-from food.shared import x509
-from food.shared.pause_threshold import CMAP_PREFIXES
-from food.shared.pem import CERTIFICATE, read_pem
-from food.shared.status import NodeStatus
-from food.shared.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
+from food.shared.cluster.pause_threshold import CMAP_PREFIXES
+from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
+from food.shared.security import x509
+from food.shared.security.pem import CERTIFICATE, read_pem
+from food.shared.wire.status import NodeStatus
 
 DAEMONS_S = 3.0
 FAILOVER_S = 20.0  # food that does not serve for longer has an outage

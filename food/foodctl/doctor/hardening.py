@@ -12,8 +12,8 @@ from collections.abc import Iterator, Mapping
 
 from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.shared import fapolicyd
-from food.shared.blake2b_check import blake2b_error
+from food.shared.host import fapolicyd
+from food.shared.host.blake2b_check import blake2b_error
 
 PACKAGES = ("food", "zmq", "msgpack", "sortedcontainers", "hpack", "prometheus_client", "uvloop")
 # fapolicyd denies with EPERM, file modes with EACCES. It may take source for plain text, and still deny the bytecode.

@@ -15,8 +15,8 @@ from food.foodctl.doctor.commands import join_commands
 from food.foodctl.doctor.facts import Certificates, Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.instances import Instance, instance
-from food.shared import x509
-from food.shared.encryption_keys import CLUSTER_SECRET
+from food.shared.security import x509
+from food.shared.security.encryption_keys import CLUSTER_SECRET
 
 PLAINTEXT = "PLAINTEXT"
 

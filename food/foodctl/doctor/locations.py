@@ -7,7 +7,7 @@ from xml.etree.ElementTree import Element
 
 from food.foodctl.doctor.cib import INFINITY, PROMOTED, Cib, Resource, is_false, score
 from food.foodctl.doctor.facts import Facts, FoodResource, Location
-from food.shared.deliberate_bans import is_deliberate_ban
+from food.shared.cluster.deliberate_bans import is_deliberate_ban
 
 MOVE_CONSTRAINT_PREFIXES = ("cli-prefer-", "cli-ban-")  # ID prefixes of the constraints that crm_resource creates
 

@@ -12,7 +12,7 @@ from food.foodctl.doctor.cib import INFINITY, PROMOTED, Resource, score
 from food.foodctl.doctor.facts import Facts, FoodResource, Location
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.locations import MOVE_CONSTRAINT_PREFIXES, hosts, locations, may_run, removal_command
-from food.shared.deliberate_bans import is_deliberate_ban
+from food.shared.cluster.deliberate_bans import is_deliberate_ban
 
 # food's promotion scores, to which Pacemaker adds those of the constraints.
 PRIMARY, IN_SYNC, BEHIND = 1000, 100, 10

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.gather import parameters_of
 from food.foodctl.setup.plan import Plan
-from food.shared.backup_status import BACKUP_STATUS_FILE
+from food.shared.files.backup_status import BACKUP_STATUS_FILE
 
 ENABLED_TIMER = "/etc/systemd/system/timers.target.wants/food-backup@{}.timer"
 

@@ -18,8 +18,8 @@ from food.client.retry import KEY_BYTES_MAX, Outcome, Request
 from food.gateway.backend.caller import CALLER
 from food.gateway.backend.daemons import Daemons
 from food.gateway.proto.errors import NO_LEADER, UNSUPPORTED_REASONS, EtcdError, to_etcd_error
-from food.shared import queries
-from food.shared.queries import ROW_VALUE, Row
+from food.shared.wire import queries
+from food.shared.wire.queries import ROW_VALUE, Row
 
 KEYS_MAX, VALUE_BYTES_MAX = 128, 16 * 1024  # the daemons' limits for the `gets` query
 IN_FLIGHT_MAX = 2_000  # across all clients; each read may return a value

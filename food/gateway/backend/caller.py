@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import NamedTuple
 
-from food.shared import credentials
+from food.shared.wire import credentials
 
 
 class Caller(NamedTuple):

@@ -13,7 +13,7 @@ from food.gateway.backend.caller import GATEWAY, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError
-from food.shared.queries import CURRENT_REVISION
+from food.shared.wire.queries import CURRENT_REVISION
 
 WAIT_S = 0.5  # after this, the node is isolated or lagging, and a serializable read may return stale data
 

@@ -21,8 +21,8 @@ from food.conditions.refusals import Reason
 from food.gateway.backend.caller import CALLER, GATEWAY
 from food.gateway.backend.fast_channel import FastChannel
 from food.gateway.proto.errors import EtcdError, to_etcd_error
-from food.shared import queries
-from food.shared.queries import Command, Query, ReplyT
+from food.shared.wire import queries
+from food.shared.wire.queries import Command, Query, ReplyT
 
 TIMEOUT_S = 7.0  # etcd's
 EXCHANGE_S = STATUS_S = 1.0

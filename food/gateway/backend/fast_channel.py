@@ -13,8 +13,8 @@ import time
 from food.aio.channels import POLL_S, Channels
 from food.client.channels import Settings
 from food.client.retry import Request, Requester, parse_reply
-from food.shared import credentials
-from food.shared.codec import PACKET_BYTES_MAX
+from food.shared.wire import credentials
+from food.shared.wire.codec import PACKET_BYTES_MAX
 
 BUSY_S = 0.1  # how long to use ZeroMQ batches after two requests overlapped: writes that share a disk sync are faster
 CONNECT_EVERY_S = 1.0  # an older daemon has no such socket

@@ -24,8 +24,8 @@ from food.gateway.listen.local_users import LocalUsers, check_kernel
 from food.gateway.listen.revocation import ClientTrust, read_crl
 from food.gateway.listen.tls import ServerContext, context, expiries
 from food.gateway.reports import EXPIRES_PREFIX, WARNING_PREFIX, report
-from food.shared.addresses import is_loopback
-from food.shared.x509 import format_date
+from food.shared.net.addresses import is_loopback
+from food.shared.security.x509 import format_date
 
 IP_FREEBIND, IPV6_FREEBIND = 15, 78  # to listen on an address that this machine may get later; Python lacks the names
 LOOPBACK, LOOPBACK_V6 = "127.0.0.1", "::1"

@@ -15,9 +15,9 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from food.shared import x509
-from food.shared.pem import FILE_BYTES_MAX
-from food.shared.text_file import read_bytes
+from food.shared.files.text_file import read_bytes
+from food.shared.security import x509
+from food.shared.security.pem import FILE_BYTES_MAX
 
 CHAINS_MAX = 10_000
 _parsed = lru_cache(1)(x509.revoked_serials)  # the file is reread often and rarely changes

@@ -10,9 +10,9 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from food.shared import x509
-from food.shared.pem import CERTIFICATE, PRIVATE_KEY, read_pem
-from food.shared.text_file import UnreadableFile
+from food.shared.files.text_file import UnreadableFile
+from food.shared.security import x509
+from food.shared.security.pem import CERTIFICATE, PRIVATE_KEY, read_pem
 
 MISMATCH = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")  # OpenSSL's reasons
 TLS12_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"  # with forward secrecy, and authenticated

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from food.gateway.proto.errors import RESOURCE_EXHAUSTED, EtcdError, refuse_if
-from food.shared import memory
-from food.shared.queries import ROW_KEY, ROW_VALUE
+from food.shared.host import memory
+from food.shared.wire.queries import ROW_KEY, ROW_VALUE
 
 MIB = 1024 * 1024
 PART, BYTES_MIN = 8, 16 * MIB  # the budget is 1/PART of the memory, like the spare part in food/core/memory_budget.py

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any, overload
 
-from food.shared.queries import Row
+from food.shared.wire.queries import Row
 
 LOW_BITS = 14  # two bytes of a varint
 LOW = 2**LOW_BITS - 1

@@ -18,7 +18,7 @@ from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError, to_etcd_error
 from food.gateway.proto.messages import Message, encode_put
 from food.gateway.services import kv
-from food.shared.queries import Txn
+from food.shared.wire.queries import Txn
 
 Done = Callable[[Message | bytes | EtcdError | None], None]
 Start = Callable[[Message, bytes, Done], Cancel | None]

@@ -55,8 +55,8 @@ from food.gateway.services.range_selection import (
     limit_comes_first,
     needs_no_values,
 )
-from food.shared import queries
-from food.shared.queries import ROW_KEY, ROW_REVISION, ROW_VALUE, Page, Query, Row
+from food.shared.wire import queries
+from food.shared.wire.queries import ROW_KEY, ROW_REVISION, ROW_VALUE, Page, Query, Row
 
 OPS_MAX = 128  # per list in a transaction, as in etcd
 PAGE_KEYS = 4_000  # a daemon serves no other request while it collects a page

@@ -13,7 +13,7 @@ from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import TTL_TOO_LARGE, UNSUPPORTED_REASONS, EtcdError, refuse_if
 from food.gateway.proto.messages import Message
-from food.shared import queries
+from food.shared.wire import queries
 
 TTL_S_MIN, TTL_S_MAX = 2, 9_000_000_000
 RENEWALS_MAX = 128  # per stream, in flight or with an unread response

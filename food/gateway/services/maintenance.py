@@ -9,7 +9,7 @@ from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import FUTURE_REVISION, STOPPED, EtcdError, refuse_if
 from food.gateway.proto.messages import Message
-from food.shared import queries
+from food.shared.wire import queries
 
 NEVER_COMPACTED = -1
 POLL_INTERVAL_S = 0.05

@@ -17,8 +17,8 @@ from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import FRESH_S, Identity
 from food.gateway.proto.errors import EtcdError
 from food.gateway.services.call_metrics import CallMetrics
-from food.shared import queries
-from food.shared.roles import Role
+from food.shared.wire import queries
+from food.shared.wire.roles import Role
 
 WRONG_KEYS = ConnectionRefusal.OTHER_KEY, ConnectionRefusal.NOT_ADMITTED  # an alert needs these series from the start
 

@@ -10,7 +10,7 @@ from typing import TypeVar
 from food.gateway.memory.budget import FREE_BYTES, charge, rows_bytes
 from food.gateway.proto.key_values import KeyValues
 from food.gateway.proto.messages import Message
-from food.shared.queries import ROW_CREATED, ROW_KEY, ROW_REVISION, ROW_VALUE, ROW_VERSION, Row
+from food.shared.wire.queries import ROW_CREATED, ROW_KEY, ROW_REVISION, ROW_VALUE, ROW_VERSION, Row
 
 LARGE_KEYS = 10_000  # this many keys take about 0.05 s to convert
 COLUMNS = (ROW_KEY, ROW_VERSION, ROW_CREATED, ROW_REVISION, ROW_VALUE)  # by SortTarget

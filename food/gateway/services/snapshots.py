@@ -21,7 +21,7 @@ from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, EtcdError, refuse_if
 from food.gateway.proto.messages import Message
-from food.shared import queries
+from food.shared.wire import queries
 
 CONCURRENT_MAX = 2  # each takes a process, and a temporary file as large as the store
 UNREAD_S_MAX = 60.0  # a snapshot is aborted if its client reads nothing for this long, to free the slot

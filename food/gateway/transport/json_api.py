@@ -20,7 +20,7 @@ from food.gateway.services.watch.events import EventsResponse
 from food.gateway.services.watch.permissions import Denial
 from food.gateway.transport import http_endpoints
 from food.gateway.transport.peer import Peer
-from food.shared.text_file import encoding_of
+from food.shared.files.text_file import encoding_of
 
 MESSAGES_MAX = 1_000  # in one body
 ONLY_MONITORING = NOT_FOUND, "food: metrics_port serves only /metrics and the health endpoints: use etcd_port"

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from food.gateway.memory.budget import Account
 from food.gateway.proto.errors import PERMISSION_DENIED, RESOURCE_EXHAUSTED, EtcdError
-from food.shared.addresses import is_numeric_address
+from food.shared.net.addresses import is_numeric_address
 
 SHOWN_CHARS_MAX = 100  # of a header value quoted in an error
 HOST = re.compile(r"(?:\[(.*)\]|(.*?)\.?)(?::\d*)?", re.S)

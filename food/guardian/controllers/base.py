@@ -14,7 +14,7 @@ from collections.abc import Iterable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.guardian_packets import PeerCheck
+    from food.shared.wire.guardian_packets import PeerCheck
 
 RETRY_FIRST_S = 0.2
 RETRY_S_MAX = 10.0

@@ -15,7 +15,7 @@ from food.guardian.pacemaker import EXIT_OK, INFINITY, Argv, Instance
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.guardian_packets import ClusterStatus
+    from food.shared.wire.guardian_packets import ClusterStatus
 
 PROMOTED = ("Promoted", "Master")  # Pacemaker 2.1 can be built with the former names of the roles
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
 from food.guardian.node_state import parse_elements
 from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance
-from food.shared.addresses import is_loopback, is_numeric_address
-from food.shared.ip_version import FAMILIES, family_of, preferred_address
+from food.shared.net.addresses import is_loopback, is_numeric_address
+from food.shared.net.ip_version import FAMILIES, family_of, preferred_address
 
 READ_AGAIN_S = 5.0
 RESOLVE_INTERVAL_S = 60.0  # host names are resolved periodically, because their addresses may change

@@ -1,6 +1,7 @@
 """Run peer checks, which tell a node of a two-member cluster whether its peer's daemon has terminated.
 
-food/core/proof.py evaluates the results. This module does no I/O; base.py explains how controllers are driven.
+food/core/two_nodes/proof.py evaluates the results. This module does no I/O; base.py explains how controllers are
+driven.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from food.guardian.pacemaker import Instance
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.guardian_packets import Moment, PeerCheck, Process
+    from food.shared.wire.guardian_packets import Moment, PeerCheck, Process
 
 FALLBACK_PAUSE_THRESHOLD_S = 1.0  # while Corosync's timeouts are unknown; a third of its default token timeout
 

@@ -30,7 +30,7 @@ from food.guardian.parameters import (
     resolve_parameters,
 )
 from food.guardian.startup.preflight import Secret, read_config_file, read_secret
-from food.shared.encryption_keys import INSECURE
+from food.shared.security.encryption_keys import INSECURE
 
 PERSISTED = tuple(name for name in RELOADABLE if name != "plaintext")
 PERSISTED_CONFIG = tuple(name for name in IN_CONFIG if name != "plaintext")

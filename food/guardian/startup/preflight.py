@@ -10,9 +10,9 @@ from collections.abc import Iterator, Mapping
 
 from food.guardian import locks, parameters
 from food.guardian.processes import Owner
-from food.shared import encryption_keys
+from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
 from food.shared.logger import LOG_DIRECTORY, log_file, sockets
-from food.shared.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
+from food.shared.security import encryption_keys
 
 EXIT_OK = 0
 EXIT_GENERIC = 1

@@ -18,7 +18,7 @@ from food.guardian.parameters import IN_CONFIG, Value
 from food.guardian.startup.last_good import LastGoodParameters, in_use, shortened
 from food.guardian.startup.preflight import keys_packet
 from food.guardian.startup.validation import unit_options
-from food.shared.backup_status import BACKUP_STATUS_FILE, read_backup_status
+from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
 
 EVERY_S = 10.0
 

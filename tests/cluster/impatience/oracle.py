@@ -14,7 +14,7 @@ from cluster.impatience.timeline import Timeline
 from cluster.operations import RESOURCE, WAIT_S, Cluster, Load, check_loads
 from lab import LabError
 
-from food.core.replica_state import LOST_REVISIONS
+from food.core.raft.replica_state import LOST_REVISIONS
 
 DIAGNOSIS_TIMEOUT_S = 30.0
 CRITICAL = 2

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from food.core.ready import Save
+from food.core.raft.ready import Save
 from food.daemon.storage import segments, sqlite_wal, store
 from food.daemon.storage.database import FILES, Database
 from food.daemon.storage.errors import StoreBroken

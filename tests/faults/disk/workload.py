@@ -1,4 +1,4 @@
-"""A random store workload, in which the real core (food/core/replica_state.py) decides what to save.
+"""A random store workload, in which the real core (food/core/raft/replica_state.py) decides what to save.
 
 It runs in its own process, with the shim preloaded. The oracle for recovery is tests/simulator/disk.py, an independent
 implementation of the store's guarantees over plain lists.
@@ -17,14 +17,14 @@ import msgpack
 from faults.disk.shim import Shim
 from simulator.disk import Disk
 
-from food.core import replica_state, snapshot
 from food.core.environment import Environment
-from food.core.log import pack_members
-from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
-from food.core.peers import Peers
-from food.core.ready import Save
-from food.core.replica_state import Recovered, ReplicaState
-from food.core.snapshot import SnapshotReceiver, SnapshotSender
+from food.core.raft import replica_state, snapshot
+from food.core.raft.log import pack_members
+from food.core.raft.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
+from food.core.raft.peers import Peers
+from food.core.raft.ready import Save
+from food.core.raft.replica_state import Recovered, ReplicaState
+from food.core.raft.snapshot import SnapshotReceiver, SnapshotSender
 from food.core.state.machine import State
 from food.core.state.rows import Row, StateBuilder, StateMetadata
 from food.daemon.storage import database, segments, staging, store

@@ -16,7 +16,7 @@ from support.daemons import Cluster, client, promote_best, report, serving
 from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 HANDBOOK = ROOT / "deploy" / "handbook"
 PAGE = (HANDBOOK / "reference/wire-protocol.md").read_text()

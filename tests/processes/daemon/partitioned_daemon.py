@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from food.core.messages import Message
+from food.core.raft.messages import Message
 from food.daemon.__main__ import main
 from food.daemon.daemon import Daemon
 

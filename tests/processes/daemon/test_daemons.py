@@ -42,9 +42,9 @@ from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 from food.client.errors import CompareFailed, FoodError
 from food.client.listing import Item, Row
 from food.conditions.catalog import Code
-from food.core.replica_state import Recovered
+from food.core.raft.replica_state import Recovered
 from food.daemon.storage.store import Store
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 PORT = 19_920
 SMALL_LIMITS = [str(SUPPORT / "small_limits.py")]

@@ -23,7 +23,7 @@ PORT, WRITERS = 19_310, 3
 FILLING_S = 600
 # The machine has 200 MiB beyond what the daemon's parent, which is pytest, and its other children take at present.
 SMALL_MACHINE = """import os, runpy
-from food.shared import memory
+from food.shared.host import memory
 limits = memory.limits()._replace(resident=memory.used_by_process_tree(os.getppid()) + 200 * 2**20)
 memory.limits = lambda: limits
 runpy.run_module("food.daemon", run_name="__main__")"""

@@ -14,10 +14,10 @@ from food.client.channels import Channels, Settings
 from food.client.errors import PermissionDenied, Refused, Unavailable
 from food.client.key_file import format_key_file
 from food.client.retry import Request
-from food.shared import credentials
-from food.shared.codec import pack, unpack
-from food.shared.curve import client_keys, encrypt_connection, public_key_of
-from food.shared.encryption_keys import ClientKeys
+from food.shared.security.curve import client_keys, encrypt_connection, public_key_of
+from food.shared.security.encryption_keys import ClientKeys
+from food.shared.wire import credentials
+from food.shared.wire.codec import pack, unpack
 
 PORT = 21_700
 ALICE = b"a" * 32

@@ -25,7 +25,7 @@ from food import aio
 from food.gateway.proto.messages import SCHEMAS, encode
 from food.gateway.transport import frames as http2
 from food.gateway.transport.grpc_calls import PREFIX, SUCCESS
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 PORT = 20_520
 GROWTH_MIB_MAX = 64

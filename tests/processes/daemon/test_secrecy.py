@@ -18,8 +18,8 @@ from food.client.client import Client
 from food.client.errors import Unavailable
 from food.client.key_file import format_key_file
 from food.client.listing import Row
-from food.shared.curve import client_keys
-from food.shared.encryption_keys import ClientKeys, derive
+from food.shared.security.curve import client_keys
+from food.shared.security.encryption_keys import ClientKeys, derive
 
 PORT = 19_960
 KEY, VALUE = b"a key that nobody may read", b"a value that nobody may read"

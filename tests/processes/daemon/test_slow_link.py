@@ -1,6 +1,6 @@
 """A node catches up over 10 Mbit/s with 50 ms of delay each way, while a client writes.
 
-A busy machine also stalls the link, so retransmissions and alarms are only reported here. unit/core/test_donor.py and
+A busy machine also stalls the link, so retransmissions and alarms are only reported here. test_donor.py and
 test_throttle.py check them in virtual time.
 """
 
@@ -19,7 +19,7 @@ from food.client.retry import VALUE_BYTES_MAX
 
 PORT = 19_340
 DELAY_S = 0.05
-SHORT_LOG = """import food.core.replica_state as replica_state, runpy
+SHORT_LOG = """import food.core.raft.replica_state as replica_state, runpy
 replica_state.KEEP_ENTRIES, replica_state.FLUSH_MS = {}, 50
 runpy.run_module("food.daemon", run_name="__main__")"""
 ROUTES = {

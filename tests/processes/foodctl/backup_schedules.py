@@ -38,7 +38,7 @@ from food.client.errors import FoodError
 from food.foodctl.backups import etcd_save, rotation  # noqa: F401  # loaded once, instead of in every forked command
 from food.foodctl.backups.save import check
 from food.foodctl.command_line import main as foodctl
-from food.shared.backup_status import read_backup_status
+from food.shared.files.backup_status import read_backup_status
 
 MIB = 1024 * 1024
 STORE_DISK, SHARE, LINK, SCRATCH = Path("/mnt/var"), Path("/mnt/a share"), Path("/mnt/link"), Path("/mnt/scratch")

@@ -26,7 +26,7 @@ from support.waiting import HANG_TIMEOUT_S, eventually
 from food.client.endpoints import is_listening
 from food.foodctl import collect, commands, endpoints
 from food.foodctl.command_line import parser
-from food.shared.encryption_keys import derive
+from food.shared.security.encryption_keys import derive
 
 PORT = 19_960
 RESOURCE = "food-of-this-test"  # no clone on this machine has this name, so food is down here

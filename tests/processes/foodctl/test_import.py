@@ -20,7 +20,7 @@ from support.waiting import eventually
 from food.client.client import Client
 from food.client.errors import Refused, Unavailable
 from food.core.environment import Environment
-from food.core.replica_state import ReplicaState
+from food.core.raft.replica_state import ReplicaState
 from food.core.state.commands import LOG_VERSION
 from food.foodctl.backups import etcd_import
 

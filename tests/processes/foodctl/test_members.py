@@ -23,7 +23,7 @@ from support.paths import ROOT
 from support.waiting import eventually
 
 from food.conditions.catalog import Code
-from food.core.membership import RESPONSIVE_MS
+from food.core.raft.membership import RESPONSIVE_MS
 
 PORT = 19_960
 ALL = {f"n{i}": f"127.0.1.{i}" for i in range(1, 5)}

@@ -16,8 +16,8 @@ from support.waiting import HANG_TIMEOUT_S
 from food import Client
 from food.client.users import NO_USERS, Permission, User, Users
 from food.foodctl.backups.file import BackupHeader, Writer
-from food.shared import passwords
-from food.shared.restore_leases import RESTORE_LEASES
+from food.shared.security import passwords
+from food.shared.wire.restore_leases import RESTORE_LEASES
 
 PORT = 22_730
 COMMITS = {"0.2.0": "5bac40c", "0.3.0": "adb15033"}

@@ -15,12 +15,12 @@ from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Client, PermissionDenied
 from food.foodctl import commands
-from food.shared import passwords
+from food.shared.security import passwords
 
 PORT = 21_710
 FORGETFUL = """
-import food.core.replica_state, food.daemon.__main__
-food.core.replica_state.KEEP_ENTRIES, food.core.replica_state.FLUSH_MS = 1, 100
+import food.core.raft.replica_state, food.daemon.__main__
+food.core.raft.replica_state.KEEP_ENTRIES, food.core.raft.replica_state.FLUSH_MS = 1, 100
 food.daemon.__main__.main()
 """
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import FrameType
 from typing import NamedTuple
 
-from food.shared import codec
+from food.shared.wire import codec
 
 
 class Report(NamedTuple):

@@ -21,8 +21,8 @@ from food.gateway.backend import daemons
 from food.gateway.backend.batched_gets import VALUE_BYTES_MAX
 from food.gateway.backend.caller import CALLER, Caller
 from food.gateway.backend.fast_channel import FastChannel
-from food.shared import credentials
-from food.shared.codec import PACKET_BYTES_MAX
+from food.shared.wire import credentials
+from food.shared.wire.codec import PACKET_BYTES_MAX
 
 
 @pytest.fixture(scope="module")

@@ -23,9 +23,9 @@ from food.client.key_file import format_key_file
 from food.client.retry import Request
 from food.core.state.commands import OPS
 from food.gateway.api import REQUIRED_ACCESS
-from food.shared import passwords
-from food.shared.curve import client_keys, public_key_of
-from food.shared.encryption_keys import ClientKeys
+from food.shared.security import passwords
+from food.shared.security.curve import client_keys, public_key_of
+from food.shared.security.encryption_keys import ClientKeys
 
 PORT = 21_730
 REQUESTS = size(500, 2_000, 100_000)

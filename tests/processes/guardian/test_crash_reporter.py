@@ -103,7 +103,7 @@ def test_killed_crash_reporter_is_replaced_and_reports_a_backup_at_once(node: Ag
 
 
 def test_termination_proof_is_written_only_after_the_daemon_exits(node: AgentNode, tmp_path: Path) -> None:
-    """One of two members may continue alone only after that proof (food/core/pair.py).
+    """One of two members may continue alone only after that proof (food/core/two_nodes/pair.py).
 
     Here the daemon's exit is delayed, because one of its children still holds its lock.
     """

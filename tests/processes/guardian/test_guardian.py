@@ -21,7 +21,7 @@ from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually, exited
 from food.conditions.catalog import Code
 from food.guardian import locks
 from food.guardian.gateway_process import HEARTBEAT_TIMEOUT_S
-from food.shared.encryption_keys import INSECURE, derive
+from food.shared.security.encryption_keys import INSECURE, derive
 
 
 def test_hello_carries_settings_nodes_and_keys_and_nothing_else_has_the_keys(node):

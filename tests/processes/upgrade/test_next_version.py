@@ -10,7 +10,7 @@ from support.next_version import NEXT
 from support.paths import SUPPORT
 from support.waiting import eventually
 
-from food.shared.codec import pack
+from food.shared.wire.codec import pack
 
 PORT = 20_130
 REPLACE = [1, "w", pack([0, 0, 0, "replace", b"k", b"new"])]

@@ -10,7 +10,7 @@ from food.guardian import cli_runner
 from food.guardian.guardian import Guardian
 from food.guardian.pacemaker import Instance as Names
 from food.guardian.reconciler import Reconciler
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 from simulator.shell.cli import VirtualCliProcess
 
 

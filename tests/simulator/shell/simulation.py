@@ -17,7 +17,7 @@ from random import Random
 from support.statuses import report
 
 from food.client.status import Status
-from food.core.messages import Append, FetchReply
+from food.core.raft.messages import Append, FetchReply
 from food.foodctl.health import CRITICAL, NO_PROMOTION_HINT, OK, evaluate_status
 from simulator.scripted import ScriptedSimulation
 from simulator.shell import cli

@@ -6,7 +6,7 @@ from food.client.compacted import OTHER_MEMBERS_TIMEOUT_S
 from food.client.discovery import PrimaryFinder
 from food.client.errors import Compacted, Unavailable
 from food.client.retry import Request, Requester
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 A, B, C = "a:1", "b:1", "c:1"
 

@@ -10,7 +10,7 @@ from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S
 
 from food.client.connection import describe_handshake_failure
-from food.shared.curve import CRYPTOGRAPHIC, FAILED_AUTH, FAILED_OTHERWISE, FAILED_PROTOCOL, MISMATCH
+from food.shared.security.curve import CRYPTOGRAPHIC, FAILED_AUTH, FAILED_OTHERWISE, FAILED_PROTOCOL, MISMATCH
 
 PORT, NEW_KEY = "`port` + 2", "foodctl client-key"
 

@@ -26,7 +26,7 @@ from food.core.state.leases import LeaseClock
 from food.core.state.machine import State
 from food.foodctl.coordination import LOCK_POLL_S, STOP_MARGIN_S
 from food.guardian.parameters import BY_NAME
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 A, B = "a:1", "b:1"
 TICK_S = 1 / 16  # of the client's loop; also the time that a reply takes

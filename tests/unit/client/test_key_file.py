@@ -14,8 +14,8 @@ from zmq.utils import z85
 
 from food import Client
 from food.client.key_file import format_key_file, read_key_file
-from food.shared.curve import client_keys, public_key_of
-from food.shared.encryption_keys import ClientKeys, KeyUnusable, derive
+from food.shared.security.curve import client_keys, public_key_of
+from food.shared.security.encryption_keys import ClientKeys, KeyUnusable, derive
 
 SECRET = bytes(range(64))
 NO_KEY_FILE = "not a client's key file"

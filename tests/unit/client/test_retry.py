@@ -28,7 +28,7 @@ from food.client.errors import (
 )
 from food.client.retry import Request, Requester
 from food.core.state.machine import State
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 pytestmark = pytest.mark.quick
 

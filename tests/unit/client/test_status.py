@@ -9,8 +9,8 @@ import pytest
 
 from food.client.status import Importing, MemberStatus, NodeStatus, Status, parse
 from food.conditions.catalog import Code
-from food.shared.codec import pack, unpack
-from food.shared.schema import to_wire
+from food.shared.wire.codec import pack, unpack
+from food.shared.wire.schema import to_wire
 
 ROW = {"node": "n1", "store": "s1", "voting": True, "answers": True, "role": "primary", "epoch": 3, "last": 9, "lag": 0}
 ANSWER = {

@@ -25,7 +25,7 @@ from food.gateway.proto.errors import DENIED, UNSUPPORTED_REASONS, EtcdError, to
 from food.gateway.proto.messages import SCHEMAS
 from food.gateway.services.watch.permissions import Permissions
 from food.gateway.transport import json_api
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 pytestmark = pytest.mark.quick
 

@@ -1,6 +1,6 @@
 """Builders for messages that have too many fields to spell out in each test."""
 
-from food.core.messages import NO_EPOCH, START, PollReply
+from food.core.raft.messages import NO_EPOCH, START, PollReply
 
 
 def poll_reply(**changes):

@@ -7,8 +7,8 @@ from simulator.scripted import ScriptedSimulation
 from unit.core.clusters import bootstrapped
 
 from food.conditions.catalog import Code, Condition
-from food.core.bootstrap import HAD_STORE
-from food.core.messages import PollReply, Seal, Sealed
+from food.core.raft.bootstrap import HAD_STORE
+from food.core.raft.messages import PollReply, Seal, Sealed
 
 
 def emptied(size: int, *had_a_store: str) -> ScriptedSimulation:

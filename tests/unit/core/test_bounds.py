@@ -12,9 +12,9 @@ from simulator.limits import bounded
 from simulator.scripted import ScriptedSimulation
 from unit.core.clusters import bootstrapped
 
-from food.core import replica_state, snapshot
 from food.core.memory_budget import MIB, MemoryBudget
-from food.core.messages import Chunk, Fetch, FetchChunk
+from food.core.raft import replica_state, snapshot
+from food.core.raft.messages import Chunk, Fetch, FetchChunk
 from food.core.state.machine import State
 
 KEYS = 12

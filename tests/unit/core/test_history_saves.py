@@ -4,10 +4,10 @@ import pytest
 from support.blank import commit, sole_member_state
 from support.commands import command
 
-from food.core import replica_state
 from food.core.memory_budget import LARGE
-from food.core.messages import Kind
-from food.core.replica_state import FLUSH_MS
+from food.core.raft import replica_state
+from food.core.raft.messages import Kind
+from food.core.raft.replica_state import FLUSH_MS
 
 KEYS, VALUE = 12, b"x" * 10_000
 

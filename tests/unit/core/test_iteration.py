@@ -13,8 +13,8 @@ from unit.core.messages import poll_reply
 from food.core import iteration as driver
 from food.core.environment import Environment
 from food.core.iteration import finish_iteration
-from food.core.log import pack_members
-from food.core.messages import (
+from food.core.raft.log import pack_members
+from food.core.raft.messages import (
     Ack,
     Append,
     Entry,
@@ -28,10 +28,10 @@ from food.core.messages import (
     Poll,
     Seal,
 )
-from food.core.peers import Peer
-from food.core.ready import Ready, Save
+from food.core.raft.peers import Peer
+from food.core.raft.ready import Ready, Save
+from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
-from food.core.replica_state import ReplicaState
 from food.core.state.machine import Result
 
 ME, OTHER, THIRD = Member("n1", "a"), Member("n2", "b"), Member("n3", "c")

@@ -9,13 +9,13 @@ from support.commands import FIRST_EPOCH, Machine, put_entry
 from support.next_version import NEXT, with_replace
 from unit.core.clusters import bootstrapped
 
+from food.core.catch_up.fetcher import Fetcher
 from food.core.environment import Environment
-from food.core.fetcher import Fetcher
-from food.core.log import pack_members, pack_version, unpack_version
-from food.core.messages import NO_EPOCH, Chunk, Entry, Kind, Member, MemberList, Poll, Position, SupportedVersion
+from food.core.raft.log import pack_members, pack_version, unpack_version
+from food.core.raft.messages import NO_EPOCH, Chunk, Entry, Kind, Member, MemberList, Poll, Position, SupportedVersion
+from food.core.raft.replica_state import LogTooNew, Recovered, ReplicaState
+from food.core.raft.snapshot import SnapshotSender
 from food.core.replica import Replica
-from food.core.replica_state import LogTooNew, Recovered, ReplicaState
-from food.core.snapshot import SnapshotSender
 from food.core.state.commands import InvalidCommand
 
 ME = Member("n1", "a")

@@ -10,10 +10,12 @@ from simulator.scripted import ScriptedSimulation
 from unit.core.clusters import bootstrapped
 
 from food.conditions.catalog import Code
-from food.core import donor as donor_module
-from food.core import iteration_budget, throttle
-from food.core.divergence import START_MS
-from food.core.messages import (
+from food.core.catch_up import donor as donor_module
+from food.core.catch_up import throttle
+from food.core.failover.promotion_score import DesiredScore
+from food.core.raft import iteration_budget
+from food.core.raft.divergence import START_MS
+from food.core.raft.messages import (
     Ack,
     Append,
     Epoch,
@@ -27,8 +29,7 @@ from food.core.messages import (
     Seal,
     Sealed,
 )
-from food.core.peers import ROUNDS_KEPT_MAX
-from food.core.promotion_score import DesiredScore
+from food.core.raft.peers import ROUNDS_KEPT_MAX
 from food.core.replica import HANDOVER_MS
 
 

@@ -17,17 +17,29 @@ from support.blank import blank
 from food.conditions.catalog import Code
 from food.core import iteration
 from food.core.environment import Environment
-from food.core.messages import START, Ack, Epoch, Heartbeat, Member, Message, Poll, PollReply, Position, Seal, Sealed
-from food.core.pair import PeerCheck, ProcessId
-from food.core.ready import Save
+from food.core.raft.messages import (
+    START,
+    Ack,
+    Epoch,
+    Heartbeat,
+    Member,
+    Message,
+    Poll,
+    PollReply,
+    Position,
+    Seal,
+    Sealed,
+)
+from food.core.raft.ready import Save
+from food.core.raft.replica_state import ReplicaState
 from food.core.replica import HANDOVER_MS, Replica
-from food.core.replica_state import ReplicaState
 from food.core.state.machine import Result
+from food.core.two_nodes.pair import PeerCheck, ProcessId
 from food.daemon.agent_requests import DRAIN_MS_MAX, HANDOVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests
 from food.daemon.guardian_client import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, RESTART_MS, ROLE_MOVE_MS, GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.handover import Handover
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 GOLDEN = json.loads((Path(__file__).parents[2] / "support/agent_requests.json").read_text())
 TURN_MS = 20

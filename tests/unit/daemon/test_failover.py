@@ -9,7 +9,7 @@ from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
 from food.conditions.catalog import Code, Condition
 from food.core.environment import Environment
-from food.core.membership import IN_SYNC_ENTRIES
+from food.core.raft.membership import IN_SYNC_ENTRIES
 from food.daemon.failover import failover_blockers
 
 

@@ -7,8 +7,8 @@ from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 from support.long import size
 
 from food.conditions.catalog import Code
-from food.core.membership import RESPONSIVE_MS
-from food.core.peers import POLL_INTERVAL_MS
+from food.core.raft.membership import RESPONSIVE_MS
+from food.core.raft.peers import POLL_INTERVAL_MS
 from food.daemon.handover import FIRST_REPLY_MS, PAIRING_ROUNDS, Handover
 
 STEP_MS = 50

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from food.core.messages import Ack, Append, Epoch, Heartbeat, Member, Position
+from food.core.raft.messages import Ack, Append, Epoch, Heartbeat, Member, Position
 from food.daemon.read_rounds import HELD_MS, ReadRounds
 
 EPOCH = Epoch(1, "a")

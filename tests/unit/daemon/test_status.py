@@ -13,10 +13,11 @@ import pytest
 from support.statuses import report
 
 from food.conditions.catalog import Code
-from food.core import snapshot
 from food.core.environment import Environment
-from food.core.log import Log, pack_members
-from food.core.messages import (
+from food.core.failover.promotion_score import DesiredScore
+from food.core.raft import snapshot
+from food.core.raft.log import Log, pack_members
+from food.core.raft.messages import (
     NO_EPOCH,
     START,
     Ack,
@@ -34,14 +35,13 @@ from food.core.messages import (
     Seal,
     Sealed,
 )
-from food.core.promotion_score import DesiredScore
+from food.core.raft.replica_state import Recovered, ReplicaState
+from food.core.raft.snapshot import SnapshotSender
 from food.core.replica import Replica
-from food.core.replica_state import Recovered, ReplicaState
-from food.core.snapshot import SnapshotSender
 from food.core.state.machine import State
 from food.daemon.food_state import core_conditions, summary
 from food.daemon.net.transport import Transport
-from food.shared.encryption_keys import derive
+from food.shared.security.encryption_keys import derive
 
 PORT = 19_950
 N1, N2, N3, LEARNER = Member("n1", "a"), Member("n2", "b"), Member("n3", "c"), Member("n4", "d")

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from simulator.scripted import bootstrapped
 
-from food.core.messages import NO_EPOCH, START, Ack, Fetch, Heartbeat, Poll
-from food.core.peers import POLL_INTERVAL_MS
-from food.core.primary import HEARTBEAT_MS
+from food.core.raft.messages import NO_EPOCH, START, Ack, Fetch, Heartbeat, Poll
+from food.core.raft.peers import POLL_INTERVAL_MS
+from food.core.roles.primary import HEARTBEAT_MS
 from food.daemon.ticks import (
     IDLE_AFTER_MS,
     IDLE_CHECK_MS,

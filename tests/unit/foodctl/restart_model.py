@@ -21,7 +21,7 @@ from food.foodctl.doctor import cli
 from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.restart import command, plan
-from food.shared.schema import to_wire
+from food.shared.wire.schema import to_wire
 
 ACTION_POINTS, CATCH_UP_POINTS = 4, 5
 POINT_S = 1.0

@@ -27,7 +27,7 @@ from food.foodctl.doctor.checks import run_checks as with_remark
 from food.foodctl.doctor.cib import seconds
 from food.foodctl.doctor.facts import Certificates, Facts, FoodResource, Forecast
 from food.foodctl.doctor.finding import Finding
-from food.shared import x509
+from food.shared.security import x509
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
 DAY_S = 86_400

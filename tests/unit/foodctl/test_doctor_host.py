@@ -16,7 +16,7 @@ from food.foodctl.doctor import firewall, gather, hardening, sbd_config
 from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
 from food.install import hardening as installer
-from food.shared import fapolicyd, firewalld
+from food.shared.host import fapolicyd, firewalld
 
 NOW = 1_800_000_000
 CIB = """<cib><configuration><resources>

@@ -29,8 +29,8 @@ from food.foodctl.doctor.pause import Estimate, NoEstimate, Pause, estimate_paus
 from food.foodctl.doctor.pause_model import Fencing, Settings, pause_terms
 from food.foodctl.doctor.sbd_timeouts import read_sbd_timeouts
 from food.foodctl.members import Done
-from food.shared.schema import from_wire
-from food.shared.status import NodeStatus
+from food.shared.wire.schema import from_wire
+from food.shared.wire.status import NodeStatus
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
 DISK, WATCHDOG, KDUMP = "sbd with a disk", "sbd without a disk, three nodes", "kdump, then power"

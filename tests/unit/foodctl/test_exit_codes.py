@@ -25,8 +25,8 @@ from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.foodctl import __main__, bench, commands
 from food.foodctl.backups import commands as backup_commands
-from food.shared.encryption_keys import KEY_BYTES, ClientKeys
-from food.shared.restore_leases import RESTORE_LEASES
+from food.shared.security.encryption_keys import KEY_BYTES, ClientKeys
+from food.shared.wire.restore_leases import RESTORE_LEASES
 
 UNCHANGED, UNKNOWN = 3, 4
 foodctl = Foodctl()  # it finds the cluster by FOOD_ENDPOINTS

@@ -15,7 +15,7 @@ from food.foodctl.doctor import causes, firewall
 from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import DANGER, Finding
-from food.shared import fapolicyd
+from food.shared.host import fapolicyd
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
 FOOD, DEVICE = ".//primitive[@id='food']", ".//primitive[@id='fencing']"

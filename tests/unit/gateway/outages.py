@@ -15,7 +15,7 @@ from food.gateway.api import Api, Services
 from food.gateway.backend import daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import NO_LEADER, TIMED_OUT, EtcdError
-from food.shared.codec import pack
+from food.shared.wire.codec import pack
 
 ISOLATION_S = 1.5  # after this long, a daemon reports a peer as unresponsive
 FAILOVER, CUT_OFF = "the primary has died", "this node reaches no other"

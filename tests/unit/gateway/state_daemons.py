@@ -14,17 +14,17 @@ from food.client.errors import error_from_reply
 from food.client.retry import Outcome
 from food.client.status import NodeStatus, parse
 from food.core.memory_budget import LARGE
+from food.core.requests.watches import Watches
 from food.core.state.commands import LOG_VERSION, InvalidCommand
 from food.core.state.leases import LeaseClock
 from food.core.state.machine import Result, State
-from food.core.watches import Watches
 from food.gateway.api import Services
 from food.gateway.backend.caller import Caller, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError, to_etcd_error
 from food.gateway.proto.messages import SCHEMAS, Message
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 CLUSTER = "c"
 TICK_S = 0.02

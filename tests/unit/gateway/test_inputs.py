@@ -26,8 +26,8 @@ from food.gateway.listen.tls import context
 from food.gateway.proto.errors import DUPLICATE_KEY, INVALID_ARGUMENT, TOO_LARGE, to_etcd_error
 from food.gateway.proto.messages import SCHEMAS, InvalidMessage
 from food.gateway.transport import json_api
-from food.shared import x509
-from food.shared.pem import CERTIFICATE, read_pem
+from food.shared.security import x509
+from food.shared.security.pem import CERTIFICATE, read_pem
 
 
 def read(name, text):

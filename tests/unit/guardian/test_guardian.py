@@ -22,7 +22,7 @@ from food.guardian import guardian as module
 from food.guardian import locks
 from food.guardian.guardian import Guardian
 from food.guardian.processes import notify_systemd
-from food.shared.encryption_keys import INSECURE
+from food.shared.security.encryption_keys import INSECURE
 
 
 def new(directory: Path) -> Guardian:

@@ -1,4 +1,4 @@
-"""Tests that food chooses between IPv4 and IPv6 addresses as Corosync does (food/shared/ip_version.py)."""
+"""Tests that food chooses between IPv4 and IPv6 addresses as Corosync does (food/shared/net/ip_version.py)."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ import pytest
 
 from food.guardian import parameters as settings
 from food.guardian.parameters import InvalidParameter
-from food.shared.addresses import is_numeric_address
+from food.shared.net.addresses import is_numeric_address
 
 
 def settle(config: dict[str, Any] | None = None, **arguments: Any) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from food.guardian.node_state import FencingRecord, Membership, NodeState
 from food.guardian.pacemaker import Instance
 from food.guardian.pauses import HARDWARE_S_MIN, PauseDetector, read_clocks
 from food.guardian.reconciler import Reconciler
-from food.shared.pause_threshold import (
+from food.shared.cluster.pause_threshold import (
     THRESHOLD_MS_MIN,
     TOTEM_PREFIX,
     earliest_fencing_ms,

@@ -24,8 +24,9 @@ from food.gateway.proto.errors import DENIALS, LOGIN_FAILED, NO_AUTH, NO_LEADER,
 from food.gateway.proto.messages import Message
 from food.gateway.reports import Refusals
 from food.gateway.services.auth.tokens import Tokens
-from food.shared import credentials, passwords, queries
-from food.shared.codec import pack
+from food.shared.security import passwords
+from food.shared.wire import credentials, queries
+from food.shared.wire.codec import pack
 
 PENALTY_S = 0.5  # also long enough for this node to learn of a user that was just created
 WAITING_MAX = 200  # queued hash computations: 10 s of work

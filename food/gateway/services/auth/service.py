@@ -20,8 +20,8 @@ from food.gateway.proto.errors import (
 )
 from food.gateway.proto.messages import Message
 from food.gateway.services.auth.logins import Logins
-from food.shared import queries
-from food.shared.passwords import PASSWORD_BYTES_MAX
+from food.shared.security.passwords import PASSWORD_BYTES_MAX
+from food.shared.wire import queries
 
 NO_HASHES = UNIMPLEMENTED, "food: hashedPassword is not supported: send the password"
 LONG_PASSWORD = INVALID_ARGUMENT, f"food: the password exceeds the limit of {PASSWORD_BYTES_MAX} bytes"

@@ -2,7 +2,7 @@
 
 Every gateway has the signing key, so a token survives a failover, and a login writes nothing. The daemons check the
 generation, so changing the password or deleting the user invalidates all of that user's tokens at once. The expiry is a
-wall-clock time, checked when a call starts, and each call extends it (shared/token_expiry.py). Only lease renewals
+wall-clock time, checked when a call starts, and each call extends it (token_expiry.py). Only lease renewals
 ignore it: see leases.py.
 """
 
@@ -15,8 +15,8 @@ from hashlib import blake2b
 from struct import Struct
 
 from food.gateway.backend.caller import NOBODY, Caller
-from food.shared import credentials
-from food.shared.token_expiry import DIGEST_BYTES, TokenExpiries
+from food.shared.wire import credentials
+from food.shared.wire.token_expiry import DIGEST_BYTES, TokenExpiries
 
 TOKEN_S = 300  # idle lifetime, as in etcd
 STEP_S = 10  # added to each expiry, so a client that logs in for one call needs no entry in the expiry table

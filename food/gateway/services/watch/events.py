@@ -10,7 +10,7 @@ from typing import Any
 from food.gateway.proto.key_values import to_key_value
 from food.gateway.proto.messages import SCHEMAS, Message, encode, to_json
 from food.gateway.services.kv import Span
-from food.shared.queries import ROW_KEY, ROW_REVISION
+from food.shared.wire.queries import ROW_KEY, ROW_REVISION
 
 PUT, DELETE = 0, 1  # EventType, and the FilterType that filters it out
 EVENT_BYTES = 200  # overhead of a response or an event, on top of its keys and values

@@ -18,8 +18,8 @@ from food.gateway.proto.errors import COMPACTED, FUTURE_REVISION, STOPPED, EtcdE
 from food.gateway.proto.key_values import to_key_value
 from food.gateway.services.kv import Span
 from food.gateway.services.watch.events import Event
-from food.shared import queries
-from food.shared.queries import ROW_KEY
+from food.shared.wire import queries
+from food.shared.wire.queries import ROW_KEY
 
 # If no daemon replies to a poll within this time, all streams end, unless a failover is the cause (connectivity.py). A
 # daemon replies within 1 s, and after 1.2 s another one is tried. An isolated node keeps replying for another

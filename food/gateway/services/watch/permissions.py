@@ -14,7 +14,7 @@ from food.gateway.backend.daemons import Daemons
 from food.gateway.proto.errors import DENIALS, STOPPED, EtcdError
 from food.gateway.services.kv import Span
 from food.gateway.services.watch.feed import Feed
-from food.shared import queries
+from food.shared.wire import queries
 
 CONCURRENT_MAX = 64  # concurrent authorization queries
 

@@ -11,7 +11,7 @@ from unit.core.sole_node import ALL, Node, reason
 from food.core.state import growth, imports, replacement
 from food.core.state.commands import ON_DEMAND_VERSION, REPLACE_VERSION
 from food.core.state.imports import REPLACEMENT_IN_PROGRESS
-from food.shared.restore_leases import RESTORE_LEASE
+from food.shared.wire.restore_leases import RESTORE_LEASE
 
 OLD = {b"a": b"old", b"b": b"old", b"m": b"old", b"n": b"old", b"z": b"old"}
 NEW = {b"a": b"new", b"c": b"new", b"lock": b"the file's"}

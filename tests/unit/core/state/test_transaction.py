@@ -25,7 +25,7 @@ from food.core.state.commands import (
 )
 from food.core.state.machine import RESULT_BYTES_MAX, Session, State
 from food.core.state.rows import stored_rows
-from food.shared.codec import pack
+from food.shared.wire.codec import pack
 
 GET = ["get", b"k"]
 

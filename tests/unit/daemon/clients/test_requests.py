@@ -11,9 +11,9 @@ from support.blank import blank
 from support.commands import put
 
 from food.core.environment import Environment
-from food.core.messages import Epoch, Heartbeat, Member, MemberList, Position
+from food.core.raft.messages import Epoch, Heartbeat, Member, MemberList, Position
+from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
-from food.core.replica_state import ReplicaState
 from food.core.state.machine import Result
 from food.daemon.clients import requests as client_requests
 from food.daemon.clients.requests import ClientRequest, ClientRequests
@@ -21,9 +21,9 @@ from food.daemon.daemon import Daemon
 from food.daemon.latency import Latency
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.reply_backlog import ReplyBacklog
-from food.shared.codec import pack, unpack
-from food.shared.encryption_keys import derive
-from food.shared.status import NodeStatus
+from food.shared.security.encryption_keys import derive
+from food.shared.wire.codec import pack, unpack
+from food.shared.wire.status import NodeStatus
 
 KINDS = "kind and body"
 KEYS = derive(bytes(64), "food", "/key")

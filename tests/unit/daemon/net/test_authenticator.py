@@ -17,8 +17,8 @@ from food.conditions.refusals import ConnectionRefusal
 from food.daemon.net import authenticator
 from food.daemon.net.authenticator import encrypt_listener
 from food.daemon.net.transport import Transport, receive
-from food.shared.curve import client_keys, encrypt_connection, public_key_of
-from food.shared.encryption_keys import ClientKeys, DaemonKeys, derive
+from food.shared.security.curve import client_keys, encrypt_connection, public_key_of
+from food.shared.security.encryption_keys import ClientKeys, DaemonKeys, derive
 
 PORT = 19_930
 RECONNECT_MS = 100

@@ -23,8 +23,8 @@ from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
 from food.daemon.net import transport
 from food.daemon.net.transport import BATCH_BYTES_MAX, BATCH_MAX, CannotListen, Transport, receive
-from food.shared.curve import client_keys, encrypt_connection
-from food.shared.encryption_keys import derive
+from food.shared.security.curve import client_keys, encrypt_connection
+from food.shared.security.encryption_keys import derive
 
 PORT = 19_910
 KEYS = derive(bytes(range(32)), "food", "/key")

@@ -11,8 +11,8 @@ import msgpack
 import pytest
 from support.long import SEED
 
-from food.core.log import pack_members
-from food.core.messages import (
+from food.core.raft.log import pack_members
+from food.core.raft.messages import (
     NO_EPOCH,
     START,
     Ack,
@@ -39,8 +39,8 @@ from food.core.messages import (
     SupportedVersion,
 )
 from food.daemon.net.wire import WIRE_VERSION, decode, encode, pack_runs, unpack_runs
-from food.shared.codec import InvalidFrame, pack, unpack
-from food.shared.unpack import NUMBER_MAX
+from food.shared.wire.codec import InvalidFrame, pack, unpack
+from food.shared.wire.unpack import NUMBER_MAX
 
 ME = Member("n1", "store1")
 E1, E2, E3 = Epoch(1, "a"), Epoch(2, "b"), Epoch(3, "store1")

@@ -16,8 +16,8 @@ import pytest
 from support.paths import ROOT
 from support.stores import ONE, applied, corruption_of, entries_of, overwrite_byte, reopen, save_and_reopen
 
-from food.core.messages import Entry, Kind
-from food.core.ready import Save
+from food.core.raft.messages import Entry, Kind
+from food.core.raft.ready import Save
 from food.daemon.storage.database import CHECKPOINT_BYTES
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import Store
@@ -33,7 +33,7 @@ def test_every_save_is_synced(tmp_path: Path) -> None:
     """strace sees at least one fsync for each save."""
     program = (
         "import sys; from pathlib import Path; from food.daemon.storage.store import Store;"
-        "from food.core.ready import Save;"
+        "from food.core.raft.ready import Save;"
         "store = Store(Path(sys.argv[1]), 'n1'); print('open', flush=True); sys.stdin.readline();"
         "[store.save(Save(known_starts={'b': (n, 'x')})) for n in range(50)]"
     )

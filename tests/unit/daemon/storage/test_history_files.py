@@ -9,12 +9,12 @@ import pytest
 from support.commands import FIRST_EPOCH, command
 from support.long import size
 
-from food.core import replica_state as durable_module
 from food.core.environment import Environment
-from food.core.log import pack_members, pack_version
 from food.core.memory_budget import LARGE
-from food.core.messages import Entry, Kind, MemberList
-from food.core.replica_state import FLUSH_MS, ReplicaState
+from food.core.raft import replica_state as durable_module
+from food.core.raft.log import pack_members, pack_version
+from food.core.raft.messages import Entry, Kind, MemberList
+from food.core.raft.replica_state import FLUSH_MS, ReplicaState
 from food.core.state.recent_changes import UnsavedHistory
 from food.daemon.storage import history_files
 from food.daemon.storage.errors import StoreBroken

@@ -11,12 +11,12 @@ from support.imports import content, rows_and_leases
 from support.long import size
 from support.stores import MEMBERS, ONE, bootstrap_entry
 
-from food.core import snapshot
 from food.core.environment import Environment
-from food.core.log import pack_version
-from food.core.messages import Entry, Kind, Member
-from food.core.replica_state import FLUSH_MS, ReplicaState
-from food.core.snapshot import SnapshotReceiver, SnapshotSender
+from food.core.raft import snapshot
+from food.core.raft.log import pack_version
+from food.core.raft.messages import Entry, Kind, Member
+from food.core.raft.replica_state import FLUSH_MS, ReplicaState
+from food.core.raft.snapshot import SnapshotReceiver, SnapshotSender
 from food.core.state import imports, replacement
 from food.core.state.commands import LOG_VERSION
 from food.daemon.storage import segments

@@ -14,10 +14,10 @@ from support.stores import MEMBERS, ONE, applied, bootstrap_entry, overwrite_byt
 
 from food import salvage
 from food.core.environment import Environment
-from food.core.log import pack_members, pack_version
 from food.core.memory_budget import LARGE
-from food.core.messages import Entry, Kind
-from food.core.replica_state import ReplicaState
+from food.core.raft.log import pack_members, pack_version
+from food.core.raft.messages import Entry, Kind
+from food.core.raft.replica_state import ReplicaState
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.daemon.storage.errors import StoreBroken, classify
@@ -26,7 +26,7 @@ from food.daemon.storage.salvage import DiskRows, _DiskState
 from food.daemon.storage.store import Store
 from food.foodctl.backups.file import Reader
 from food.foodctl.backups.save import check
-from food.shared.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE
+from food.shared.wire.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE
 
 
 def some_command(dice: random.Random) -> list[Any]:

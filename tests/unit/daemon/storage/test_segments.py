@@ -13,8 +13,8 @@ from support.commands import command, put
 from support.long import size
 from support.stores import ONE, applied
 
-from food.core.messages import Entry, Kind
-from food.core.ready import Save
+from food.core.raft.messages import Entry, Kind
+from food.core.raft.ready import Save
 from food.core.state.machine import State
 from food.daemon.storage import segments
 from food.daemon.storage.errors import StoreCorrupt

@@ -109,8 +109,8 @@ def test_a_kill_in_the_middle_of_a_spilled_transaction_is_no_corruption(tmp_path
     killed_after(tmp_path, 3)
     program = (
         "import sys; from pathlib import Path; from food.daemon.storage.store import Store;"
-        "from food.core.ready import Save\n"
-        "from food.core.messages import Entry, Epoch\n"
+        "from food.core.raft.ready import Save\n"
+        "from food.core.raft.messages import Entry, Epoch\n"
         "store = Store(Path(sys.argv[1]), 'n1', lambda: None); store._db.execute('PRAGMA cache_size=20'); n = 3\n"
         "while True:\n"
         "    log = [Entry(i, Epoch(1, 'a'), 0, b'x' * 3000) for i in range(n + 1, n + 5001)]\n"

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from support.stores import MEMBERS, TWO, applied, entries_of, put_entries, reopen, save_and_reopen, staged
 
-from food.core.messages import START, Position
-from food.core.ready import Save
+from food.core.raft.messages import START, Position
+from food.core.raft.ready import Save
 from food.core.state.machine import Session
 from food.daemon.storage import staging
 from food.daemon.storage.store import Store

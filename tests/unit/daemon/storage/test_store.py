@@ -27,10 +27,10 @@ from support.stores import (
     save_and_reopen,
 )
 
-from food.core.log import pack_members
-from food.core.messages import NO_EPOCH, START, Entry, Kind, Member, Position
-from food.core.promotions import Promotion
-from food.core.ready import Save
+from food.core.raft.log import pack_members
+from food.core.raft.messages import NO_EPOCH, START, Entry, Kind, Member, Position
+from food.core.raft.promotions import Promotion
+from food.core.raft.ready import Save
 from food.core.state.machine import State
 from food.daemon.net.wire import pack_runs
 from food.daemon.storage.database import checksum

@@ -21,7 +21,7 @@ from food.foodctl.backups import etcd_save as etcd_backup
 from food.foodctl.backups.etcd_contents import Contents
 from food.foodctl.backups.file_kind import detect_format
 from food.foodctl.backups.restore_plan import BackupOrigin, first_revision, loads_users
-from food.shared.codec import pack
+from food.shared.wire.codec import pack
 
 foodctl = Foodctl()
 

@@ -19,7 +19,7 @@ from support.users import SHARED, WITH_ALICE
 
 from food.client.client import Client
 from food.client.errors import Compacted, OutcomeUnknown
-from food.core.admission import Admission
+from food.core.requests.admission import Admission
 from food.core.state import replacement
 from food.core.state.callers import ROOT
 from food.core.state.exports import Exports

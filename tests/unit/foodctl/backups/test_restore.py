@@ -8,7 +8,7 @@ from food.client.client import Client
 from food.foodctl.backups import restore, restore_throttle
 from food.foodctl.backups.file import BackupHeader, Writer
 from food.foodctl.backups.restore_throttle import KEY_BYTES, ROUND_BYTES_MAX, RestoreThrottle
-from food.shared.codec import FRAME_BYTES_MAX
+from food.shared.wire.codec import FRAME_BYTES_MAX
 
 ROWS = [(b"%04d" % number, b"value %d" % number) for number in range(600)]
 

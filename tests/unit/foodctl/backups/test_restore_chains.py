@@ -21,15 +21,15 @@ from support.marks import only_long
 from support.users import SHARED
 
 from food.client.users import parse_users
-from food.core.replica_state import LOST_REVISIONS
+from food.core.raft.replica_state import LOST_REVISIONS
 from food.core.state import growth
 from food.core.state.callers import ROOT, Caller
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.foodctl.backups.file import Reader
 from food.foodctl.backups.restore_plan import NOT_RECREATED
-from food.shared.codec import pack
-from food.shared.restore_leases import RESTORE_LEASE
+from food.shared.wire.codec import pack
+from food.shared.wire.restore_leases import RESTORE_LEASE
 
 CHAINS, RESTORES = size(4, 40, 200), 6
 MARKS_BYTES = 2 * growth.LEASE_BYTES

@@ -20,8 +20,8 @@ from food.foodctl import disk_space
 from food.foodctl.backups import alarm, directory, unit_settings
 from food.foodctl.backups.file import Writer
 from food.install.files import LOCAL
-from food.shared.backup_status import read_backup_status
-from food.shared.restore_leases import RESTORE_LEASE
+from food.shared.files.backup_status import read_backup_status
+from food.shared.wire.restore_leases import RESTORE_LEASE
 
 
 class Series:

@@ -32,7 +32,7 @@ from food.gateway.services.auth.tokens import Tokens
 from food.gateway.transport import frames
 from food.gateway.transport.frames import frame
 from food.gateway.transport.peer import is_local_host
-from food.shared import x509
+from food.shared.security import x509
 
 V4, V6 = "127.0.0.1", "::1"
 NOBODY = pwd.getpwnam("nobody").pw_uid

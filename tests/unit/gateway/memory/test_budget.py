@@ -8,7 +8,7 @@ from support.virtual_time import settled, virtually
 from food.gateway.memory import budget
 from food.gateway.memory.budget import MIB, Account, Budget
 from food.gateway.proto.errors import EtcdError
-from food.shared.memory import UNLIMITED, Limits, MemoryUsage
+from food.shared.host.memory import UNLIMITED, Limits, MemoryUsage
 
 
 @pytest.fixture

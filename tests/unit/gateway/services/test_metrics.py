@@ -19,10 +19,10 @@ from food.client.status import parse
 from food.conditions.catalog import Code
 from food.conditions.refusals import ConnectionRefusal
 from food.core.environment import Environment
-from food.core.log import Log, pack_members
-from food.core.messages import Digest, Entry, Epoch, Kind, Member, MemberList
+from food.core.raft.log import Log, pack_members
+from food.core.raft.messages import Digest, Entry, Epoch, Kind, Member, MemberList
+from food.core.raft.replica_state import Recovered, ReplicaState
 from food.core.replica import Replica
-from food.core.replica_state import Recovered, ReplicaState
 from food.core.state.machine import State
 from food.daemon.net.transport import Transport
 from food.gateway.backend.identity import Identity
@@ -30,7 +30,7 @@ from food.gateway.proto.errors import EtcdError, refuse_if
 from food.gateway.services import call_metrics
 from food.gateway.services.call_metrics import CallMetrics
 from food.gateway.services.metrics import Metrics
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 PORT = 19_960
 N1, N2 = Member("n1", "a"), Member("n2", "b")

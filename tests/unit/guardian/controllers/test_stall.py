@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from unit.guardian.guardians import Guardians
 
-from food.core.promotion_score import SCORE_ELIGIBLE, SCORE_IN_SYNC, SCORE_PRIMARY
+from food.core.failover.promotion_score import SCORE_ELIGIBLE, SCORE_IN_SYNC, SCORE_PRIMARY
 from food.guardian.controllers.base import JobResult
 from food.guardian.controllers.score import has_stall_mark
 from food.guardian.controllers.stall import RESUME_GRACE_S, StallController

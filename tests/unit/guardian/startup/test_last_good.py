@@ -14,7 +14,7 @@ from support.fake_cli import write_secret
 
 from food.guardian.parameters import InvalidParameter
 from food.guardian.startup.last_good import WRITTEN, LastGoodParameters, read, write
-from food.shared.encryption_keys import INSECURE, KeyUnusable
+from food.shared.security.encryption_keys import INSECURE, KeyUnusable
 
 # Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")

@@ -8,7 +8,7 @@ from unit.gateway.state_daemons import served
 
 from food.gateway.proto.errors import LOGIN_FAILED, UNAVAILABLE, EtcdError
 from food.gateway.services.auth import logins
-from food.shared import passwords
+from food.shared.security import passwords
 
 
 async def burst(services, state, attempts):

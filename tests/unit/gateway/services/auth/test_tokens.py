@@ -11,8 +11,8 @@ from food.gateway.backend.identity import Identity
 from food.gateway.services.auth import tokens
 from food.gateway.services.auth.tokens import INVALID, STEP_S, TOKEN_S, Tokens
 from food.gateway.services.leases import Leases
-from food.shared import credentials, token_expiry
-from food.shared.token_expiry import TokenExpiries
+from food.shared.wire import credentials, token_expiry
+from food.shared.wire.token_expiry import TokenExpiries
 
 
 def gateway(secret=b"secret", cluster="c"):

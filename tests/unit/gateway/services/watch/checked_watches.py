@@ -8,8 +8,8 @@ from contextlib import aclosing
 from support.etcd_model import TO_END, Row
 from support.virtual_time import now
 
-from food.core import watches as core_watches
-from food.core.replica_state import LOST_REVISIONS
+from food.core.raft.replica_state import LOST_REVISIONS
+from food.core.requests import watches as core_watches
 from food.gateway.proto.errors import STOPPED, EtcdError
 from food.gateway.proto.messages import SCHEMAS, decode, encode
 

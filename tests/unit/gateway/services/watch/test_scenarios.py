@@ -22,8 +22,8 @@ from unit.gateway.services.watch.watched_cluster import Cluster
 
 from food.client.compacted import CompactedReplies
 from food.client.errors import Compacted
-from food.core import watches as core_watches
-from food.core.replica_state import LOST_REVISIONS
+from food.core.raft.replica_state import LOST_REVISIONS
+from food.core.requests import watches as core_watches
 from food.daemon.storage import history_files
 from food.gateway.services.watch import feed as watch_feed
 from food.gateway.services.watch import stream as watch_stream

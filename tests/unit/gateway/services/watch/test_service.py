@@ -12,7 +12,7 @@ from support.virtual_time import settled, until
 from unit.gateway.state_daemons import StateDaemons, served
 
 from food.client.errors import Compacted, Unavailable
-from food.core import watches as core_watches
+from food.core.requests import watches as core_watches
 from food.core.state.recent_changes import RecentChanges
 from food.gateway.api import Api
 from food.gateway.backend.caller import NOBODY

@@ -19,22 +19,22 @@ from food.client.discovery import PrimaryFinder
 from food.client.errors import Unavailable, error_from_reply
 from food.client.retry import Requester
 from food.client.status import parse
-from food.core import messages
 from food.core.environment import Environment
-from food.core.log import pack_members, pack_version
 from food.core.memory_budget import LARGE
-from food.core.messages import Entry, Epoch, Kind, MemberList
-from food.core.replica_state import LOST_REVISIONS, ReplicaState
-from food.core.snapshot import SnapshotReceiver, SnapshotSender
+from food.core.raft import messages
+from food.core.raft.log import pack_members, pack_version
+from food.core.raft.messages import Entry, Epoch, Kind, MemberList
+from food.core.raft.replica_state import LOST_REVISIONS, ReplicaState
+from food.core.raft.snapshot import SnapshotReceiver, SnapshotSender
+from food.core.requests.watches import NOT_FOLLOWING
+from food.core.requests.watches import Watches as CoreWatches
 from food.core.state.commands import LOG_VERSION
-from food.core.watches import NOT_FOLLOWING
-from food.core.watches import Watches as CoreWatches
 from food.daemon.storage.store import Store
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import ClusterChanged, Identity
 from food.gateway.proto.errors import STOPPED, EtcdError
 from food.gateway.services.watch.service import Watches
-from food.shared.codec import pack, unpack
+from food.shared.wire.codec import pack, unpack
 
 NAMES = "n1", "n2", "n3"
 EPOCH = Epoch(1, "a")

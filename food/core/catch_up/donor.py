@@ -1,0 +1,301 @@
+"""Serve catch-up requests with log entries, or with a snapshot if the entries were compacted.
+
+The donor is the node that serves; a reader is a node that fetches. replica.py has already checked that the reader
+may fetch. Four rules keep a reader from starving:
+
+- Only one snapshot is sent at a time, to one reader. Alternating readers would force each other to restart.
+- The log after a snapshot is retained until the reader has fetched it. Otherwise it could be compacted during the
+  transfer, and the reader would need another snapshot.
+- A primary sends within a byte budget (throttle.py), and defers other requests to the next tick. A reader that would
+  otherwise have to restart is exempt.
+- If clients still fill the memory reserved for the reader faster than it reads, large writes are delayed.
+"""
+
+from __future__ import annotations
+
+from food.core.catch_up.throttle import BURST_BYTES, CatchUpThrottle, ReaderLink
+from food.core.raft.messages import Fetch, FetchChunk, FetchReply, Member
+from food.core.raft.peers import Peers
+from food.core.raft.replica_state import ReplicaState
+from food.core.raft.snapshot import ITEM_BYTES, SnapshotProgress, SnapshotSender
+
+RANGE_BYTES_MAX = 256 * 1024
+# A reader gets one FetchReply per loop iteration, in which every client may add an entry. To keep up, a reply with
+# large entries may exceed RANGE_BYTES_MAX.
+LARGE_ENTRY_BYTES, LARGE_RANGE_ENTRIES = 4 * 1024, 64
+READER_TIMEOUT_MS = 1_000  # a reader that is silent this long loses its place to another; doubles each time
+BACKPRESSURE_TIMEOUT_MS = 5_000  # writes stop waiting for a reader that is silent this long; its iterations can be slow
+CAUGHT_UP_MS = 700  # a lagging reader fetches again sooner than this, whenever it hears from the primary
+SOURCE_IDLE_MS = 10_000  # this long after the last request, close the snapshot and stop retaining the log
+DELAYED_COMMAND_BYTES_MIN = 1024  # smaller commands are never delayed: a snapshot outruns them, and failovers need them
+
+NOBODY = ("", -READER_TIMEOUT_MS)
+
+
+class Donor:
+    def __init__(self, local: ReplicaState, peers: Peers):
+        self._local, self._peers = local, peers
+        self._source: SnapshotSender | None = None  # the snapshot being sent
+        self._reader = ""  # the store that it is for
+        self._opened_ms = self._read_ms = 0
+        self._timeout_ms = READER_TIMEOUT_MS
+        self._next = NOBODY  # the next store in line for a snapshot, and the time of its request
+        self._positions: dict[str, tuple[int, int]] = {}  # by reader: its last index, and the time of its last request
+        self._waiting: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
+        self.throttle = CatchUpThrottle(local)
+        self._links: dict[str, ReaderLink] = {}  # by store
+        self._backpressure = False  # writes may have to wait for the reader
+        self._installing: int | None = None  # the snapshot's index, from its last chunk until it is installed
+        self._allowed_bytes: int | None = None  # after the install: the limit for `Log.appended_bytes`
+        self._sent_bytes = 0  # size of the last FetchReply to the reader
+        self._advanced: tuple[object, int] = (None, 0)  # the reader's latest request, and when it was first made
+        self._now_ms = 0  # of the last tick
+
+    # --- Requests ---
+
+    def on_fetch(self, sender: Member, fetch: Fetch, now_ms: int) -> None:
+        local, log = self._local, self._local.log
+        if sender.store == self._reader:
+            self._on_readers_fetch(fetch, now_ms)
+        if sender.store in self._positions:
+            self._keep_log_for(sender.store, fetch.after, now_ms)
+        if self._needs_snapshot(fetch.after):
+            self._send_chunk(sender, fetch, None, now_ms)
+        elif fetch.after <= log.last.index:
+            if not self._may_send(sender, fetch, now_ms):
+                return
+            link = self._links[sender.store]
+            bytes_max = link.chunk_bytes(now_ms, gentle=False)
+            entries = log.after(fetch.after, min(RANGE_BYTES_MAX, bytes_max))
+            if 0 < len(entries) < LARGE_RANGE_ENTRIES and any(len(e.data) > LARGE_ENTRY_BYTES for e in entries):
+                bytes_max = min(local.budget.read_bytes_per_iteration, bytes_max)
+                entries = log.after(fetch.after, bytes_max)[:LARGE_RANGE_ENTRIES]
+            data_bytes = sum(len(entry.data) for entry in entries)
+            size = data_bytes + len(entries) * ITEM_BYTES
+            self.throttle.spend(size)
+            link.sent(fetch, data_bytes, self._peers.round, now_ms)
+            if sender.store == self._reader:
+                self._sent_bytes = size
+            local.outbox.log(
+                "debug", f"catch-up: sending entries after log index {fetch.after} to {sender.node}: {size} bytes"
+            )
+            local.outbox.send(sender.node, FetchReply(fetch.epoch, log.position(fetch.after), entries, local.commit))
+
+    def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
+        if sender.store in self._positions:
+            self._keep_log_for(sender.store, fetch.at.index, now_ms)
+        if self._needs_snapshot(0):
+            self._send_chunk(sender, fetch, fetch, now_ms)
+
+    def on_ack(self, store: str, matched: int, now_ms: int) -> None:
+        """Process a backup's Ack, and stop delaying client writes once it no longer needs to catch up.
+
+        Large writes are delayed while a backup catches up from a snapshot. That ends once it has installed the
+        snapshot, and has either reached the end of the log or stopped fetching.
+        """
+        if not self._backpressure or store != self._reader:
+            return
+        if self._installing is not None and matched >= self._installing:
+            self._end_installing()
+        if self._allowed_bytes is not None:
+            _, requested_ms = self._positions[store]
+            self._backpressure = matched < self._local.log.last.index and now_ms - requested_ms <= CAUGHT_UP_MS
+
+    def _needs_snapshot(self, after: int) -> bool:
+        """Return whether a catching-up node needs a snapshot instead of the log entries after index `after`.
+
+        It does if those entries were compacted. After `foodctl member survive`, which changes the cluster ID, an empty
+        node needs one too. The log's early entries still carry the former ID, so a node that had received only those
+        would conclude that it belongs to the former cluster.
+        """
+        members = self._local.committed_members
+        return after < self._local.log.base.index or (after == 0 and members is not None and bool(members.replaces))
+
+    def take_deferred_requests(self) -> list[tuple[Member, Fetch | FetchChunk]]:
+        """Remove and return the fetch requests that the throttle deferred.
+
+        The caller must check again that each sender may fetch, because the epoch may have changed.
+        """
+        waiting, self._waiting = list(self._waiting.values()), {}
+        return waiting
+
+    # --- Snapshots ---
+
+    def _send_chunk(self, sender: Member, fetch: Fetch | FetchChunk, wanted: FetchChunk | None, now_ms: int) -> None:
+        """Send the snapshot chunk `wanted`, or start a new snapshot if that is None or no longer available.
+
+        Send nothing if another node is receiving a snapshot or the rate limit defers the request. Sending also keeps
+        the log after the snapshot from being compacted, and enables backpressure on large writes.
+        """
+        if not self._acquire_snapshot(sender.store, now_ms):
+            return  # the reader retries
+        self._read_ms = now_ms  # a reader that waits for a chunk is not silent
+        if not self._may_send(sender, fetch, now_ms):
+            return
+        source, chunk, link = self._source, None, self._links[sender.store]
+        if source and wanted and wanted.at == source.at:
+            gentle = self.throttle.has_clients(now_ms) and not self._is_urgent(sender, fetch)
+            chunk = source.chunk(fetch.epoch, wanted.number, link.chunk_bytes(now_ms, gentle))
+        if source is None or chunk is None:
+            self._close()
+            self._source = source = self._open()
+            self._opened_ms, chunk = now_ms, source.chunk(fetch.epoch, 0)
+            self._local.outbox.log(
+                "debug", f"catch-up: sending a snapshot at log index {source.at.index} to {sender.node}"
+            )
+        assert chunk is not None, "chunk 0 is always available"
+        self._backpressure, self._allowed_bytes = True, None
+        self._installing = chunk.at.index if chunk.final else None
+        self._record_progress((chunk.at, chunk.number), now_ms)
+        self.throttle.spend(source.cost)
+        link.sent(fetch, source.cost, self._peers.round, now_ms)
+        self._keep_log_for(sender.store, chunk.at.index, now_ms)
+        self._local.outbox.send(sender.node, chunk)
+
+    def snapshot_progress(self, store: str) -> SnapshotProgress | None:
+        """Return the progress of the snapshot being sent to the node with this store ID, or None if there is none."""
+        source = self._source
+        if source is None or source.finished or store != self._reader:
+            return None
+        return SnapshotProgress(source.sent_keys, source.keys, self._opened_ms)
+
+    def last_fetch_ms(self, store: str) -> int | None:
+        """Return when the node with this store ID last sent a fetch request, or None if it has not recently."""
+        link = self._links.get(store)
+        return link.requested_ms if link else None
+
+    def _acquire_snapshot(self, store: str, now_ms: int) -> bool:
+        """Try to reserve the snapshot transfer for the node with this store ID, and return whether that succeeded.
+
+        Only one node receives a snapshot at a time, and the first one to be turned away goes next. Taking over from a
+        receiver that has fallen silent closes its snapshot.
+        """
+        unfinished = self._source is not None and not self._source.finished
+        reading = unfinished and now_ms - self._read_ms < self._timeout_ms
+        if reading and store == self._reader:
+            return True
+        first, requested_ms = self._next
+        other_is_next = first != store and now_ms - requested_ms < READER_TIMEOUT_MS
+        if reading or other_is_next:
+            if not other_is_next:
+                self._next = (store, now_ms)
+            return False
+        if store != self._reader:  # back off, or two slow readers would restart each other forever
+            self._timeout_ms = min(2 * self._timeout_ms, SOURCE_IDLE_MS) if unfinished else READER_TIMEOUT_MS
+            self._close()
+            self._reader, self._next, self._backpressure = store, NOBODY, False
+        return True
+
+    def _open(self) -> SnapshotSender:
+        local = self._local
+        members = local.log.members_at(local.commit)
+        assert members is not None, "a committed log has a membership"
+        return SnapshotSender(local.log.position(local.commit), members, local.state.open_view())
+
+    def _close(self) -> None:
+        if self._source:
+            self._source.close()
+            self._source = None
+
+    # --- The log after a snapshot ---
+
+    def _keep_log_for(self, store: str, index: int, now_ms: int) -> None:
+        self._positions[store] = (index, now_ms)
+        self._local.keep_after = min(after for after, _ in self._positions.values())
+
+    def _record_progress(self, request: object, now_ms: int) -> bool:
+        """Record what the snapshot's receiver requested, and return whether the request is new and not a retry."""
+        advanced = request != self._advanced[0]
+        if advanced:
+            self._advanced = request, now_ms
+        return advanced
+
+    def _on_readers_fetch(self, fetch: Fetch, now_ms: int) -> None:
+        appended = self._local.log.appended_bytes
+        advanced = self._record_progress(fetch.after, now_ms)
+        if fetch.after == self._installing:  # a keepalive while it loads the snapshot, which may be slow
+            self._advanced, self._read_ms = (fetch.after, now_ms), now_ms
+        elif self._installing is not None:
+            self._end_installing()
+        elif advanced and self._allowed_bytes is not None:
+            self._allowed_bytes = max(self._allowed_bytes, appended - BURST_BYTES) + self._sent_bytes // 2
+
+    def _end_installing(self) -> None:
+        self._installing, self._allowed_bytes = None, self._local.log.appended_bytes
+
+    def must_delay_write(self, command: bytes) -> bool:
+        """Return whether a large client write must wait because it would outrun a node that is catching up.
+
+        During a snapshot transfer, new entries and overwritten rows are retained in limited memory. If that fills up,
+        the transfer must restart. So writes may fill a quarter of it at the start, rising to three quarters at the
+        end. While the node then fetches the log after the snapshot, clients may write half as many bytes as it
+        receives.
+        """
+        if not self._backpressure or len(command) < DELAYED_COMMAND_BYTES_MIN:
+            return False
+        source, (_, requested_ms) = self._source, self._positions[self._reader]
+        if self._now_ms - requested_ms > BACKPRESSURE_TIMEOUT_MS or self._now_ms - self._advanced[1] > SOURCE_IDLE_MS:
+            return False
+        if self._allowed_bytes is not None:
+            return self._local.log.appended_bytes > self._allowed_bytes
+        return source is not None and self._retention_usage(source) > 0.25 + 0.5 * (source.sent_keys + 1) / (
+            source.keys + 1
+        )
+
+    def tick(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+        self.throttle.tick(now_ms)
+        for store in [s for s, link in self._links.items() if now_ms - link.requested_ms > SOURCE_IDLE_MS]:
+            del self._links[store]
+        if self._source and now_ms - self._read_ms > SOURCE_IDLE_MS:
+            self._close()
+        for store in [s for s, (_, requested_ms) in self._positions.items() if now_ms - requested_ms > SOURCE_IDLE_MS]:
+            del self._positions[store]
+            if store == self._reader:
+                self._backpressure = False
+            self._local.keep_after = min((after for after, _ in self._positions.values()), default=None)
+
+    # --- Byte budget ---
+
+    def _may_send(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> bool:
+        """Return whether a fetch request may be served now.
+
+        A request that exceeds the catch-up rate limit is queued for the next tick. A retry whose reply may
+        still be in flight is dropped.
+        """
+        self._waiting.pop(sender.store, None)
+        link = self._links.setdefault(sender.store, ReaderLink(self._local, now_ms))
+        peer = self._peers.known.get(sender.store)
+        if link.is_in_flight(fetch, peer.reply.round if peer else 0, now_ms):
+            return False
+        if self._is_urgent(sender, fetch) or self.throttle.allows(now_ms):
+            return True
+        self._waiting[sender.store] = (sender, fetch)
+        return False
+
+    def _is_urgent(self, sender: Member, fetch: Fetch | FetchChunk) -> bool:
+        """Return whether a fetch request is exempt from the catch-up rate limit.
+
+        The limit protects the latency of clients. A candidate's request is exempt, because no clients are served during
+        an election. A request is also exempt if client writes threaten to outrun a snapshot transfer.
+        """
+        return sender.store == fetch.epoch.candidate or self._falling_behind()
+
+    def _falling_behind(self) -> bool:
+        """Return whether client writes threaten to outrun the snapshot transfer.
+
+        They do if the memory for data retained during the transfer fills faster than the keys are sent.
+        """
+        source = self._source
+        if source is None or source.finished:
+            return False
+        return self._retention_usage(source) * source.keys > source.sent_keys
+
+    def _retention_usage(self, source: SnapshotSender) -> float:
+        """Return how full the memory is that retains log entries and overwritten rows during a snapshot transfer.
+
+        The result is the higher of the two fractions. At 1, data that the receiver still needs is dropped.
+        """
+        normal, with_reader = self._local.log_limits_bytes
+        log_share = (self._local.log.size - normal) / (with_reader - normal)
+        return max(log_share, source.kept_bytes / self._local.budget.views)

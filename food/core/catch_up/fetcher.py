@@ -1,0 +1,126 @@
+"""Fetch missing entries from another member, or a snapshot if the entries were compacted.
+
+A backup fetches from the primary. A candidate fetches from the voter with the most up-to-date log.
+"""
+
+from __future__ import annotations
+
+from food.core.raft.messages import Chunk, Epoch, Fetch, FetchChunk, Member, Position
+from food.core.raft.replica_state import ReplicaState
+from food.core.raft.snapshot import SnapshotProgress, SnapshotReceiver
+from food.core.state import growth
+from food.shared.plurals import pluralize
+
+# A repeated request also tells the donor that this node is alive, so there is no backoff. The donor does not answer it
+# while the first reply is in flight (throttle.py).
+FETCH_RETRY_MS = 300
+OVERLAP_BYTES = 32 * 1024  # from this chunk size on, request the next chunk while the current one is being saved
+
+
+class Fetcher:
+    """The receiving side of a catch-up: it requests log entries or snapshot chunks from one node, one at a time."""
+
+    def __init__(self, local: ReplicaState, epoch: Epoch, source: Member, now_ms: int):
+        self._local = local
+        self._epoch = epoch
+        self.source = source
+        self._requested_ms: int | None = None  # None while no request is outstanding
+        self._receiver: SnapshotReceiver | None = None  # the snapshot that is being received
+        self._started_ms = now_ms  # when its first chunk arrived
+        self.progress_ms = now_ms  # when the last reply arrived
+
+    @property
+    def snapshot_progress(self) -> SnapshotProgress | None:
+        """The progress of the snapshot being received, or None if there is none."""
+        receiver = self._receiver
+        return SnapshotProgress(receiver.received_keys, receiver.snapshot.keys, self._started_ms) if receiver else None
+
+    def request(self, after: int, now_ms: int) -> None:
+        """Request the entries after index `after`, or the next snapshot chunk, unless a request is outstanding.
+
+        An outstanding request is repeated after FETCH_RETRY_MS. A partly received snapshot is discarded if the commit
+        index has passed it.
+        """
+        if self._receiver and self._receiver.at.index <= self._local.commit:
+            self._receiver = None  # entries have overtaken it
+        if self._requested_ms is None or now_ms - self._requested_ms >= FETCH_RETRY_MS:
+            self._requested_ms = now_ms
+            receiver = self._receiver
+            request = FetchChunk(self._epoch, receiver.at, receiver.next) if receiver else Fetch(self._epoch, after)
+            self._local.outbox.send(self.source.node, request)
+            if not receiver:
+                self._local.outbox.log(
+                    "debug", f"catch-up: requesting entries after log index {after} from {self.source.node}"
+                )
+
+    def on_fetch_reply(self, now_ms: int) -> None:
+        """Mark the outstanding request as complete, and discard any partly received snapshot.
+
+        The caller merges the received entries.
+        """
+        self._requested_ms, self._receiver, self.progress_ms = None, None, now_ms
+
+    def on_chunk(self, chunk: Chunk, now_ms: int) -> Position | None:
+        """Accept a snapshot chunk, and request the next one or, after the last, install the snapshot.
+
+        Return the snapshot's log position once it is installed, else None. Stale and duplicate chunks are ignored. An
+        invalid chunk discards the partly received snapshot.
+        """
+        local = self._local
+        if chunk.at.index <= local.commit or local.installing:
+            return None  # too late, or too early: then it is requested again
+        try:
+            if chunk.number == 0:  # also when the source no longer had the snapshot and began another
+                self._receiver, self._started_ms = SnapshotReceiver(chunk.at, chunk.data), now_ms
+                local.require_version(self._receiver.snapshot.numbers.log_version)
+                local.stage(self._receiver.begin())
+                local.outbox.log(
+                    "notice", f"catch-up: receiving a snapshot at log index {chunk.at.index} from {self.source.node}"
+                )
+            elif self._receiver and (self._receiver.at, self._receiver.next) == (chunk.at, chunk.number):
+                local.stage(self._receiver.add(chunk))
+                if chunk.final:
+                    keys = pluralize(self._receiver.snapshot.keys, "key", grouped=False)
+                    local.install(self._receiver.snapshot, self._receiver.finish())
+                    self.on_fetch_reply(now_ms)
+                    local.outbox.log(
+                        "notice", f"catch-up: installed a snapshot at log index {chunk.at.index} with {keys}"
+                    )
+                    return chunk.at
+                self._stage_if_too_large(self._receiver)
+            else:
+                return None  # a duplicate, or a chunk of another snapshot
+        except ValueError as error:
+            local.outbox.log("warning", f"snapshot from {self.source.node} rejected, retrying: {error}")
+            self._receiver = None
+            return None
+        self._requested_ms, self.progress_ms = None, now_ms
+        if len(chunk.data) < OVERLAP_BYTES:
+            self.request(0, now_ms)
+        else:
+            self._request_before_save(FetchChunk(self._epoch, chunk.at, chunk.number + 1), now_ms)
+        return None
+
+    def _request_before_save(self, request: FetchChunk, now_ms: int) -> None:
+        """Request the next snapshot chunk without waiting for this loop iteration's disk write.
+
+        Queued chunk requests are dropped: if one arrived after this request, the donor would restart the snapshot.
+        """
+        ready, self._requested_ms = self._local.outbox.ready, now_ms
+        ready.send = [(node, message) for node, message in ready.send if not isinstance(message, FetchChunk)]
+        ready.fetch.append((self.source.node, request))
+
+    def _stage_if_too_large(self, receiver: SnapshotReceiver) -> None:
+        """Stop keeping the snapshot's rows in memory once they no longer fit beside the current state.
+
+        From then on, rows are only validated and staged on disk.
+        """
+        local = self._local
+        if not local.staged_only and growth.size(local.state) + receiver.size > local.budget.default_quota:
+            local.staged_only = True
+            local.outbox.log(
+                "notice",
+                "catch-up: the snapshot does not fit in memory beside this node's current data: staging it on disk",
+            )
+        if local.staged_only:
+            receiver.discard_rows()

@@ -1,0 +1,100 @@
+"""Detect commit stalls on a live primary, find their cause, and decide whether it should give up its role.
+
+Heartbeats and reads are small and can get through where entries do not: a wrong MTU drops only large packets.
+Contact with a majority therefore does not show that writes work. This module affects only status texts and promotion
+scores, never the safety of a write.
+"""
+
+from __future__ import annotations
+
+from food.conditions.catalog import Code, Condition
+from food.core.catch_up.donor import Donor
+from food.core.raft.peers import Peers
+from food.core.raft.replica_state import ReplicaState
+from food.core.roles.primary import Primary
+
+STALL_MS = 5_000  # without a commit, while an entry waits for one
+HEARD_AFTER_MS = 2_000  # a member last heard earlier in the stall may have died when it began
+# If this node is not at fault, the role would circulate forever, so the delay before each offer doubles.
+OFFER_BACKOFF_MS_MAX, FORGET_MS = 600_000, 3_600_000
+YIELD_MS = 10_000  # show no score this long after the demote; with the longest log, this node would win again
+
+
+class CommitStall:
+    def __init__(self, local: ReplicaState, peers: Peers, donor: Donor):
+        self._local, self._peers, self._donor = local, peers, donor
+        self.why: Condition | None = None  # None while commits progress
+        self.has_specific_cause = False  # `why` says more than that members are silent
+        self.offers_role = False  # the primary offers its role, because another member has a majority without it
+        self._at: object = None  # the epoch and commit index at which an entry waits
+        self._since_ms = 0
+        self._progress: tuple[object, int] = None, 0  # the members' log and snapshot progress, and since when
+        self._offer_ms = STALL_MS
+        self._yielded_ms: int | None = None
+
+    def tick(self, primary: Primary | None, now_ms: int) -> None:
+        local = self._local
+        at = (primary.epoch, local.commit) if primary and local.commit < local.log.last.index else None
+        if at != self._at:
+            self._at, self._since_ms = at, now_ms
+        self.why, self.has_specific_cause, self.offers_role = None, False, False
+        if primary and at:
+            self._diagnose(primary, now_ms)
+
+    def _diagnose(self, primary: Primary, now_ms: int) -> None:
+        """Record why commits have stalled, once an entry has waited for STALL_MS.
+
+        If members respond but entries do not reach them, also decide whether this primary should let Pacemaker promote
+        another member.
+        """
+        local, donor = self._local, self._donor
+        stores = {*local.voters, *local.extra_quorum_stores} - {local.store}
+        lacking = [store for store in sorted(stores) if primary.matched(store) <= local.commit]
+        held = [(primary.matched(store), donor.snapshot_progress(store)) for store in lacking]
+        if held != self._progress[0] or now_ms == self._since_ms:
+            self._progress = held, now_ms
+        if now_ms - self._since_ms < STALL_MS or not lacking:
+            return
+        since_ms = max(self._since_ms + HEARD_AFTER_MS, now_ms - STALL_MS)
+        heard = [store for store in lacking if self._heard_ms(primary, store) >= since_ms]
+        names, idle_ms = ", ".join(map(self._name, heard or lacking)), now_ms - self._progress[1]
+        self.has_specific_cause = bool(heard)
+        if not heard:
+            self.why = Code.COMMITS_UNANSWERED(nodes=names)
+        elif idle_ms < STALL_MS:
+            self.why = Code.COMMITS_AWAIT_CATCH_UP(nodes=names)
+        else:
+            self.why = Code.ENTRIES_NOT_DELIVERED(nodes=names)
+            if self._yielded_ms is not None and now_ms - self._yielded_ms >= FORGET_MS:
+                self._offer_ms, self._yielded_ms = STALL_MS, None
+            self.offers_role = idle_ms >= self._offer_ms and self._is_replaceable(now_ms)
+
+    def _heard_ms(self, primary: Primary, store: str) -> int:
+        peer = self._peers.known.get(store)
+        return max(primary.last_ack_ms(store), peer.polled_ms if peer else 0, self._donor.last_fetch_ms(store) or 0)
+
+    def _name(self, store: str) -> str:
+        peer, members = self._peers.known.get(store), self._local.log.members
+        return peer.member.node if peer else members.node_of(store) if members else store
+
+    def _is_replaceable(self, now_ms: int) -> bool:
+        """Return whether Pacemaker could promote another member that has a majority without this node."""
+        replies = (peer.reply for peer in self._peers.recent(now_ms, STALL_MS).values())
+        return any(reply.score is not None and not reply.failover_blocker and reply.independent for reply in replies)
+
+    def on_demote(self, now_ms: int) -> None:
+        """Record a demote during a commit stall, and double the wait before giving up the role again.
+
+        A demote while the primary was isolated counts too. A network that loses large packets breaks connections from
+        time to time, so the same fault can appear as isolation.
+        """
+        if self._at and now_ms - self._since_ms >= min(STALL_MS, self._local.environment.isolation_ms):
+            self._yielded_ms, self._offer_ms = now_ms, min(2 * self._offer_ms, OFFER_BACKOFF_MS_MAX)
+
+    def has_yielded(self, now_ms: int) -> bool:
+        """Return whether this node recently gave up the primary role because it could not commit, and can be replaced.
+
+        That is the case for YIELD_MS (10 s) after such a demote, provided that another member could take over.
+        """
+        is_recent = self._yielded_ms is not None and now_ms - self._yielded_ms < YIELD_MS
+        return is_recent and self._is_replaceable(now_ms)

@@ -1,0 +1,60 @@
+"""Track the previous primary and what happened to it, for the promotion history."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from food.core.raft.messages import Member
+from food.core.raft.peers import Peers
+from food.core.raft.promotions import Promotion
+from food.core.two_nodes.pair import Pair
+
+LONG_MS = 10**9
+
+
+class LastPrimary(NamedTuple):
+    """The process that last served as primary, and when it was last heard."""
+
+    member: Member
+    incarnation: str
+    until_ms: int
+
+
+class FormerPrimary:
+    def __init__(self, own: Member, peers: Peers, pair: Pair):
+        self._own = own
+        self._peers = peers
+        self._pair = pair
+        self._last: LastPrimary | None = None
+        self.wall_clock_offset_ms = 0  # add this to the core's time to get Unix time
+
+    @property
+    def last_served_ms(self) -> int:
+        """When this node last heard from a serving primary, or a time in the distant past if never."""
+        return self._last.until_ms if self._last else -LONG_MS
+
+    def record(self, primary: Member, until_ms: int) -> None:
+        """Record that the member `primary` was last known to serve as primary at time `until_ms`."""
+        if self._last and (self._last.member, self._last.until_ms) == (primary, until_ms):
+            return  # keep the recorded process ID: the node may have restarted since
+        peer = self._peers.known.get(primary.store)
+        self._last = LastPrimary(primary, peer.reply.own_incarnation if peer else "", until_ms)
+
+    def describe(self, epoch: int, election_started_ms: int, now_ms: int) -> Promotion:
+        """Build the promotion history's record for this node: the previous primary, its fate and the outage.
+
+        `election_started_ms` is when this node became a candidate.
+        """
+        served, at_ms = self._last, now_ms + self.wall_clock_offset_ms
+        if served is None:
+            return Promotion(epoch, self._own.node, "", "", at_ms, -1)
+        why = self._fate_of(served, election_started_ms)
+        return Promotion(epoch, self._own.node, served.member.node, why, at_ms, now_ms - served.until_ms)
+
+    def _fate_of(self, served: LastPrimary, election_started_ms: int) -> str:
+        if served.member == self._own:
+            return "promoted again"
+        peer = self._peers.known.get(served.member.store)
+        if peer and peer.polled_ms >= election_started_ms:
+            return "demoted" if peer.reply.own_incarnation == served.incarnation else "started again"
+        return (self._pair.termination_cause(peer) if peer else "") or "no answer"

@@ -1,0 +1,190 @@
+"""The in-memory Raft log: the entries after the compacted prefix, and the memberships among them.
+
+This module knows nothing of roles, promises or the disk. Invariants: indexes rise by one from `base.index` + 1;
+epochs never decrease; the last membership in the log is in effect, whether or not it is committed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from typing import Any
+
+import msgpack
+
+from food.core.raft.messages import MEMBERS, START, Entry, Member, MemberList, Position
+from food.shared.wire.unpack import is_uint63, new, unpack_one
+
+MEMBERS_MAX = 1_000  # when decoding; Corosync's node lists are far shorter
+VERSION_DIGITS_MAX = 9
+ENTRY_BYTES = 160  # memory overhead per entry
+
+
+def pack_members(members: MemberList) -> bytes:
+    """Encode a member list as the data of a MEMBERS entry."""
+    fields = [members.number, members.cluster, [list(member) for member in members.members]]
+    if members.away or members.replaces:  # omitted otherwise, because older versions reject these fields
+        fields += [list(members.away), list(members.replaces)]
+    packed: bytes = msgpack.packb(fields)
+    return packed
+
+
+def unpack_members(data: bytes) -> MemberList:
+    """Decode the data of a MEMBERS entry; raise ValueError if it is malformed."""
+    match unpack_one(data, MEMBERS_MAX):
+        case [number, str(cluster), [*members]] if is_uint63(number):
+            return MemberList(number, cluster, tuple(map(_member, members)))
+        case [number, str(cluster), [*members], [*away], [*replaces]] if is_uint63(number) and _are_names(
+            away + replaces
+        ):
+            return MemberList(number, cluster, tuple(map(_member, members)), tuple(away), tuple(replaces))
+    raise ValueError("malformed membership entry in the log: expected [version, cluster ID, members]")
+
+
+def pack_version(version: int) -> bytes:
+    """Encode a log version as the data of a VERSION entry."""
+    return b"%d" % version
+
+
+def unpack_version(data: bytes) -> int:
+    """Decode the data of a VERSION entry; raise ValueError if it is malformed."""
+    if not data.isdigit() or len(data) > VERSION_DIGITS_MAX:
+        raise ValueError("malformed format version entry in the log: expected a decimal number")
+    return int(data)
+
+
+def _are_names(values: list[Any]) -> bool:
+    return all(type(value) is str for value in values)
+
+
+def _member(value: Any) -> Member:
+    match value:
+        case [str(node), str(store)]:
+            return Member(node, store)
+    raise ValueError("malformed membership entry in the log: each member must be [node name, store ID]")
+
+
+class Log:
+    """Entries from `base.index` + 1 to `last.index`. The first index is 1."""
+
+    def __init__(self, base: Position = START, members: MemberList | None = None, entries: Iterable[Entry] = ()):
+        self.base = self.last = base
+        self._entries: list[Entry] = []
+        self.appended_bytes = self._removed_bytes = 0  # of memory, approximately
+        # (index of its entry, member list), ascending. The first one may be from the compacted part.
+        self._lists: list[tuple[int, MemberList]] = [(base.index, members)] if members else []
+        self.append(entries)
+
+    @property
+    def members(self) -> MemberList | None:
+        """The current membership, committed or not; None before bootstrap."""
+        return self._lists[-1][1] if self._lists else None
+
+    @property
+    def members_index(self) -> int:
+        """The index of the entry that set the current membership."""
+        return self._lists[-1][0] if self._lists else 0
+
+    @property
+    def size(self) -> int:
+        """Bytes of memory that the entries take, approximately."""
+        return self.appended_bytes - self._removed_bytes
+
+    def entry(self, index: int) -> Entry:
+        assert self.base.index < index <= self.last.index, f"entry {index} is not in the log"
+        return self._entries[index - self.base.index - 1]
+
+    def between(self, after: int, upto: int) -> list[Entry]:
+        """Return the entries from `after` + 1 through `upto`, which may be none."""
+        if upto <= after:
+            return []
+        assert self.base.index <= after and upto <= self.last.index, f"entries {after + 1} to {upto} are not in the log"
+        return self._entries[after - self.base.index : upto - self.base.index]
+
+    def position(self, index: int) -> Position:
+        """Return the (epoch, index) position of the entry at `index`, which may be the compacted base."""
+        return self.base if index == self.base.index else Position(self.entry(index).epoch, index)
+
+    def members_at(self, index: int) -> MemberList | None:
+        """Return the membership in effect at log index `index`."""
+        return next((members for at, members in reversed(self._lists) if at <= index), None)
+
+    def index_of(self, members: MemberList) -> int:
+        """Return the index of the entry that set `members`, or the base index if it was compacted.
+
+        `members` must be an object that this log returned.
+        """
+        return next(at for at, known in self._lists if known is members)
+
+    def has(self, position: Position) -> bool:
+        """Return whether the log contains `position`, and thus the same prefix (log matching, Raft 5.3)."""
+        return self.base.index <= position.index <= self.last.index and self.position(position.index) == position
+
+    def after(self, index: int, bytes_max: int) -> tuple[Entry, ...]:
+        """Return as many entries after `index` as fit in `bytes_max`, but at least one if any exists."""
+        start = stop = index - self.base.index
+        size = 0
+        while stop < len(self._entries):
+            size += len(self._entries[stop].data) + 16
+            if size > bytes_max and stop > start:
+                break
+            stop += 1
+        return tuple(self._entries[start:stop])
+
+    def append(self, entries: Iterable[Entry]) -> None:
+        last_epoch, last = self.last
+        for entry in entries:
+            index, epoch, kind, data = entry
+            assert index == last + 1, f"entry {index} after {last}: a hole"
+            assert epoch is last_epoch or epoch >= last_epoch, f"entry {index}: epoch {epoch} after {last_epoch}"
+            last_epoch, last = epoch, index
+            self._entries.append(entry)
+            self.appended_bytes += ENTRY_BYTES + len(data)
+            if kind == MEMBERS:
+                self._lists.append((index, unpack_members(data)))
+        self.last = new(Position, (last_epoch, last))
+
+    def truncate(self, index: int) -> None:
+        """Remove the entries from `index` on, reverting any membership changes among them."""
+        assert self.base.index < index, f"cannot cut at {index}: compacted up to {self.base.index}"
+        before = self.position(index - 1)
+        self._remove(index - self.base.index - 1, len(self._entries))
+        self.last = before
+        while self._lists and self._lists[-1][0] >= index:
+            self._lists.pop()
+
+    def compact(self, index: int) -> None:
+        """Discard the entries through `index`, which the state machine has already applied."""
+        position, members = self.position(index), self.members_at(index)
+        assert members is not None, "a committed log has a membership"
+        self._remove(0, index - self.base.index)
+        self.base = position
+        self._lists = [(index, members), *((at, later) for at, later in self._lists if at > index)]
+
+    def _remove(self, start: int, stop: int) -> None:
+        self._removed_bytes += sum(ENTRY_BYTES + len(entry.data) for entry in self._entries[start:stop])
+        del self._entries[start:stop]
+
+    def compaction_index(self, bytes_max: int, entries_max: int) -> int:
+        """Return the index to compact through so that at most `bytes_max` bytes of entries remain.
+
+        The index is lower if that would remove more than `entries_max` entries.
+        """
+        index, size = self.base.index, self.size
+        for entry in islice(self._entries, entries_max):
+            if size <= bytes_max:
+                break
+            index, size = entry.index, size - ENTRY_BYTES - len(entry.data)
+        return index
+
+    def reset(self, base: Position, members: MemberList) -> Sequence[Entry]:
+        """Reset the log to start after a snapshot at position `base`, and return the entries that were kept.
+
+        The entries after `base` are kept only if the log contains that position.
+        """
+        suffix = self._entries[base.index - self.base.index :] if self.has(base) else []
+        self._remove(0, len(self._entries))
+        self.base = self.last = base
+        self._lists = [(base.index, members)]
+        self.append(suffix)
+        return suffix

@@ -1,0 +1,171 @@
+"""Validate an operator's membership change before the primary appends it.
+
+Every change that primary.py accepts is safe. The checks here protect availability: a membership takes effect when it
+is appended, so if a majority of it is down, nobody can ever undo it. With `force`, members may still be catching up,
+which delays writes, but a majority of the new membership must always be responsive.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from typing import Any, NamedTuple
+
+from food.core.raft import quorum
+from food.core.raft.messages import START, Member, MemberList
+from food.core.raft.replica_state import ReplicaState
+from food.core.state.machine import Result
+
+RESPONSIVE_MS = 1_500  # a node is responsive if it replied to a poll this recently
+IN_SYNC_ENTRIES = 1_000  # the most lag that counts as caught up: under load, every backup is some batches behind
+
+
+class MembershipChange(NamedTuple):
+    """An operator's request to add or remove one member.
+
+    It applies only to the membership with the version `number`. Applying it raises that version, so a retry of the
+    request cannot take effect a second time.
+    """
+
+    number: int  # of the membership that the operator saw
+    op: str  # "add" or "remove"
+    member: Member
+    force: bool
+
+
+def parse(body: list[Any]) -> MembershipChange | None:
+    """Parse a request body [op, number, node, store, force]; return None if it is malformed."""
+    match body:
+        case ["add" | "remove" as op, int(number), str(node), str(store), bool(force)] if node and store:
+            return MembershipChange(number, op, Member(node, store), force)
+    return None
+
+
+def next_membership(
+    change: MembershipChange, local: ReplicaState, responsive: Collection[Member], behind: Callable[[str], int]
+) -> MemberList | Result:
+    """Return the membership that `change` produces, or a Result if there is nothing to append.
+
+    The Result is a refusal, or a success if the change was already made. `responsive` holds the responsive peers.
+    `behind` maps a store ID to that node's lag in entries.
+    """
+    current = local.log.members
+    assert current is not None, "a primary's log has a membership"
+    if local.log.members_index > local.commit:
+        return Result("busy", {"text": "the previous change of members is not committed yet: try again"})
+    present = {local.store, *(member.store for member in responsive)}
+    if change.op == "remove" and change.member.node in current.away and change.number == current.number:
+        new = current.with_members(current.members, change.member.node)  # the node no longer rejoins automatically
+        return _check_both_responsive(current, present) or new
+    if (change.member in current.members) == (change.op == "add"):
+        return Result(0, current)  # already done: the first reply was lost, or another operator did it
+    if change.number != current.number:
+        text = f"the member list is now number {current.number}, not {change.number}: read it again"
+        return Result("list_changed", {"text": text})
+    if change.op == "add":
+        members = _with_added(change.member, current, local, responsive)
+    else:
+        members = _without_removed(change.member, current, local)
+    if isinstance(members, Result):
+        return members
+    new = current.with_members(members, change.member.node)
+    return _check_both_responsive(current, present) or _check_committable(change, new, present, behind) or new
+
+
+def _with_added(
+    added: Member, current: MemberList, local: ReplicaState, responsive: Collection[Member]
+) -> tuple[Member, ...] | Result:
+    node, store = added
+    if any(member.node == node for member in current.members):
+        return _refuse(f"the former store of {node} is still a member: foodctl member replace {node}")
+    if store in current.stores:  # the node was renamed
+        former = current.node_of(store)
+        return _refuse(f"{node} is already a member under its former name {former}: foodctl member remove {former}")
+    if node not in local.nodes:
+        return _refuse(f"{node} is not in Corosync's node list: add it there first")
+    if added not in responsive:
+        return _refuse(f"{node} does not answer with store {store}: food must run there and reach the primary")
+    return tuple(sorted((*current.members, added)))
+
+
+def _without_removed(removed: Member, current: MemberList, local: ReplicaState) -> tuple[Member, ...] | Result:
+    if removed.store == local.store:  # its node may have another name by now
+        return _refuse(f"{removed.node} is the primary: move the role first (pcs resource move … --promoted)")
+    return tuple(member for member in current.members if member != removed)
+
+
+def _check_both_responsive(current: MemberList, present: Collection[str]) -> Result | None:
+    """Refuse a membership change if the cluster has exactly two members and one is unresponsive; else return None.
+
+    `present` holds the responsive store IDs. Such a change commits only once both members have it (protocol.md, T6).
+    Otherwise the member that missed it could later continue alone, without the writes made after the change.
+    """
+    silent = [member.node for member in current.members if member.store not in present]
+    if len(current.members) != 2 or not silent:
+        return None
+    node = silent[0]
+    text = (
+        f"{node} is silent, not known to be down, and may still be alive: make sure it is off, then pcs stonith confirm"
+        f" {node}, which can lose writes if it still runs; only if its disk is lost for good and there is no fencing,"
+        " foodctl member survive on the remaining node, which loses any writes that it lacks"
+    )
+    return Result("refused", {"text": text, "silent": node})
+
+
+def _check_committable(
+    change: MembershipChange, new: MemberList, present: Collection[str], behind: Callable[[str], int]
+) -> Result | None:
+    """Return a refusal if the new membership lacks a responsive, caught-up majority, else None.
+
+    With `force`, the majority only has to be responsive. A member that is being added must have caught up even then.
+    Adding it can raise the number of acknowledgments that a commit needs, and it cannot supply one while it lags.
+    """
+    silent = [member.node for member in new.members if member.store not in present]
+    if not quorum.has_majority(new.stores, present):
+        without = "without" if change.op == "remove" else "with"
+        names = ", ".join(silent)
+        return _refuse(f"no answer from {names}: a member list {without} {change.member.node} would lack a majority")
+    lacking = {member: behind(member.store) for member in new.members if member.store in present}
+    late = {member: count for member, count in lacking.items() if count > IN_SYNC_ENTRIES}
+    caught_up = [member.store for member in lacking if member not in late]
+    if change.op == "add" and change.member in late:
+        return _refuse_lagging({change.member: late[change.member]}, "wait")
+    if not change.force and not quorum.has_majority(new.stores, caught_up):
+        return _refuse_lagging(late, "wait, or --force: writes then wait until they have caught up")
+    return None
+
+
+def _refuse_lagging(late: dict[Member, int], remedy: str) -> Result:
+    names = ", ".join(f"{member.node} is {count} entries behind" for member, count in sorted(late.items()))
+    return Result("behind", {"text": f"{names}: {remedy}", "behind": max(late.values())})
+
+
+def _refuse(text: str) -> Result:
+    return Result("refused", {"text": text})
+
+
+def join_command(members: MemberList, node: str) -> str:
+    """Return the foodctl command line that makes `node` a voter: `member replace` if it is listed, else `add`."""
+    verb = "replace" if any(member.node == node for member in members.members) else "add"
+    return f"foodctl member {verb} {node}"
+
+
+def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:
+    """Set the nodes that must bootstrap the cluster, as named by an operator; return them or a refusal.
+
+    The operator runs this on each of them. It is safe because every named node must still be empty and have been given
+    the same names. It is also the consent that a node which once had a store needs to bootstrap (protocol.md, M10). The
+    setting lasts until this process exits.
+    """
+    node, nodes = local.member.node, local.nodes
+    named = tuple(sorted(set(names)))
+    unknown = sorted(set(named) - set(nodes))
+    if local.log.last != START or local.log.members:
+        return _refuse(f"{node} has data: its cluster is already bootstrapped")
+    if unknown:
+        return _refuse(f"Corosync's node list of {node} lacks {', '.join(unknown):.200}")
+    if node not in named:
+        return _refuse(f"{node} is not one of the named bootstrap nodes")
+    local.bootstrap.operator_nodes = None if named == nodes else named
+    local.bootstrap.requested = True
+    local.outbox.log("notice", f"bootstrap requested by an operator, nodes: {', '.join(named)}")
+    return Result(0, list(named))

@@ -1,0 +1,287 @@
+"""The replication protocol's value types and messages.
+
+food/daemon/net/wire.py encodes them, and protocol.md has the rules. The Raft equivalents are:
+
+  Epoch              term
+  Poll, PollReply    Pre-Vote, also used for continuous health checks
+  Seal, Sealed       RequestVote and a granted vote; an epoch is "sealed" once a majority has voted for it
+  promise            currentTerm and votedFor
+  barrier            the no-op entry that a new leader appends
+  Append, Heartbeat  AppendEntries, answered by Ack
+  Chunk              InstallSnapshot
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import IntEnum
+from typing import NamedTuple
+
+
+class Epoch(NamedTuple):
+    """Raft's term, paired with the candidate's store ID because two candidates may pick the same number."""
+
+    number: int
+    candidate: str  # store of the member that leads this epoch, or tries to
+
+
+class Position(NamedTuple):
+    """A log position; tuple order is Raft's "more up to date" comparison (Raft 5.4.1)."""
+
+    epoch: Epoch
+    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody calls
+
+
+NO_EPOCH = Epoch(0, "")
+START = Position(NO_EPOCH, 0)
+
+
+class Member(NamedTuple):
+    """A member's identity: its node name and its store ID, which identifies its data directory.
+
+    Votes belong to the store, so a node whose disk was replaced is a different member.
+    """
+
+    node: str
+    store: str
+
+
+class MemberList(NamedTuple):
+    """The voting membership (Raft's configuration).
+
+    `number` rises by one with every change. `cluster` is the cluster ID assigned at bootstrap.
+    """
+
+    number: int
+    cluster: str
+    members: tuple[Member, ...]
+    away: tuple[str, ...] = ()  # nodes dropped when their peer continued alone; they rejoin automatically
+    replaces: tuple[str, ...] = ()  # former cluster IDs, abandoned by `foodctl member survive`
+
+    @property
+    def stores(self) -> tuple[str, ...]:
+        return tuple(member.store for member in self.members)
+
+    def node_of(self, store: str) -> str:
+        """Return the node name of the member with this store ID, or the ID itself if there is none."""
+        return next((member.node for member in self.members if member.store == store), store)
+
+    def with_members(self, members: Iterable[Member], back: str = "") -> MemberList:
+        """Return the next membership, with `members` as voters.
+
+        The node `back` is also removed from `away`, the list of dropped nodes that rejoin automatically.
+        """
+        away = tuple(node for node in self.away if node != back)
+        return self._replace(number=self.number + 1, members=tuple(members), away=away)
+
+
+def incarnation(start: int, nonce: str) -> str:
+    """Return the ID of one daemon process, built from its store's start count and a random nonce."""
+    return f"{start}-{nonce}"
+
+
+def start_number(incarnation: str) -> int:
+    """Return the start count in an incarnation ID ("count-nonce"): how often the daemon has started on that store.
+
+    Return 0 for IDs from versions without two-node support, which have no count.
+    """
+    number, dash, _ = incarnation.partition("-")
+    return int(number) if dash and len(number) < 20 and number.isascii() and number.isdecimal() else 0
+
+
+class Kind(IntEnum):
+    """The type of a log entry."""
+
+    COMMAND = 0  # a client's command: food/core/state/machine.py
+    BARRIER = 1  # the no-op that opens an epoch, after its membership if any; data: food/core/raft/promotions.py
+    MEMBERS = 2  # a membership (`pack_members`); it opens the epoch at bootstrap or when continuing alone
+    VERSION = 3  # from here on the log may hold newer operations: `pack_version`, food/core/state/commands.py
+
+
+# Every entry is compared with these. Plain numbers compare three times as fast as an enum.
+COMMAND, MEMBERS, VERSION = int(Kind.COMMAND), int(Kind.MEMBERS), int(Kind.VERSION)
+
+
+class Entry(NamedTuple):
+    index: int  # type: ignore[assignment]  # as above
+    epoch: Epoch
+    kind: int
+    data: bytes
+
+
+# --- Continuous polling: who is responsive, and who could be promoted ---
+
+
+class Poll(NamedTuple):
+    """A periodic status request to a peer. Like Raft's Pre-Vote, it does not bind the peer.
+
+    `incarnation` identifies the sending process and `round` numbers its polls, so that it can match the reply.
+    """
+
+    incarnation: str
+    round: int
+
+
+class Verdict(IntEnum):
+    """A peer's opinion, sent in its poll reply, on whether the polling process is running or has terminated."""
+
+    RUNNING = 0
+    TERMINATED = 1  # it holds proof of the process's termination
+    EVICTED = 2  # and has continued without it
+
+
+class PollReply(NamedTuple):
+    """A node's status, sent in reply to a Poll. Older versions omit the fields that have defaults."""
+
+    incarnation: str  # of the polling process
+    round: int
+    promise: Epoch
+    last: Position
+    commit: int
+    membership_number: int  # of the sender's current membership; 0 before bootstrap
+    nodes: tuple[str, ...]  # its bootstrap nodes, sorted
+    role: str
+    score: int | None
+    matched: bool  # its log equals the current primary's, as far as it knows that one
+    role_age_ms: int  # how long it has had this role
+    starts: int  # its store's start count; 0 until the poller has reported what it remembers of that store
+    own_incarnation: str  # of the replying process
+    known_start: tuple[int, str] | None  # the last start count and incarnation that it saw of the poller's store
+    verdict: int = 0  # a Verdict
+    alone: bool = False  # it is the only member, and lists the poller as away
+    failover_blocker: str = ""  # why it could not continue if another member's node were lost now
+    # Sizes of the store: food/core/requests/quota.py
+    quota: int = 0  # what its memory allows
+    low_memory_quota: int | None = None  # what it allows for now, if its process is short of memory
+    refused_bytes: int = 0  # the growth of the last refused write, while that still does not fit
+    independent: bool = False  # it reaches a majority without the poller
+    conditions: tuple[tuple[str, str], ...] = ()  # the kind and text of each of `Environment.conditions`
+    # Codes from food/conditions/catalog.py. They trail, because released daemons accept no other shape of the above.
+    failover_blocker_code: str = ""
+    condition_codes: tuple[str, ...] = ()
+
+
+class Digest(NamedTuple):
+    """Recent hashes of the sender's state, sent with each PollReply to detect divergence."""
+
+    hashes: tuple[tuple[int, int], ...]  # (applied index, the state's hash there)
+    votes: bool  # a member whose state diverged neither votes nor acknowledges
+
+
+class SupportedVersion(NamedTuple):
+    """The newest log format version that the sender can apply, sent with each PollReply until it is in use."""
+
+    log_version: int
+
+
+class Goodbye(NamedTuple):
+    """The last message of a process that shuts down cleanly; it proves that the process has terminated."""
+
+    incarnation: str
+
+
+# --- Promotion ---
+
+
+class Seal(NamedTuple):
+    """Raft's RequestVote: a request for a durable promise to refuse older epochs."""
+
+    epoch: Epoch
+
+
+class Sealed(NamedTuple):
+    """A granted vote: the sender has durably promised `epoch`, and its log ends at `last`."""
+
+    epoch: Epoch
+    last: Position
+    membership_number: int  # unused, but older versions refuse the message without it
+    nodes: tuple[str, ...]
+
+
+class Refused(NamedTuple):
+    """The rejection of a message from a stale epoch, with the epoch that the sender has promised."""
+
+    promise: Epoch
+    led: bool  # the sender knows that a primary leads that epoch
+
+
+# --- Replication ---
+
+
+class Append(NamedTuple):
+    """Raft's AppendEntries, broadcast by the primary; `entries` directly follow `prev`."""
+
+    epoch: Epoch
+    prev: Position
+    entries: tuple[Entry, ...]
+    commit: int
+
+
+class Heartbeat(NamedTuple):
+    """The primary's periodic broadcast; `last` lets a backup detect lost Append messages."""
+
+    epoch: Epoch
+    last: Position
+    commit: int
+    round: int  # the newest round of reads
+
+
+class Ack(NamedTuple):
+    """A backup's confirmation that its durable log matches this epoch's primary through index `matched`."""
+
+    epoch: Epoch
+    matched: int
+    round: int
+
+
+class Fetch(NamedTuple):
+    """A request for the log entries after index `after`: from a backup to the primary, or a candidate to a voter."""
+
+    epoch: Epoch
+    after: int
+
+
+class FetchReply(NamedTuple):
+    """The reply to Fetch: a range of log entries that directly follow `prev`."""
+
+    epoch: Epoch
+    prev: Position
+    entries: tuple[Entry, ...]
+    commit: int
+
+
+class FetchChunk(NamedTuple):
+    """A request for chunk `number` of the snapshot taken at position `at`."""
+
+    epoch: Epoch
+    at: Position
+    number: int
+
+
+class Chunk(NamedTuple):
+    """One chunk of a snapshot, sent in reply to FetchChunk, or to Fetch if the entries were compacted."""
+
+    epoch: Epoch
+    at: Position
+    number: int
+    final: bool
+    data: bytes
+
+
+Message = (
+    Poll
+    | PollReply
+    | Digest
+    | SupportedVersion
+    | Goodbye
+    | Seal
+    | Sealed
+    | Refused
+    | Append
+    | Heartbeat
+    | Ack
+    | Fetch
+    | FetchReply
+    | FetchChunk
+    | Chunk
+)

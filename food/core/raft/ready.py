@@ -1,0 +1,100 @@
+"""The core's output: effects for the daemon to carry out, like `Ready` in etcd's raft library.
+
+The protocol is safe only if a Ready is carried out in the order of its fields (iteration.py).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Literal
+
+from food.core.raft.messages import Entry, Epoch, FetchChunk, MemberList, Message, Position
+from food.core.raft.promotions import Promotion
+from food.core.raft.snapshot import SnapshotHeader, StagedChunk
+from food.core.state.machine import Changes, Result
+from food.core.state.recent_changes import UnsavedHistory
+
+STAGE_CHUNKS = 4  # snapshot chunks per transaction, unless something else needs a save earlier
+
+# error: an assumption that safety rests on is violated. warning: service or redundancy is reduced.
+# notice: a normal change of state. debug: a step of a promotion or a catch-up, never of a write or a read.
+Severity = Literal["error", "warning", "notice", "debug"]
+
+
+@dataclass(slots=True)
+class Save:
+    """The changes to write to disk in one transaction, in field order. If any fails, the process must exit."""
+
+    staged: list[StagedChunk] = field(default_factory=list)  # snapshot chunks; unused until the snapshot is installed
+    snapshot: SnapshotHeader | None = None  # the staged chunks become the state, and the log is emptied
+    truncate_from: int | None = None  # cut saved entries from this index on
+    entries: list[Entry] = field(default_factory=list)
+    promise: Epoch | None = None
+    known_starts: dict[str, tuple[int, str]] = field(default_factory=dict)  # store: (starts, incarnation)
+    history: UnsavedHistory | None = None  # written before the transaction; a failure is not fatal
+    changes: Changes | None = None  # to the state tables
+    promotions: tuple[Promotion, ...] = ()  # the promotion history, if it changed; never forces a transaction
+    compact: tuple[Position, MemberList] | None = None  # remove entries through this position; the membership there
+    commit: int = 0  # saved with every transaction; only a committed membership change forces one
+    members_committed: bool = False
+
+    @property
+    def needed(self) -> bool:
+        return bool(
+            self.entries
+            or self.promise
+            or self.history
+            or self.changes
+            or len(self.staged) >= STAGE_CHUNKS
+            or self.snapshot
+            or self.known_starts
+            or self.truncate_from is not None
+            or self.compact
+            or self.members_committed
+        )
+
+    def truncate(self, index: int) -> None:
+        """Remove the entries from `index` on, both on disk and among those that this transaction would add."""
+        self.entries = [entry for entry in self.entries if entry.index < index]
+        self.truncate_from = index if self.truncate_from is None else min(self.truncate_from, index)
+
+    def install(self, snapshot: SnapshotHeader, suffix: list[Entry]) -> None:
+        """Install `snapshot` with `suffix` as the new log, discarding pending changes to the log and the state."""
+        self.snapshot, self.truncate_from, self.entries = snapshot, None, suffix
+        self.history, self.changes, self.compact = None, None, None
+
+
+@dataclass(slots=True)
+class Ready:
+    """A batch of disk writes, messages, replies and log lines for the daemon to carry out, like etcd's raft.Ready.
+
+    Only the messages in `publish` and `fetch` may be sent before `save` is durable.
+    """
+
+    publish: list[Message] = field(default_factory=list)  # to all nodes; may leave before the save
+    fetch: list[tuple[str, FetchChunk]] = field(default_factory=list)  # may also leave before the save
+    save: Save | None = None
+    publish_saved: list[Message] = field(default_factory=list)  # to all nodes, after the save
+    send: list[tuple[str, Message]] = field(default_factory=list)  # (node, message), after the save
+    replies: list[tuple[object, Result]] = field(default_factory=list)  # (request, result), after the save
+    log_lines: list[tuple[Severity, str]] = field(default_factory=list)
+
+
+class Outbox:
+    """The buffer for outgoing messages, replies and log lines until the next Ready is taken."""
+
+    def __init__(self) -> None:
+        self.ready = Ready()
+
+    def send(self, node: str, message: Message) -> None:
+        self.ready.send.append((node, message))
+
+    def reply(self, request: object, result: Result) -> None:
+        self.ready.replies.append((request, result))
+
+    def log(self, severity: Severity, text: str) -> None:
+        self.ready.log_lines.append((severity, text))
+
+    def take(self) -> Ready:
+        ready, self.ready = self.ready, Ready()
+        return ready

@@ -1,0 +1,515 @@
+"""The local member's promise, log, commit index and state machine. Every durable change goes through here.
+
+A change is made in memory immediately and recorded in the loop iteration's Save, so memory is never behind the disk.
+Messages, replies and log lines wait in the outbox until that save is durable.
+
+Invariants: the promise only rises, and no entry at or below the commit index is ever truncated. `commit` is the last
+index that is both committed and applied in memory. The state tables on disk lag behind it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from food.core.environment import Environment
+from food.core.memory_budget import LARGE, MemoryBudget
+from food.core.raft import quorum
+from food.core.raft.bootstrap import Bootstrap
+from food.core.raft.iteration_budget import IterationBudget
+from food.core.raft.log import Log, unpack_members, unpack_version
+from food.core.raft.messages import (
+    COMMAND,
+    MEMBERS,
+    START,
+    VERSION,
+    Entry,
+    Epoch,
+    Member,
+    MemberList,
+    Position,
+    incarnation,
+)
+from food.core.raft.promotions import Promotion, with_barrier
+from food.core.raft.ready import Outbox, Ready, Save
+from food.core.raft.snapshot import SnapshotHeader, StagedChunk
+from food.core.state import access, imports
+from food.core.state.exports import Exports
+from food.core.state.machine import Result, State
+
+FLUSH_ENTRIES = 2_000  # the state tables trail the log by at most about this much: a start replays the rest
+FLUSH_BYTES = 8 * 1024 * 1024  # of new entries that trigger a flush, which writes all changed rows in one transaction
+FLUSH_KEYS = 500  # flush once changed keys outnumber entries by this, because clients wait during a flush
+FLUSH_MS = 1_000
+HISTORY_SAVE_BYTES = 16 * 1024 * 1024  # per iteration, plus the size of new entries; one deletion may hold far more
+KEEP_ENTRIES = 20_000  # applied entries that are retained for lagging backups
+KEEP_BYTES = 64 * 1024 * 1024  # the memory limit for those entries
+KEEP_FOR_READER_BYTES = 512 * 1024 * 1024  # the limit while a backup is receiving a snapshot
+COMPACT_ENTRIES_MAX = 2_000  # removed per flush, in addition to as many as that flush covers
+HASH_EVERY_ENTRIES = 1_000  # the state's hash is kept at each multiple of this index, to be compared with other nodes'
+HASHES_KEPT_MAX = 64
+# Between watchdog heartbeats: a large transaction takes up to 0.12 s, and many may commit at once.
+BEAT_EVERY_ENTRIES = 4
+FREED_ROWS_MAX = 100_000  # between two heartbeats
+LOST_REVISIONS = 10**9  # skipped after `survive`; more than an abandoned store can have issued, so none repeats
+
+
+class LogTooNew(Exception):
+    """The cluster's log version is newer than this release supports. The local store is intact and unchanged."""
+
+    def __init__(self, version: int):
+        super().__init__(
+            f"the cluster's log has version {version}, which this release does not support: upgrade food here"
+        )
+
+
+class Recovered(NamedTuple):
+    """The durable state loaded from disk when this process started."""
+
+    member: Member
+    starts: int  # this start included
+    promise: Epoch
+    log: Log
+    commit: int
+    state: State  # at its own applied index, at most `commit`
+    known_starts: dict[str, tuple[int, str]]
+    promotions: tuple[Promotion, ...] = ()
+
+
+class ReplicaState:
+    """This node's Raft state, shared by all roles: promised epoch, log, commit index and state machine.
+
+    The other parts of the core call it `local`.
+    """
+
+    def __init__(self, recovered: Recovered, nonce: str, environment: Environment, budget: MemoryBudget = LARGE):
+        self.member = recovered.member
+        self.store = recovered.member.store
+        self.incarnation = incarnation(recovered.starts, nonce)
+        self.environment = environment
+        self.budget = budget  # the daemon replaces it at a reload
+        # Called during long work, so that it is not taken for a hang.
+        self.feed_watchdog: Callable[[], None] = lambda: None
+        self.bootstrap = Bootstrap(lambda: self.environment)
+        self.outbox = Outbox()
+        self.iteration = IterationBudget()
+        self.starts = recovered.starts
+        self.promise = recovered.promise
+        self.log = recovered.log
+        self.state = recovered.state
+        self.exports = Exports(self.incarnation)
+        self.state_hashes: dict[int, int] = {}  # by applied index, ascending: see HASH_EVERY_ENTRIES
+        self.known_starts = recovered.known_starts  # by store: how often it was started, and its incarnation then
+        self.promotions = recovered.promotions
+        self.keep_after: int | None = None  # somebody is about to fetch the entries after this index
+        # The number of a two-member list, and the store ID of its member whose process has terminated.
+        self.quorum_exemption: tuple[int, str] | None = None
+        self._voters_of: MemberList | None = None
+        self._voters: tuple[str, ...] = ()
+        self._save = Save()
+        self._staged: tuple[Position, int] | None = None  # the staged snapshot's position and last chunk number
+        self.staged_only = False  # the incoming snapshot's rows are only on disk: see `install`
+        self.unloaded = False  # such a snapshot was installed, but `state` is still the old one: see `load`
+        self.commit_target = 0  # Raft's commitIndex; ahead of `commit` only while `advance` is out of budget
+        self._flushed_ms = self._flushed_bytes = 0
+        self._flushed_index = self.state.applied
+        self._postponed = 0  # for how many iterations the flush has waited for the history
+        self.state.recent.resize(budget.history)
+        # This must be durable before any peer hears of this incarnation. If a peer remembers one that is not recorded
+        # here, the disk was copied or rolled back. Counting starts is not enough: an older copy could catch up by
+        # restarting.
+        self.record(f"{self.store} {self.starts}", self.starts, self.incarnation)
+        self.require_version(recovered.state.log_version)
+        for entry in recovered.log.between(recovered.log.base.index, recovered.log.last.index):
+            if entry.kind == VERSION:
+                self.require_version(unpack_version(entry.data))
+        # After a restart the state is replayed up to the saved commit index, never past it.
+        self.commit = self.state.applied
+        if self.committed_members:
+            self.state.set_session_base(self.committed_members.cluster)
+        while self.commit < recovered.commit:
+            self.advance(recovered.commit)
+            self.iteration.end(budget.read_bytes_per_iteration)
+        _, self._recorded_node = self.known_starts.get(f"{self.store} node", (0, ""))
+        if not self._recorded_node and self.log.members:  # older versions did not record the node name
+            self._recorded_node = self.log.members.node_of(self.store)
+        self.record_node_name()
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        """Corosync's node list."""
+        return self.environment.nodes
+
+    @property
+    def voters(self) -> tuple[str, ...]:
+        """The store IDs of the current membership, cached because every message needs them; empty before bootstrap."""
+        if self.log.members is not self._voters_of:
+            self._voters_of = self.log.members
+            self._voters = self._voters_of.stores if self._voters_of else ()
+        return self._voters
+
+    @property
+    def is_voter(self) -> bool:
+        """Whether this store votes in the current membership."""
+        return self.store in self.voters
+
+    @property
+    def copied_from(self) -> str:
+        """The node that this store was copied from, or "" if it is no copy.
+
+        A store is a copy if it records the name of another node that is still in Corosync's list.
+        """
+        return (
+            self._recorded_node if self._recorded_node in self.nodes and self._recorded_node != self.member.node else ""
+        )
+
+    def record_node_name(self) -> None:
+        """Persist this node's name in the store, so that a copy on another node can be detected.
+
+        Call this periodically. After a rename, the new name can be recorded only once the former one has left
+        Corosync's node list, which may happen at any time.
+        """
+        if self._recorded_node != self.member.node and not self.copied_from:
+            self._recorded_node = self.member.node
+            self.record(f"{self.store} node", self.starts, self.member.node)
+
+    @property
+    def members_pending(self) -> bool:
+        """Whether the current membership is still uncommitted."""
+        return self.log.members_index > self.commit
+
+    @property
+    def committed_members(self) -> MemberList | None:
+        """The latest committed membership."""
+        return self.log.members_at(self.commit)
+
+    @property
+    def extra_quorum_stores(self) -> tuple[str, ...]:
+        """The store IDs that a quorum must include while a change from a two-member cluster is uncommitted.
+
+        Either of the two may continue alone once the other has terminated, which could conflict with the change. So
+        until the change is committed, elections and commits need both. At all other times, this is empty.
+
+        There are two exceptions. A member whose process has provably terminated is not needed. Nor is one that the new
+        membership lists as `away` (dropped until it rejoins), because its process had terminated or its rejoin was
+        never committed. A majority of the new membership is then enough. See protocol.md, T6.
+        """
+        log = self.log
+        if log.members is None or log.members_index <= self.commit:
+            return ()
+        former = log.members_at(log.members_index - 1)
+        if former is None or len(former.members) != 2:
+            return ()
+        left = {member.node for member in {*former.members} - {*log.members.members}}
+        if left & {*log.members.away}:
+            return ()
+        return tuple(store for store in former.stores if (former.number, store) != self.quorum_exemption)
+
+    def is_quorum(self, stores: Collection[str]) -> bool:
+        """Return whether `stores` are enough to elect a primary or commit an entry."""
+        return quorum.has_majority(self.voters, stores) and all(store in stores for store in self.extra_quorum_stores)
+
+    def quorum_value(self, values: Mapping[str, int]) -> int:
+        """Return the greatest value, such as a matched index, that a quorum of stores has reached."""
+        found = quorum.majority_value(self.voters, values)
+        for store in self.extra_quorum_stores:
+            found = min(found, values.get(store, 0))
+        return found
+
+    @property
+    def log_limits_bytes(self) -> tuple[int, int]:
+        """The memory that applied entries may take: normally, and while a peer is receiving a snapshot."""
+        return min(KEEP_BYTES, self.budget.kept_log), min(KEEP_FOR_READER_BYTES, self.budget.reader_log)
+
+    def peers(self) -> list[str]:
+        """Return the sorted names of all other nodes in Corosync's list or the current membership."""
+        listed = {member.node for member in self.log.members.members} if self.log.members else set()
+        return sorted((set(self.nodes) | listed) - {self.member.node})
+
+    # --- Promise and log ---
+
+    def promise_epoch(self, epoch: Epoch) -> None:
+        """Record a durable promise to refuse all epochs older than `epoch`, like Raft's currentTerm and votedFor.
+
+        Each epoch number is promised only once.
+        """
+        assert epoch.number > self.promise.number, f"promise {epoch} after {self.promise}"
+        self.promise = self._save.promise = epoch
+
+    def append(self, entries: Iterable[Entry]) -> None:
+        added = list(entries)
+        for entry in added:
+            if entry.kind == VERSION:
+                self.require_version(unpack_version(entry.data))
+        self.log.append(added)
+        self._save.entries += added
+
+    def require_version(self, version: int) -> None:
+        """Raise LogTooNew if this release cannot apply the given log version."""
+        if version > self.environment.log_version:
+            raise LogTooNew(version)
+
+    def merge(self, prev: Position, entries: Sequence[Entry], matched: int) -> int | None:
+        """Merge `entries`, which follow `prev` in the sender's log, as in Raft's AppendEntries (Raft 5.3).
+
+        Return the last index that now matches, or None if `prev` is missing. The log is truncated only at a
+        conflicting entry, in the transaction that appends its replacement, and never at or below the commit index. A
+        conflict at or below `matched`, the index already known to match the sender's log, comes from a late reply to an
+        older Fetch, and also returns None.
+        """
+        if prev.index > self.log.last.index or (prev.index > self.commit and not self.log.has(prev)):
+            return None
+        for offset, entry in enumerate(entries):
+            if entry.index <= self.log.base.index:
+                continue
+            if entry.index <= self.log.last.index:
+                if self.log.position(entry.index).epoch == entry.epoch:
+                    continue
+                assert entry.index > self.commit, f"entry {entry.index} conflicts below commit {self.commit}"
+                if entry.index <= matched:
+                    self.outbox.log(
+                        "error",
+                        f"conflicting log entry ignored: entry {entry.index} differs, but the log already matched"
+                        f" the sender's up to {matched}",
+                    )
+                    return None
+                self.outbox.log(
+                    "debug",
+                    f"catch-up: replacing this node's uncommitted log entries from {entry.index} on,"
+                    " because they conflict with a newer log",
+                )
+                self.log.truncate(entry.index)
+                self._save.truncate(entry.index)
+            self.append(entries[offset:])
+            break
+        return entries[-1].index if entries else prev.index
+
+    # --- State ---
+
+    @property
+    def readers_must_wait(self) -> bool:
+        """Whether reads have used up this loop iteration's allowance of work or bytes, and must wait for the next."""
+        return self.iteration.readers_must_wait(self.state.work, self.budget.read_bytes_per_iteration)
+
+    def enforce_view_budget(self) -> None:
+        """Abort exports and outgoing snapshots while the overwritten rows that they retain exceed their memory limit.
+
+        Exports to clients are aborted first, because a backup node cannot catch up without its snapshot.
+        """
+        views = self.state.views
+        while views and sum(view.kept_bytes for view in views) > self.budget.views:
+            view = max((view for view in views if view.kept_bytes), key=lambda view: (view.is_export, view.kept_bytes))
+            what = "an export" if view.is_export else "a snapshot for another node"
+            why = "exports and snapshots together retain too many overwritten values"
+            self.outbox.log("warning", f"aborted {what}: {why} ({view.kept_bytes >> 20} MiB for this one)")
+            view.abort()
+
+    def tick(self, now_ms: int) -> None:
+        self.exports.tick(now_ms)
+        self.state.recent.resize(self.budget.history)
+        self.state.recent.tick()
+
+    def check_read_access(self, caller: bytes, op: object, args: list[Any]) -> Result | None:
+        """Return a refusal if the caller lacks permission for this read or a running restore blocks it, else None."""
+        state = self.state
+        if state.importing and not imports.serves(state.imported, op):
+            return state.imported.refusal
+        if not state.access.in_use:
+            return None
+        return state.check_access(
+            caller, access.query_requirements(op, self.exports.initial_args(args) if op == "export" else args)
+        )
+
+    def query(self, op: object, args: list[Any]) -> Result:
+        """Run a read against the local state, which may be stale."""
+        if op == "export":
+            return self.exports.query(self.state, args)
+        if op == "history" and not args:
+            return Result(0, [list(promotion) for promotion in self.promotions])
+        before = self.state.read_bytes
+        result = self.state.query(op, args)
+        self.iteration.read_bytes += self.state.read_bytes - before
+        return result
+
+    def advance(self, commit: int) -> list[tuple[int, Result]]:
+        """Raise the commit index and apply entries up to it; return (index, result) for commands and memberships.
+
+        Stop early if the iteration's budget runs out. The next iteration then continues to `commit_target`.
+        """
+        assert commit <= self.log.last.index, f"commit {commit} beyond the log's end {self.log.last.index}"
+        self.commit_target = max(self.commit_target, commit)
+        results: list[tuple[int, Result]] = []
+        apply, before = self.state.apply, self.state.work
+        stop_at = before + self.iteration.left_for_commands
+        for entry in self.log.between(self.commit, commit):
+            index, _, kind, data = entry
+            if self.state.work >= stop_at:
+                break
+            if kind == COMMAND:
+                results.append((index, apply(index, data)))
+            elif kind == VERSION:
+                self.state.raise_log_version(index, unpack_version(data))
+            else:
+                self.state.skip(index)
+                if kind == MEMBERS:
+                    results.append((index, Result(0, self._on_committed_members(index, data))))
+                else:
+                    self.promotions = self._save.promotions = with_barrier(self.promotions, entry)
+            if index % HASH_EVERY_ENTRIES == 0:
+                self._keep_state_hash(index)
+            if index % BEAT_EVERY_ENTRIES == 0:
+                self.feed_watchdog()
+        assert self.commit <= self.state.applied <= max(self.commit, commit)
+        self.commit = self.state.applied
+        self.iteration.on_applied(self.state.work - before)
+        return results
+
+    def _on_committed_members(self, index: int, data: bytes) -> MemberList:
+        members, former = unpack_members(data), self.log.members_at(index - 1)
+        # Save the commit index now, or a restart would again need the former members, which may be lost.
+        self._save.members_committed = True
+        self.state.set_session_base(members.cluster)
+        if former and members.cluster != former.cluster:
+            self.state.skip_revisions(LOST_REVISIONS)
+        return members
+
+    def _keep_state_hash(self, index: int) -> None:
+        self.state_hashes[index] = self.state.hash
+        if len(self.state_hashes) > HASHES_KEPT_MAX:
+            del self.state_hashes[next(iter(self.state_hashes))]
+
+    # --- Snapshots ---
+
+    @property
+    def installing(self) -> bool:
+        """Whether the next disk write installs a received snapshot; no further chunk can be accepted until then."""
+        return self._save.snapshot is not None
+
+    def stage(self, chunk: StagedChunk) -> None:
+        """Add a snapshot chunk to the pending save; chunk 0 discards earlier ones, so that snapshots never mix."""
+        assert not self.installing, "the chunk would be discarded with those that are being installed"
+        if chunk.number == 0:
+            self._save.staged.clear()
+            self.staged_only = False
+        else:
+            assert self._staged == (chunk.at, chunk.number - 1), f"chunk {chunk.number} staged after {self._staged}"
+        self._save.staged.append(chunk)
+        self._staged = chunk.at, chunk.number
+
+    def install(self, snapshot: SnapshotHeader, state: State) -> None:
+        """Replace the state and the log with a fully received snapshot, which must be above the commit index.
+
+        The change is saved in one transaction. If the snapshot was too large to keep in memory (`staged_only`),
+        `state` is ignored, and the real state is loaded from disk after the save. This must then be the last step
+        before `take_ready`.
+        """
+        at = snapshot.at
+        assert at.index > self.commit, f"snapshot at {at.index} is not above commit {self.commit}"
+        assert self._staged and self._staged[0] == at == Position(at.epoch, state.applied), "another snapshot is staged"
+        suffix = self.log.reset(at, snapshot.members)
+        self._save.install(snapshot, list(suffix))
+        self.commit, self._flushed_index, self._staged = at.index, at.index, None
+        self.state_hashes = {}  # they were the former state's
+        self.unloaded, self.staged_only = self.staged_only, False
+        if not self.unloaded:
+            self.load(lambda: state)
+
+    def load(self, read: Callable[[], State]) -> None:
+        """Free the old state, then replace it with the snapshot's state that `read` returns.
+
+        Running exports and outgoing snapshots are aborted. Nothing else may run in between.
+        """
+        for view in [*self.state.views]:
+            view.abort()  # they would keep it in memory
+        rows = self.state.rows
+        while rows:  # to free millions at once takes longer than the watchdog waits
+            for _ in range(min(len(rows), FREED_ROWS_MAX)):
+                rows.popitem()
+            self.feed_watchdog()
+        self.state = State()
+        del rows
+        self.state, self.unloaded = read(), False
+        members = self.committed_members
+        assert members is not None and self.state.applied == self.commit, "this is not the state that was installed"
+        self.state.set_session_base(members.cluster)
+        self.state.recent.resize(self.budget.history)
+
+    # --- Records ---
+
+    def record(self, key: str, number: int, text: str) -> None:
+        """Persist a (number, text) pair of local metadata under `key`, with the next disk write.
+
+        The pairs are kept in `known_starts`: daemon start counts, this node's name and the peers' quotas.
+        """
+        self.known_starts[key] = self._save.known_starts[key] = (number, text)
+
+    # --- Effects ---
+
+    def take_ready(self, now_ms: int) -> Ready:
+        """Return and clear the queued messages, replies and log lines, with the disk write if one is needed.
+
+        That write also flushes the applied state and compacts the log when a flush is due.
+        """
+        self.iteration.on_ready(self.state.work)
+        self.exports.on_iteration(self.state.work)
+        if not self.unloaded:
+            self._flush(now_ms)
+        if self._staged and self._staged[0].index <= self.commit:
+            self.stage(StagedChunk(START, 0, [], []))  # entries have overtaken the staged snapshot: discard it
+            self._staged = None
+        ready = self.outbox.take()
+        if self._save.needed:
+            ready.save, self._save = self._save, Save()
+            ready.save.commit = self.commit
+        else:
+            self.iteration.end(self.budget.read_bytes_per_iteration)
+        return ready
+
+    def flush_soon(self) -> None:
+        self._flushed_ms -= FLUSH_MS
+
+    def _flush(self, now_ms: int) -> None:
+        """Add the applied key changes to the next disk write if enough have accumulated or enough time has passed.
+
+        The change history is saved first, and the log is compacted afterwards.
+        """
+        behind, appended = self.state.applied - self._flushed_index, self.log.appended_bytes
+        few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < min(FLUSH_BYTES, self.budget.replies)
+        few = few and self.state.changed_keys < behind + FLUSH_KEYS
+        if now_ms - self._flushed_ms < (1 if self._postponed else FLUSH_MS if few else 0):
+            return
+        written_bytes = appended - self._flushed_bytes
+        self._flushed_ms, self._flushed_bytes = now_ms, appended
+        if behind and not self._save_history(HISTORY_SAVE_BYTES + written_bytes):
+            return
+        if behind or self.environment.sweep_due:
+            self._flushed_index = self.state.applied
+            self._save.changes = self.state.take_changes()
+        self._compact(COMPACT_ENTRIES_MAX + behind)
+
+    def _save_history(self, bytes_max: int) -> bool:
+        """Add up to about `bytes_max` of unsaved change history to the next disk write; return whether that is all.
+
+        The keys may be flushed to disk only once all of it is saved. Otherwise, after a restart, the history would end
+        before the keys' revision and be unusable. If the history grows faster than it can be saved, the backlog is
+        skipped.
+        """
+        recent = self.state.recent
+        if self._postponed > 2 * recent.bytes_max // HISTORY_SAVE_BYTES:  # it grows faster than it is saved
+            recent.skip_unsaved()
+        self._save.history = recent.take_unsaved(self.state.revision, bytes_max)
+        self._postponed = self._postponed + 1 if self._save.history.revision is None else 0
+        return not self._postponed
+
+    def _compact(self, entries_max: int) -> None:
+        """Discard old entries that no peer is likely to fetch, at most `entries_max` to keep the iteration short."""
+        log, (kept, for_reader) = self.log, self.log_limits_bytes
+        upto = max(self._flushed_index - KEEP_ENTRIES, log.compaction_index(kept, entries_max))
+        if self.keep_after is not None:
+            upto = min(upto, max(self.keep_after, log.compaction_index(for_reader, entries_max)))
+        upto = min(upto, self._flushed_index, log.base.index + entries_max)
+        if upto > log.base.index:
+            log.compact(upto)
+            members = log.members_at(upto)
+            assert members is not None, "a committed log has a membership"
+            self._save.compact = (log.base, members)

@@ -1,0 +1,197 @@
+"""Split a snapshot into chunks on the sender, and reassemble it on the receiver.
+
+Chunk 0 is the header: the membership, revision, state hash, number of sessions and leases, and number of keys. From
+log version 2 on, it also has the rest of `StateMetadata`. Later chunks hold the items in the order of `View.items`.
+The donor and the log position identify a snapshot, and chunks of different snapshots never mix.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import msgpack
+
+from food.core.raft.log import pack_members, unpack_members
+from food.core.raft.messages import Chunk, Epoch, MemberList, Position
+from food.core.state.growth import KEY_BYTES
+from food.core.state.machine import State
+from food.core.state.rows import StateBuilder, StateMetadata, View
+from food.shared.wire.unpack import NUMBER_MAX, is_int64, is_uint63, unpack_all, unpack_one
+
+CHUNK_BYTES_MAX = 1024 * 1024
+ITEM_PARTS_MAX = 8
+ROW_TYPES = (bytes, bytes, int, int, int, int), (bytes, bytes, int)
+ITEM_BYTES = 100  # the processing cost of an item, expressed in bytes
+SKIPPED_KEY_BYTES = 10  # the cost of skipping a key that is not part of the snapshot
+
+
+class SnapshotHeader(NamedTuple):
+    """A snapshot's metadata; its items are staged separately, chunk by chunk."""
+
+    at: Position
+    members: MemberList
+    numbers: StateMetadata
+    records: int  # sessions and leases
+    keys: int
+
+
+class StagedChunk(NamedTuple):
+    """The decoded items of one snapshot chunk, staged until all have arrived; chunk 0 clears the staging area."""
+
+    at: Position
+    number: int
+    records: list[tuple[int, bytes]]
+    rows: list[tuple[Any, ...]]  # the arguments of `Row.of`
+
+
+class SnapshotProgress(NamedTuple):
+    """The progress of a snapshot transfer, in keys."""
+
+    keys: int
+    total: int
+    started_ms: int
+
+
+class SnapshotSender:
+    """A snapshot being sent to one receiver; it keeps the last chunk for retransmission."""
+
+    def __init__(self, at: Position, members: MemberList, view: View):
+        self.at = at
+        self._items = view.items()
+        self._packer = msgpack.Packer(autoreset=False)
+        self._view = view
+        revision, state_hash, *newer = view.numbers
+        header = [pack_members(members), revision, state_hash, *view.size]
+        if view.numbers.log_version > 1:  # older versions reject a longer header
+            header += newer
+        self._number, self._data, self._final = 0, msgpack.packb(header), False
+        self.cost = 0  # of the last chunk, in bytes
+        self.sent_keys, self.keys = 0, view.size[1]
+
+    def chunk(self, epoch: Epoch, number: int, bytes_max: int = CHUNK_BYTES_MAX) -> Chunk | None:
+        """Return chunk `number`, which must be the last one sent (a retry) or the next one; otherwise return None.
+
+        Also return None if the snapshot was aborted. A chunk may exceed `bytes_max` by one item.
+        """
+        if self._view.aborted:
+            return None
+        if number == self._number + 1 and not self._final:
+            self._number, (self._data, self._final) = number, self._next(min(bytes_max, CHUNK_BYTES_MAX))
+        if number != self._number:
+            return None
+        return Chunk(epoch, self.at, number, self._final, self._data)
+
+    def _next(self, bytes_max: int) -> tuple[bytes, bool]:
+        """Encode the next items, possibly none; return the data and whether the snapshot is complete."""
+        size, keys, final, pack = 0, 0, True, self._packer.pack
+        for item in self._items:
+            if item:
+                pack(item)
+                size += ITEM_BYTES + len(item[1])
+                if type(item[0]) is bytes:
+                    keys += 1
+                    size += len(item[0])
+            else:
+                size += SKIPPED_KEY_BYTES
+            if size >= bytes_max:
+                final = False
+                break
+        if final:
+            self.close()
+        data = self._packer.bytes()
+        self._packer.reset()
+        self.cost, self.sent_keys = size, self.sent_keys + keys
+        return data, final
+
+    @property
+    def kept_bytes(self) -> int:
+        """The memory held by old versions of rows that changed before they were sent."""
+        return self._view.kept_bytes
+
+    @property
+    def finished(self) -> bool:
+        """Whether the final chunk has been produced."""
+        return self._final
+
+    def close(self) -> None:
+        """Release the snapshot, so that the state no longer retains old versions of changed rows for it."""
+        self._view.close()
+
+
+class SnapshotReceiver:
+    """A snapshot being received, which validates each chunk and builds the state.
+
+    Its methods raise ValueError for a malformed or inconsistent chunk.
+    """
+
+    def __init__(self, at: Position, header: bytes):
+        self.at = at
+        self.next = 1
+        match unpack_one(header, ITEM_PARTS_MAX):
+            case [bytes(members), revision, int(state_hash), records, keys, *newer] if all(
+                map(is_uint63, (revision, records, keys, *newer))
+            ):
+                numbers = StateMetadata(revision, state_hash, *newer[:2])
+                self.snapshot = SnapshotHeader(at, unpack_members(members), numbers, records, keys)
+            case _:
+                raise ValueError("invalid snapshot from a peer: its first chunk is not a header")
+        self._builder = StateBuilder()
+        self._last = b""
+        self._discarded_keys = 0  # keys dropped by `discard_rows`
+
+    @property
+    def received_keys(self) -> int:
+        return self._discarded_keys + self._builder.added
+
+    @property
+    def size(self) -> int:
+        """The size of the rows held in memory, as the quota counts it."""
+        return self._builder.bytes + KEY_BYTES * self._builder.added
+
+    def discard_rows(self) -> None:
+        """Drop the received rows from memory, keeping only what `finish` needs to validate the snapshot."""
+        builder = self._builder
+        self._discarded_keys += builder.added
+        builder.rows, builder.added, builder.bytes = {}, 0, 0
+        for keys in builder.leased.values():
+            keys.clear()
+
+    def begin(self) -> StagedChunk:
+        """Return an empty chunk 0, which tells storage to discard the chunks of any earlier snapshot."""
+        return StagedChunk(self.at, 0, [], [])
+
+    def add(self, chunk: Chunk) -> StagedChunk:
+        """Decode and validate the next chunk, add it to the state being built, and return its items for the disk."""
+        assert chunk.number == self.next and chunk.at == self.at, "chunks of different snapshots never mix"
+        self.next += 1
+        staged = StagedChunk(self.at, chunk.number, [], [])
+        for item in unpack_all(chunk.data, ITEM_PARTS_MAX):
+            if type(item) is list and tuple(map(type, item)) in ROW_TYPES:  # `match` takes three times as long
+                unsigned = item[2:5]  # all numbers but the lease
+                if item[0] <= self._last or min(unsigned) < 0 or max(item[2:]) > NUMBER_MAX:
+                    raise ValueError("invalid snapshot item: a key is out of order, or has a number out of range")
+                self._last = item[0]
+                self._builder.add(*item)
+                staged.rows.append(tuple(item))
+                continue
+            match item:
+                case [int(number), bytes(packed)] if is_int64(number) and number not in self._builder.records:
+                    self._builder.records[number] = packed
+                    staged.records.append((number, packed))
+                case _:
+                    raise ValueError(
+                        "invalid snapshot item from a peer: it is malformed, or repeats a session or lease ID"
+                    )
+        return staged
+
+    def finish(self) -> State:
+        """Check the item counts against the header after the final chunk, and return the restored state."""
+        builder, snapshot = self._builder, self.snapshot
+        if (len(builder.records), self.received_keys) != (snapshot.records, snapshot.keys):
+            raise ValueError(
+                f"the received snapshot has {len(builder.records)} sessions or leases and {self.received_keys} keys,"
+                f" but its header announced {snapshot.records} and {snapshot.keys}"
+            )
+        state = State()
+        state.restore(self.at.index, snapshot.numbers, builder)
+        return state

@@ -1,0 +1,196 @@
+"""Quota admission control: the primary decides whether a write fits before it appends the write.
+
+Applying an entry never checks the quota, so every log replays and every store opens under any quota.
+
+Invariants:
+- Once the log is applied, the state's size is at most `_size_bound`, whichever branch each transaction takes.
+- No write raises `_size_bound` above the quota, except into the reserve.
+- A refused write is not in the log and has not used its sequence number. A write that may be in the log is never
+  refused.
+
+The reserve lets an application fail over on a full store, which takes a lease, a leader key, and a few more bytes in
+existing keys. Leases with few keys may use the whole reserve. Other small writes may be a flood, so they get half.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from hashlib import blake2b
+from typing import Any
+
+import msgpack
+
+from food.core.raft.messages import COMMAND
+from food.core.raft.replica_state import ReplicaState
+from food.core.requests.quota import Quota, format_mib
+from food.core.state import growth
+from food.core.state.commands import decode_committed, needs_space
+from food.core.state.machine import Result
+
+SMALL_BYTES = 4 * 1024  # the largest growth that may use the reserve
+FEW_KEYS = 8
+UNKNOWN = 2**63  # the size bound before the first recount
+BEAT_EVERY_ENTRIES = 64
+UNDECIDED = Result(
+    "busy", {"text": "the store is nearly full, and writes in flight may use the remaining space: try again"}
+)
+
+
+class Admission:
+    """The quota check of one epoch's primary, used once its barrier (the epoch's no-op entry) is applied."""
+
+    def __init__(self, local: ReplicaState, quota: Quota):
+        self._local = local
+        self._quota = quota
+        self._size_bound = UNKNOWN
+        self._full_at = UNKNOWN  # the size from which the reserve counts: a store may be far above its quota
+        self._recount_at = 0  # a commit index
+        # Keys whose deletion a pending transaction has offset against its growth, and that transaction's index. No
+        # other write may count on the same space.
+        self._spent: set[bytes] = set()
+        self._spenders: deque[tuple[int, set[bytes]]] = deque()
+        self._sent: dict[bytes, int] = {}  # log index by `_write_digest`, for entries up to `_examined`
+        self._examined = 0
+
+    def check_write(self, command: bytes, op: str, args: list[Any]) -> Result | None:
+        """Return a refusal if a validated command does not fit the quota or the disk, else None.
+
+        If the result is None, the caller must append the command. Passing the check adds the write's growth to the
+        size estimate that later checks use. A retry of a write that may have been executed always passes.
+        """
+        if (no_space := self._local.environment.no_space) and needs_space(op, args):
+            self._recount()
+            return None if self._is_repeated(command) else Result("no_space", {"text": no_space})
+        new_bound = self._size_bound + growth.upper_bound(op, args)
+        if new_bound <= self._quota.limit.bytes:  # far from the quota, every write ends here
+            self._size_bound = self._full_at = new_bound
+            return None
+        return None if new_bound == self._size_bound else self._check_near_quota(command, op, args)
+
+    def check_import(self, args: list[Any]) -> Result | None:
+        """Return a refusal if the total size that an import announces does not fit now, else None.
+
+        An import is the restore of an etcd snapshot. Its rows are also checked later, one command at a time.
+        """
+        return self._check_disk() or self._check_total(growth.of_import(args))
+
+    def check_replacement(self, keys: int, data_bytes: int) -> Result | None:
+        """Return a refusal if the announced keys would not fit beside the leases and their keys, else None.
+
+        Once keys were deleted, a full disk refuses no new attempt: that frees the space of the attempt before it.
+        """
+        state = self._local.state
+        full_disk = None if state.imported.is_partial else self._check_disk()
+        return full_disk or self._check_total(growth.after_replacement(state, keys, data_bytes))
+
+    def _check_disk(self) -> Result | None:
+        no_space = self._local.environment.no_space
+        return Result("no_space", {"text": no_space}) if no_space else None
+
+    def _check_total(self, wanted: int) -> Result | None:
+        limit = self._quota.limit
+        if wanted <= limit.bytes:
+            return None
+        remedy = f"give {limit.node} more memory" if limit.node else "raise quota_mib"
+        text = f"the import needs {format_mib(wanted)}, and the quota is {format_mib(limit.bytes)}, {limit.reason}"
+        return Result("no_space", {"text": f"{text}: {remedy}, or leave keys out with --without"})
+
+    def _check_near_quota(self, command: bytes, op: str, args: list[Any]) -> Result | None:
+        """Return a refusal if a write's exact growth does not fit the quota; otherwise count it and return None.
+
+        Small writes may use the reserve, extra space above the quota. The refusal is "busy" if the answer depends on
+        writes in flight. A retry of an earlier write always passes.
+        """
+        state, limit = self._local.state, self._quota.limit.bytes
+        self._recount()
+        self._full_at = max(limit, min(self._full_at, self._size_bound))
+        wanted, offset_by = growth.of_command(state, op, args)
+        reserve = self._reserve_for(op, args, wanted)
+        allowed = self._full_at + reserve if reserve else limit
+        contested = not self._spent.isdisjoint([*offset_by, *(put.key for put in growth.puts(op, args))])
+        if not contested and (not wanted or self._size_bound + wanted <= allowed):
+            self._size_bound += wanted
+            if offset_by:
+                self._spent.update(offset_by)
+                self._spenders.append((self._local.log.last.index + 1, {*offset_by}))
+            return None
+        if self._is_repeated(command):
+            return None
+        return UNDECIDED if contested or growth.size(state) + wanted <= allowed else self._quota.refuse(wanted)
+
+    def _reserve_for(self, op: str, args: list[Any], wanted: int) -> int:
+        """Return how many bytes above the quota a write that grows the store by `wanted` bytes may use.
+
+        Applications need small writes, such as taking a lock, to fail over even when the store is full. Small writes
+        may therefore use a reserve above the quota: all of it for leases with few keys, otherwise half. Large writes,
+        and new keys without a lease, get 0.
+        """
+        if wanted > SMALL_BYTES:
+            return 0
+        state, reserve = self._local.state, self._quota.reserve
+        for key, value, number in growth.puts(op, args):
+            lease = state.leases.get(number or 0)
+            if growth.of_put(state, key, len(value)) > 0 and not (lease and len(lease.keys) < FEW_KEYS):
+                if not number and key not in state.rows:
+                    return 0
+                reserve = self._quota.reserve // 2
+        return reserve
+
+    def _recount(self) -> None:
+        """Recompute the upper bound on the store's size from the applied state and the writes in flight.
+
+        Between recounts, the bound grows with each write and ignores deletions. A recount scans all entries in flight.
+        To limit that cost, only discard committed entries until half of those from the last recount are applied; each
+        entry is then scanned about twice.
+        """
+        local, state = self._local, self._local.state
+        while self._spenders and self._spenders[0][0] <= local.commit:
+            self._spent -= self._spenders.popleft()[1]
+        if local.commit < self._recount_at:
+            return
+        self._recount_at = local.commit + 1 + (local.log.last.index - local.commit) // 2
+        self._sent, self._examined = {}, 0
+        longest: dict[bytes, int] = {}
+        self._size_bound = growth.size(state)
+        for _, (_, _, _, op, args) in self._commands_after(local.commit):
+            self._size_bound += growth.LEASE_BYTES * growth.new_leases(state, op, args)
+            for key, value, _ in growth.puts(op, args):
+                longest[key] = max(longest.get(key, 0), len(value))
+        self._size_bound += sum(max(0, growth.of_put(state, key, size)) for key, size in longest.items())
+
+    def _is_repeated(self, command: bytes) -> bool:
+        """Return whether the command retries a write that may have been executed or is still in the log.
+
+        Such a retry changes nothing, so it needs no space.
+        """
+        local = self._local
+        number, seq, *_ = parts = decode_committed(command)
+        if not number:
+            return False
+        session = local.state.sessions.get(number)
+        if session is None or seq <= session.seq:  # a session that is gone may have executed it
+            return True
+        for index, other in self._commands_after(max(local.commit, self._examined)):
+            self._sent[_write_digest(*other)] = index
+        self._examined = local.log.last.index
+        return self._sent.get(_write_digest(*parts), 0) > local.commit
+
+    def _commands_after(self, index: int) -> Iterator[tuple[int, tuple[int, int, int, str, list[Any]]]]:
+        local = self._local
+        for entry in local.log.between(index, local.log.last.index):
+            if entry.index % BEAT_EVERY_ENTRIES == 0:
+                local.feed_watchdog()
+            if entry.kind == COMMAND:
+                yield entry.index, decode_committed(entry.data)
+
+
+def _write_digest(session: int, seq: int, done: int, op: str, args: list[Any]) -> bytes:
+    """Return a digest of a write's session, sequence number, operation and arguments, to recognize its retries.
+
+    The digest omits `done`, the last sequence number whose result the client has received, because that can differ
+    between retries. It covers the arguments because retries are exempt from the quota. A write that is in the log out
+    of order fails without using its sequence number. A larger write with that number would be executed, so it must not
+    count as a retry.
+    """
+    return blake2b(msgpack.packb([session, seq, op, args]), digest_size=16).digest()

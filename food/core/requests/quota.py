@@ -1,0 +1,156 @@
+"""Determine the effective quota and whether the store is full. Every node computes it; the primary enforces it.
+
+The parameter quota_mib applies if it is set. Otherwise the member with the least memory decides, even while it is
+down, because it must be able to return. A member in low-memory mode lowers the quota further for as long as it
+reports that. Older versions report no quota, and are assumed to match this node. Learners do not count.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from food.core.memory_budget import MIB
+from food.core.raft.membership import RESPONSIVE_MS, MembershipChange
+from food.core.raft.messages import Member, PollReply
+from food.core.raft.replica_state import ReplicaState
+from food.core.state import growth
+from food.core.state.machine import Result
+
+RESERVE_BYTES_MAX, RESERVE_PART = (
+    16 * MIB,
+    8,
+)  # beyond the quota, for failovers of applications: food/core/requests/admission.py
+# The "full" condition clears only below this share of the quota, because each change of the food-state node
+# attribute makes Pacemaker recompute its transition.
+RELIEVED_PERCENT = 90
+
+
+class QuotaLimit(NamedTuple):
+    bytes: int
+    node: str = ""  # whose memory sets it; "" if quota_mib does
+    low_memory: bool = False  # that node's process is near its limit of memory
+
+    @property
+    def reason(self) -> str:
+        if self.low_memory:
+            return f"lowered because {self.node} is short of memory"
+        return f"set by the memory of {self.node}" if self.node else "set by quota_mib"
+
+    @property
+    def remedy(self) -> str:
+        if self.low_memory:
+            return f"delete keys, or give {self.node} more memory; restarting food there releases unused memory"
+        return f"delete keys, or give {self.node} more memory" if self.node else "delete keys, or raise quota_mib"
+
+
+class PeerQuota(NamedTuple):
+    store: str
+    reply: PollReply
+    at_ms: int
+
+
+def format_mib(size: int) -> str:
+    return f"{size / MIB:.1f} MiB"
+
+
+class Quota:
+    def __init__(self, local: ReplicaState):
+        self._local = local
+        self._reported: dict[str, PeerQuota] = {}  # by node
+        self._wanted = 0
+        self.reached = False  # the store is full, or was full and is still nearly so
+        self._update_limit(0)
+
+    @property
+    def refused_bytes(self) -> int:
+        """The bytes that the last write refused for the quota would have added, or 0 if it would fit by now.
+
+        It is also 0 if that write exceeds the whole quota. Backups learn the value from the primary's poll replies.
+        """
+        fits = growth.size(self._local.state) + self._wanted <= self.limit.bytes
+        return 0 if fits or self._wanted > self.limit.bytes else self._wanted  # no deletion could free that much
+
+    @property
+    def full(self) -> bool:
+        """Whether the store has reached its quota, or the last refused write still does not fit."""
+        return bool(self.refused_bytes) or growth.size(self._local.state) >= self.limit.bytes
+
+    def describe(self) -> str:
+        size, limit = format_mib(growth.size(self._local.state)), self.limit
+        return f"the store holds {size}, and its quota is {format_mib(limit.bytes)}, {limit.reason}: {limit.remedy}"
+
+    def refuse(self, wanted: int) -> Result:
+        self._wanted = wanted
+        return Result("no_space", {"text": f"no space for {wanted} more bytes: {self.describe()}"})
+
+    def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
+        local = self._local
+        self._reported[sender.node] = PeerQuota(sender.store, reply, now_ms)
+        # Persist it, because this node may restart while the peer is down.
+        quota = reply.quota if reply.quota < local.budget.default_quota else 0
+        if quota != self._quota_of(sender.node):
+            local.record(f"{sender.node} quota", quota, "")
+
+    def _quota_of(self, node: str) -> int:
+        """Return the quota in bytes that another node's memory allows, or 0 if it is unknown or not below ours."""
+        return self._local.known_starts.get(f"{node} quota", (0, ""))[0]
+
+    def on_primary_reply(self, reply: PollReply) -> None:
+        """Copy the size of the last write refused for the quota from the primary, so that backups report "full" too."""
+        self._wanted = reply.refused_bytes
+
+    def tick(self, now_ms: int) -> None:
+        self._update_limit(now_ms)
+        self._wanted = self.refused_bytes
+        if self.full:
+            if not self.reached:
+                self._local.outbox.log(
+                    "warning", f"quota reached, writes that need space are refused: {self.describe()}"
+                )
+            self.reached = True
+        elif self.reached and growth.size(self._local.state) * 100 < self.limit.bytes * RELIEVED_PERCENT:
+            self._local.outbox.log("notice", "the store is well below its quota again")
+            self.reached = False
+
+    def _update_limit(self, now_ms: int) -> None:
+        """Recompute the effective quota from quota_mib and the members' memory limits.
+
+        Also recompute the reserve, the extra space above the quota that small writes may use.
+        """
+        local = self._local
+        budget, here = local.budget, local.member.node
+        least, low_quotas = QuotaLimit(budget.default_quota, here), {here: local.environment.low_memory_quota}
+        for node in self._members():
+            if 0 < (quota := self._quota_of(node)) < least.bytes:
+                least = QuotaLimit(quota, node)
+            if (report := self._reported.get(node)) and now_ms - report.at_ms <= RESPONSIVE_MS:
+                low_quotas[node] = report.reply.low_memory_quota
+        self._least = least
+        self.limit = least if budget.configured_quota is None else QuotaLimit(budget.configured_quota)
+        self.reserve = min(RESERVE_BYTES_MAX, min(least.bytes, self.limit.bytes) // RESERVE_PART)
+        for node, low_quota in low_quotas.items():
+            if low_quota is not None and low_quota < self.limit.bytes:
+                self.limit = QuotaLimit(low_quota, node, low_memory=True)
+
+    def _members(self) -> list[str]:
+        """Return the current node names of the voters, and of the dropped members that will rejoin automatically."""
+        members = self._local.log.members
+        if members is None:
+            return []
+        names = {report.store: node for node, report in self._reported.items()}
+        return [*(names.get(store, node) for node, store in members.members), *members.away]
+
+    def check_new_member(self, change: MembershipChange) -> Result | None:
+        """Return a refusal if a node to be added has too little memory for the stored data, else None.
+
+        The node is accepted with `force`, or if a current member has no more memory than it.
+        """
+        node, size = change.member.node, growth.size(self._local.state)
+        quota = self._quota_of(node)
+        if change.op != "add" or change.force or not 0 < quota < min(size, self._least.bytes):
+            return None
+        text = (
+            f"the memory of {node} allows a store of {format_mib(quota)}, and this one holds {format_mib(size)}:"
+            f" give {node} more memory, or delete keys; --force adds it anyway"
+        )
+        return Result("refused", {"text": text})

@@ -1,0 +1,67 @@
+"""Protect the leases that mark an unfinished restore (food/foodctl/backups/restore_steps.py).
+
+The primary decides before it appends a command, so a committed entry treats these leases like any other.
+
+Invariants:
+- While authentication is enabled, only the role root creates these leases or attaches keys to them. Only root and
+  the shared key revoke them: a restore with the shared key gives up the role root first.
+- While the shared key holds the role root on behalf of a restore, RESTORE_GRANT_LEASE exists.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from food.core.state import callers, growth, imports
+from food.core.state.machine import State
+from food.core.state.users import ROOT, SHARED
+from food.shared.wire.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
+
+GRANT_OUTSTANDING = (
+    "this lease marks an unfinished restore, which has given the shared key the role root: finish the restore, or run"
+    " foodctl restore --give-up on a node (food newer than 0.3.0)"
+)
+# Commands that change nothing. A refusal goes through the log, so that a repeated write keeps its first result.
+DENY = [imports.END, ""]  # needs the role root
+REFUSE = ["txn", [], [["refuse", GRANT_OUTSTANDING]], []]
+
+
+def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Sequence[Any] | None:
+    """Return a failing no-op to append in place of a command that tampers with a restore's marker leases.
+
+    Return None if the command is allowed. The no-op is a list of an operation and its arguments. The refusal goes
+    through the log so that its result is recorded, and a retry of the write gets the same result.
+    """
+    if op == "txn":
+        is_guarded = state.access.table.enabled and any(put.lease in RESTORE_LEASES for put in growth.puts(op, args))
+    else:
+        is_guarded = op in ("grant", "revoke") and args[0] in RESTORE_LEASES
+    if not is_guarded:
+        return None
+    rights = state.access.rights(caller)
+    if not (rights.unrestricted or (op == "revoke" and rights.sender == callers.SHARED)):
+        return DENY
+    if op == "revoke" and is_grant_outstanding(state):
+        # Before the first key, a restore replaces RESTORE_LEASE with its own. The other lease keeps the record.
+        return REFUSE if args[0] == RESTORE_GRANT_LEASE or state.rows else None
+    return None
+
+
+def orphans_grant_lease(state: State, revoked: int) -> bool:
+    """Return whether revoking the lease `revoked` would leave RESTORE_GRANT_LEASE behind for no reason.
+
+    That lease records that a restore temporarily gave the role root to the clients' shared key. foodctl 0.3.0 takes
+    the role back but leaves the lease when it finishes a restore that a newer version began.
+    """
+    return (
+        revoked == RESTORE_LEASE
+        and RESTORE_GRANT_LEASE in state.leases
+        and ROOT not in state.access.table.users[SHARED].roles
+    )
+
+
+def is_grant_outstanding(state: State) -> bool:
+    """Return whether the clients' shared key still has the role root that an unfinished restore gave it."""
+    table = state.access.table
+    return RESTORE_GRANT_LEASE in state.leases and table.is_customized and ROOT in table.users[SHARED].roles

@@ -1,0 +1,338 @@
+"""Serve watches as long polls for changes to a key range.
+
+A watch requests the changes after a revision, from any node. The node replies as soon as there are any, or after a
+timeout with only the revision. The client then sends a new watch from that revision, so nodes keep no per-client
+queue. A client that is slow or switches nodes misses nothing, as long as the history still has the changes.
+
+A loop iteration must stay short however many clients watch and however far behind they are. So the history scan for
+a new watch may span several iterations, and each iteration's new changes are scanned once for all watches.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import deque
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from itertools import chain
+from operator import attrgetter
+from typing import Any
+
+from food.core.raft.replica_state import ReplicaState
+from food.core.state.callers import GATEWAY, ROOT
+from food.core.state.change_block import Change
+from food.core.state.machine import Result
+from food.core.state.transaction import Span, span_contains
+from food.shared.wire.queries import WatchResult
+from food.shared.wire.unpack import is_uint63
+
+WAIT_MS = 1_000  # then a watch gets a reply even if nothing has changed
+WATCHES_MAX = 20_000
+EVENTS_BYTES_MAX = 128 * 1024  # a reply ends with the revision that exceeds this: 1,000 small events, as in etcd
+REPLY_BYTES_MAX = 11 * 1024 * 1024  # a single revision may be that large; clients take 12 MiB (food/client/retry.py)
+EVENT_BYTES = 50
+SCAN_BACK_MAX = 10_000  # changes scanned per iteration for new watches: about 20 ms
+
+NOT_FOLLOWING = Result(
+    "no_quorum", {"text": "this node does not follow a primary, so it would miss changes: try another node"}
+)
+AFTER, REVISION = attrgetter("after"), attrgetter("revision")
+
+
+@dataclass(slots=True, eq=False)
+class Watch:
+    request: object
+    keys: Span
+    after: int  # changes after this revision are wanted; rises while a scan finds nothing
+    before: bool  # whether each event also has the row before the change
+    since_ms: int
+    caller: bytes
+    answered: bool = False
+
+
+class ChangesByKey:
+    """The changes of a range of revisions, indexed by key."""
+
+    def __init__(self, changes: Iterable[Change], revision: int = 0):
+        self._all = [*changes]
+        self._numbers: dict[bytes, list[int]] = {}  # where in `_all`, by key
+        for number, change in enumerate(self._all):
+            self._numbers.setdefault(change.key, []).append(number)
+        self.keys = sorted(self._numbers)
+        self.scan_cost = 1 + len(self._all)
+        self.revision = revision or (self._all[-1].revision if self._all else 0)  # nothing is missing up to here
+        self._found: dict[Span, list[Change]] = {}  # many clients watch the same keys
+
+    def of(self, keys: Span) -> list[Change]:
+        """Return the changes to keys in the range `keys`, oldest first."""
+        if keys not in self._found:
+            first, end = keys
+            start, stop = bisect_left(self.keys, first), len(self.keys) if end is None else bisect_left(self.keys, end)
+            numbers = sorted(number for key in self.keys[start:stop] for number in self._numbers[key])
+            self._found[keys] = [self._all[number] for number in numbers]
+        return self._found[keys]
+
+
+class Watches:
+    def __init__(self, local: ReplicaState):
+        self._local = local
+        self._new: list[Watch] = []  # watches whose history scan is incomplete
+        self._waiting: dict[Span, dict[Watch, None]] = {}  # these have missed nothing up to the revision `_seen`
+        self._seen = 0
+        self._ranges: dict[Span, None] = {}  # the keys of `_waiting` that are more than one key
+        self._in_order: deque[Watch] = deque()  # both kinds, oldest first, and some that were answered already
+        self._left_bytes = 0  # the reply budget left in this iteration
+        self._open = 0  # how many were not answered yet
+
+    def add(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
+        """Register a watch request, or reply immediately if it cannot wait.
+
+        `args` is [cluster, from, to, after], optionally followed by True to include each event's previous row. The
+        short form [from, to] gets an immediate reply with the revision to start from.
+        """
+        match args:
+            case [bytes(), _] if self._local.state.imported.is_partial:  # a running watch waits for "compacted"
+                result = self._local.state.imported.refusal
+            case [bytes(), end] if end is None or type(end) is bytes:
+                result = self._authorize(caller, (args[0], end), self._watched(self._local.state.revision, []))
+            case [str(cluster), bytes(first), end, after, *more] if (
+                (end is None or type(end) is bytes) and is_uint63(after) and [*map(type, more)] in ([], [bool])
+            ):
+                if refusal := self._local.check_read_access(caller, "may", ["read", first, end]):
+                    self._local.outbox.reply(request, refusal)
+                    return
+                if cluster == self._cluster and self._open < WATCHES_MAX:
+                    watch = Watch(request, (first, end), after, more == [True], now_ms, caller)
+                    self._new.append(watch)
+                    self._in_order.append(watch)
+                    self._open += 1
+                    return
+                if cluster == self._cluster:
+                    text = f"this node has reached its limit of {WATCHES_MAX} watches: try another node"
+                    result = Result("busy", {"text": text})
+                else:
+                    text = "this revision is another cluster's: read the keys again, and watch from there"
+                    result = Result("compacted", {"text": text, "revision": 0})
+            case _:
+                text = "invalid watch request: expected [from, to] or [cluster, from, to, after, before]"
+                result = Result("bad_request", {"text": text})
+        self._local.outbox.reply(request, result)
+
+    @property
+    def budget_exhausted(self) -> bool:
+        """Whether the last loop iteration reached its byte limit for watch replies, and left watches unserved."""
+        return self._left_bytes <= 0 and bool(self._new) and bool(self._in_order)
+
+    def send_due_replies(self, now_ms: int, followed_ms: int) -> None:
+        """Reply to the watches whose keys have changed or whose wait has timed out.
+
+        `followed_ms` is when this node was last caught up with a primary. If that is longer ago than the isolation
+        timeout, all watches fail, because they could miss changes.
+        """
+        state = self._local.state
+        if not self._in_order:
+            return
+        self._left_bytes = self._local.budget.read_bytes_per_iteration
+        # After a snapshot, a very large change or a jump, a watch that waits may have to be told "compacted".
+        jumped_to = state.recent.jumps[-1].end if state.recent.jumps else 0
+        if self._waiting and self._seen < max(state.recent.since, jumped_to):
+            for watch in chain.from_iterable(self._waiting.values()):
+                watch.after = max(watch.after, self._seen)
+                self._new.append(watch)
+            self._waiting, self._ranges = {}, {}
+        elif self._waiting and self._seen < state.revision:
+            self._scan_changes()
+        self._seen = state.revision
+        self._scan_history()
+        if now_ms - followed_ms > self._local.environment.isolation_ms:
+            for watch in [watch for watch in self._in_order if not watch.answered]:
+                self._reply(watch, NOT_FOLLOWING)
+        while self._in_order and (self._in_order[0].answered or now_ms - self._in_order[0].since_ms >= WAIT_MS):
+            self._expire(self._in_order.popleft())
+
+    # --- New changes, for the waiting watches ---
+
+    def _scan_changes(self) -> None:
+        """Notify the waiting watches of changes since the last scan.
+
+        The cost is proportional to the events sent, plus a little for each watched range.
+        """
+        changes = ChangesByKey(self._local.state.recent.after(self._seen))
+        for key in changes.keys:
+            if (one := (key, key + b"\0")) in self._waiting:
+                self._notify(one, changes.of(one))
+        for keys in [*self._ranges]:
+            if found := changes.of(keys):
+                self._notify(keys, found)
+
+    def _notify(self, keys: Span, found: list[Change]) -> None:
+        results: dict[bool, Result] = {}  # the same for all clients that watch these keys
+        for watch in [*self._waiting[keys]]:
+            if self._left_bytes <= 0 and (watch.after > self._seen or watch.before not in results):
+                self._stop_waiting(watch)
+                watch.after = max(watch.after, self._seen)
+                self._new.append(watch)
+            elif watch.after <= self._seen:
+                if watch.before not in results:
+                    results[watch.before] = self._result(found, self._local.state.revision, watch.before)
+                self._reply(watch, results[watch.before])
+            elif later := _after(found, watch.after):  # the client was ahead of this node
+                self._reply(watch, self._result(later, self._local.state.revision, watch.before))
+
+    def _result(self, found: Sequence[Change], revision: int, with_before: bool) -> Result:
+        """Build a watch reply from the changes `found`, which are complete up to `revision`.
+
+        If `with_before` is set, an event is [event, previous row]. The row is nil if there was none, if it was
+        compacted, or if one revision changed so much that the reply would be too large. A long list is cut after a
+        whole revision. If one revision exceeds the reply's size limit, the result is "compacted".
+        """
+        events, size, last_revision = list[Any](), 0, 0
+        for change in found:
+            changed_at = change.revision
+            if size > EVENTS_BYTES_MAX and changed_at > last_revision:
+                revision = last_revision
+                break
+            event = change.row.to_wire(change.key) if change.row else [change.key, None, changed_at]
+            if with_before:
+                before = change.before if changed_at > self._local.state.compacted else None
+                event = [event, before.to_wire(change.key) if before else None]
+                size += EVENT_BYTES + len(change.key) + before.size if before else 0
+            events.append(event)
+            size += _size(change)
+            last_revision = changed_at
+        self._left_bytes -= size
+        if size > REPLY_BYTES_MAX:
+            if sum(_size(change) for change in found[: len(events)]) > REPLY_BYTES_MAX:
+                text = f"revision {last_revision} has more changes than fit in a reply: read the keys again"
+                return Result("compacted", {"text": text, "revision": last_revision})
+            events = [[event, None] for event, _ in events]
+        return self._watched(revision, events)
+
+    # --- What has changed since the revision that a new watch names ---
+
+    def _scan_history(self) -> None:
+        """Scan the history for changes that new watches have missed, within this iteration's budget.
+
+        Many clients reconnect at once after a failover, so they share one scan that starts at the oldest revision.
+        """
+        # How many changes may still be scanned and sent in this iteration.
+        scan_budget, send_budget = SCAN_BACK_MAX, SCAN_BACK_MAX
+        for watch in self._new:
+            if not watch.answered and (refusal := self._compacted(watch.after)):
+                self._reply(watch, refusal)
+        new, at = sorted((watch for watch in self._new if not watch.answered), key=AFTER), 0
+        self._new = []
+        while at < len(new) and scan_budget > 0 and send_budget > 0 and self._left_bytes > 0:
+            changes = self._changes_for(new[at], scan_budget)
+            scan_budget -= changes.scan_cost
+            revision = max(changes.revision, new[at].after)
+            while at < len(new) and new[at].after <= revision and send_budget > 0 and self._left_bytes > 0:
+                found = _after(changes.of(new[at].keys), new[at].after)
+                send_budget -= 1 + len(found)
+                self._advance_watch(new[at], found, revision)
+                at += 1
+        self._new += new[at:]
+
+    def _compacted(self, after: int) -> Result | None:
+        """Return a "compacted" result if this node cannot list all changes after revision `after`, else None."""
+        recent = self._local.state.recent
+        if after < self._local.state.imported.since:  # a key may have gone back to an older revision
+            text = f"the keys were imported after revision {after}: read them again"
+            return Result("compacted", {"text": text, "revision": recent.since, "everywhere": 1})
+        if jump := recent.jump_containing(after):
+            text = f"this cluster never had revision {after}: read the keys again"
+            # Older versions do not detect this, so the client must not try other nodes.
+            return Result("compacted", {"text": text, "revision": max(recent.since, jump.end - 1), "everywhere": 1})
+        if after < recent.since:
+            text = f"this node has no history up to revision {recent.since}: try another node, or read the keys again"
+            return Result("compacted", {"text": text, "revision": recent.since})
+        return None
+
+    def _changes_for(self, watch: Watch, changes_max: int) -> ChangesByKey:
+        """Return the next batch of history after a watch's revision, indexed by key.
+
+        The batch has changes to all keys, so that other watches can share it. It ends after a whole revision, once it
+        has `changes_max` changes or enough to fill this watch's reply.
+        """
+        changes, size = list[Change](), 0
+        for change in self._local.state.recent.after(watch.after):
+            is_enough = len(changes) >= changes_max or size > EVENTS_BYTES_MAX
+            if is_enough and change.revision > changes[-1].revision:
+                return ChangesByKey(changes)
+            changes.append(change)
+            if span_contains(watch.keys, change.key):
+                size += _size(change)
+        return ChangesByKey(changes, self._local.state.revision)
+
+    def _advance_watch(self, watch: Watch, found: list[Change], revision: int) -> None:
+        """Reply to a new watch with the changes `found` by a scan of the history up to `revision`.
+
+        If there are none, queue the watch for a further scan, or let it wait for new changes if the scan is complete.
+        """
+        if found:
+            self._reply(watch, self._result(found, revision, watch.before))
+        elif revision < self._local.state.revision:
+            watch.after = revision
+            self._new.append(watch)
+        else:
+            self._waiting.setdefault(watch.keys, {})[watch] = None
+            if not _is_one_key(watch.keys):
+                self._ranges[watch.keys] = None
+
+    # --- Replies ---
+
+    def _reply(self, watch: Watch, result: Result) -> None:
+        watch.answered = True
+        self._open -= 1
+        self._local.outbox.reply(watch.request, self._authorize(watch.caller, watch.keys, result))
+        self._stop_waiting(watch)
+
+    def _stop_waiting(self, watch: Watch) -> None:
+        if watch in (waiting := self._waiting.get(watch.keys, {})):
+            del waiting[watch]
+            if not waiting:
+                del self._waiting[watch.keys]
+                self._ranges.pop(watch.keys, None)
+
+    def _authorize(self, caller: bytes, keys: Span, result: Result) -> Result:
+        """Return `result` if the caller may still read `keys`, else a refusal, so that lost permissions apply at once.
+
+        A gateway watches all keys on behalf of its clients, so it has to check their permissions itself. Its replies
+        therefore include a hash of the user table, and it repeats its checks when that hash changes.
+        """
+        access = self._local.state.access
+        if not access.in_use:
+            return result
+        if caller == GATEWAY and result.status == 0:
+            return Result(0, [*result.value, access.hash])
+        return self._local.check_read_access(caller, "may", ["read", *keys]) or result
+
+    def _expire(self, watch: Watch) -> None:
+        if watch.answered:
+            return
+        if watch.after > self._local.state.revision:
+            self._reply(watch, Result("no_quorum", {"text": "this node has not caught up: try another node"}))
+        else:  # a new watch's history was scanned only up to `after`
+            revision = self._seen if watch in self._waiting.get(watch.keys, {}) else watch.after
+            self._reply(watch, self._watched(revision, []))
+
+    def _watched(self, revision: int, events: list[Any]) -> Result:
+        reply: WatchResult = self._cluster, revision, events
+        return Result(0, [*reply])
+
+    @property
+    def _cluster(self) -> str:
+        members = self._local.log.members
+        return members.cluster if members else ""
+
+
+def _after(found: list[Change], revision: int) -> list[Change]:
+    return found[bisect_right(found, revision, key=REVISION) :]
+
+
+def _size(change: Change) -> int:
+    return EVENT_BYTES + len(change.key) + (change.row.size if change.row else 0)
+
+
+def _is_one_key(keys: Span) -> bool:
+    return keys[1] == keys[0] + b"\0"

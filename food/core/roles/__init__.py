@@ -1,0 +1,1 @@
+"""A member's three roles: backup (Raft's follower), candidate, and primary (Raft's leader)."""

@@ -1,0 +1,311 @@
+"""The candidate role: win an epoch after Pacemaker promotes this node.
+
+1. Poll every node, like Raft's Pre-Vote (`on_poll_reply`). Once a majority has replied, choose an epoch.
+2. Request votes with Seal (`on_saved`, `on_sealed`). A majority must promise to refuse older epochs. After a
+   refusal, go back to step 1.
+3. Fetch the most up-to-date log among the voters (`on_fetch_reply`, `on_chunk`), and recount the votes under that log's
+   membership. Raft would reject a candidate with a stale log instead.
+
+The outcome is in `won` or `failed`. A candidate creates no entries; primary.py appends the epoch's first one.
+"""
+
+from __future__ import annotations
+
+from food.core.catch_up.fetcher import Fetcher
+from food.core.raft.bootstrap import HAD_STORE
+from food.core.raft.messages import (
+    START,
+    Chunk,
+    Epoch,
+    FetchReply,
+    Member,
+    MemberList,
+    Poll,
+    PollReply,
+    Position,
+    Refused,
+    Seal,
+    Sealed,
+)
+from food.core.raft.replica_state import ReplicaState
+from food.core.two_nodes.pair import FencingOutlook, Pair
+
+RESEND_MS = 100
+DONOR_TIMEOUT_MS = 700  # try another donor after this long without progress
+NO_PROOF = {
+    FencingOutlook.DISABLED: "; fencing is disabled",
+    FencingOutlook.FAILED: "; its fencing failed",
+    FencingOutlook.UNPROVEN: "; its fencing report is doubtful",
+}
+
+
+class Candidate:
+    """One promotion attempt, which retries with higher epochs until it wins, fails or reaches its deadline."""
+
+    def __init__(self, local: ReplicaState, pair: Pair, round_: int, now_ms: int, deadline_ms: int):
+        self._local = local
+        self._pair = pair
+        self.started_ms = now_ms
+        self._round = round_  # replies to earlier polls do not count
+        self.deadline_ms = deadline_ms
+        self._isolation_ms = local.environment.isolation_ms
+        self._majority_ms = now_ms  # when a majority last replied, or no reply was expected
+        self._sent_ms = now_ms
+        self._replies: dict[str, PollReply] = {}  # by store, as are the next two
+        self._sealed: dict[str, Sealed] = {}
+        self._members: dict[str, Member] = {local.store: local.member}
+        self._highest = local.promise.number  # the highest epoch number seen
+        self._fetcher: Fetcher | None = None
+        self._matched = 0  # up to here our log equals the donor's
+        self._silent: set[str] = set()  # donors that timed out
+        self._timeout_ms = DONOR_TIMEOUT_MS  # the promote's deadline bounds it
+        self._logged_missing = ""
+        self.epoch: Epoch | None = None  # None while polling
+        # The membership that opens the epoch, if any: at bootstrap, or when this member continues alone.
+        self.first_membership: MemberList | None = None
+        self.won = False
+        self.failed: str | None = None
+
+    # --- 1. Poll. This promises nothing, so an isolated candidate cannot disrupt a healthy primary. ---
+
+    def begin(self, now_ms: int) -> None:
+        members = self._local.log.members
+        if members and not self._local.is_voter and not self._pair.forced_membership:
+            self.failed = _unlisted(members)  # fail early: its Seals would only disrupt the others
+            return
+        self._debug(f"polling the other nodes, log ends at {_describe(self._local.log.last)}")
+        self._pair.expedite_peer_check(now_ms)
+        self._poll(now_ms)
+        self._seal_if_answered(now_ms)  # a cluster of one has nobody to wait for
+
+    def _poll(self, now_ms: int) -> None:
+        self._sent_ms = now_ms
+        for node in self._local.peers():
+            self._local.outbox.send(node, Poll(self._local.incarnation, self._round))
+
+    def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
+        if self.epoch is None and reply.incarnation == self._local.incarnation and reply.round >= self._round:
+            if sender.store not in self._replies:
+                self._debug(f"{sender.node} answered, promised epoch {reply.promise.number}")
+            self._members[sender.store] = sender
+            self._replies[sender.store] = reply
+            self._highest = max(self._highest, reply.promise.number, reply.last.epoch.number)
+            if self._local.log.members is None and reply.last != START:
+                self.failed = f"this node is empty, but {sender.node} has data: it must catch up before it is promoted"
+            else:
+                self._seal_if_answered(now_ms)
+
+    def _may_proceed(self, stores: set[str], now_ms: int) -> bool:
+        """Return whether replies from the members with these store IDs are enough to proceed with the election.
+
+        That takes a quorum, or every bootstrap node in a new cluster. In a two-member cluster, no reply is needed once
+        the peer's termination is proven. Nor is one needed after an operator's `foodctl member survive`.
+        """
+        if self._pair.forced_membership:
+            return True
+        if self._local.log.members is None:
+            return {self._members[store].node for store in stores} >= set(self._local.bootstrap.nodes)
+        if self._local.is_quorum(stores):
+            return not self._pair.leadership_blocker(self.started_ms)
+        return self._pair.membership_without_peer(now_ms) is not None
+
+    # --- 2. Seal: each member durably promises to refuse older epochs, and reports its last log position. ---
+
+    def _seal_if_answered(self, now_ms: int) -> None:
+        local = self._local
+        if not self._may_proceed({local.store, *self._replies}, now_ms):
+            return
+        number = max(self._highest, local.promise.number, local.log.last.epoch.number) + 1
+        self.epoch = Epoch(number, local.store)
+        self._majority_ms = now_ms
+        local.promise_epoch(self.epoch)  # the Seals leave after the save, when this promise is durable
+        self._debug(f"requesting promises for epoch {number}")
+        self._sealed = {}
+        self._send_seals(now_ms)
+
+    def _send_seals(self, now_ms: int) -> None:
+        self._sent_ms = now_ms
+        assert self.epoch is not None
+        sealed_nodes = {self._members[store].node for store in self._sealed}
+        for node in self._local.peers():
+            if node not in sealed_nodes:
+                self._local.outbox.send(node, Seal(self.epoch))
+
+    def on_saved(self, now_ms: int) -> None:
+        """Count this candidate's vote for itself, now that the vote is on disk."""
+        if self.epoch:
+            local = self._local
+            self._sealed[local.store] = Sealed(self.epoch, local.log.last, 0, local.bootstrap.advertised_nodes)
+            self._count(now_ms)
+
+    def on_sealed(self, sender: Member, sealed: Sealed, now_ms: int) -> None:
+        if sealed.epoch == self.epoch:
+            if sender.store not in self._sealed:
+                self._debug(f"{sender.node} promised epoch {sealed.epoch.number}, log ends at {_describe(sealed.last)}")
+            self._members[sender.store] = sender
+            self._sealed[sender.store] = sealed
+            self._count(now_ms)
+
+    def on_refused(self, refused: Refused, now_ms: int) -> None:
+        """Restart the election with a higher epoch number after a peer refused to vote for the current one."""
+        if self.epoch and refused.promise.number >= self.epoch.number:
+            self._debug(f"epoch {self.epoch.number} refused, a peer promised epoch {refused.promise.number}: retrying")
+            self._highest = max(self._highest, refused.promise.number)
+            self.epoch = None
+            self._replies, self._fetcher, self._majority_ms = {}, None, now_ms
+            if refused.promise.candidate < self._local.store:
+                self._poll(now_ms)
+            else:
+                self._sent_ms = now_ms  # one of two rivals waits, or they could refuse each other forever
+
+    # --- 3. Adopt the best log, then count again in the member list of that log. ---
+
+    def _count(self, now_ms: int) -> None:
+        """Count the votes, and set `won` or `failed`, or else fetch a voter's more up-to-date log."""
+        local = self._local
+        if local.store not in self._sealed:
+            return  # our own promise is not durable yet
+        # A vote counts only once our log is at least as up to date as the voter's (P3). If the donor dies before its
+        # log has arrived, we need a majority without it.
+        counted = {
+            store for store, sealed in self._sealed.items() if store == local.store or sealed.last <= local.log.last
+        }
+        members = local.log.members
+        if self._pair.forced_membership:
+            self.first_membership, self.won = self._pair.forced_membership, True
+        elif members is None:
+            self._try_bootstrap()
+        elif not local.is_quorum(counted):
+            self.first_membership = self._pair.membership_without_peer(now_ms)
+            self.won = self.first_membership is not None
+        elif not local.is_voter:
+            self.failed = _unlisted(members)
+        else:
+            self.won = not self._pair.leadership_blocker(self.started_ms)
+        if not self.won and not self.failed:
+            self._fetch_better(counted, now_ms)
+
+    def _try_bootstrap(self) -> None:
+        """Win a new cluster's first election once every bootstrap node has voted with an empty log.
+
+        The promotion fails if a voter has another node list, or once had data. It is harmless if a voter loses its disk
+        after voting: the first membership lists the store IDs that voted, so the new disk does not count as a member.
+        """
+        local = self._local
+        sealed = {self._members[store]: reply for store, reply in self._sealed.items()}
+        if any(reply.last != START for reply in sealed.values()):
+            return
+        if former := next((m.node for m, reply in sorted(sealed.items()) if reply.nodes == HAD_STORE), None):
+            self.failed = f"{former} once had data: not bootstrapping an empty cluster; see crm_mon -A1"
+            return
+        nodes = local.bootstrap.nodes
+        different = next((m.node for m, reply in sorted(sealed.items()) if reply.nodes != nodes), None)
+        if different:
+            self.failed = f"{different} has another node list than {', '.join(nodes)}: not bootstrapping"
+            return
+        if sorted(member.node for member in sealed) != list(nodes):
+            return
+        assert not local.bootstrap.refused, "a node that had a store bootstraps only on request"
+        self.first_membership = MemberList(1, f"{local.store}-{local.incarnation}", tuple(sorted(sealed)))
+        self.won = True
+
+    def _fetch_better(self, counted: set[str], now_ms: int) -> None:
+        """Fetch entries from a voter whose log is more up to date than ours, if there is one."""
+        better = {store: sealed.last for store, sealed in self._sealed.items() if store not in counted}
+        if not better:
+            return
+        if self._fetcher and now_ms - self._fetcher.progress_ms >= self._timeout_ms:
+            # The donor may just be slow, and restarting with the same timeout would never finish.
+            self._debug(f"fetch from {self._fetcher.source.node} timed out after {self._timeout_ms} ms")
+            self._timeout_ms *= 2
+            self._silent.add(self._fetcher.source.store)
+            self._fetcher = None
+        if self._fetcher is None or self._fetcher.source.store not in better:
+            donor = self._best_donor(better)
+            assert self.epoch is not None
+            self._fetcher = Fetcher(self._local, self.epoch, donor, now_ms)
+            self._matched = self._local.commit  # the best log has all committed entries; the rest may differ
+            self._local.outbox.log(
+                "notice",
+                f"promotion: {donor.node} has a newer log, so this node first copies its entries after {self._matched}",
+            )
+        self._fetcher.request(self._matched, now_ms)
+
+    def _best_donor(self, better: dict[str, Position]) -> Member:
+        """Return the responsive voter with the most up-to-date log; if all have timed out, consider all again."""
+        if not better.keys() - self._silent:
+            self._silent.clear()
+        return self._members[max(better.keys() - self._silent, key=lambda store: (better[store], store))]
+
+    def on_fetch_reply(self, sender: Member, message: FetchReply, now_ms: int) -> None:
+        """Merge entries fetched from a voter with a more up-to-date log, then recount the votes.
+
+        It is safe to stop between replies, because the entries fetched so far form a valid, shorter log.
+        """
+        if self._fetcher is None or self._fetcher.source != sender or message.prev.index != self._matched:
+            return
+        self._fetcher.on_fetch_reply(now_ms)
+        matched = self._local.merge(message.prev, message.entries, self._matched)
+        if matched is not None:
+            self._matched = max(self._matched, matched)
+        self._count(now_ms)
+
+    def on_chunk(self, sender: Member, chunk: Chunk, now_ms: int) -> None:
+        if self._fetcher and self._fetcher.source == sender:
+            installed: Position | None = self._fetcher.on_chunk(chunk, now_ms)
+            if installed:
+                self._matched = installed.index
+                self._count(now_ms)
+
+    # --- Time ---
+
+    def tick(self, now_ms: int) -> None:
+        # Check the promotion's timeouts, and resend requests that have no reply.
+        awaits_checks = self._pair.can_take_over() or self._pair.awaits_peer_check(self.started_ms)
+        if awaits_checks or (self.epoch and self._may_proceed({*self._sealed}, now_ms)):
+            self._majority_ms = now_ms
+        if self.epoch is None:
+            self._seal_if_answered(now_ms)  # proof of the peer's termination may have arrived
+        if now_ms >= self.deadline_ms:
+            self.failed = f"promotion timed out: {self.describe_wait()}"
+        elif now_ms - self._majority_ms >= self._isolation_ms:
+            # Pacemaker restarts daemons that died only after this promote has ended: do not wait for them.
+            self.failed = f"isolated: {self._describe_missing_replies()}"
+        elif now_ms - self._sent_ms >= RESEND_MS:
+            if (missing := self.describe_wait()) != self._logged_missing:
+                self._logged_missing = missing
+                self._debug(f"waiting: {missing}")
+            if self.epoch is None:
+                self._poll(now_ms)
+            else:
+                self._send_seals(now_ms)
+                self._count(now_ms)
+
+    def describe_wait(self) -> str:
+        """Describe what the promotion is waiting for: a voter's newer log, or replies from named members."""
+        if self._fetcher:
+            return f"the newer log of {self._fetcher.source.node} did not arrive"
+        return self._describe_missing_replies()
+
+    def _describe_missing_replies(self) -> str:
+        local = self._local
+        if waits := self._pair.leadership_blocker(self.started_ms):
+            return waits.text
+        answered = {local.store, *(self._sealed if self.epoch else self._replies)}
+        names = {self._members[store].node for store in answered if store in self._members}
+        wanted = {m.node for m in local.log.members.members} if local.log.members else set(local.bootstrap.nodes)
+        silent = ", ".join(sorted(wanted - names))
+        step = "vote" if self.epoch else "pre-vote"
+        no_proof = NO_PROOF.get(self._pair.fencing, "")
+        return f"no answer from {silent} ({step}){no_proof}" if silent else f"waiting for a majority ({step})"
+
+    def _debug(self, text: str) -> None:
+        self._local.outbox.log("debug", f"promotion: {text}")
+
+
+def _describe(position: Position) -> str:
+    return f"entry {position.index} of epoch {position.epoch.number}"
+
+
+def _unlisted(members: MemberList) -> str:
+    return f"this node's store is not in member list version {members.number}: only a voting member can be primary"

@@ -1,0 +1,437 @@
+"""The primary role (Raft's leader): append, publish and commit entries, and reply to clients.
+
+A Primary lives from the append of its barrier (the epoch's no-op entry) until it steps down. Invariants:
+- The commit index advances only by counting entries of this epoch (Raft figure 8).
+- This node counts itself toward a quorum only after its own save.
+- Nothing is served before the barrier is committed.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import msgpack
+
+from food.conditions.refusals import Reason
+from food.core.raft.log import pack_members, pack_version
+from food.core.raft.membership import IN_SYNC_ENTRIES
+from food.core.raft.messages import COMMAND, Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
+from food.core.raft.replica_state import ReplicaState
+from food.core.requests import restore_guard
+from food.core.requests.admission import Admission
+from food.core.requests.quota import Quota
+from food.core.state import access, imports, replacement
+from food.core.state.callers import ROOT
+from food.core.state.commands import (
+    IMPORT_OPS,
+    ON_DEMAND_VERSION,
+    REPLACE_OPS,
+    InvalidCommand,
+    NeedsVersion,
+    decode_committed,
+    revoke_command,
+)
+from food.core.state.leases import LeaseClock
+from food.core.state.machine import Result
+from food.shared.wire.restore_leases import RESTORE_GRANT_LEASE
+from food.shared.wire.unpack import new
+
+HEARTBEAT_MS = 100
+APPEND_BYTES_MAX = 512 * 1024
+PENDING_MAX = 20_000
+# The memory limit for the log. Committed entries take at most half of it (replica_state.py). Without a majority,
+# uncommitted entries would grow without bound.
+LOG_BYTES_MAX = 1024 * 1024 * 1024
+READ_MS_MAX = 2_000  # or `isolation_ms`, which an operator raises for slow members
+NEED_KEYS = ("enable", "load", "add_key")  # auth commands that require encryption keys
+BEGIN_IMPORT = (imports.BEGIN, replacement.BEGIN)
+MUST_FIT = (*BEGIN_IMPORT, replacement.SAVED)  # commands that are refused unless the whole import fits
+# Refusals that depend on the stored state, which a caller without permission must not learn.
+REVEALING = (Reason.KEPT_SIZE, Reason.IMPORTING, Reason.OTHER_IMPORT, Reason.NOT_EMPTY)
+PLAINTEXT = Result(
+    "refused",
+    {
+        "text": "clients cannot be authenticated without encryption keys: unset the parameter plaintext first",
+        "reason": Reason.PLAINTEXT,
+    },
+)
+
+
+class PendingRead(NamedTuple):
+    request: object
+    op: object
+    args: list[Any]
+    since_ms: int
+    caller: bytes
+
+
+class Primary:
+    """The leader state for one epoch, which this process won with a majority of votes."""
+
+    def __init__(self, local: ReplicaState, epoch: Epoch, now_ms: int, quota: Quota | None = None):
+        assert local.promise == epoch and epoch.candidate == local.store
+        self._local = local
+        self.epoch = epoch
+        self.draining = False  # demoted: no new writes, those in flight may still commit
+        self._published = local.log.last
+        self._saved = 0  # the last index that is on our own disk; 0 until the first save in this epoch
+        # By store, from its Acks: the matched index, the newest read round, and the time of the last Ack.
+        self._matched: dict[str, int] = {}
+        self._acked_round: dict[str, int] = {}
+        self._last_ack_ms: dict[str, int] = {}
+        self._started_ms = now_ms
+        self._heartbeat_ms = now_ms - HEARTBEAT_MS
+        self._round = 0
+        self._reads_next: list[PendingRead] = []  # they wait for the next round, never for one in progress
+        self._reads_sent: deque[tuple[int, list[PendingRead]]] = deque()  # (round, its reads)
+        self._reads_waiting = 0  # in both
+        self.pending: dict[int, object] = {}  # the request that waits for an entry to be committed, by its index
+        self._admission = Admission(local, quota or Quota(local))
+        self.leases = LeaseClock(local.state.leases)
+        self._grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
+        self._import_begins = 0  # index of the newest command that may begin an import
+        self.log_version = local.state.log_version  # once everything in the log is applied
+        self.rejoin_index = (0, 0)  # the index and time of the membership entry that let a member rejoin
+        self.barrier = local.log.last.index + 1  # index of this epoch's first entry, of whichever kind
+
+    def begin(self, first_membership: MemberList | None, promotion: bytes = b"") -> None:
+        """Append the epoch's first entries: a membership, if given, and the barrier (Raft's no-op).
+
+        `promotion` is the encoded record for the promotion history.
+        """
+        if first_membership:
+            self._append(Kind.MEMBERS, pack_members(first_membership))
+        if not first_membership or first_membership.number > 1:  # at bootstrap there is no former primary to describe
+            self._append(Kind.BARRIER, promotion)
+
+    @property
+    def serving(self) -> bool:
+        """Whether the epoch's first entry is committed, so that the state includes every acknowledged write."""
+        return self._local.commit >= self.barrier
+
+    # --- Clients ---
+
+    def propose(self, request: object, command: bytes, caller: bytes = ROOT) -> None:
+        """Validate and append a client's command; the reply follows once it is committed and applied.
+
+        The command is refused at once if it is invalid or exceeds the quota, or if this primary is overloaded or not
+        serving. Raise NeedsVersion, without replying, if the command needs a newer log version.
+
+        From log version 4 on, each client command in the log records its caller, so that permissions can be checked.
+        Users can be created only after that version is applied here, so no command lacks a caller once they exist.
+        """
+        if not self.serving or self.draining:
+            return self._refuse(request, "not_primary", "the primary is changing: try again")
+        local = self._local
+        if len(self.pending) >= PENDING_MAX or (size := local.log.size) >= LOG_BYTES_MAX or size >= local.budget.log:
+            return self._refuse(request, "busy", f"{len(self.pending)} writes are already waiting: try again")
+        try:
+            op, args = local.state.check(command)
+        except NeedsVersion:
+            if local.state.access.in_use and local.state.check_access(caller, access.ONLY_ROOT):
+                # Only the role root may prevent a downgrade (protocol.md, U4).
+                return self._append_substitute(request, command, caller, restore_guard.DENY)
+            if refusal := self._import_refusal(*decode_committed(command)[3:]):
+                return local.outbox.reply(request, refusal)
+            raise
+        except InvalidCommand as error:
+            refused = Result(error.code, error.fields)
+            if error.fields.get("reason") in REVEALING:
+                return self._refuse_by_sizes(request, command, caller, refused)
+            return local.outbox.reply(request, refused)
+        if op == "auth" and local.environment.plaintext and args[0] in NEED_KEYS:
+            return local.outbox.reply(request, PLAINTEXT)
+        if op in MUST_FIT and (refusal := self._import_refusal(op, args)):
+            return self._refuse_by_sizes(request, command, caller, refusal)
+        if substitute := restore_guard.substitute(local.state, caller, op, args):
+            return self._append_substitute(request, command, caller, substitute)
+        if refusal := self._admission.check_write(command, op, args):
+            return self._refuse_by_sizes(request, command, caller, refusal)
+        index = self._append(COMMAND, caller + command if local.state.log_version >= ON_DEMAND_VERSION else command)
+        self.pending[index] = request
+        if op == "grant":
+            self._grants[args[0]] = index
+        elif op in BEGIN_IMPORT:
+            self._import_begins = index
+        elif op == "revoke" and restore_guard.orphans_grant_lease(local.state, args[0]):
+            self._append(COMMAND, revoke_command(RESTORE_GRANT_LEASE))
+        return None
+
+    def _import_refusal(self, op: str, args: list[Any]) -> Result | None:
+        """Return a refusal if the command begins an import or a replacement that must fail, else None.
+
+        It must if it exceeds the quota or the disk, or if it brings users to a cluster without encryption keys. A
+        replacement is checked again before it deletes keys, because leases may have grown until writes were blocked.
+        """
+        if op == replacement.BEGIN:
+            return self._admission.check_replacement(*args[3:5])
+        if op == replacement.SAVED:
+            announced = self._local.state.imported.replacement
+            return self._admission.check_replacement(announced.keys, announced.size)
+        if op != imports.BEGIN:
+            return None
+        return PLAINTEXT if args[-1] and self._local.environment.plaintext else self._admission.check_import(args)
+
+    def _refuse_by_sizes(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
+        """Send `refusal`, which rejects a write as too large or over the quota, if the caller may make that write.
+
+        Such a refusal depends on the sizes of stored keys, which a caller without permission must not learn. For that
+        caller, append a no-op that needs the same permissions. Applying it gives the usual "permission denied".
+        """
+        state = self._local.state
+        op, args = decode_committed(command)[3:]
+        if (
+            op == "grant"
+            or not state.access.in_use
+            or not state.check_access(caller, access.command_requirements(op, args, b""))
+        ):
+            return self._local.outbox.reply(request, refusal)
+        needs_root = op in IMPORT_OPS + REPLACE_OPS
+        harmless = restore_guard.DENY if needs_root else ["txn", *access.as_refused_txn(op, args)]
+        return self._append_substitute(request, command, caller, harmless)
+
+    def _append_substitute(self, request: object, command: bytes, caller: bytes, substitute: Sequence[Any]) -> None:
+        """Append the operation `substitute` in place of a client's command; the client gets its result as the reply.
+
+        It keeps the command's session and sequence number, so that a retry gets the same result.
+        """
+        session, seq, done, _, _ = decode_committed(command)
+        self.pending[self._append(COMMAND, caller + msgpack.packb([session, seq, done, *substitute]))] = request
+
+    def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
+        """Queue a linearizable read until a majority confirms the next heartbeat round (Raft's ReadIndex).
+
+        Refuse it at once if this primary is not serving yet or too many reads are waiting. A lease renewal also takes
+        this path, and resets the lease's TTL immediately.
+        """
+        if not self.serving:
+            return self._refuse(request, "not_primary", "the primary is changing: try again")
+        if self._reads_waiting >= PENDING_MAX:
+            return self._refuse(request, "busy", f"{PENDING_MAX} reads are already waiting: try again")
+        match op, args:
+            case "renew", [int(number)]:
+                if refusal := self._local.check_read_access(
+                    caller, op, args
+                ):  # check now: the renewal takes effect before the reply
+                    return self._local.outbox.reply(request, refusal)
+                self.leases.on_renewal(number, now_ms)
+        self._reads_waiting += 1
+        self._reads_next.append(PendingRead(request, op, args, now_ms, caller))
+        return None
+
+    def change_members(self, members: MemberList, request: object = None) -> str | None:
+        """Append a membership change, which takes effect immediately; return an error text if it is not allowed.
+
+        `request` gets its reply once the change is committed.
+        """
+        local, current = self._local, self._local.log.members
+        assert current is not None
+        if not self.serving or local.log.members_index > local.commit:
+            return "the previous membership change or this primary's first entry is not committed yet: try again"
+        changed = {*current.members} ^ {*members.members} or {*current.away} - {*members.away}
+        twice = len(set(members.stores)) < len(members.stores)
+        if len(changed) != 1 or twice or members.number != current.number + 1 or members.cluster != current.cluster:
+            return "invalid membership change: exactly one member must change, and the list's number must rise by one"
+        if local.store not in members.stores:
+            return "the primary cannot remove itself: move the role first"
+        index = self._append(Kind.MEMBERS, pack_members(members))
+        if request is not None:
+            self.pending[index] = request
+        return None
+
+    def force_membership(self, members: MemberList) -> None:
+        """Append a membership of only this member, so that it continues without its peer in a two-node cluster.
+
+        Unlike a normal change, this does not wait for the previous membership or the epoch's no-op entry to commit. It
+        is safe only if the peer has terminated, or the entry that added the peer back was never committed.
+        """
+        assert members.stores == (self._local.store,) and members.away
+        self._append(Kind.MEMBERS, pack_members(members))
+
+    def raise_log_version(self, version: int) -> None:
+        """Append an entry that enables the operations of a newer log version, which every member must support."""
+        assert version > self.log_version
+        self._append(Kind.VERSION, pack_version(version))
+        self.log_version = version
+
+    def revoke_expired_leases(self, now_ms: int) -> None:
+        if self._local.state.importing:
+            self.leases.restart()  # holders may be unable to renew, so the TTLs start at the first tick after it (I3)
+            return
+        if self._import_begins > self._local.commit:
+            return  # the import would refuse the revoke
+        self._grants = {number: index for number, index in self._grants.items() if index > self._local.commit}
+        for number in self.leases.tick(now_ms, self._grants):
+            self._append(Kind.COMMAND, revoke_command(number))
+
+    def step_down(self) -> None:
+        """Fail all pending requests because the leadership is over; pending writes get "outcome unknown"."""
+        for request in self.pending.values():
+            self._refuse(request, "unknown", "the primary changed before the write was committed: outcome unknown")
+        reads = [read for _, reads in self._reads_sent for read in reads] + self._reads_next
+        for read in reads:
+            self._refuse(read.request, "not_primary", "the primary changed: retry on the new one")
+        self.pending, self._reads_next = {}, []
+        self._reads_sent.clear()
+
+    def _refuse(self, request: object, code: str, text: str) -> None:
+        self._local.outbox.reply(request, Result(code, {"text": text}))
+
+    # --- Publishing ---
+
+    def _append(self, kind: int, data: bytes) -> int:
+        index = self._local.log.last.index + 1
+        self._local.append([new(Entry, (index, self.epoch, kind, data))])
+        return index
+
+    def publish(self, now_ms: int) -> None:
+        """Broadcast new entries, and a heartbeat if one is due or reads are waiting for it.
+
+        Also serve the reads that a majority has confirmed, and refuse those that have waited too long for that.
+        """
+        self._publish_entries()
+        if self._reads_next:
+            self._round += 1
+            self._reads_sent.append((self._round, self._reads_next))
+            self._reads_next, self._heartbeat_ms = [], now_ms - HEARTBEAT_MS
+        if now_ms - self._heartbeat_ms >= HEARTBEAT_MS:
+            self._heartbeat_ms = now_ms
+            heartbeat = Heartbeat(self.epoch, self._published, self._local.commit, self._round)
+            self._local.outbox.ready.publish.append(heartbeat)
+        while self._reads_sent and self._is_overdue(self._reads_sent[0][1][0], now_ms):
+            for read in self._pop_reads():
+                text = "no majority of the members answers: the data may be out of date"
+                self._refuse(read.request, "no_quorum", text)
+        self._serve_reads(now_ms)  # a primary that is the only member waits for no echo
+
+    def _is_overdue(self, read: PendingRead, now_ms: int) -> bool:
+        return now_ms - read.since_ms > max(READ_MS_MAX, self._local.environment.isolation_ms)
+
+    def _publish_entries(self) -> None:
+        log, ready = self._local.log, self._local.outbox.ready
+        while self._published.index < log.last.index:
+            entries = log.after(self._published.index, APPEND_BYTES_MAX)
+            append = Append(self.epoch, self._published, entries, self._local.commit)
+            # A membership must be saved before it is published, because it takes effect on append
+            # (protocol.md, M5).
+            after_save = ready.publish_saved or any(entry.kind == Kind.MEMBERS for entry in entries)
+            (ready.publish_saved if after_save else ready.publish).append(append)
+            self._published = Position(entries[-1].epoch, entries[-1].index)
+
+    # --- Counting ---
+
+    def on_saved(self, now_ms: int) -> None:
+        """Count this node's own log as durable, then commit entries and serve reads if possible."""
+        self._saved = self._local.log.last.index
+        self.maybe_commit()
+        self._serve_reads(now_ms)
+
+    def on_ack(self, sender: Member, ack: Ack, now_ms: int) -> None:
+        store = sender.store
+        if ack.matched > self._local.log.last.index:
+            text = (
+                f"invalid acknowledgment ignored: {sender.node} reports entry {ack.matched}, which was never appended"
+            )
+            return self._local.outbox.log("error", text)
+        self._matched[store] = max(self._matched.get(store, 0), ack.matched)
+        self._acked_round[store] = max(self._acked_round.get(store, 0), ack.round)
+        self._last_ack_ms[store] = now_ms
+        if self._local.commit < self._local.log.last.index:
+            self.maybe_commit()
+        return self._serve_reads(now_ms)
+
+    def maybe_commit(self) -> None:
+        """Commit the entries that a quorum holds, if the last is from this epoch, and reply to their clients."""
+        local = self._local
+        held = local.quorum_value({**self._matched, local.store: self._saved})
+        if held <= local.commit or local.log.entry(held).epoch != self.epoch:
+            return
+        self.commit_and_reply(held)
+
+    def commit_and_reply(self, commit: int) -> None:
+        for index, result in self._local.advance(commit):
+            request = self.pending.pop(index, None)
+            if request is not None:
+                self._local.outbox.ready.replies.append((request, result))
+
+    def _serve_reads(self, now_ms: int) -> None:
+        """Serve the reads of each heartbeat round that a majority has confirmed in this epoch.
+
+        These reads see every write that was acknowledged before the round began, because this node acknowledges a write
+        only after it has applied it.
+        """
+        if not self._reads_sent:
+            return
+        local = self._local
+        confirmed = local.quorum_value({**self._acked_round, local.store: self._round})
+        while self._reads_sent and self._reads_sent[0][0] <= confirmed and local.promise == self.epoch:
+            round_, reads = self._reads_sent[0][0], self._pop_reads()
+            for number, read in enumerate(reads):
+                if local.readers_must_wait:  # the rest waits for the next loop iteration
+                    self._reads_sent.appendleft((round_, reads[number:]))
+                    self._reads_waiting += len(reads) - number
+                    return
+                local.outbox.reply(read.request, self._query(read, now_ms))
+
+    def _query(self, read: PendingRead, now_ms: int) -> Result:
+        if refusal := self._local.check_read_access(read.caller, read.op, read.args):
+            return refusal
+        match read.op, read.args:
+            case "renew", [int(number)]:
+                return Result(0, self.leases.renewed(number, read.since_ms, now_ms))
+            case "lease", [int(number)]:
+                found = self.leases.describe(number, read.since_ms, now_ms)
+                self._local.state.work += len(found[2]) if found else 0
+                return Result(0, found)
+            case "leases", ["by end"]:
+                self._local.state.work += len(self._local.state.leases)
+                return Result(0, self.leases.ids_by_expiry(now_ms))
+        return self._local.query(read.op, read.args)
+
+    def _pop_reads(self) -> list[PendingRead]:
+        reads = self._reads_sent.popleft()[1]
+        self._reads_waiting -= len(reads)
+        return reads
+
+    # --- Replication progress ---
+
+    def quorum_contact_ms(self, now_ms: int) -> int:
+        """Return the latest time by which a quorum, including this node, had been heard from."""
+        local = self._local
+        stores = (*local.voters, *local.extra_quorum_stores)
+        heard = {store: self.last_ack_ms(store) for store in stores}
+        return local.quorum_value({**heard, local.store: now_ms})
+
+    def in_sync(self, since_ms: int) -> list[str]:
+        """Return the store IDs of the voters that are in sync, including this node.
+
+        A backup is in sync if it sent an Ack after `since_ms` and lags by at most IN_SYNC_ENTRIES.
+        """
+        enough = self._local.log.last.index - IN_SYNC_ENTRIES
+        heard, matched = self._last_ack_ms, self._matched
+        return [
+            store
+            for store in self._local.voters
+            if store == self._local.store
+            or (heard.get(store, since_ms) > since_ms and matched.get(store, -1) >= enough)
+        ]
+
+    def matched(self, store: str) -> int:
+        return self._matched.get(store, 0)
+
+    def last_ack_ms(self, store: str) -> int:
+        """Return when the node with this store ID last sent an Ack, or when this leadership began if it sent none."""
+        return self._last_ack_ms.get(store, self._started_ms)
+
+    def has_caught_up(self, member: Member, index: int) -> bool:
+        """Return whether `member` has acknowledged entry `index` and lags by at most IN_SYNC_ENTRIES."""
+        return self._matched.get(member.store, 0) >= index and self.lag_entries(member.store) <= IN_SYNC_ENTRIES
+
+    def lag_entries(self, store: str) -> int:
+        """Return an upper bound on the number of log entries that the node with this store ID lacks."""
+        last, matched = self._local.log.last.index, self._matched.get(store, 0)
+        if store == self._local.store:
+            return 0
+        return last - matched if matched else last + IN_SYNC_ENTRIES  # without an Ack, never count as in sync

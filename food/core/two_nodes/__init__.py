@@ -1,0 +1,1 @@
+"""The rules by which one of two members continues alone, and the proof that its peer has terminated."""

@@ -1,0 +1,595 @@
+"""The two-node rules: when one of two members may continue without its peer.
+
+With two members, every acknowledged write is on both disks. Either may therefore continue alone, but never both, and
+never one that missed writes. So a member continues alone only after the peer's process has terminated. Each of these
+rules prevents lost writes (protocol.md, "Two members"):
+
+- **Paired**: the peer's latest process has told this process that it committed the same two-member list. From then
+  on the peer knows of this process, and cannot continue alone until this process has terminated.
+- **Terminated**: Pacemaker showed the peer's process running, and later stopped or fenced (proof.py). Or its
+  guardian recorded the exit in the CIB, or it sent a Goodbye. Or another store replies from that node, which runs
+  only one daemon at a time.
+- **Alone**: a member that is paired with a terminated process appends a membership of only itself, which lists the
+  peer as `away`. A returning node is unpaired until it has rejoined.
+- **Declared dead**: a process that may have been reported as fenced is unpaired until the peer replies again. If the
+  peer has continued without it, the reply says so, and the process must restart.
+
+A process that starts as the only member first checks that no node has a newer membership (`leadership_blocker`).
+
+A peer check is one reading of what Pacemaker and Corosync report about another node. This module schedules peer
+checks, and the guardian runs them.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from food.conditions.catalog import Code, Condition
+from food.core.raft.messages import START, Goodbye, Member, MemberList, Poll, PollReply, Verdict, start_number
+from food.core.raft.peers import Peer, Peers
+from food.core.raft.replica_state import ReplicaState
+from food.core.two_nodes.proof import Moment, PeerCheck, ProcessId, Termination, TerminationProofs
+
+SILENT_MS = 600  # the peer counts as silent after this long, which is two polls without a reply
+# Intervals between peer checks:
+PEER_CHECK_MS = 150  # while the peer is silent, because a failover waits for the result
+PEER_CHECK_IDLE_MS = 1_000  # while degraded, within LONG_SILENT_MS after a silence, or during a longer silence
+PEER_CHECK_HEALTHY_MS = 5_000  # while healthy: the peer's replies can invalidate only evidence that a check has seen
+LONG_SILENT_MS = 60_000
+PEER_CHECK_TIMEOUT_MS = 5_000  # then the request is repeated in case it was lost; a running check continues
+ABSENT_MS = 12_000  # how long the promotion score relies on a fast check that found no daemon on a node
+SEEN_WITHIN_MS = 10_000  # a returning process rejoins after this long even if Pacemaker does not show it
+WARN_MS = 3_600_000  # how long the node's status reports a false proof
+
+
+class FencingOutlook(StrEnum):
+    """Whether fencing can prove the peer's termination, and if not, why."""
+
+    POSSIBLE = ""
+    DISABLED = "disabled"
+    FAILED = "failed"
+    UNPROVEN = "unproven"  # Pacemaker believes that the node is fenced, but the evidence is not enough
+    LEFT = "left"  # Pacemaker was stopped on that node, so nobody will fence it
+
+
+class DeclaredDead(Exception):
+    """Raised when the peer considered this process terminated and continued alone. It must exit; its store is kept."""
+
+
+class Pair:
+    """The state that decides whether this member of a two-node cluster may continue without its peer.
+
+    It tracks whether both have committed the same membership (pairing) and whether the peer's process has provably
+    terminated. It also schedules peer checks, which read what Pacemaker and Corosync report about the peer.
+    """
+
+    def __init__(self, local: ReplicaState, peers: Peers):
+        self._local = local
+        self._peers = peers
+        self._membership_at_start = local.log.members.number if local.log.members else 0
+        self._paired: tuple[int, ProcessId] | None = None  # the membership's number, and the peer's process
+        self._unpaired_round = 0  # only a reply to a later poll round restores the pairing
+        self._proofs = TerminationProofs()
+        self._evicted: dict[str, ProcessId] = {}  # by node: the last process that this one continued without
+        self._false_proof: tuple[str, ProcessId, str, int] | None = None  # the latest: node, process, cause, time
+        self._last_checks: dict[str, PeerCheck] = {}  # by node, since the last failed check
+        self._absent_ms: dict[str, int] = {}  # by node: the start of the last check that found no daemon there
+        self._polled_ms: dict[str, int] = {}  # by node: when it last polled this process
+        # By store: the process that is waiting to rejoin, and since when.
+        self._returned: dict[str, tuple[ProcessId, int]] = {}
+        self._checked_ms: dict[str, int] = {}  # by node: when its last check began
+        self._check_ended_ms: int | None = None  # None: the next check is due at once
+        self._check_deadline_ms = 0  # until then, the last check's result may still arrive
+        self._checking_node = ""  # the node whose check is in progress
+        self._check_duration_ms = 0  # the duration of the last successful check
+        self._checks_since_ms: int | None = None  # since when a failover or promotion has waited for checks
+        self._silent_ms: int | None = None  # when the peer was last silent
+        self.unpaired_reason = ""  # why this process lost its pairing
+        self.forced_membership: MemberList | None = None  # an operator's command `survive`: lead with this list
+
+    # --- Paired ---
+
+    def tick(self) -> None:
+        """Mark this process as paired once a poll reply shows that the peer has committed the same membership.
+
+        Being paired is a precondition for continuing alone after the peer terminates. It is remembered, because a later
+        reply from a peer that lags behind may no longer show that the membership is committed.
+        """
+        members, peer = self._local.committed_members, self._other_member()
+        if members is None or peer is None or peer.reply.membership_number != members.number:
+            return
+        if peer.reply.round > self._unpaired_round and peer.reply.commit >= self._local.log.index_of(members):
+            self._paired, self.unpaired_reason = (members.number, _process(peer)), ""
+
+    def paired_peer(self) -> Peer | None:
+        """Return the other of two members if it is known to have committed the same membership, else None.
+
+        This is called being paired, and is a precondition for continuing alone (protocol.md, T1).
+        """
+        members, peer = self._local.committed_members, self._other_member()
+        return peer if members and peer and self._paired == (members.number, _process(peer)) else None
+
+    def _other_member(self) -> Peer | None:
+        """Return the other member of a two-member cluster, with its last poll reply.
+
+        Return None for other cluster sizes, if its process is unknown, or if it has restarted since that reply
+        (protocol.md, T3).
+        """
+        own, members, peers = self._local.member, self._local.committed_members, self._peers
+        if members is None or len(members.members) != 2 or own not in members.members:
+            return None
+        (member,) = (member for member in members.members if member != own)
+        peer = peers.known.get(member.store) or peers.replaced.get(member.store)
+        if peer is None or not _process(peer).start:
+            return None
+        return peer if _process(peer).start >= peers.latest_starts.get(member.store, 0) else None
+
+    def silent_peer(self, now_ms: int) -> Peer | None:
+        """Return the other of two members if it has not replied for SILENT_MS, else None.
+
+        Also return None unless it is known to have committed the same membership (paired).
+        """
+        peer = self.paired_peer()
+        return peer if peer and now_ms - peer.polled_ms >= SILENT_MS else None
+
+    def may_rejoin(self, member: Member, now_ms: int) -> bool:
+        """Return whether a dropped member that has returned may become a voter again.
+
+        The member has to wait until Pacemaker shows its daemon as running. If it rejoined earlier and then died,
+        Pacemaker could not prove its termination, and writes would block. The wait ends at the latest SEEN_WITHIN_MS
+        after the first call for that process. The very process that this node considered terminated may never rejoin:
+        it must restart.
+        """
+        peer = self._peers.known[member.store]
+        if self._is_evicted(member.node):
+            return False
+        process, since_ms = self._returned.get(member.store, (None, now_ms))
+        if process != _process(peer):
+            since_ms = now_ms
+        self._returned[member.store] = _process(peer), since_ms
+        return self._seen_running(peer) or now_ms - since_ms >= SEEN_WITHIN_MS
+
+    def _returning(self, now_ms: int) -> Peer | None:
+        """Return a peer that was dropped from the membership and replies again, but that Pacemaker does not show yet.
+
+        Return None if there is no such peer. Only a primary lets nodes rejoin, so also return None if this process
+        started with a membership and has not been primary since.
+        """
+        members = self._local.log.members
+        if members is None or self._membership_at_start:
+            return None
+        peers = (peer for peer in self._peers.known.values() if peer.member.node in members.away)
+        return next((p for p in peers if now_ms - p.polled_ms < SILENT_MS and not self._seen_running(p)), None)
+
+    # --- Terminated ---
+
+    def on_peer_check(self, check: PeerCheck | None, now_ms: int) -> None:
+        """Record what Pacemaker and Corosync report about a peer; `check` is None if a Pacemaker CLI call failed."""
+        self._check_ended_ms, self._check_deadline_ms, self._checking_node = now_ms, 0, ""
+        if check is None:
+            self._last_checks.clear()
+            return
+        began = check.began or self.moment(now_ms)
+        self._last_checks[check.node], self._check_duration_ms = check._replace(began=began), now_ms - began.ms
+        self._proofs.on_peer_check(check, self._peers.round)
+        absent = check.ended if check.process else check.absent
+        if absent and self._polled_ms.get(check.node, began.ms) <= began.ms:
+            self._absent_ms[check.node] = began.ms
+        elif check.process:
+            self._absent_ms.pop(check.node, None)
+
+    def on_goodbye(self, sender: Member, ended: Goodbye, now_ms: int) -> None:
+        """Accept a peer's Goodbye, its last message at a clean shutdown, as proof that its process has terminated.
+
+        A fenced node cannot send anything. So if the peer's process had already been reported as fenced, the report was
+        false: that is recorded, and logged as FALSE PROOF.
+        """
+        process = _process_id(sender, ended.incarnation)
+        if self._proofs.termination_cause(sender.node, process) == "fenced":
+            self._record_false_proof(sender.node, process, "fenced", now_ms)
+        self._proofs.prove(
+            sender.node, process, Termination("stopped", self._peers.round, self._peers.round, self_reported=True)
+        )
+
+    def _refute(self, sender: Member, reply: PollReply, now_ms: int) -> None:
+        """Discard evidence of the sender's termination that its poll reply disproves.
+
+        If the sender had been reported as fenced or stopped, log an error. If this node has already removed the sender
+        from the membership because of that report, the removal stays in effect (protocol.md, T8).
+        """
+        process = _process_id(sender, reply.own_incarnation)
+        if how := self._proofs.on_poll_reply(sender.node, process, reply.round):
+            self._record_false_proof(sender.node, process, how, now_ms)
+
+    def _record_false_proof(self, node: str, process: ProcessId, how: str, now_ms: int) -> None:
+        if (self._false_proof or ())[:3] != (node, process, how):
+            self._false_proof = node, process, how, now_ms
+            self._local.outbox.log(
+                "error",
+                f"FALSE PROOF: Pacemaker reported {node} as {how}, but food was still running there:"
+                f" risk of lost writes; check fencing and the system log on {node}",
+            )
+
+    def on_poll(self, sender: Member, now_ms: int) -> None:
+        """Record that a daemon is running on the sender's node."""
+        self._polled_ms[sender.node] = now_ms
+        self._absent_ms.pop(sender.node, None)
+
+    def termination_cause(self, peer: Peer) -> str:
+        """Return how the peer's process terminated: "fenced", "stopped" or "replaced"; "" if there is no proof."""
+        return self._termination_cause_of(peer.member.node, _process(peer))
+
+    def _termination_cause_of(self, node: str, process: ProcessId) -> str:
+        replaced = self._peers.replaced.get(process.store)
+        if replaced and _process(replaced) == process:
+            return "replaced"
+        return self._proofs.termination_cause(node, process)
+
+    def _seen_running(self, peer: Peer) -> bool:
+        return self._proofs.seen_running(peer.member.node, _process(peer))
+
+    @property
+    def fencing(self) -> FencingOutlook:
+        """Whether fencing can still prove the peer's termination, and if not, why."""
+        peer = self._other_member()
+        if peer is None or self.termination_cause(peer) or (check := self._last_checks.get(peer.member.node)) is None:
+            return FencingOutlook.POSSIBLE
+        if check.fencing_disabled:
+            return FencingOutlook.DISABLED
+        if self._proofs.has_fencing_failed(_process(peer), check):
+            return FencingOutlook.FAILED
+        if not self._seen_running(peer):
+            return FencingOutlook.POSSIBLE
+        return FencingOutlook.UNPROVEN if check.off else FencingOutlook.LEFT if check.left else FencingOutlook.POSSIBLE
+
+    def can_take_over(self) -> bool:
+        """Return whether this member could continue alone if its only peer were lost.
+
+        Both must have committed the same membership, and the peer's termination must be proven already or provable by
+        fencing. Otherwise a promotion without the peer would fail.
+        """
+        peer = self.paired_peer()
+        if peer is None:
+            return False
+        return bool(self.termination_cause(peer)) or (
+            self._seen_running(peer) and self.fencing != FencingOutlook.DISABLED
+        )
+
+    # --- Declared dead ---
+
+    def on_pause(self, paused_s: float) -> None:
+        """Forbid continuing alone until the peer replies again, because this process was paused for a long time.
+
+        During the pause, the peer may have concluded that this node was fenced, and continued alone. If this node did
+        the same, both would accept writes (protocol.md, T9).
+        """
+        self._unpair(f"this node was paused for {paused_s:.1f} s")
+
+    def _unpair(self, why: str) -> None:
+        if self.paired_peer():
+            self.unpaired_reason = why
+            self._local.outbox.log("warning", f"this node cannot take over alone until its peer replies again: {why}")
+        self._paired, self._unpaired_round = None, self._peers.round
+
+    def verdict_on(self, sender: Member, poll: Poll) -> Verdict:
+        """Return whether this node regards the process that sent `poll` as running, terminated or evicted.
+
+        Evicted means that this node has already continued alone without that process. See protocol.md, T10.
+        """
+        process = _process_id(sender, poll.incarnation)
+        if self._evicted.get(sender.node) == process:
+            return Verdict.EVICTED
+        return Verdict.TERMINATED if self._termination_cause_of(sender.node, process) else Verdict.RUNNING
+
+    def _on_verdict(self, sender: Member, reply: PollReply) -> None:
+        """React if the peer's poll reply says that it believes this process has terminated.
+
+        This process then may not continue alone until the peer replies again. If the peer has already continued alone,
+        raise DeclaredDead so that this process exits, unless both have done so (split brain).
+        """
+        if reply.verdict != Verdict.RUNNING:
+            self._unpair(f"{sender.node} has a report that this daemon terminated")
+        if reply.verdict == Verdict.EVICTED and not self.split_brain():
+            raise DeclaredDead(
+                f"{sender.node} continued alone while food still ran here, so this daemon exits:"
+                " check fencing; never suspend a node"
+            )
+
+    def goodbye_recipients(self) -> list[str]:
+        """Return the nodes to notify when this process exits.
+
+        If this node has continued alone without a peer, that peer is not notified. It would take the message as
+        permission to continue alone itself, although it lacks the writes that were made without it.
+        """
+        return [node for node in self._local.peers() if not self._is_evicted(node)]
+
+    def _is_evicted(self, node: str) -> bool:
+        """Return whether this process has continued alone without the process that last replied from `node`."""
+        peers = (peer for peer in self._peers.known.values() if peer.member.node == node)
+        return any(_process(peer) == self._evicted.get(node) for peer in peers)
+
+    def is_alone_without(self, node: str) -> bool:
+        """Return whether this is the only member because it has continued without `node`.
+
+        The membership keeps the former name of a renamed node. So any node may be the one whose name is gone.
+        """
+        local, members = self._local, self._local.log.members
+        if members is None or local.voters != (local.store,):
+            return False
+        return any(away == node or away not in local.nodes for away in members.away)
+
+    def may_follow(self, sender: Member) -> bool:
+        """Return whether this node may follow `sender` as primary (protocol.md, T11).
+
+        If this node has continued alone without the sender's node, both may have accepted writes, and following the
+        sender could discard ours. It then follows only a sender that has a newer membership.
+        """
+        members = self._local.log.members
+        if members is None or not self.is_alone_without(sender.node):
+            return True
+        return self._peers.known[sender.store].reply.membership_number > members.number
+
+    def split_brain(self) -> Condition | None:
+        """Return the split-brain condition if both members have continued alone, else None.
+
+        Only an operator can choose between the two stores.
+        """
+        members = self._local.log.members
+        for peer in self._peers.known.values():
+            node, reply = peer.member.node, peer.reply
+            if members and reply.alone and reply.membership_number == members.number and self.is_alone_without(node):
+                return Code.SPLIT_BRAIN(node=node)
+        return None
+
+    def false_proof_warning(self, now_ms: int) -> Condition | None:
+        """Return a health warning if a peer that was reported as fenced or stopped has replied since, else None.
+
+        The warning expires after WARN_MS, unless this node continued without that process and it has not restarted. A
+        split brain suppresses the warning.
+        """
+        if self._false_proof is None or self.split_brain():
+            return None
+        node, process, how, at_ms = self._false_proof
+        code = Code.FALSE_FENCING_REPORT if how == "fenced" else Code.FALSE_STOP_REPORT
+        if self._is_evicted(node) and self._evicted[node] == process:
+            return code(node=node, restart=f"restart the cluster on {node}, ")
+        return code(node=node, restart="") if now_ms - at_ms < WARN_MS else None
+
+    def failover_blocker(self) -> Condition | None:
+        """Return why this member of a two-member cluster could not continue if its peer's node were lost now.
+
+        Return None if it could, or if it is not one of exactly two members.
+        """
+        members, own = self._local.committed_members, self._local.member
+        if members is None or len(members.members) != 2 or own not in members.members:
+            return None
+        peer = self.paired_peer()
+        if peer is None:
+            (node,) = (member.node for member in members.members if member != own)
+            return Code.BLOCKED_NOT_PAIRED(
+                node=own.node, peer=node, cause=f": {self.unpaired_reason}" if self.unpaired_reason else ""
+            )
+        node = peer.member.node  # the list has its former name, if it was renamed
+        if (check := self._last_checks.get(node)) is None:
+            return Code.BLOCKED_PEER_CHECK_FAILS(node=own.node, peer=node)
+        if check.fencing_disabled:
+            return Code.BLOCKED_FENCING_DISABLED(command=check.fencing_remedy, with_remedy=bool(check.fencing_remedy))
+        if not self._seen_running(peer):
+            return Code.BLOCKED_PEER_NOT_SHOWN(node=own.node, peer=node)
+        if check.left:
+            return Code.BLOCKED_PACEMAKER_STOPPED(peer=node)
+        return Code.BLOCKED_MAINTENANCE() if check.maintenance else None
+
+    # --- Alone ---
+
+    def _terminated_peer(self, now_ms: int) -> Member | None:
+        """Return the other of two members if its process has provably terminated, else None.
+
+        The peer must be known to have committed the same membership as this node. Pacemaker's report of the termination
+        may be wrong, so it counts only once the peer has also stopped replying to status polls (protocol.md, T13). A
+        report by the process itself or by its supervisor counts at once.
+        """
+        peer = self.paired_peer()
+        if peer is None or not self.termination_cause(peer):
+            return None
+        is_confirmed = self.silent_peer(now_ms) or self._proofs.is_self_reported(peer.member.node, _process(peer))
+        return peer.member if is_confirmed else None
+
+    def membership_without_peer(self, now_ms: int) -> MemberList | None:
+        """Return the membership of only this member with which it may continue alone now, or None if it may not.
+
+        That requires proof that the peer's process has terminated, and no uncommitted membership change.
+        """
+        terminated, members = self._terminated_peer(now_ms), self._local.log.members
+        if terminated is None or members is None or self._local.members_pending:
+            return None
+        away = tuple(sorted({*members.away, terminated.node}))
+        return members._replace(number=members.number + 1, members=(self._local.member,), away=away)
+
+    def mark_peer_evicted(self) -> None:
+        """Remember the peer's process as evicted: it has provably terminated, and this node continues without it.
+
+        Call this before continuing alone. If that process turns out to be alive, it is told to exit. Without proof of
+        its termination, this does nothing.
+        """
+        if (peer := self.paired_peer()) and self.termination_cause(peer):
+            self._evicted[peer.member.node] = _process(peer)
+
+    def exempt_peer_from_quorum(self, now_ms: int) -> bool:
+        """Let a pending membership change commit without a terminated peer; return whether this call newly allowed it.
+
+        A change from a two-member cluster normally needs both members (`ReplicaState.extra_quorum_stores`). The peer's
+        process is also marked as evicted, so that it must exit if it turns out to be alive.
+        """
+        terminated, members = self._terminated_peer(now_ms), self._local.committed_members
+        if terminated is None or members is None or not self._local.members_pending:
+            return False
+        self.mark_peer_evicted()
+        former_exemption, self._local.quorum_exemption = (
+            self._local.quorum_exemption,
+            (members.number, terminated.store),
+        )
+        return self._local.quorum_exemption != former_exemption
+
+    def survive(self, members: MemberList) -> tuple[str, ...]:
+        """Make the next promotion drop all other members and change the cluster ID; return the dropped nodes."""
+        local = self._local
+        # Include the membership number, because this process may have named the former cluster too.
+        name = f"{local.store}-{local.incarnation}-{members.number + 1}"
+        committed = local.committed_members or members  # it still names a member whose removal is in progress
+        abandoned = {member.node for member in (*members.members, *committed.members)} | {*members.away}
+        self.forced_membership = MemberList(
+            members.number + 1,
+            name,
+            (local.member,),
+            tuple(sorted(abandoned - {local.member.node})),
+            (members.cluster, *members.replaces),
+        )
+        return self.forced_membership.away
+
+    def on_poll_reply(self, sender: Member, reply: PollReply, now_ms: int) -> None:
+        """Process a poll reply under the two-node rules; raise DeclaredDead if the peer continued without this process.
+
+        The reply disproves earlier reports of the sender's termination. If the sender has data, it also cancels a
+        pending `foodctl member survive`.
+        """
+        if reply.incarnation == self._local.incarnation:
+            self._refute(sender, reply, now_ms)
+            self._on_verdict(sender, reply)
+        # A member that replies with data is not lost, which cancels the operator's `survive` command.
+        if self.forced_membership and reply.last != START:
+            self.forced_membership = None
+            self._local.outbox.log(
+                "warning", "foodctl member survive canceled: another node answered and still has data"
+            )
+
+    def leadership_blocker(self, since_ms: int) -> Condition | None:
+        """Return why a process that started as the only member must not lead yet, or None if it may (protocol.md, T5).
+
+        Its membership may be outdated: another node may have created a newer one while this node was down, or this
+        node's disk may have been restored from an older copy. So it waits until each other node has either replied, or
+        been shown to run no daemon by a Pacemaker query that began after `since_ms`.
+        """
+        local, members = self._local, self._local.log.members
+        if members is None or len(members.members) != 1 or members.number != self._membership_at_start:
+            return None
+        replies = {peer.member.node: peer.reply for peer in self._peers.known.values()}
+        for node in local.nodes:
+            if node == local.member.node or node in self._peers.abandoned_nodes:
+                continue
+            if node in replies:
+                if replies[node].membership_number > members.number:
+                    return Code.PEER_IS_NEWER(node=node)
+            elif node not in self._absent_ms or self._absent_ms[node] < since_ms:
+                return Code.PEER_MAY_BE_NEWER(node=node)
+        return None
+
+    def absent_since(self, now_ms: int) -> int:
+        """Return the time before which a Pacemaker report that a node runs no daemon is too old to rely on.
+
+        A query can be slow, so its report stays valid until the next query about the same node can have finished. A
+        promotion does not use this time, because it needs a fresh report.
+        """
+        return now_ms - ABSENT_MS - 2 * len(self._local.nodes) * self._check_duration_ms
+
+    def awaits_peer_check(self, since_ms: int) -> bool:
+        """Return whether Pacemaker has yet to be queried, since `since_ms`, about a node that has never replied.
+
+        This applies only to a process that started as the only member. It must not lead while such a node may run a
+        daemon with a newer membership.
+        """
+        checks = (self._last_checks.get(node) for node in self._unanswered())
+        return any(check is None or check.began is None or check.began.ms < since_ms for check in checks)
+
+    def on_lead(self) -> None:
+        """Clear the state that matters only until this process becomes primary.
+
+        This ends the startup check for a newer membership on other nodes, and clears a pending `foodctl member
+        survive`.
+        """
+        self._membership_at_start, self.forced_membership = 0, None
+
+    # --- Peer checks ---
+
+    def moment(self, now_ms: int) -> Moment:
+        """Return the current time and the number of the last poll sent, to timestamp a query to Pacemaker."""
+        return Moment(now_ms, self._peers.round)
+
+    def expedite_peer_check(self, now_ms: int) -> None:
+        """Make the next query to Pacemaker about a peer due immediately, because a promotion is waiting for it."""
+        self._check_ended_ms, self._check_deadline_ms, self._checks_since_ms = None, now_ms, None
+
+    def node_to_check(self, now_ms: int) -> str | None:
+        """Return the node about which to query Pacemaker and Corosync now, or None if no query is due.
+
+        The query (a peer check) is recorded as started. The caller runs it and reports the result to `on_peer_check`.
+        A check that is already running continues and keeps its original start time.
+        """
+        node = self._next_node_to_check(now_ms)
+        if node is None or not self._is_check_urgent(now_ms):
+            self._checks_since_ms = None
+        elif self._checks_since_ms is None:
+            self._checks_since_ms = now_ms
+        if self.silent_peer(now_ms):
+            self._silent_ms = now_ms
+        if node is None or now_ms < self._check_deadline_ms:
+            return None
+        if self._check_ended_ms is not None and now_ms - self._check_ended_ms < self._check_interval_ms(now_ms):
+            return None
+        node = self._checking_node = self._checking_node or node
+        self._checked_ms[node], self._check_deadline_ms = now_ms, now_ms + PEER_CHECK_TIMEOUT_MS
+        return node
+
+    def _next_node_to_check(self, now_ms: int) -> str | None:
+        """Return the next node about which to query Pacemaker, or None if there is no need.
+
+        A dropped peer that waits to rejoin comes first. The other candidates are the peer in a two-member cluster and,
+        if this node is the only member, the nodes that have never replied. Of those, choose the one that was queried
+        least recently.
+        """
+        peer, nodes = self.paired_peer(), self._unanswered()
+        if peer and not self.termination_cause(peer):
+            nodes.append(peer.member.node)
+        elif returning := self._returning(now_ms):
+            return returning.member.node
+        return min(nodes, key=lambda node: self._checked_ms.get(node, -1), default=None)
+
+    def _unanswered(self) -> list[str]:
+        """Return the nodes that have never replied to a poll; empty unless this process started as the only member."""
+        members, own = self._local.log.members, self._local.member
+        if members is None or self._local.voters != (own.store,) or members.number != self._membership_at_start:
+            return []
+        answered = {peer.member.node for peer in self._peers.known.values()}
+        return [node for node in self._local.nodes if node not in {own.node, *answered, *self._peers.abandoned_nodes}]
+
+    def _is_check_urgent(self, now_ms: int) -> bool:
+        # A member whose single-member list is uncommitted is still paired, but also waits for the other nodes.
+        return bool(self._unanswered() or self.silent_peer(now_ms))
+
+    def _check_interval_ms(self, now_ms: int) -> int:
+        if not self._is_check_urgent(now_ms):
+            # A fence agent that has only woken a suspended machine reports after that machine has answered again.
+            was_silent = self._silent_ms is not None and now_ms - self._silent_ms < LONG_SILENT_MS
+            return (
+                PEER_CHECK_IDLE_MS
+                if was_silent or not self.paired_peer() or self.failover_blocker()
+                else PEER_CHECK_HEALTHY_MS
+            )
+        long = self._checks_since_ms is not None and now_ms - self._checks_since_ms >= LONG_SILENT_MS
+        if not self._unanswered():
+            return PEER_CHECK_IDLE_MS if long else PEER_CHECK_MS  # an operator may confirm the fencing at any time
+        other_nodes = max(1, len(self._local.nodes) - 1)  # a sole member checks each silent node in turn
+        return min(PEER_CHECK_HEALTHY_MS, ABSENT_MS // 2 // other_nodes) if long else PEER_CHECK_MS // other_nodes
+
+
+def _process_id(sender: Member, incarnation: str) -> ProcessId:
+    """Return the ID of the sender's process: its store ID and the start count from `incarnation`.
+
+    The start count is 0 if the sender's version of food lacks two-node support. This node never continues alone without
+    such a peer.
+    """
+    return ProcessId(sender.store, start_number(incarnation))
+
+
+def _process(peer: Peer) -> ProcessId:
+    return _process_id(peer.member, peer.reply.own_incarnation)

@@ -1,0 +1,1 @@
+"""The settings of Pacemaker and Corosync, interpreted as those programs do."""

@@ -1,0 +1,1 @@
+"""Small files that operators or other processes write."""

@@ -1,0 +1,1 @@
+"""What this machine allows: its memory, its firewall and its hardening."""

@@ -1,0 +1,1 @@
+"""Encryption keys, passwords and certificates."""

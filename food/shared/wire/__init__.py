@@ -1,0 +1,1 @@
+"""The messages between food's processes, and their encoding."""

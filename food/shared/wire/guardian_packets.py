@@ -1,0 +1,121 @@
+"""The packets between the guardian and the daemon. Each is a JSON object with some of these fields.
+
+The guardian imports this module only for mypy, because `typing` would slow its start. It still validates what it
+receives, because the daemon runs as another user. The keys are part of the protocol and must not be renamed.
+"""
+
+from collections.abc import Mapping
+from typing import Any, NotRequired, TypedDict
+
+Settings = Mapping[str, Any]  # by the names in food/guardian/parameters.py
+AgentParameters = dict[str, str | None]  # as Pacemaker has given them, unchecked
+Addresses = dict[str, str]  # by node: its links, separated by commas
+Keys = dict[str, str] | None  # `DaemonKeys.packet`; None means plaintext
+Process = tuple[str, int]  # a store ID and its start count, which identify one daemon process
+Moment = tuple[int, int]  # the daemon's clock in ms, and the number of its latest poll of the peers
+
+
+# --- To the guardian ---
+
+
+class Report(TypedDict, total=False):
+    beat: int  # heartbeat
+    role: str
+    voters: list[str]  # the other members' nodes; sent with `needed` and `away`
+    needed: int  # how many of them are needed to continue without this node
+    away: list[str]
+    had_store: bool
+    reload: AgentParameters
+    monitored: AgentParameters  # to be reloaded if they differ
+    exiting: str  # the reason
+
+
+class GuardianRequest(TypedDict, total=False):
+    """An action that the daemon asks its supervisor, the guardian, to perform in Pacemaker.
+
+    The guardian confirms each request with a packet whose field `done` holds the request's number.
+    """
+
+    score: int | None  # sent with `why` and `if_replaceable`
+    why: str
+    if_replaceable: bool
+    attributes: dict[str, str | None]  # sent with `will`; None deletes an attribute
+    will: dict[str, str]  # the exit attributes, which are set after the daemon exits
+    look: str  # requests a peer check of this node; sent with `began`
+    began: Moment
+    survey: bool  # requests a cluster status poll
+    fail: str  # the reason
+    adopt: AgentParameters
+    release: bool
+
+
+class ToGuardian(Report, GuardianRequest, total=False):
+    order: int  # the request's number
+
+
+# --- To the daemon ---
+
+
+class Hello(TypedDict):
+    settings: Settings
+    node: str
+    nodes: Addresses
+    keys: Keys
+    complaints: list[str]
+    complaint_codes: NotRequired[list[str]]
+    failures: NotRequired[int]
+    had_store: NotRequired[bool]
+
+
+class PeerCheck(TypedDict):
+    """What the CIB, the fencing history and Corosync say about the other node of a two-node cluster.
+
+    The daemon decides from this whether its peer has terminated. food/core/two_nodes/proof.py documents the fields.
+    """
+
+    node: str
+    process: Process | None
+    ended: bool
+    stopped: bool
+    off: bool
+    absent: bool
+    fenced: list[int]
+    fencing_failed: str
+    fencing_disabled: bool
+    fencing_remedy: NotRequired[str]  # a guardian of 0.4.0 or older does not send it
+    operation: tuple[int, int] | None
+    lost: bool
+    joins: int | None
+    left: bool
+    maintenance: bool
+    former: Process | None
+    began: Moment | None
+
+
+class ClusterStatus(TypedDict):
+    """Pacemaker's view of the cluster and of food's clone. food/daemon/cluster_status.py documents the fields."""
+
+    clone: str
+    managed: bool
+    busy: bool
+    quorum: bool
+    promoted: bool
+    ban: str
+
+
+class ToDaemon(TypedDict, total=False):
+    hello: Hello  # the first packet
+    done: int  # the number of a completed request; sent with `error`
+    error: str | None
+    look: PeerCheck | None  # None if a Pacemaker CLI tool failed
+    survey: ClusterStatus | None  # None if a Pacemaker CLI tool failed
+    paused_s: float  # how long the machine was paused
+    settings: Settings
+    keys: Keys
+    nodes: Addresses
+    adopted: str | None  # the resource that now manages the daemon
+    complaints: list[str]  # the texts of the guardian's conditions, for the food-state node attribute
+    complaint_codes: list[str]  # their codes, which a released guardian does not send
+    unreported: str  # the error of a failed CIB update, which the food-state node attribute therefore cannot show
+    expiries: Any  # of the gateway's certificates
+    failures: int

@@ -1,0 +1,225 @@
+"""Tests for watches: any node reports the changes since a revision, with bounded work per loop iteration."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from support.blank import FIRST_MEMBER, blank_state, commit, sole_member_state
+from support.commands import command
+
+from food.client.retry import REPLY_BYTES_MAX
+from food.core.raft.log import pack_members
+from food.core.raft.messages import Kind, MemberList
+from food.core.requests import watches as watches_module
+from food.core.requests.watches import WAIT_MS, Watches
+from food.core.state.machine import State
+from food.core.state.rows import StateBuilder
+from food.shared.wire.codec import pack
+
+ALL = [b"", None]
+
+
+class Watched:
+    def __init__(self) -> None:
+        self.local = sole_member_state()
+        self.watches = Watches(self.local)
+
+    def command(self, op: str, *args: Any) -> None:
+        commit(self.local, Kind.COMMAND, command(op, *args))
+
+    def put(self, *keys: bytes) -> None:
+        for key in keys:
+            self.command("put", key, b"v")
+
+    def ask(self, name: str, keys: list[Any], after: int, now_ms: int = 0) -> None:
+        self.watches.add(name, ["c", *keys, after], now_ms)
+
+    def turn(self, now_ms: int = 0, heard_ms: int | None = None) -> dict[Any, Any]:
+        """Send due replies, and return them by request: a refusal's code, or the revision and the changed keys."""
+        self.watches.send_due_replies(now_ms, now_ms if heard_ms is None else heard_ms)
+        answers, self.local.outbox.ready.replies = self.local.outbox.ready.replies, []
+        return {
+            name: result.status or (result.value[1], [event[0] for event in result.value[2]])
+            for name, result in answers
+        }
+
+
+@pytest.fixture
+def watched() -> Watched:
+    return Watched()
+
+
+def test_watch_begins_at_the_local_revision(watched: Watched) -> None:
+    watched.put(b"a")
+    watched.watches.add("w", ALL, 0)
+    assert watched.turn() == {"w": (2, [])}
+
+
+def test_watch_replies_when_one_of_its_keys_changes(watched: Watched) -> None:
+    watched.ask("one", [b"a", b"a\0"], 1)
+    watched.ask("range", [b"a", b"c"], 1)
+    assert watched.turn() == {}
+    watched.put(b"c")
+    assert watched.turn() == {}
+    watched.put(b"b", b"a", b"d")
+    assert watched.turn() == {"one": (5, [b"a"]), "range": (5, [b"b", b"a"])}
+
+
+def test_missed_changes_are_sent_at_once(watched: Watched) -> None:
+    watched.put(b"a", b"b", b"a")
+    watched.ask("w", [b"a", b"a\0"], 2)
+    watched.ask("same", [b"a", b"a\0"], 2)
+    assert watched.turn() == {"w": (4, [b"a"]), "same": (4, [b"a"])}
+
+
+def test_watch_replies_after_a_timeout_without_changes(watched: Watched) -> None:
+    watched.ask("w", [b"a", b"b"], 1)
+    watched.put(b"c")
+    assert watched.turn(WAIT_MS - 1) == {}
+    assert watched.turn(WAIT_MS) == {"w": (2, [])}
+
+
+def test_node_behind_the_client_repeats_no_event(watched: Watched) -> None:
+    watched.ask("w", ALL, 3)
+    watched.ask("far", ALL, 9)
+    watched.turn()
+    watched.put(b"a")
+    assert watched.turn() == {}
+    watched.put(b"b", b"c")
+    assert watched.turn() == {"w": (4, [b"c"])}
+    assert watched.turn(WAIT_MS) == {"far": "no_quorum"}
+
+
+def test_a_node_that_hears_no_primary_ends_its_watches(watched: Watched) -> None:
+    watched.ask("w", ALL, 1, now_ms=500)
+    assert watched.turn(1_000, heard_ms=0) == {}
+    assert watched.turn(1_001, heard_ms=0) == {"w": "no_quorum"}
+
+
+def test_watch_from_a_compacted_revision_is_refused(watched: Watched) -> None:
+    watched.put(b"a", b"b")
+    watched.local.state.recent.discard_through(2)
+    watched.ask("w", ALL, 1)
+    assert watched.turn() == {"w": "compacted"}
+
+
+def test_a_snapshot_ends_the_watches_that_lack_what_it_skipped(watched: Watched) -> None:
+    watched.ask("w", [b"a", b"b"], 1)
+    watched.turn()
+    state, draft = State(), StateBuilder()
+    draft.add(b"a", b"v", 5)
+    state.restore(9, watched.local.state.numbers._replace(revision=5, hash=draft.hash), draft)
+    watched.local.state = state
+    assert watched.turn() == {"w": "compacted"}
+
+
+def test_another_clusters_revision_is_refused(watched: Watched) -> None:
+    watched.watches.add("w", ["d", *ALL, 1], 0)
+    watched.watches.add("malformed", ["c", b"", "", 1], 0)
+    assert watched.turn() == {"w": "compacted", "malformed": "bad_request"}
+
+
+def test_before_bootstrap_there_is_no_cluster_to_name() -> None:
+    local = blank_state()
+    Watches(local).add("w", ALL, 0)
+    assert local.outbox.ready.replies[0][1].value == ["", 0, []]
+
+
+def test_the_number_of_watches_that_wait_is_bounded(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watches_module, "WATCHES_MAX", 2)
+    watched.ask("quiet", [b"z", None], 1)
+    for _ in range(3):  # those that were answered do not count
+        watched.ask("w", ALL, watched.local.state.revision)
+        watched.put(b"a")
+        assert "w" in watched.turn()
+    watched.ask("w", ALL, watched.local.state.revision)
+    watched.ask("one too many", ALL, 1)
+    assert watched.turn() == {"one too many": "busy"}
+
+
+def test_a_reply_is_bounded_and_ends_with_a_whole_revision(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watches_module, "EVENTS_BYTES_MAX", 60)
+    watched.ask("waits", ALL, 1)
+    watched.turn()
+    watched.put(b"a", b"b", b"c")
+    watched.ask("new", ALL, 1)
+    assert watched.turn() == {"waits": (3, [b"a", b"b"]), "new": (3, [b"a", b"b"])}
+
+
+def test_long_history_scan_takes_several_iterations(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watches_module, "SCAN_BACK_MAX", 3)
+    watched.put(*[b"a"] * 7, b"b")
+    watched.ask("b", [b"b", b"c"], 1)
+    found = [watched.turn() for _ in range(8)]
+    assert {"b": (9, [b"b"])} in found[2:]
+    assert [answer for answer in found if answer] == [{"b": (9, [b"b"])}]
+    watched.ask("slow", [b"c", b"d"], 1, now_ms=10 - WAIT_MS)
+    assert watched.turn(10)["slow"] == (4, []), "it is told how far the look has come"
+
+
+def test_previous_rows_are_sent_only_on_request(watched: Watched) -> None:
+    """Clients watch the same keys, and only some request the previous rows."""
+    for name, before in (("plain", []), ("before", [True]), ("before, too", [True])):
+        watched.watches.add(name, ["c", b"a", None, 1, *before], 0)
+    assert watched.turn() == {}
+    watched.put(b"a", b"a")
+    watched.watches.send_due_replies(0, 0)
+    answers = {name: result.value[2] for name, result in watched.local.outbox.ready.replies}
+    first, second = [b"a", b"v", 2, 2, 1, 0], [b"a", b"v", 3, 2, 2, 0]
+    assert answers == {
+        "plain": [first, second],
+        "before": [[first, None], [second, first]],
+        "before, too": [[first, None], [second, first]],
+    }
+
+
+def test_reply_never_exceeds_the_client_limit(watched: Watched) -> None:
+    """Otherwise, after a prefix deletion, clients that request previous rows would never get another reply."""
+    value, keys = b"v" * 1024 * 1024, [b"%02d" % number for number in range(13)]
+    for key in keys:
+        watched.command("put", key, value)
+    after = watched.local.state.revision
+    for ops in ([["put", key, None, 0] for key in keys], [["del", b"", None]]):
+        watched.command("txn", [], ops, [])
+    for before in (False, True):
+        watched.watches.add(f"put {before}", ["c", b"", None, after, before], 0)
+        watched.watches.add(f"del {before}", ["c", b"", None, after + 1, before], 0)
+    for _ in range(4):  # each reply uses up an iteration's budget
+        watched.watches.send_due_replies(0, 0)
+    answers = dict(watched.local.outbox.ready.replies)
+    assert {name: result.status for name, result in answers.items()} == {
+        "put False": "compacted",
+        "put True": "compacted",
+        "del False": 0,
+        "del True": 0,
+    }
+    assert answers["del True"].value[2][0] == [[b"00", None, after + 2], None]
+    assert all(len(pack(result)) < REPLY_BYTES_MAX for result in answers.values())
+
+
+def test_watch_from_a_skipped_revision_is_refused(watched: Watched) -> None:
+    watched.put(b"a")
+    watched.ask("waits", ALL, 2)
+    watched.ask("waits ahead", ALL, 50)
+    assert watched.turn() == {}
+    watched.command("raise", 100)
+    watched.put(b"b")
+    for after in (2, 3, 98, 99):
+        watched.ask(f"after {after}", ALL, after)
+    told = (101, [b"b"])
+    assert watched.turn() == {
+        "waits": told, "waits ahead": "compacted",
+        "after 2": told, "after 3": "compacted", "after 98": "compacted", "after 99": told,
+    }  # fmt: skip
+
+
+def test_watch_cannot_resume_from_before_a_survive_command(watched: Watched) -> None:
+    """The lost stores may have given those revisions to other changes."""
+    watched.put(b"a")
+    watched.ask("waits", ALL, 2)
+    assert watched.turn() == {}
+    commit(watched.local, Kind.MEMBERS, pack_members(MemberList(2, "another", (FIRST_MEMBER,))))
+    for after in (1, 2, 3):
+        watched.watches.add(after, ["another", *ALL, after], 0)
+    assert watched.turn() == dict.fromkeys(("waits", 1, 2, 3), "compacted")
