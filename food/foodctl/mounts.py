@@ -7,6 +7,8 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+from food.shared.host.mountinfo import read_mounts, unescape
+
 FSTAB = "/etc/fstab"
 POOLED_TYPES = {"overlay", "zfs"}  # these draw their space from a pool or another file system
 
@@ -24,13 +26,10 @@ def mount_of_descriptor(descriptor: int) -> Mount | None:
     """Return the mount that holds an open file, or None if /proc does not show it, as in a chroot."""
     try:
         mount_ids = re.findall(r"^mnt_id:\s*(\d+)$", _read(f"/proc/self/fdinfo/{descriptor}"), re.M)
-        for line in _read("/proc/self/mountinfo").split("\n"):
-            fields = line.split(" ")
-            if fields[0] in mount_ids:
-                return Mount(_unescape(fields[4]), fields[2], fields[fields.index("-", 6) + 1])
+        mounts = read_mounts()
     except OSError:
-        pass
-    return None
+        return None
+    return next((Mount(mount.point, mount.device, mount.type) for mount in mounts if mount.id in mount_ids), None)
 
 
 def mount_of_directory(path: str | Path) -> Mount | None:
@@ -50,13 +49,8 @@ def fstab_mount_points() -> list[str]:
         entries = [line.split() for line in _read(FSTAB).split("\n") if not line.lstrip().startswith("#")]
     except OSError:
         return []
-    return [_unescape(entry[1]) for entry in entries if len(entry) > 1 and entry[1].startswith("/")]
+    return [unescape(entry[1]) for entry in entries if len(entry) > 1 and entry[1].startswith("/")]
 
 
 def _read(path: str) -> str:
     return os.fsdecode(Path(path).read_bytes())
-
-
-def _unescape(field: str) -> str:
-    """Decode the octal escapes that fstab and mountinfo use for whitespace and backslashes."""
-    return re.sub(r"\\([0-7]{3})", lambda escape: chr(int(escape[1], 8)), field)

@@ -9,6 +9,7 @@ import os
 
 from food.guardian.parameters import InvalidParameter, resolve_parameters
 from food.guardian.startup.last_good import WRITTEN, read, write
+from food.shared.host.mountinfo import read_mounts
 
 STORE_FILES = ("food.db", "food.db-wal")
 COPIED_S = 2.0  # tolerance for a copied store's mtime: some programs and file systems round times
@@ -66,8 +67,7 @@ def record_location(record_path: str, data_dir: str) -> str:
 
 def _mounts() -> set[str]:
     """Return all mount points. os.path.ismount would include btrfs subvolumes and miss some bind mounts."""
-    with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-        return {"/", *(line.split()[4].replace("\\040", " ") for line in file)}
+    return {"/", *(mount.point for mount in read_mounts())}
 
 
 def _mount_of(directory: str) -> str:

@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
+from food.shared.host.mountinfo import read_mounts
+
 PROC, MEMINFO = Path("/proc/self"), Path("/proc/meminfo")
 UNLIMITED = 2**63
 PROCESSES_MAX = 64  # measured in one process tree
@@ -111,8 +113,8 @@ def _cgroups() -> Iterator[tuple[str, Path, PurePosixPath]]:
         _, controllers, path = line.split(":", 2)
         if not controllers or "memory" in controllers.split(","):
             own["cgroup" if controllers else "cgroup2"] = PurePosixPath(path)
-    for line in (PROC / "mountinfo").read_text(errors="replace").splitlines():
-        mount, _, file_system = line.partition(" - ")
-        (root, mount_point), (kind, *_, options) = mount.split()[3:5], file_system.split()
-        if kind in own and (kind == "cgroup2" or "memory" in options.split(",")) and own[kind].is_relative_to(root):
-            yield kind, Path(mount_point), own[kind].relative_to(root)  # a container has only its own part mounted
+    for mount in read_mounts(PROC / "mountinfo"):
+        has_memory = mount.type == "cgroup2" or "memory" in mount.options.split(",")
+        if mount.type in own and has_memory and own[mount.type].is_relative_to(mount.root):
+            inside = own[mount.type].relative_to(mount.root)  # a container has only its own part mounted
+            yield mount.type, Path(mount.point), inside
