@@ -10,8 +10,8 @@ from food.conditions.catalog import Code
 from food.foodctl.doctor import causes
 from food.foodctl.doctor.gather import from_status, read_cluster
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
+from food.foodctl.pacemaker.temporary_constraints import Purpose, command_in_progress, delete_leftovers
 from food.foodctl.promoted_role import choose_target, joined, move, read_clone
-from food.foodctl.temporary_constraints import Purpose, command_in_progress, delete_leftovers
 
 
 def do_switchover(options: argparse.Namespace) -> int:

@@ -14,10 +14,10 @@ from lab.clone import COMMAND_S
 from support.long import SEED, size
 from support.marks import only_long, only_release
 
-from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.facts import food_resources
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
-from food.foodctl.temporary_constraints import ban
+from food.foodctl.pacemaker.cib import Cib
+from food.foodctl.pacemaker.temporary_constraints import ban
 
 pytestmark = pytest.mark.cluster
 

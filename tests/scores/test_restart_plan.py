@@ -9,12 +9,12 @@ from support.marks import only_long
 from food.client.errors import Refused
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.conditions.catalog import Code
-from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.facts import Facts, food_resources
 from food.foodctl.doctor.scheduler import set_attribute
+from food.foodctl.pacemaker.cib import Cib
+from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, is_in_effect
 from food.foodctl.restart.plan import make_plan
 from food.foodctl.restart.view import View
-from food.foodctl.temporary_constraints import Purpose, ban, is_in_effect
 from food.shared.wire.schema import to_wire
 
 OTHER = '<primitive id="other" class="ocf" provider="pacemaker" type="Dummy"/>'

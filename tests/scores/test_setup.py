@@ -14,11 +14,12 @@ from support.marks import only_long, only_release
 from support.misconfigurations import CASES, facts_of, recorded
 
 from food.client.errors import Unavailable
-from food.foodctl.doctor import cli, quorum
+from food.foodctl.doctor import quorum
 from food.foodctl.doctor.checks import run_checks
-from food.foodctl.doctor.cib import seconds
 from food.foodctl.doctor.finding import DANGER
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, UNAVAILABLE, USAGE
+from food.foodctl.pacemaker import cli
+from food.foodctl.pacemaker.cib import seconds
 from food.foodctl.setup import command, draft
 
 DEVICE = initial_files.FENCE_DEVICE

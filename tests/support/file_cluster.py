@@ -18,10 +18,11 @@ from support.foodctl import Foodctl, Result
 from support.paths import AGENT
 
 from food import __version__
-from food.foodctl.doctor import cli, gather, quorum, scheduler
-from food.foodctl.doctor.cib import Cib, Resource
+from food.foodctl.doctor import gather, quorum, scheduler
 from food.foodctl.doctor.facts import Facts, FoodResource, Forecast, SbdTimeouts
 from food.foodctl.interface import print_result
+from food.foodctl.pacemaker import cli
+from food.foodctl.pacemaker.cib import Cib, Resource
 from food.foodctl.setup import command, draft, request
 
 

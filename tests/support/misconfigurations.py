@@ -17,8 +17,8 @@ from typing import NamedTuple
 from xml.etree import ElementTree
 
 from food.foodctl.doctor import scheduler
-from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
+from food.foodctl.pacemaker.cib import Cib
 
 RECORDED = Path(__file__).with_suffix(".xml")
 VERSION = "0.2.0"

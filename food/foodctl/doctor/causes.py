@@ -10,11 +10,12 @@ from collections.abc import Iterator
 
 from food.client.text import printable
 from food.conditions.catalog import Code, Condition
-from food.foodctl.doctor import installation, instances
-from food.foodctl.doctor.cib import Resource, is_true
+from food.foodctl.doctor import installation
 from food.foodctl.doctor.facts import Facts, FoodResource
-from food.foodctl.doctor.instances import Instance
 from food.foodctl.doctor.locations import hosts
+from food.foodctl.pacemaker import instances
+from food.foodctl.pacemaker.cib import Resource, is_true
+from food.foodctl.pacemaker.instances import Instance
 
 REASON_CHARS_MAX = 300
 UNSET = "remove that setting"  # if no command can

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from food.conditions.catalog import Condition
-from food.foodctl.doctor.cib import Cib, Resource
-from food.foodctl.doctor.commands import Commands
 from food.foodctl.doctor.finding import Finding
+from food.foodctl.pacemaker.cib import Cib, Resource
+from food.foodctl.pacemaker.commands import Commands
 
 
 class Certificates(NamedTuple):

@@ -8,11 +8,11 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Sequence
 
-from food.foodctl.doctor.cib import Resource, is_true, score
-from food.foodctl.doctor.commands import crm_resource
 from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.locations import hosts
+from food.foodctl.pacemaker.cib import Resource, is_true, score
+from food.foodctl.pacemaker.commands import crm_resource
 
 # Other findings that already explain a failed simulation, and have their own remedies.
 EXPLAINING = frozenset(

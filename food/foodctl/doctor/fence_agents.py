@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from food.foodctl.doctor.cib import Resource, is_true
+from food.foodctl.pacemaker.cib import Resource, is_true
 
 
 def _agents(names: str) -> frozenset[str]:

@@ -12,11 +12,11 @@ from typing import NamedTuple
 from xml.etree.ElementTree import Element
 
 from food.foodctl.doctor import fence_agents
-from food.foodctl.doctor.cib import Cib, Resource, is_false, is_true, seconds
-from food.foodctl.doctor.commands import join_commands
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import DANGER, NOTE, Finding
 from food.foodctl.doctor.locations import MOVE_CONSTRAINT_PREFIXES, locations, may_run, removal_command
+from food.foodctl.pacemaker.cib import Cib, Resource, is_false, is_true, seconds
+from food.foodctl.pacemaker.commands import join_commands
 
 LOSS = "so acknowledged writes can be lost"
 HARMLESS = "which is safe for food unless it has exactly two members"

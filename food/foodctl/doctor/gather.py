@@ -17,14 +17,14 @@ from food.client.errors import FoodError, Unavailable
 from food.client.status import Status
 from food.client.users import ROOT, SHARED
 from food.foodctl.doctor import fencing, firewall, hardening, outage, sbd_config, scheduler
-from food.foodctl.doctor.cib import Cib, Resource, score
-from food.foodctl.doctor.cli import is_installed, run
 from food.foodctl.doctor.facts import Certificates, Facts, FoodResource, food_resources
 from food.foodctl.doctor.finding import Finding
 from food.foodctl.doctor.sbd_timeouts import read_sbd_timeouts
 from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
 from food.foodctl.health import probe
 from food.foodctl.members import nodes_with_data
+from food.foodctl.pacemaker.cib import Cib, Resource, score
+from food.foodctl.pacemaker.cli import is_installed, run
 from food.foodctl.parameters import in_effect, on_command_line
 from food.shared.cluster.pause_threshold import CMAP_PREFIXES
 from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text

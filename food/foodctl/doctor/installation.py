@@ -10,11 +10,11 @@ from collections.abc import Iterator, Mapping
 from food.client.compat import reports_changed_secret
 from food.client.users import ROOT, SHARED
 from food.conditions.catalog import Code
-from food.foodctl.doctor.cib import Resource, is_true
-from food.foodctl.doctor.commands import join_commands
 from food.foodctl.doctor.facts import Certificates, Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.doctor.instances import Instance, instance
+from food.foodctl.pacemaker.cib import Resource, is_true
+from food.foodctl.pacemaker.commands import join_commands
+from food.foodctl.pacemaker.instances import Instance, instance
 from food.shared.security import x509
 from food.shared.security.encryption_keys import CLUSTER_SECRET
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import dataclasses
 from xml.etree.ElementTree import Element
 
-from food.foodctl.doctor.cib import INFINITY, PROMOTED, Cib, Resource, is_false, score
 from food.foodctl.doctor.facts import Facts, FoodResource, Location
+from food.foodctl.pacemaker.cib import INFINITY, PROMOTED, Cib, Resource, is_false, score
 from food.shared.cluster.deliberate_bans import is_deliberate_ban
 
 MOVE_CONSTRAINT_PREFIXES = ("cli-prefer-", "cli-ban-")  # ID prefixes of the constraints that crm_resource creates

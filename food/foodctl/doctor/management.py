@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 from food.conditions.catalog import Code
 from food.foodctl.doctor import causes, failover, fencing
-from food.foodctl.doctor.cib import Resource, is_true, seconds
-from food.foodctl.doctor.commands import pcs
 from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.locations import hosts, is_pair
+from food.foodctl.pacemaker.cib import Resource, is_true, seconds
+from food.foodctl.pacemaker.commands import pcs
 
 THRESHOLD_MIN = 5  # one failure can add two to the fail count
 # The cluster options that decide whether a failover is safe and possible.

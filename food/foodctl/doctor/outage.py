@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from food.foodctl.doctor import causes, installation, instances
+from food.foodctl.doctor import causes, installation
 from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+from food.foodctl.pacemaker import instances
 
 
 def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:

@@ -9,10 +9,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from food.foodctl.doctor import consensus, fence_agents, fencing, locations, quorum
-from food.foodctl.doctor.cib import Cib, Resource, is_false, seconds
 from food.foodctl.doctor.facts import Facts, FoodResource, SbdTimeouts
 from food.foodctl.doctor.finding import Finding
 from food.foodctl.doctor.pause_model import UPDATES_PENDING_S, Fencing, Settings, pause_terms
+from food.foodctl.pacemaker.cib import Cib, Resource, is_false, seconds
 
 QUORUM_DEVICE_TIMEOUT_MS = 10_000  # the default of quorum.device.timeout
 KDUMP_TIMEOUT_S = FENCING_TIMEOUT_S = 60.0  # the defaults of fence_kdump's `timeout` and of stonith-timeout

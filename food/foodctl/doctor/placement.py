@@ -8,10 +8,10 @@ from typing import NamedTuple
 from xml.etree.ElementTree import Element
 
 from food.foodctl.doctor import failover
-from food.foodctl.doctor.cib import INFINITY, PROMOTED, Resource, score
 from food.foodctl.doctor.facts import Facts, FoodResource, Location
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.locations import MOVE_CONSTRAINT_PREFIXES, hosts, locations, may_run, removal_command
+from food.foodctl.pacemaker.cib import INFINITY, PROMOTED, Resource, score
 from food.shared.cluster.deliberate_bans import is_deliberate_ban
 
 # food's promotion scores, to which Pacemaker adds those of the constraints.

@@ -7,12 +7,13 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import permutations
 
-from food.foodctl.doctor import fencing, instances, sbd_quorum
-from food.foodctl.doctor.cib import Cib, Resource, is_false, score, seconds
-from food.foodctl.doctor.commands import join_commands
+from food.foodctl.doctor import fencing, sbd_quorum
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.locations import is_pair
+from food.foodctl.pacemaker import instances
+from food.foodctl.pacemaker.cib import Cib, Resource, is_false, score, seconds
+from food.foodctl.pacemaker.commands import join_commands
 from food.shared.cluster.cluster_options import PACEMAKER_3_0_2
 
 PRIORITY_DELAY = "priority-fencing-delay"

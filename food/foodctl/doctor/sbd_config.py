@@ -14,12 +14,12 @@ from typing import NamedTuple
 
 from food.client.errors import Unavailable
 from food.foodctl.doctor import fencing, sbd_quorum
-from food.foodctl.doctor.cib import is_true, seconds
-from food.foodctl.doctor.cli import run
-from food.foodctl.doctor.commands import join_commands
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.locations import is_pair
+from food.foodctl.pacemaker.cib import is_true, seconds
+from food.foodctl.pacemaker.cli import run
+from food.foodctl.pacemaker.commands import join_commands
 from food.shared.unit_options import read_statements
 
 USUAL_FILES = ("/etc/default/sbd", "/etc/sysconfig/sbd")

@@ -11,10 +11,10 @@ import math
 from collections.abc import Iterator, Mapping
 
 from food.foodctl.doctor import fencing
-from food.foodctl.doctor.cib import seconds
-from food.foodctl.doctor.commands import join_commands
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+from food.foodctl.pacemaker.cib import seconds
+from food.foodctl.pacemaker.commands import join_commands
 
 SYNC_TIMEOUT_MS = 30_000  # the default of quorum.device.sync_timeout
 SYNC_MARGIN_S = 5  # by which a recommended watchdog timeout exceeds sync_timeout, as in crmsh

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 
 from food.foodctl.doctor import fence_agents, fencing, sbd_config
-from food.foodctl.doctor.cib import Cib, seconds
 from food.foodctl.doctor.facts import SbdTimeouts
+from food.foodctl.pacemaker.cib import Cib, seconds
 
 
 def read_sbd_timeouts(cib: Cib) -> SbdTimeouts:

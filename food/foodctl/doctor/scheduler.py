@@ -17,9 +17,9 @@ from xml.etree.ElementTree import Element, SubElement
 
 from food.client.errors import Unavailable
 from food.foodctl.doctor import fencing, locations, placement
-from food.foodctl.doctor.cib import PROMOTED, Cib, Resource, is_true, score
-from food.foodctl.doctor.cli import run
 from food.foodctl.doctor.facts import Facts, FoodResource, Forecast, Location, Outage
+from food.foodctl.pacemaker.cib import PROMOTED, Cib, Resource, is_true, score
+from food.foodctl.pacemaker.cli import run
 
 NOT_RUNNING = 7  # the result of a monitor that finds no daemon
 # crm_simulate aborts on a CIB whose feature set is newer than its own, and ignores the fail counts of a CIB that names

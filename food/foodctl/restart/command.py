@@ -13,18 +13,14 @@ from xml.etree import ElementTree
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.foodctl.confirmation import confirm
-from food.foodctl.doctor import cli, instances
-from food.foodctl.doctor.cib import Cib, Resource
 from food.foodctl.doctor.facts import Facts, food_resources
 from food.foodctl.doctor.gather import read_cib
-from food.foodctl.doctor.instances import Instance
 from food.foodctl.interface import RESTART_S, SWITCHOVER_S, make_client, print_result
 from food.foodctl.messages import warn
-from food.foodctl.parameters import is_external
-from food.foodctl.promoted_role import joined, move, read_clone
-from food.foodctl.restart.plan import choose_successor, describe, in_order, make_plan
-from food.foodctl.restart.view import View, lasting_obstacles
-from food.foodctl.temporary_constraints import (
+from food.foodctl.pacemaker import cli, instances
+from food.foodctl.pacemaker.cib import Cib, Resource
+from food.foodctl.pacemaker.instances import Instance
+from food.foodctl.pacemaker.temporary_constraints import (
     ConstraintExists,
     Purpose,
     ban,
@@ -33,6 +29,10 @@ from food.foodctl.temporary_constraints import (
     holding,
     is_in_effect,
 )
+from food.foodctl.parameters import is_external
+from food.foodctl.promoted_role import joined, move, read_clone
+from food.foodctl.restart.plan import choose_successor, describe, in_order, make_plan
+from food.foodctl.restart.view import View, lasting_obstacles
 
 CHECK_EVERY_S = 0.3
 REPORT_EVERY_S = 10.0  # how often a wait prints its reason

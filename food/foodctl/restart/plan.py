@@ -10,9 +10,9 @@ from food.client.errors import Refused
 from food.foodctl.doctor.gather import parameters_of
 from food.foodctl.doctor.scheduler import Action, Scheduler
 from food.foodctl.interface import RESTART_S
+from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, preference
 from food.foodctl.promoted_role import choose_target
 from food.foodctl.restart.view import View
-from food.foodctl.temporary_constraints import Purpose, ban, preference
 
 DISTURBING = ("stop", "demote", "migrate_to")  # every move or restart of a resource includes one of these actions
 

@@ -8,11 +8,12 @@ from functools import cached_property
 
 from food.client.status import NodeStatus, Status
 from food.conditions.catalog import Code, Condition
-from food.foodctl.doctor import causes, instances
-from food.foodctl.doctor.cib import Resource
+from food.foodctl.doctor import causes
 from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.gather import from_status
-from food.foodctl.doctor.instances import Instance
+from food.foodctl.pacemaker import instances
+from food.foodctl.pacemaker.cib import Resource
+from food.foodctl.pacemaker.instances import Instance
 from food.foodctl.promoted_role import joined
 from food.foodctl.status_text import describe_failover_blockers
 

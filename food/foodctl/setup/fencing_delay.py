@@ -10,10 +10,10 @@ import math
 from collections.abc import Iterator
 
 from food.foodctl.doctor import fence_agents, fencing, quorum
-from food.foodctl.doctor.cib import Resource, score
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.failover_time import FENCE_DEVICE_S
 from food.foodctl.doctor.quorum import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
+from food.foodctl.pacemaker.cib import Resource, score
 from food.foodctl.setup.plan import Change
 from food.foodctl.setup.request import Request
 

@@ -7,13 +7,14 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from food.client.defaults import default_timeout_s, default_ttl_s
-from food.foodctl.doctor import failover_time, instances, locations
+from food.foodctl.doctor import failover_time, locations
 from food.foodctl.doctor.checks import run_checks
-from food.foodctl.doctor.cib import seconds
-from food.foodctl.doctor.commands import Commands
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.pause import NoEstimate
 from food.foodctl.doctor.pause_model import UPDATES_PENDING_S
+from food.foodctl.pacemaker import instances
+from food.foodctl.pacemaker.cib import seconds
+from food.foodctl.pacemaker.commands import Commands
 from food.foodctl.setup.request import Request
 
 # The doctor's findings whose remedies only add something that food's clone lacks.

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 from food.client.errors import Refused
 from food.foodctl.doctor import gather, scheduler
-from food.foodctl.doctor.cib import Resource, score
 from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
+from food.foodctl.pacemaker.cib import Resource, score
 from food.foodctl.setup import fencing_delay, plan, refusals
 from food.foodctl.setup.draft import Draft
 from food.foodctl.setup.plan import Change, Plan

@@ -8,11 +8,12 @@ from xml.etree import ElementTree
 
 from food.client.client import Client
 from food.client.errors import Unavailable
-from food.foodctl.doctor import causes, cli, gather, locations, scheduler
+from food.foodctl.doctor import causes, gather, locations, scheduler
 from food.foodctl.doctor.facts import FoodResource
 from food.foodctl.doctor.failover_time import failover_s_in_effect
 from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.health import OK, Health, probe
+from food.foodctl.pacemaker import cli
 
 POLL_S = 0.5
 # Once a failover would work, wait this long for the rest: a warning that ends by itself, or a reload. Pacemaker can

@@ -6,10 +6,11 @@ from collections.abc import Sequence
 
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
-from food.foodctl.doctor import causes, instances, locations
+from food.foodctl.doctor import causes, locations
 from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import DANGER, Finding
+from food.foodctl.pacemaker import instances
 from food.foodctl.setup.plan import Plan
 
 

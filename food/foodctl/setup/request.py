@@ -11,11 +11,11 @@ from xml.etree import ElementTree
 
 from food.client.endpoints import DEFAULT_RESOURCE
 from food.client.errors import Refused, Unavailable
-from food.foodctl.doctor import cli
-from food.foodctl.doctor.cib import Cib, Resource, is_true
 from food.foodctl.doctor.facts import food_resources
 from food.foodctl.doctor.gather import parameters_of
 from food.foodctl.endpoints import PORT_DEFAULT
+from food.foodctl.pacemaker import cli
+from food.foodctl.pacemaker.cib import Cib, Resource, is_true
 from food.foodctl.parameters import in_effect, is_external
 
 AGENT = "/usr/lib/ocf/resource.d/food/food"

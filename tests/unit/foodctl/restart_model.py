@@ -16,10 +16,10 @@ from xml.etree.ElementTree import SubElement
 
 from food.client.status import MemberStatus, NodeStatus, Status, Trouble
 from food.conditions.catalog import Code
-from food.foodctl import promoted_role, temporary_constraints
-from food.foodctl.doctor import cli
-from food.foodctl.doctor.cib import Cib
+from food.foodctl import promoted_role
 from food.foodctl.doctor.facts import Facts
+from food.foodctl.pacemaker import cli, temporary_constraints
+from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.restart import command, plan
 from food.shared.wire.schema import to_wire
 

@@ -22,11 +22,12 @@ from support.misconfigurations import CASES, PASSWORD, VERSION, facts_of, record
 from support.paths import ROOT
 
 from food.conditions.catalog import Code, Condition
-from food.foodctl.doctor import cli, command, gather, scheduler
+from food.foodctl.doctor import command, gather, scheduler
 from food.foodctl.doctor.checks import run_checks as with_remark
-from food.foodctl.doctor.cib import seconds
 from food.foodctl.doctor.facts import Certificates, Facts, FoodResource, Forecast
 from food.foodctl.doctor.finding import Finding
+from food.foodctl.pacemaker import cli
+from food.foodctl.pacemaker.cib import seconds
 from food.shared.security import x509
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"

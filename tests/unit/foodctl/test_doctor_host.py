@@ -13,8 +13,8 @@ import pytest
 
 from food.client.errors import Unavailable
 from food.foodctl.doctor import firewall, gather, hardening, sbd_config
-from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
+from food.foodctl.pacemaker.cib import Cib
 from food.install import hardening as installer
 from food.shared.host import fapolicyd, firewalld
 

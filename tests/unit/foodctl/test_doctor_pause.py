@@ -22,13 +22,13 @@ from food.client.errors import Unavailable
 from food.foodctl import commands
 from food.foodctl.doctor import consensus, gather, sbd_config
 from food.foodctl.doctor.checks import run_checks
-from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.facts import Facts, Forecast, Outage, SbdTimeouts
 from food.foodctl.doctor.failover_time import Timeouts, application_timeouts, recommended_failover_s
 from food.foodctl.doctor.pause import Estimate, NoEstimate, Pause, estimate_pause
 from food.foodctl.doctor.pause_model import Fencing, Settings, pause_terms
 from food.foodctl.doctor.sbd_timeouts import read_sbd_timeouts
 from food.foodctl.members import Done
+from food.foodctl.pacemaker.cib import Cib
 from food.shared.wire.schema import from_wire
 from food.shared.wire.status import NodeStatus
 

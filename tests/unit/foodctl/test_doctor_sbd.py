@@ -11,9 +11,9 @@ import pytest
 
 from food.client.errors import Unavailable
 from food.foodctl.doctor import gather, quorum, sbd_config
-from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+from food.foodctl.pacemaker.cib import Cib
 
 CIB = """<cib><configuration><crm_config><cluster_property_set id="cib-bootstrap-options">
 <nvpair name="have-watchdog" value="true"/><nvpair name="stonith-watchdog-timeout" value="{fenced_after_s}"/>

@@ -21,10 +21,10 @@ from food.conditions.catalog import Code
 from food.foodctl import commands
 from food.foodctl.doctor import causes, diagnosis, gather, scheduler
 from food.foodctl.doctor.checks import run_checks
-from food.foodctl.doctor.cib import Cib
-from food.foodctl.doctor.cli import CliFailed
 from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
 from food.foodctl.health import CRITICAL, Health
+from food.foodctl.pacemaker.cib import Cib
+from food.foodctl.pacemaker.cli import CliFailed
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
 ONLINE = {"in_ccm": "true", "crmd": "online", "expected": "member"}

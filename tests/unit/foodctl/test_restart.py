@@ -8,9 +8,9 @@ from support.long import SEED, size
 from unit.foodctl.restart_model import Killed, Model
 
 from food.conditions.catalog import Code
-from food.foodctl import temporary_constraints
 from food.foodctl.doctor.facts import food_resources
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
+from food.foodctl.pacemaker import temporary_constraints
 from food.foodctl.restart.command import STEPS_PER_NODE_MAX
 
 POINTS_MAX = size(2, 10, 1_000)  # of each sweep

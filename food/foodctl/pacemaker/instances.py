@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from xml.etree.ElementTree import Element
 
-from food.foodctl.doctor.cib import Cib, Resource, is_false, is_true, score
+from food.foodctl.pacemaker.cib import Cib, Resource, is_false, is_true, score
 
 OCF_SUCCESS, OCF_ERR_INSTALLED, OCF_RUNNING_PROMOTED = "0", "5", "8"
 OCF_HARD_ERRORS = ("2", "3", "4", OCF_ERR_INSTALLED, "6")  # they keep a resource off the node until a cleanup

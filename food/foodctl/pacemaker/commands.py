@@ -13,7 +13,7 @@ import shlex
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from food.foodctl.doctor.cib import Cib, Resource
+from food.foodctl.pacemaker.cib import Cib, Resource
 
 # pcs reads these from the agent's metadata. Without pcs, the command must spell them out.
 TIMEOUTS_S = {"start": 60, "stop": 30, "promote": 30, "demote": 30, "notify": 10, "reload": 20, "reload-agent": 20}
