@@ -10,7 +10,6 @@ import json
 from collections.abc import Callable
 
 from food.conditions.catalog import Condition
-from food.guardian import pacemaker
 from food.guardian.adoption import Adoption
 from food.guardian.controllers.attributes import prefixes
 from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
@@ -20,6 +19,7 @@ from food.guardian.processes import notify_systemd
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
 from food.guardian.startup.bootstrap_record import BootstrapRecord
+from food.shared.cluster.cluster_options import INFINITY
 from food.shared.logger import escape_control_chars
 
 TYPE_CHECKING = False
@@ -108,7 +108,7 @@ class DaemonLink:
         why = str(message.get("why", ""))
         if "score" in message:
             score = message["score"]
-            if score is not None and not (isinstance(score, int) and abs(score) <= pacemaker.INFINITY):
+            if score is not None and not (isinstance(score, int) and abs(score) <= INFINITY):
                 raise ValueError("the field 'score' in the daemon's packet must be null or a valid Pacemaker score")
             self._reconciler.request_score(number, score, why, bool(message.get("if_replaceable")), now)
         elif "attributes" in message:

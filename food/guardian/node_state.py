@@ -3,16 +3,15 @@
 They read the fencing history, the node's state in the CIB, and Corosync's membership. This module does no I/O.
 """
 
-from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, xpath_literal
+from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Element, Instance, parse_xml, xpath_literal
 from food.shared.cluster.cluster_options import NEW_NAMES, ClusterOptions, NvSet, is_false, is_true
+from food.shared.cluster.cmap import parse_cmap
 from food.shared.cluster.pause_threshold import CMAP_PREFIXES, pause_threshold_ms
 
 FENCING_ENABLED, MAINTENANCE = "stonith-enabled", "maintenance-mode"
 OPTION_NAMES = (FENCING_ENABLED, NEW_NAMES[FENCING_ENABLED], MAINTENANCE)
 OCF_NOT_INSTALLED, OCF_NOT_RUNNING = "5", "7"  # an agent's exit status, as the CIB shows it
 EVENTS_MAX = 1_000  # per node, so that a peer check fits into a packet. Pacemaker keeps 500 for all nodes together
-
-Elements = list[tuple[str, dict[str, str]]]
 
 
 # The fencing history
@@ -41,10 +40,10 @@ class FencingHistory:
 
     __slots__ = ("_events",)
 
-    def __init__(self, elements: Elements) -> None:
+    def __init__(self, elements: list[Element]) -> None:
         self._events = [
             fields
-            for tag, fields in elements
+            for tag, fields, _ in elements
             if tag == "fence_event" and fields.get("action") in ("off", "reboot") and "completed" in fields
         ]
 
@@ -67,14 +66,8 @@ def get_fencing(instance: Instance, node: str) -> Argv:
 
 
 def parse_fencing(status: int, output: str) -> tuple[bool, FencingHistory | None]:
-    # Import these now, not at the first fence event: by then a distribution upgrade may have removed them.
-    import datetime  # noqa: F401
-    import zlib  # noqa: F401
-
-    try:
-        return (True, FencingHistory(parse_elements(output))) if status == EXIT_OK else (False, None)
-    except ValueError:
-        return False, None
+    succeeded, elements = parse_xml(status, output)
+    return succeeded, None if elements is None else FencingHistory(elements)
 
 
 def _utc(text: str) -> str:
@@ -93,12 +86,12 @@ class NodeState:
 
     __slots__ = ("_operations", "attributes", "id", "left", "lost", "off", "online", "options")
 
-    def __init__(self, elements: Elements) -> None:
+    def __init__(self, elements: list[Element]) -> None:
         self.attributes: dict[str, str] = {}
         self._operations: dict[str, dict[str, str]] = {}
         state: dict[str, str] = {}
         has_history = False
-        for tag, fields in elements:
+        for tag, fields, _ in elements:
             if tag == "node_state":
                 state = fields
             elif tag == "nvpair":
@@ -180,10 +173,10 @@ class NodeState:
         return found.get("operation", ""), found.get("rc-code", ""), found.get("op-status", "")
 
 
-def _cluster_options(elements: Elements) -> ClusterOptions:
+def _cluster_options(elements: list[Element]) -> ClusterOptions:
     """Collect the cluster options from a flat list, in which each set is followed by its rule and its nvpairs."""
     feature_set, sets = "", list[NvSet]()
-    for tag, fields in elements:
+    for tag, fields, _ in elements:
         if tag == "cib":
             feature_set = fields.get("crm_feature_set", "")
         elif tag == "cluster_property_set":
@@ -221,10 +214,8 @@ def get_node_state(instance: Instance, node: str) -> Argv:
 def parse_node_state(status: int, output: str) -> tuple[bool, NodeState | None]:
     if status == EXIT_NO_SUCH:
         return True, NodeState([])
-    try:
-        return (True, NodeState(parse_elements(output))) if status == EXIT_OK else (False, None)
-    except ValueError:
-        return False, None
+    succeeded, elements = parse_xml(status, output)
+    return succeeded, None if elements is None else NodeState(elements)
 
 
 # Corosync
@@ -243,7 +234,7 @@ class Membership:
     def has_lost(self, state: NodeState) -> bool:
         """Return whether Corosync has lost the node. Use the CIB's view if Corosync has not seen it since starting."""
         status = self._values.get(f"{MEMBERS}{state.id}.status")
-        return state.lost if status is None else status == "left"
+        return status == "left" if status else state.lost
 
     def joins(self, state: NodeState) -> int | None:
         return self._number(f"{MEMBERS}{state.id}.join_count")
@@ -269,19 +260,4 @@ def get_membership(instance: Instance, node: str) -> Argv:
 def parse_membership(status: int, output: str) -> tuple[bool, Membership]:
     """Parse lines such as `runtime.members.2.join_count (u32) = 1`. A failed query yields an empty membership."""
     text = output.replace(COROSYNC_2_MEMBERS, MEMBERS) if status == EXIT_OK else ""
-    lines = [line.split() for line in text.splitlines()]
-    return True, Membership({fields[0]: fields[3] for fields in lines if len(fields) == 4})
-
-
-def parse_elements(text: str) -> Elements:
-    """Parse XML into (tag, attributes) pairs in document order. Raises ValueError if it is invalid or truncated."""
-    from xml.parsers import expat  # imported late, for a fast start: few clusters need it
-
-    found: Elements = []
-    parser = expat.ParserCreate()
-    parser.StartElementHandler = lambda tag, fields: found.append((tag, fields))
-    try:
-        parser.Parse(text, True)
-    except expat.ExpatError as error:
-        raise ValueError(str(error)) from None
-    return found
+    return True, Membership(parse_cmap(text))

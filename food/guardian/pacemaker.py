@@ -3,9 +3,12 @@
 Each parser takes the exit status and the output, and returns (success, value). This module does no I/O.
 """
 
-Argv = list[str]
+from food.shared.cluster.cluster_options import INFINITY
 
-INFINITY = 1_000_000  # the greatest score
+Argv = list[str]
+Fields = dict[str, str]  # an XML element's attributes
+Element = tuple[str, Fields, tuple[tuple[str, Fields], ...]]  # tag, attributes and ancestors
+
 EXIT_OK = 0
 EXIT_NO_SUCH = 105  # CRM_EX_NOSUCH: there is no such attribute, which is a valid result and not a failure
 EXIT_NOT_FOUND = 127  # the tool itself is missing
@@ -29,6 +32,31 @@ def parse_change(status: int, output: str) -> tuple[bool, None]:
 
 def parse_deletion(status: int, output: str) -> tuple[bool, None]:
     return status in (EXIT_OK, EXIT_NO_SUCH), None
+
+
+def parse_xml(status: int, output: str) -> tuple[bool, list[Element] | None]:
+    """Parse a tool's XML output into (success, its elements in document order)."""
+    if status != EXIT_OK:
+        return False, None
+    elements: list[Element] = []
+    ancestors: list[tuple[str, Fields]] = []
+
+    def on_start_tag(tag: str, fields: Fields) -> None:
+        elements.append((tag, fields, tuple(ancestors)))
+        ancestors.append((tag, fields))
+
+    try:
+        from xml.parsers import expat  # imported late, for a fast start
+    except ImportError:  # an update of the distribution may have removed the module
+        return False, None
+    parser = expat.ParserCreate()
+    parser.StartElementHandler = on_start_tag
+    parser.EndElementHandler = lambda tag: ancestors.pop()
+    try:
+        parser.Parse(output, True)
+    except (expat.ExpatError, ValueError):  # invalid or truncated
+        return False, None
+    return True, elements
 
 
 # The promotion score. Its lifetime is `reboot`. crm_master's default is `forever`, and a score that outlives a

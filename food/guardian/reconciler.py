@@ -135,13 +135,9 @@ class Reconciler:
             "delete_score": JobKind(DELETES, pacemaker.delete_score, pacemaker.parse_deletion, score.on_written),
             "get_score": JobKind(QUERIES, pacemaker.get_score, pacemaker.parse_score, score.on_checked),
             "get_other_score": JobKind(QUERIES, pacemaker.get_score, pacemaker.parse_score, score.on_peer_score),
-            "get_other_ban": JobKind(
-                QUERIES, cluster_status.get_crm_mon, cluster_status.parse_crm_mon, score.on_peer_ban
-            ),
+            "get_other_ban": JobKind(QUERIES, cluster_status.get_crm_mon, pacemaker.parse_xml, score.on_peer_ban),
             "get_mark": JobKind(QUERIES, pacemaker.get_score, pacemaker.parse_score, self.stalls.on_checked),
-            "get_bans": JobKind(
-                QUERIES, cluster_status.get_crm_mon, cluster_status.parse_crm_mon, self.stalls.on_bans_read
-            ),
+            "get_bans": JobKind(QUERIES, cluster_status.get_crm_mon, pacemaker.parse_xml, self.stalls.on_bans_read),
             "set_default_score": JobKind(
                 SETS, pacemaker.set_default_score, pacemaker.parse_change, self.default_score.on_written
             ),
@@ -165,7 +161,7 @@ class Reconciler:
                 QUERIES, node_state.get_membership, node_state.parse_membership, checks.on_result
             ),
             "get_crm_mon": JobKind(
-                QUERIES, cluster_status.get_crm_mon, cluster_status.parse_crm_mon, self.cluster_status.on_result
+                QUERIES, cluster_status.get_crm_mon, pacemaker.parse_xml, self.cluster_status.on_result
             ),
             "list_nodes": JobKind(QUERIES, corosync.list_nodes, corosync.parse_nodes, nodes.on_listed),
             "get_node_names": JobKind(QUERIES, corosync.get_node_names, corosync.parse_node_names, nodes.on_names_read),

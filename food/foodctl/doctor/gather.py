@@ -26,6 +26,7 @@ from food.foodctl.members import nodes_with_data
 from food.foodctl.pacemaker.cib import Cib, Resource, score
 from food.foodctl.pacemaker.cli import is_installed, run
 from food.foodctl.parameters import in_effect, on_command_line
+from food.shared.cluster.cmap import parse_cmap
 from food.shared.cluster.pause_threshold import CMAP_PREFIXES
 from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
 from food.shared.security import x509
@@ -103,7 +104,7 @@ def read_cluster_or_explain() -> Facts:
     except (Unavailable, ElementTree.ParseError) as error:
         remedy = "Run this on a node where Pacemaker runs, or start the cluster here"
         with suppress(Unavailable):
-            remedy = sbd_config.explain_failed_start(parse_keys(run("corosync-cmapctl", "quorum."))) or remedy
+            remedy = sbd_config.explain_failed_start(parse_cmap(run("corosync-cmapctl", "quorum."))) or remedy
         raise Unavailable(f"the cluster's configuration cannot be read ({error}). {remedy}") from None
 
 
@@ -113,7 +114,7 @@ def read_cluster(timeout_s: float | None = None) -> Facts:
     food's daemons are not queried, so the result lists no food resources yet.
     """
     cib = read_cib(timeout_s)
-    corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist.", *CMAP_PREFIXES, timeout_s=timeout_s))
+    corosync = parse_cmap(run("corosync-cmapctl", "quorum.", "nodelist.", *CMAP_PREFIXES, timeout_s=timeout_s))
     return Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
 
 
@@ -144,11 +145,6 @@ def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]] | Non
         return sorted(lacking(cib) and lacking(cib) & lacking(read_cib()))
     except (Unavailable, ElementTree.ParseError):
         return None
-
-
-def parse_keys(output: str) -> dict[str, str]:
-    """Parse corosync-cmapctl's output, which has lines such as `quorum.two_node (u8) = 1`."""
-    return dict(re.findall(r"^(\S+) \(\w+\) = (.*)$", output, re.M))
 
 
 def device_votes(output: str) -> bool:

@@ -9,11 +9,11 @@ from xml.etree.ElementTree import Element
 
 from food.shared.cluster.cluster_options import INFINITY as INFINITY
 from food.shared.cluster.cluster_options import PACEMAKER_3_0_0, ClusterOptions, NvSet, by_precedence
+from food.shared.cluster.cluster_options import PROMOTED as PROMOTED
 from food.shared.cluster.cluster_options import is_false as is_false
 from food.shared.cluster.cluster_options import is_true as is_true
 from food.shared.cluster.cluster_options import score as score
 
-PROMOTED = ("Promoted", "Master")
 LEGACY_ROLES = {"Promoted": "Master", "Unpromoted": "Slave"}
 NEW_ROLES_SCHEMA = (3, 7)  # older CIB schemas accept only the legacy names
 NO_POWEROFF_SCHEMA = (4, 0)  # stonith-action=poweroff means "off" only in older schemas

@@ -1,7 +1,7 @@
 """Poll crm_mon to learn whether Pacemaker would promote this node, and whether it is about to promote any node.
 
-The daemon uses the result only for status messages (food/daemon/cluster_status.py). score.py and stall.py reuse the
-parser to find out whether a peer could be promoted.
+The daemon uses the result only for status messages (food/daemon/cluster_status.py). score.py and stall.py reuse
+`summarize_status` to find out whether a peer could be promoted.
 
 This module does no I/O; base.py explains how controllers are driven.
 """
@@ -11,30 +11,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
-from food.guardian.pacemaker import EXIT_OK, INFINITY, Argv, Instance
+from food.guardian.pacemaker import Argv, Element, Fields, Instance
+from food.shared.cluster.cluster_options import INFINITY, PROMOTED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from food.shared.wire.guardian_packets import ClusterStatus
 
-PROMOTED = ("Promoted", "Master")  # Pacemaker 2.1 can be built with the former names of the roles
-
-Fields = dict[str, str]
-Element = tuple[str, Fields, tuple[tuple[str, Fields], ...]]  # tag, attributes and ancestors
-
 
 def get_crm_mon(instance: Instance) -> Argv:
     """Return the crm_mon command line. It excludes the operation and fencing histories, which can be large and slow."""
     return ["crm_mon", "--output-as=xml", "--exclude=all", "--include=dc,nodes,resources,bans"]
-
-
-def parse_crm_mon(status: int, output: str) -> tuple[bool, list[Element] | None]:
-    if status != EXIT_OK:
-        return False, None
-    try:
-        return True, _nested_elements(output)
-    except (ValueError, ImportError):  # an update of the distribution may have removed the module
-        return False, None
 
 
 class ClusterStatusController(Controller):
@@ -107,26 +94,3 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
 def _plain_id(fields: Fields) -> str:
     """Return an element's ID without the clone instance suffix, such as ":0"."""
     return fields.get("id", "").partition(":")[0]
-
-
-def _nested_elements(text: str) -> list[Element]:
-    """Parse XML into a list of elements with their ancestors, in document order.
-
-    Raises ValueError if the text is invalid or truncated.
-    """
-    from xml.parsers import expat  # imported late, for a fast start
-
-    found: list[Element] = []
-    ancestors: list[tuple[str, Fields]] = []
-
-    def begin(tag: str, fields: Fields) -> None:
-        found.append((tag, fields, tuple(ancestors)))
-        ancestors.append((tag, fields))
-
-    parser = expat.ParserCreate()
-    parser.StartElementHandler, parser.EndElementHandler = begin, lambda tag: ancestors.pop()
-    try:
-        parser.Parse(text, True)
-    except expat.ExpatError as error:
-        raise ValueError(str(error)) from None
-    return found

@@ -6,8 +6,8 @@ This module does no I/O; base.py explains how controllers are driven.
 from collections.abc import Iterator
 
 from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
-from food.guardian.node_state import parse_elements
-from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance
+from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, parse_xml
+from food.shared.cluster.cmap import parse_cmap
 from food.shared.net.addresses import is_loopback, is_numeric_address
 from food.shared.net.ip_version import FAMILIES, family_of, preferred_address
 
@@ -41,26 +41,19 @@ def parse_nodes(status: int, output: str) -> tuple[bool, list[Node]]:
 
     The relevant lines look like `nodelist.node.0.ring0_addr (str) = 10.0.0.1`.
     """
-    found: dict[str, dict[str, str]] = {}
-    totem: dict[str, str] = {}
-    local_position = ""
-    for line in output.splitlines():
-        key, separator, value = line.partition(" = ")
-        parts = key.split(" ", 1)[0].split(".")
-        if parts[0] == "totem":
-            totem[parts[-1]] = value.strip()
-        if not separator or parts[0] != "nodelist":
-            continue
-        if parts[1:] == ["local_node_pos"]:
-            local_position = value.strip()
-        elif len(parts) == 4 and parts[1] == "node":
-            found.setdefault(parts[2], {})[parts[3]] = value.strip()
+    cmap = parse_cmap(output)
+    entries: dict[str, dict[str, str]] = {}  # each node's settings, by its position in the list
+    for key, value in cmap.items():
+        match key.split("."):
+            case ["nodelist", "node", position, setting]:
+                entries.setdefault(position, {})[setting] = value
     # Use the links that all nodes have. Link 0 may be missing: `pcs cluster link remove 0` leaves the others.
-    links = [link for link in LINKS if all(entry.get(link) for entry in found.values())] or LINKS[:1]
-    version = effective_ip_version(totem.get("ip_version", ""), totem.get("transport", ""))
+    links = [link for link in LINKS if all(entry.get(link) for entry in entries.values())] or LINKS[:1]
+    ip_version = effective_ip_version(cmap.get("totem.ip_version", ""), cmap.get("totem.transport", ""))
+    local_position = cmap.get("nodelist.local_node_pos")
     nodes = [
-        Node(entry, [entry[link] for link in links], position == local_position, version)
-        for position, entry in found.items()
+        Node(entry, hosts=[entry[link] for link in links], local=position == local_position, ip_version=ip_version)
+        for position, entry in entries.items()
         if entry.get(links[0])
     ]
     return status == EXIT_OK, nodes
@@ -72,13 +65,12 @@ def get_node_names(instance: Instance) -> Argv:
 
 def parse_node_names(status: int, output: str) -> tuple[bool, dict[str, str] | None]:
     """Parse cibadmin's output into (success, the names by node ID). A node that has never joined is missing."""
-    if status != EXIT_OK:
-        return (True, {}) if status == EXIT_NO_SUCH else (False, None)
-    try:
-        nodes = [fields for tag, fields in parse_elements(output) if tag == "node"]
-    except (ValueError, ImportError):  # an update of the distribution may have removed the XML parser
+    if status == EXIT_NO_SUCH:
+        return True, {}
+    _, elements = parse_xml(status, output)
+    if elements is None:
         return False, None
-    return True, {fields.get("id", ""): fields.get("uname", "") for fields in nodes}
+    return True, {fields.get("id", ""): fields.get("uname", "") for tag, fields, _ in elements if tag == "node"}
 
 
 def resolve(instance: Instance, host: str, database: str = "ahosts") -> Argv:
