@@ -17,6 +17,7 @@ import zmq
 
 from food import __version__
 from food.conditions.catalog import Code
+from food.conditions.quota import format_mib
 from food.core import iteration
 from food.core.environment import Environment
 from food.core.memory_budget import LOW_MEMORY_BYTES, MemoryBudget
@@ -24,7 +25,6 @@ from food.core.raft.messages import Ack, Goodbye, Message
 from food.core.raft.ready import Save, Severity
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
-from food.core.requests.quota import format_mib
 from food.core.state import growth
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result, State

@@ -23,7 +23,7 @@ import msgpack
 
 from food.core.raft.messages import COMMAND
 from food.core.raft.replica_state import ReplicaState
-from food.core.requests.quota import Quota, format_mib
+from food.core.requests.quota import Quota
 from food.core.state import growth
 from food.core.state.commands import decode_committed, needs_space
 from food.core.state.machine import Result
@@ -92,9 +92,7 @@ class Admission:
         limit = self._quota.limit
         if wanted <= limit.bytes:
             return None
-        remedy = f"give {limit.node} more memory" if limit.node else "raise quota_mib"
-        text = f"the import needs {format_mib(wanted)}, and the quota is {format_mib(limit.bytes)}, {limit.reason}"
-        return Result("no_space", {"text": f"{text}: {remedy}, or leave keys out with --without"})
+        return Result("no_space", {"text": limit.describe_oversized_import(wanted)})
 
     def _check_near_quota(self, command: bytes, op: str, args: list[Any]) -> Result | None:
         """Return a refusal if a write's exact growth does not fit the quota; otherwise count it and return None.

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from food.conditions.quota import QuotaLimit, describe_undersized_member
 from food.core.memory_budget import MIB
 from food.core.raft.membership import RESPONSIVE_MS, MembershipChange
 from food.core.raft.messages import Member, PollReply
@@ -16,41 +17,16 @@ from food.core.raft.replica_state import ReplicaState
 from food.core.state import growth
 from food.core.state.machine import Result
 
-RESERVE_BYTES_MAX, RESERVE_PART = (
-    16 * MIB,
-    8,
-)  # beyond the quota, for failovers of applications: food/core/requests/admission.py
+RESERVE_BYTES_MAX, RESERVE_PART = 16 * MIB, 8  # beyond the quota, for failovers of applications: admission.py
 # The "full" condition clears only below this share of the quota, because each change of the food-state node
 # attribute makes Pacemaker recompute its transition.
 RELIEVED_PERCENT = 90
-
-
-class QuotaLimit(NamedTuple):
-    bytes: int
-    node: str = ""  # whose memory sets it; "" if quota_mib does
-    low_memory: bool = False  # that node's process is near its limit of memory
-
-    @property
-    def reason(self) -> str:
-        if self.low_memory:
-            return f"lowered because {self.node} is short of memory"
-        return f"set by the memory of {self.node}" if self.node else "set by quota_mib"
-
-    @property
-    def remedy(self) -> str:
-        if self.low_memory:
-            return f"delete keys, or give {self.node} more memory; restarting food there releases unused memory"
-        return f"delete keys, or give {self.node} more memory" if self.node else "delete keys, or raise quota_mib"
 
 
 class PeerQuota(NamedTuple):
     store: str
     reply: PollReply
     at_ms: int
-
-
-def format_mib(size: int) -> str:
-    return f"{size / MIB:.1f} MiB"
 
 
 class Quota:
@@ -76,8 +52,7 @@ class Quota:
         return bool(self.refused_bytes) or growth.size(self._local.state) >= self.limit.bytes
 
     def describe(self) -> str:
-        size, limit = format_mib(growth.size(self._local.state)), self.limit
-        return f"the store holds {size}, and its quota is {format_mib(limit.bytes)}, {limit.reason}: {limit.remedy}"
+        return self.limit.describe_usage(growth.size(self._local.state))
 
     def refuse(self, wanted: int) -> Result:
         self._wanted = wanted
@@ -149,8 +124,4 @@ class Quota:
         quota = self._quota_of(node)
         if change.op != "add" or change.force or not 0 < quota < min(size, self._least.bytes):
             return None
-        text = (
-            f"the memory of {node} allows a store of {format_mib(quota)}, and this one holds {format_mib(size)}:"
-            f" give {node} more memory, or delete keys; --force adds it anyway"
-        )
-        return Result("refused", {"text": text})
+        return Result("refused", {"text": describe_undersized_member(node, quota, size)})

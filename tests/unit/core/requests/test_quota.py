@@ -2,8 +2,8 @@
 
 from unit.core.clusters import bootstrapped, paired
 
+from food.conditions.quota import QuotaLimit
 from food.core.memory_budget import LARGE, MIB
-from food.core.requests.quota import QuotaLimit
 
 
 def limit(sim, name="n1"):

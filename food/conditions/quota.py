@@ -1,0 +1,45 @@
+"""What sets a cluster's quota, and the messages and remedies for a store that does not fit it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class QuotaLimit(NamedTuple):
+    """A quota, and the setting or node that it comes from."""
+
+    bytes: int
+    node: str = ""  # whose memory sets it; "" if quota_mib does
+    low_memory: bool = False  # that node's process is near its limit of memory
+
+    @property
+    def reason(self) -> str:
+        if self.low_memory:
+            return f"lowered because {self.node} is short of memory"
+        return f"set by the memory of {self.node}" if self.node else "set by quota_mib"
+
+    @property
+    def remedy(self) -> str:
+        if self.low_memory:
+            return f"delete keys, or give {self.node} more memory; restarting food there releases unused memory"
+        return f"delete keys, or give {self.node} more memory" if self.node else "delete keys, or raise quota_mib"
+
+    def describe_usage(self, store_bytes: int) -> str:
+        usage = f"the store holds {format_mib(store_bytes)}, and its quota is {format_mib(self.bytes)}"
+        return f"{usage}, {self.reason}: {self.remedy}"
+
+    def describe_oversized_import(self, import_bytes: int) -> str:
+        remedy = f"give {self.node} more memory" if self.node else "raise quota_mib"
+        text = f"the import needs {format_mib(import_bytes)}, and the quota is {format_mib(self.bytes)}, {self.reason}"
+        return f"{text}: {remedy}, or leave keys out with --without"
+
+
+def describe_undersized_member(node: str, quota_bytes: int, store_bytes: int) -> str:
+    return (
+        f"the memory of {node} allows a store of {format_mib(quota_bytes)}, and this one holds"
+        f" {format_mib(store_bytes)}: give {node} more memory, or delete keys; --force adds it anyway"
+    )
+
+
+def format_mib(size: int) -> str:
+    return f"{size / 2**20:.1f} MiB"
