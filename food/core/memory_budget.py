@@ -60,11 +60,11 @@ class MemoryBudget(NamedTuple):
         """Divide `memory` bytes among the daemon's uses; `quota_mib` and `history_mib` override the defaults."""
         spare = memory // SPARE_PART
         kept_log = min(KEPT_LOG_BYTES_MAX, memory // KEPT_LOG_PART)
-        shared = memory - spare - PROCESS_BYTES - kept_log  # by state and history
+        state_and_history = memory - spare - PROCESS_BYTES - kept_log
         history = min(HISTORY_BYTES_MAX, memory // HISTORY_PART)
         if history_mib is not None:  # all nodes get the same number, and it must not kill the smallest
-            history = min(history_mib * MIB, max(history, shared // 2))
-        default_quota = max(QUOTA_BYTES_MIN, (shared - history) * 100 // STATE_PERCENT // MIB * MIB)
+            history = min(history_mib * MIB, max(history, state_and_history // 2))
+        default_quota = max(QUOTA_BYTES_MIN, (state_and_history - history) * 100 // STATE_PERCENT // MIB * MIB)
         return cls(
             memory=memory,
             default_quota=default_quota,
@@ -84,11 +84,11 @@ class MemoryBudget(NamedTuple):
         If `state_bytes` exceeds the quota that this node's memory allows, the two limits together shrink by the excess.
         """
         excess = max(0, state_bytes - self.default_quota) * STATE_PERCENT // 100
-        shared = self.history + self.kept_log
-        history, kept_log = (
-            max(min(part, LOW_MEMORY_BYTES), part - part * excess // shared) for part in (self.history, self.kept_log)
+        retained = self.history + self.kept_log
+        return self._shrunk(
+            history=self.history - self.history * excess // retained,
+            kept_log=self.kept_log - self.kept_log * excess // retained,
         )
-        return self.with_retention(history, kept_log)
 
     def for_low_memory(self) -> MemoryBudget:
         """Return a copy for low-memory mode, with a quarter of the limits for the watch history and the applied log.
@@ -96,12 +96,16 @@ class MemoryBudget(NamedTuple):
         Neither is reduced below 1 MiB. The normal limits can be too generous because of fragmentation: memory that the
         history frees by dropping small changes cannot be reused for large ones.
         """
-        history, kept_log = (
-            max(min(part, LOW_MEMORY_BYTES), part // LOW_MEMORY_PART) for part in (self.history, self.kept_log)
-        )
-        return self.with_retention(history, kept_log)
+        return self._shrunk(history=self.history // LOW_MEMORY_PART, kept_log=self.kept_log // LOW_MEMORY_PART)
 
-    def with_retention(self, history: int, kept_log: int) -> MemoryBudget:
+    def for_defragmenting(self) -> MemoryBudget:
+        """Return a copy that keeps the least applied log, so that the database file can shrink."""
+        return self._shrunk(history=self.history, kept_log=0)
+
+    def _shrunk(self, history: int, kept_log: int) -> MemoryBudget:
+        """Return a copy with these lower limits, except that neither is lowered below LOW_MEMORY_BYTES."""
+        history = max(history, min(self.history, LOW_MEMORY_BYTES))
+        kept_log = max(kept_log, min(self.kept_log, LOW_MEMORY_BYTES))
         less = self.kept_log - kept_log
         return self._replace(history=history, kept_log=kept_log, reader_log=self.reader_log - less, log=self.log - less)
 

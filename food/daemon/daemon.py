@@ -17,15 +17,13 @@ import zmq
 
 from food import __version__
 from food.conditions.catalog import Code
-from food.conditions.quota import format_mib
 from food.core import iteration
 from food.core.environment import Environment
-from food.core.memory_budget import LOW_MEMORY_BYTES, MemoryBudget
+from food.core.memory_budget import MIB
 from food.core.raft.messages import Ack, Goodbye, Message
 from food.core.raft.ready import Save, Severity
 from food.core.raft.replica_state import ReplicaState
 from food.core.replica import Replica
-from food.core.state import growth
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result, State
 from food.daemon.agent_requests import AgentRequests
@@ -35,7 +33,7 @@ from food.daemon.compat import guardian_conditions
 from food.daemon.former_store import FormerStore
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.memory_pressure import MemoryPressure, OtherProcesses
+from food.daemon.memory.control import MemoryControl
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.interfaces import NetworkCheck
 from food.daemon.net.transport import BATCH_MAX, Transport
@@ -45,7 +43,6 @@ from food.daemon.status import keys_text
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import Store, quarantine
 from food.daemon.ticks import LIMIT_MS_MIN, TickScheduler
-from food.shared.host import memory
 from food.shared.logger import Logger
 from food.shared.plurals import pluralize
 from food.shared.security.encryption_keys import DaemonKeys
@@ -54,7 +51,6 @@ from food.shared.wire.guardian_packets import Hello, Keys
 
 HEARTBEAT_EVERY = 16  # client requests or replies between watchdog heartbeats; each may take a millisecond
 REMIND_MS = 3_000  # how often to tell a snapshot's sender that it is still loading; well within its idle timeout
-MIB = 1024 * 1024
 SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after this time or this many written bytes
 SPACE_CHECK_IDLE_MS = 1_000  # if nothing was written
 # Writing more between two space checks ends idle mode, so that ticks keep the quota current.
@@ -81,9 +77,7 @@ class Daemon:
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
         self._network_check = NetworkCheck()
         self._data_dir = Path(self._settings["data_dir"])
-        self._limits, self._memory_pressure = memory.limits(), MemoryPressure()
-        self._other_processes = OtherProcesses()
-        self._warn_below_history_mib = float("inf")
+        self._memory = MemoryControl(self._settings, self._logger)
         if low_memory:
             self._logger.warning(
                 "the daemon's last start did not finish, perhaps for lack of memory: dropping watch history,"
@@ -135,37 +129,12 @@ class Daemon:
 
         With `low_memory`, the watch history is deleted instead of loaded.
         """
+        budget = self._memory.full_budget
         try:
-            return Store(self._data_dir, self._node, self._feed_watchdog, self._budget(), low_memory=low_memory)
+            return Store(self._data_dir, self._node, self._feed_watchdog, budget, low_memory=low_memory)
         except StoreCorrupt as error:
             self._quarantine(str(error))
-            return Store(self._data_dir, self._node, self._feed_watchdog, self._budget())
-
-    def _budget(self) -> MemoryBudget:
-        return MemoryBudget.of(self._limits.memory, self._settings.get("quota_mib"), self._settings.get("history_mib"))
-
-    def _update_memory_budget(self) -> MemoryBudget:
-        """Recompute the memory budget for the current state size, apply it to the core and the store, and return it."""
-        local = self.replica.local
-        budget = self._budget().for_state_size(growth.size(local.state))
-        if self._guardian.low_memory:
-            budget = budget.for_low_memory()
-        if self._store.defragmenting:
-            budget = budget.with_retention(budget.history, min(budget.kept_log, LOW_MEMORY_BYTES))
-        local.budget = self._store.budget = budget
-        self._warn_if_history_limited(budget.history // MIB)
-        return budget
-
-    def _warn_if_history_limited(self, allowed_mib: int) -> None:
-        """Warn if memory allows the watch history only `allowed_mib`, less than the setting `history_mib`.
-
-        The warning is repeated only when that allowance has halved, or after a reload.
-        """
-        wanted_mib = self._settings.get("history_mib") or 0
-        if allowed_mib < min(wanted_mib, self._warn_below_history_mib):
-            self._warn_below_history_mib = allowed_mib / 2
-            text = f"history_mib is {wanted_mib}, but this node's memory allows only {allowed_mib}"
-            self._logger.warning(f"{text}: keeping less history; lower history_mib, or give this node more memory")
+            return Store(self._data_dir, self._node, self._feed_watchdog, budget)
 
     def _quarantine(self, why: str, empty: bool = False) -> None:
         location = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
@@ -377,11 +346,9 @@ class Daemon:
         self._logger.set_level(self._settings["log_level"])
         self.replica.environment = self.replica.environment._replace(isolation_ms=self._settings["isolation_ms"])
         self._ticks.watchdog_ms = self._settings.get("watchdog_ms") or LIMIT_MS_MIN
-        self._limits, self._warn_below_history_mib = memory.limits(), float("inf")
-        budget = self._update_memory_budget()
-        if budget.quota > budget.default_quota:
-            text = f"quota_mib is {budget.quota // MIB}, but this node's memory allows {budget.default_quota // MIB}"
-            self._logger.warning(f"{text}: food may run out of memory; lower quota_mib, or add memory")
+        self._memory.configure(self._settings)
+        self._update_memory_budget()
+        self._memory.warn_if_quota_exceeds_memory()
         self._agent_requests.degraded = bool(self._settings.get("degraded"))
         self._client_requests.failover_s = self._settings.get("failover_s")
         addresses = (self._settings.get("client_addresses") or "").split(",")
@@ -434,7 +401,6 @@ class Daemon:
             return
         self._space_checked_ms, self._space_checked_bytes = now_ms, written_bytes
         self._check_memory(now_ms)
-        self._update_memory_budget()
         environment, space = self.replica.environment, self._store.measure_space()
         if self._store.history.warning:
             self._logger.warning(self._store.history.warning)
@@ -451,7 +417,7 @@ class Daemon:
         no_space = f"no space: {text}: free disk space there, or delete keys" if space.low else ""
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
         self._guardian.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
-        if more_bytes > IDLE_WRITE_BYTES_MAX or self._memory_pressure.size is not None:
+        if more_bytes > IDLE_WRITE_BYTES_MAX or self._memory.pressure.quota is not None:
             self._ticks.wake()
 
     def _defragment(self, ticking: bool) -> None:
@@ -463,19 +429,15 @@ class Daemon:
             self.replica.local.flush_soon()
 
     def _check_memory(self, now_ms: int) -> None:
-        """Measure the free memory, limit the store's growth while it is low, and log when that begins or ends."""
-        local = self.replica.local
-        left = self._limits.headroom(memory.current_usage(), self._other_processes.used_bytes(now_ms))
-        self._memory_pressure.check(local, left, now_ms)
-        self._client_requests.memory.memory_left = left
-        self._guardian.low_memory = now_ms < self._memory_pressure.low_memory_until_ms
-        before, size_limit = local.environment.low_memory_quota, self._memory_pressure.size
-        if size_limit is not None and before is None:
-            text = f"{max(0, left) // MIB} of {local.budget.memory // MIB} MiB are left"
-            self._logger.warning(f"low memory: {text}; the store may not grow beyond {format_mib(size_limit)}")
-        elif size_limit is None and before is not None:
-            self._logger.notice("low memory cleared: this node has enough memory again")
-        self.replica.environment = local.environment._replace(low_memory_quota=size_limit)
+        """Measure the free memory, and pass the resulting limits to the parts that enforce or report them."""
+        self._client_requests.memory.memory_left = self._memory.measure(self.replica.local, now_ms)
+        self._guardian.low_memory = self._memory.is_low
+        self.replica.environment = self.replica.environment._replace(low_memory_quota=self._memory.pressure.quota)
+        self._update_memory_budget()
+
+    def _update_memory_budget(self) -> None:
+        local, store = self.replica.local, self._store
+        local.budget = store.budget = self._memory.current_budget(local.state, defragmenting=store.defragmenting)
 
     # --- Shell: the effects that the core requests ---
 

@@ -58,9 +58,9 @@ from food.daemon.clients.requests import ClientRequests
 from food.daemon.daemon import Daemon
 from food.daemon.guardian_client import GuardianClient
 from food.daemon.latency import Latency
+from food.daemon.memory.reply_backlog import ReplyBacklog
 from food.daemon.net import wire
 from food.daemon.net.dropped_frames import DroppedFrames
-from food.daemon.net.reply_backlog import ReplyBacklog
 from food.daemon.read_rounds import ReadRounds
 from food.daemon.storage import sqlite_wal
 from food.daemon.storage.database import checksum

@@ -28,12 +28,12 @@ from food.core.state.commands import ON_DEMAND_VERSION
 from food.core.state.machine import Result
 from food.daemon.clients.denials import Denials
 from food.daemon.clients.identities import Identities
-from food.daemon.clients.reply_size import expected_bytes
-from food.daemon.clients.request_memory import RequestMemory
 from food.daemon.compat import add_denial_detail
 from food.daemon.latency import Latency
+from food.daemon.memory.reply_backlog import ClientBacklog
+from food.daemon.memory.reply_size import expected_bytes
+from food.daemon.memory.request_memory import RequestMemory
 from food.daemon.net.dropped_frames import DroppedFrames
-from food.daemon.net.reply_backlog import ClientBacklog
 from food.daemon.net.transport import ClientSocket, Transport
 from food.daemon.status import node_status
 from food.daemon.storage.store import Store
@@ -219,7 +219,7 @@ class ClientRequests:
         if begins:
             self._store.begin_defragmenting()
         why = self._store.defragment_error
-        return Result("refused", {"text": why}) if why else Result(0, self._store.defragmenting > 0)
+        return Result("refused", {"text": why}) if why else Result(0, self._store.defragmenting)
 
     def _watch(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         self._replica.watch(request, _nonempty_list(body), now_ms, request.caller)

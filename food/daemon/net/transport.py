@@ -35,10 +35,10 @@ import zmq
 from zmq.utils import garbage
 
 from food.core.memory_budget import LARGE, MemoryBudget
+from food.daemon.memory.reply_backlog import MARK_BYTES, MESSAGE_BYTES, ClientBacklog, ReplyBacklog
 from food.daemon.net import gateway_socket
 from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator, encrypt_listener
 from food.daemon.net.monitor_socket import MonitorSocket
-from food.daemon.net.reply_backlog import MARK_BYTES, MESSAGE_BYTES, ClientBacklog, ReplyBacklog
 from food.daemon.net.wire import PEER_FRAME_BYTES_MAX
 from food.shared.net.keepalive import enable_keepalive
 from food.shared.security.curve import FAILED_AUTH, FAILED_PROTOCOL, SocketMonitor, encrypt_connection, public_key_of

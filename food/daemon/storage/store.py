@@ -109,7 +109,8 @@ class Store:
         self.low_memory = low_memory
         self.written_bytes = 0  # bytes of log entries written by this process
         self.saves = Latency()
-        self.defragmenting = 0  # 0 if not defragmenting, otherwise 1 + the number of flushes still required
+        self.defragmenting = False
+        self._flushes_before_vacuum = 0  # while defragmenting
         self.defragment_error = ""  # why the last defragmentation failed
         self._flushed_bytes = 0  # the part of `written_bytes` that the state's tables reflect
         self._format = FORMAT
@@ -379,8 +380,9 @@ class Store:
         """Write the keys, sessions and leases that changed in memory to their tables on disk."""
         if changes.emptied:  # an import reuses old revisions, so a sweep could mistake an old row for a live one
             self._segments = self._staging.empty_segments()
-        self._segments.flush(changes, self.written_bytes - self._flushed_bytes, thorough=self.defragmenting > 0)
-        self.defragmenting -= self.defragmenting > 1
+        self._segments.flush(changes, self.written_bytes - self._flushed_bytes, thorough=self.defragmenting)
+        if self._flushes_before_vacuum:
+            self._flushes_before_vacuum -= 1
         closed = ((number,) for number, data in changes.records.items() if data is None)
         self._db.execute_many("DELETE FROM sessions WHERE id = ?", closed)
         changed = ((number, data) for number, data in changes.records.items() if data is not None)
@@ -429,7 +431,7 @@ class Store:
     @property
     def sweep_due(self) -> bool:
         """Whether the keys should be flushed to disk soon, even without changes, because a flush reclaims space."""
-        return self.defragmenting > 1 or self._segments.needs_sweep(thorough=self.defragmenting > 0)
+        return self._flushes_before_vacuum > 0 or self._segments.needs_sweep(thorough=self.defragmenting)
 
     def begin_defragmenting(self) -> None:
         """Start shrinking the database file. The caller must then call `defragment_step` repeatedly.
@@ -437,19 +439,20 @@ class Store:
         The steps take effect only after two flushes of the state: the first finds out which stored rows are obsolete,
         and the second shortens the log.
         """
-        self.defragmenting, self.defragment_error = 3, ""
+        self.defragmenting, self.defragment_error = True, ""
+        self._flushes_before_vacuum = 2
 
     def defragment_step(self) -> None:
         """Return a few unused pages of the database file to the file system, as one step of a defragmentation.
 
-        This does nothing while obsolete rows still await garbage collection. It sets `defragmenting` to 0 when the job
-        ends, and `defragment_error` if the file cannot be shrunk. Raises StoreBroken.
+        This does nothing while obsolete rows still await garbage collection. It clears `defragmenting` when the job
+        ends, and sets `defragment_error` if the file cannot be shrunk. Raises StoreBroken.
         """
         if not self.sweep_due:
             try:
-                self.defragmenting = int(not defragmenter.vacuum_step(self._db, self.measure_space().disk_bytes))
+                self.defragmenting = not defragmenter.vacuum_step(self._db, self.measure_space().disk_bytes)
             except defragmenter.CannotDefragment as why:
-                self.defragmenting, self.defragment_error = 0, str(why)
+                self.defragmenting, self.defragment_error = False, str(why)
 
     def measure_space(self) -> Space:
         """Return the disk space left after pending checkpoints and flushes, deleting history files if it is low.
@@ -485,7 +488,8 @@ class _Sample(Store):
 
     def __init__(self) -> None:
         self.path, self._format, self.budget, self.low_memory = Path("sample"), FORMAT, LARGE, False
-        self.written_bytes = self._flushed_bytes = self.defragmenting = 0
+        self.written_bytes = self._flushed_bytes = self._flushes_before_vacuum = 0
+        self.defragmenting = False
         self._db = Database(self.path)
         self._segments, self._staging = Segments(self._db), Staging(self._db)
 

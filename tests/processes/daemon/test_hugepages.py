@@ -9,13 +9,14 @@ from support.marks import only_long
 from support.waiting import eventually
 
 from food.client.client import Client
-from food.daemon import hugepages
+from food.daemon.memory import hugepages
 
 PORT = 20_020
 KEYS = 200_000
 LOOKS_OFTEN = """
 import sys
-from food.daemon import __main__ as daemon, hugepages
+from food.daemon import __main__ as daemon
+from food.daemon.memory import hugepages
 hugepages.CHECK_EVERY_S, hugepages.IDLE_FACTOR = 0.5, 0
 sys.exit(daemon.main())
 """

@@ -38,3 +38,8 @@ def test_low_memory_mode_shrinks_history_and_log_but_not_the_quota():
     short = MemoryBudget.of(256 * MIB).for_low_memory()
     assert (short.history // MIB, short.kept_log // MIB, short.log // MIB) == (4, 4, 36)
     assert short.quota == MemoryBudget.of(256 * MIB).quota
+
+
+def test_defragmenting_shrinks_only_the_log():
+    budget = MemoryBudget.of(256 * MIB)
+    assert budget.for_defragmenting() == budget._replace(kept_log=MIB, reader_log=17 * MIB, log=33 * MIB)

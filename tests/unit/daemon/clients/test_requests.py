@@ -19,8 +19,8 @@ from food.daemon.clients import requests as client_requests
 from food.daemon.clients.requests import ClientRequest, ClientRequests
 from food.daemon.daemon import Daemon
 from food.daemon.latency import Latency
+from food.daemon.memory.reply_backlog import ReplyBacklog
 from food.daemon.net.dropped_frames import DroppedFrames
-from food.daemon.net.reply_backlog import ReplyBacklog
 from food.shared.security.encryption_keys import derive
 from food.shared.wire.codec import pack, unpack
 from food.shared.wire.status import NodeStatus

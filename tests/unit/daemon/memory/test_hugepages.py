@@ -9,18 +9,19 @@ from pathlib import Path
 import pytest
 from support.paths import ROOT
 
-from food.daemon import hugepages
+from food.daemon.memory import hugepages
 
 GROWS = """
 import re
 from pathlib import Path
-from food.daemon import hugepages
+from food.daemon.memory import hugepages
+from food.shared.host.memory import current_usage
 hugepages.ENABLED = Path({enabled!r})
 hugepages.IDLE_FACTOR = 0
 rows = {{number: b"%0120d" % number for number in range(200_000)}}
-before = hugepages.resident_bytes()
+before = current_usage().resident
 hugepages.collapse()
-after = hugepages.resident_bytes()
+after = current_usage().resident
 assert after < 1.1 * before, (before, after)
 assert all(int(row) == number for number, row in rows.items())
 huge = re.search(r"AnonHugePages:\\s+(\\d+)", Path("/proc/self/smaps_rollup").read_text())[1]

@@ -15,8 +15,8 @@ from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.core.memory_budget import LARGE, MIB
 from food.core.state.machine import State
-from food.daemon.clients.reply_size import expected_bytes
-from food.daemon.net import reply_backlog
+from food.daemon.memory import reply_backlog
+from food.daemon.memory.reply_size import expected_bytes
 from food.daemon.net.transport import FETCHED_QUEUE_MAX, Transport, receive
 
 PORT = 19_850

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import mmap
 import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+
+from food.shared.host.memory import current_usage
 
 HUGE_PAGE_BYTES = 2 * 1024 * 1024  # on x86-64, and on ARM with pages of 4 KiB. With larger ones the kernel declines.
 MADV_HUGEPAGE, MADV_COLLAPSE = 14, 25  # madvise(2)
@@ -35,13 +36,9 @@ def _run() -> None:
     with contextlib.suppress(OSError):  # a kernel without huge pages
         while True:
             time.sleep(CHECK_EVERY_S)
-            if resident_bytes() > GROWTH_FACTOR * collapsed_bytes + GROWTH_BYTES:
+            if current_usage().resident > GROWTH_FACTOR * collapsed_bytes + GROWTH_BYTES:
                 collapse()
-                collapsed_bytes = resident_bytes()
-
-
-def resident_bytes() -> int:
-    return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
+                collapsed_bytes = current_usage().resident
 
 
 def collapse() -> None:

@@ -10,7 +10,7 @@ from support.long import SEED
 
 from food.core.memory_budget import MIB, MemoryBudget
 from food.core.state.machine import State
-from food.daemon.memory_pressure import MemoryPressure
+from food.daemon.memory.control import MemoryPressure
 
 BUDGET = MemoryBudget.of(1280 * MIB)  # the margin is 80 MiB, and a step 10
 
@@ -22,8 +22,8 @@ class Node:
     def __call__(self, size_mib, left_mib):
         """Return the limit in MiB after a measurement."""
         self.local.state.bytes = size_mib * MIB
-        self.pressure.check(self.local, left_mib * MIB)
-        return self.pressure.size and self.pressure.size // MIB
+        self.pressure.update(self.local, left_mib * MIB)
+        return self.pressure.quota and self.pressure.quota // MIB
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ def test_the_quota_returns_with_the_memory(check):
 
 
 def test_a_snapshot_resets_the_quota_even_if_its_state_has_the_address_of_the_old_one(check, monkeypatch):
-    monkeypatch.setattr("food.daemon.memory_pressure.id", lambda _: 1, raising=False)
+    monkeypatch.setattr("food.daemon.memory.control.id", lambda _: 1, raising=False)
     assert check(100, 60) == 100
     former, check.local.state = weakref.ref(check.local.state), State()
     gc.collect()

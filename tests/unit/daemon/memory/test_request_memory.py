@@ -1,6 +1,6 @@
 """Tests for memory reservations for large requests in flight."""
 
-from food.daemon.clients.request_memory import KEPT_MS, RequestMemory
+from food.daemon.memory.request_memory import KEPT_MS, RequestMemory
 
 
 def test_reservation_lasts_until_its_command_arrives_or_it_expires():
