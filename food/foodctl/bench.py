@@ -6,20 +6,26 @@ end the clients delete their keys and close their sessions.
 
 from __future__ import annotations
 
+import argparse
+import json
 import math
 import os
 import signal
 import time
 from array import array
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import closing, nullcontext
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from food.client.defaults import TIMEOUT_S
 from food.client.errors import FoodError
-from food.client.retry import Outcome, Request
+from food.client.retry import VALUE_BYTES_MAX, Outcome, Request
+from food.foodctl.arguments import Commands, integer, positive_seconds
 from food.foodctl.client_pool import ClientPool, PooledClient
+from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.interface import after_change, defer_signals
+from food.foodctl.messages import warn
 
 CLIENTS_MAX = 4000
 CLEAN_WAIT_S = 5.0
@@ -173,28 +179,72 @@ class Stage:
             self._submit(client, self.requests[client.number], now, self.timeout_s)
 
 
-def bench(
-    endpoints: Sequence[str],
-    clients: Sequence[int],
-    seconds: float,
-    value_bytes: int,
-    reads: bool,
-    timeout_s: float,
-    show: Callable[[BenchResult], None],
-    key_file: str | None = None,
-    node_id: str | None = None,
-) -> list[BenchResult]:
-    """Run one benchmark per client count, and pass each result to `show` as soon as it is available."""
+def add_commands(commands: Commands) -> None:
+    measure = commands.add(
+        "bench",
+        do_bench,
+        "Measures writes (or reads) per second, with one connection per client. It writes temporary keys under "
+        "bench/, and deletes them afterwards.",
+        example="--clients 1,64 --seconds 3",
+    )
+    measure.add_argument(
+        "--clients",
+        type=_client_counts,
+        default=[1, 64, 500],
+        metavar="N,…",
+        help="numbers of concurrent clients, one run each (default: 1,64,500)",
+    )
+    measure.add_argument(
+        "--seconds", type=positive_seconds, default=5.0, help="duration of each run, in seconds (default: %(default)s)"
+    )
+    measure.add_argument(
+        "--value-bytes",
+        type=integer(VALUE_BYTES_MAX),
+        default=100,
+        help="size of each value, in bytes (default: %(default)s)",
+    )
+    measure.add_argument("--reads", action="store_true", help="measure linearizable reads instead of writes")
+
+
+def _client_counts(text: str) -> list[int]:
+    """Parse the comma-separated client counts of `bench --clients`."""
+    try:
+        counts = [int(part) for part in text.split(",") if part.strip()]
+    except ValueError:
+        counts = []
+    if not counts or not all(0 < count <= CLIENTS_MAX for count in counts):
+        raise argparse.ArgumentTypeError(f"{text}: expected numbers from 1 to {CLIENTS_MAX}, separated by commas")
+    return counts
+
+
+def do_bench(options: argparse.Namespace) -> int:
+    """Run one benchmark per client count. Text output shows each result as soon as it is available."""
+    endpoints, key_file = resolve_endpoints(options.endpoints, options.id, options.key_file)
     results: list[BenchResult] = []
-    for count in clients:
+    for count in options.clients:
         with (
             after_change(KEYS_MAY_REMAIN) if results else nullcontext(),
-            closing(ClientPool(endpoints, count, key_file=key_file, node_id=node_id)) as pool,
+            closing(ClientPool(endpoints, count, key_file=key_file, node_id=options.id)) as pool,
         ):
-            result = Stage(pool, count, value_bytes, reads, timeout_s).run(seconds)
-        show(result)
-        results.append(result)
-    return results
+            stage = Stage(pool, count, options.value_bytes, options.reads, options.timeout or TIMEOUT_S)
+            results.append(stage.run(options.seconds))
+        if options.output == "text":
+            _print_row(results[-1], with_header=count == options.clients[0])
+    if options.output == "json":
+        print(json.dumps([result.as_map() for result in results]))
+    for text in {text for result in results for text in result.error_texts}:
+        warn(text)
+    return 0
+
+
+def _print_row(result: BenchResult, with_header: bool) -> None:
+    if with_header:
+        print(f"{'CLIENTS':>7} {result.kind.upper() + '/S':>10} {'P50 MS':>8} {'P99 MS':>8} {'WORST':>8}  ERRORS")
+    print(
+        f"{result.clients:>7} {result.per_second:>10,.0f} {result.p50_ms:>8.2f} {result.p99_ms:>8.2f} "
+        f"{result.worst_ms:>8.1f}  {result.errors}",
+        flush=True,
+    )
 
 
 def _percentile_ms(times: Sequence[float], fraction: float) -> float:

@@ -6,7 +6,9 @@ passwords, and omits every line of a file that may contain a secret. Pacemaker's
 
 from __future__ import annotations
 
+import argparse
 import glob
+import json
 import os
 import platform
 import re
@@ -19,8 +21,16 @@ import msgpack
 import zmq
 
 from food import __version__
+from food.client.defaults import TIMEOUT_S
+from food.client.errors import FoodError
+from food.client.text import escape_line
+from food.foodctl.arguments import Commands, add_private_file_argument
+from food.foodctl.disk_space import explain_write_errors, require_space
 from food.foodctl.endpoints import COROSYNC_CONF, PACEMAKER_CIB
+from food.foodctl.interface import STANDARD_STREAM, as_json, make_client, write_private_file
+from food.foodctl.messages import warn
 from food.foodctl.parameters import on_command_line, read_clones
+from food.foodctl.status_text import describe, describe_history
 
 COMMAND_S = 20.0
 LINES_MAX = 3_000  # journal lines to include
@@ -45,6 +55,41 @@ COMMANDS = (
     "cibadmin --query --xpath //constraints",
     f"journalctl --no-pager -t food -n {LINES_MAX}",
 )
+
+
+def add_commands(commands: Commands) -> None:
+    report = commands.add(
+        "collect",
+        do_collect,
+        "Gathers this node's diagnostics for a bug report, without data or secrets.",
+        example="report.txt",
+    )
+    add_private_file_argument(report)
+
+
+def do_collect(options: argparse.Namespace) -> int:
+    options.timeout = options.timeout or TIMEOUT_S  # whoever looks into an outage should not wait for failover_s
+    sections = {}
+    try:
+        with make_client(options) as client:
+            status = client.status(everybody=True)
+            sections["foodctl status"] = f"{describe(status)}\n\n{json.dumps(as_json(status.answers), indent=1)}"
+            sections["foodctl history"] = describe_history(client.history(stale=True))
+    except (FoodError, OSError, ValueError) as error:
+        sections["foodctl history" if sections else "foodctl status"] = str(error)
+    sections |= collect()
+    if options.output == "json":
+        report = json.dumps(sections) + "\n"
+    else:
+        report = "".join(f"=== {title}\n{text.rstrip()}\n\n" for title, text in sections.items())
+        report = "\n".join(escape_line(line.expandtabs()) for line in report.split("\n"))
+    path = None if options.file == STANDARD_STREAM else options.file
+    require_space(path, len(report.encode(errors="replace")))
+    with explain_write_errors(path or "standard output"):
+        write_private_file(path, report)
+    if path:
+        warn(f"{options.file} contains node names, addresses and logs: read it before you send it")
+    return 0
 
 
 def collect() -> Iterator[tuple[str, str]]:

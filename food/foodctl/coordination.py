@@ -15,12 +15,14 @@ from typing import TYPE_CHECKING, Any, cast
 
 from food.client.client import Client
 from food.client.conditions import Condition, absent
+from food.client.defaults import TTL_S
 from food.client.errors import FoodError, LeaseLost, OutcomeUnknown, Refused, Taken, Unavailable
 from food.client.leases import Lease, Term, acquire, now_s
 from food.client.listing import Event, Item
 from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put
 from food.conditions.refusals import Reason
+from food.foodctl.arguments import WAIT_S_MAX, Commands, duration, lease_id, whole_number
 from food.foodctl.backups.file import json_field
 from food.foodctl.interface import COMPARE, argument_bytes, defer_signals, make_client, print_result
 from food.foodctl.messages import warn
@@ -36,9 +38,46 @@ LEASE_CHECK_EVERY_S = 60.0  # how often a waiter checks that the key it waits fo
 # If the lease cannot be renewed, stop the command this long before expiry (at most a fifth of the TTL). The command
 # gets two thirds of that time to exit, so it has exited before another machine acquires the lock.
 STOP_MARGIN_S = 1.5
+TTL_S_MAX = 10**10  # largest lease TTL; equals the servers' limit
 TARGETS = ("value", "revision", "created", "version", "lease")
 CONDITION = f"a condition must be 'KEY absent', 'KEY exists' or 'KEY {'|'.join(TARGETS)} =|!=|<|> OPERAND'"
 OPERATION = "an operation must be 'put KEY VALUE [LEASE]', 'del KEY' or 'get KEY'"
+
+
+def add_commands(commands: Commands) -> None:
+    _add_watch(commands)
+    _add_txn(commands)
+    _add_lease(commands)
+    _add_lock_and_elect(commands)
+
+
+# --- watch ---
+
+
+def _add_watch(commands: Commands) -> None:
+    watch = commands.add(
+        "watch", do_watch, "Prints each change to the keys as it happens.", example="settings/ --count 1"
+    )
+    watch.add_argument("prefix", nargs="?", default="", help="watch only keys with this prefix (default: all keys)")
+    watch.add_argument(
+        "--exact", action="store_true", help="treat the prefix argument as a single key, and watch only that key"
+    )
+    watch.add_argument("--from", dest="start", default="", metavar="KEY", help="start at this key")
+    watch.add_argument("--to", dest="end", metavar="KEY", help="stop before this key")
+    watch.add_argument(
+        "--after",
+        type=whole_number,
+        metavar="REVISION",
+        help="start with the changes after this revision (default: only new changes)",
+    )
+    watch.add_argument(
+        "--cluster",
+        default="",
+        metavar="NAME",
+        help="with --after: fail if the cluster has been re-created since that revision. NAME is the "
+        "`cluster` field that -w json printed with that revision",
+    )
+    watch.add_argument("--count", type=whole_number, metavar="N", help="exit after N changes")
 
 
 def do_watch(options: argparse.Namespace) -> int:
@@ -69,6 +108,24 @@ def _as_fields(event: Event) -> dict[str, Any]:
 
 
 # --- txn ---
+
+
+def _add_txn(commands: Commands) -> None:
+    txn = commands.add(
+        "txn",
+        do_txn,
+        "Runs several operations atomically, if all conditions hold. "
+        f"{CONDITION[0].upper()}{CONDITION[1:]}; {OPERATION}. "
+        "Each TEXT is split into words as by a shell, so quote a key or value that has spaces, quotation marks or "
+        """backslashes: --then "put k '{\\"a\\": 1}'".""",
+        example="--if 'lamp value = on' --then 'put lamp off' --then 'del timer'",
+    )
+    for option, where, text in (
+        ("--if", "when", "a condition that must hold"),
+        ("--then", "then", "an operation to run if all conditions hold"),
+        ("--else", "otherwise", "an operation to run if a condition does not hold"),
+    ):
+        txn.add_argument(option, dest=where, action="append", default=[], metavar="TEXT", help=f"{text} (repeatable)")
 
 
 def do_txn(options: argparse.Namespace) -> int:
@@ -127,6 +184,23 @@ def _result_fields(op: Operation, answer: Any) -> dict[str, Any]:
 # --- Leases ---
 
 
+def _add_lease(commands: Commands) -> None:
+    lease = commands.add_group(
+        "lease", "Manages leases. A lease that is not renewed expires, and its keys are deleted.", "list"
+    )
+    lease.add("list", do_lease_list, "Prints the IDs of all leases.")
+    grant = lease.add("grant", do_lease_grant, "Creates a lease and prints its ID, for `put --lease`.", example="60")
+    grant.add_argument("seconds", type=duration(TTL_S_MAX), help="the lease's time to live in seconds, at least 1")
+    for name, run, text in (
+        ("renew", do_lease_renew, "Resets a lease to its full time to live."),
+        ("revoke", do_lease_revoke, "Revokes a lease and deletes its keys."),
+        ("show", do_lease_show, "Shows a lease's remaining time and its keys."),
+    ):
+        lease.add(name, run, text, "4711").add_argument(
+            "lease", type=lease_id, help="the ID that `lease grant` printed"
+        )
+
+
 def do_lease_grant(options: argparse.Namespace) -> int:
     with make_client(options) as client:
         number = client.grant(options.seconds)
@@ -173,6 +247,46 @@ def do_lease_list(options: argparse.Namespace) -> int:
 
 
 # --- Locks ---
+
+
+def _add_lock_and_elect(commands: Commands) -> None:
+    ttl = (
+        "the TTL of the lock's lease, which is how long others wait if this machine dies; the command is stopped "
+        "if a failover takes about two thirds of this time (default: long enough for the cluster's parameter "
+        f"failover_s, and at least {TTL_S:g})"
+    )
+    usage = "Without a command, it holds the lock until Ctrl-C. Put options before the key."
+    lock = commands.add(
+        "lock",
+        do_lock,
+        f"Waits for a lock, runs a command while holding it, and releases it. {usage}",
+        example="--wait 60 nightly /usr/local/bin/nightly",
+    )
+    elect = commands.add(
+        "elect",
+        do_elect,
+        f"Runs a command on one machine at a time: when one dies, another takes over. {usage}",
+        example="mailer /usr/local/bin/mailer",
+    )
+    for command in (lock, elect):
+        command.add_argument("--ttl", type=duration(TTL_S_MAX), metavar="SECONDS", help=ttl)
+        command.add_argument(
+            "--name", help="the holder's name, stored as the key's value (default: host name and process ID)"
+        )
+        if command is lock:
+            command.add_argument(
+                "--wait",
+                type=duration(WAIT_S_MAX, zero=True),
+                metavar="SECONDS",
+                help="exit with 1 if the lock is not acquired within this time (default: wait indefinitely)",
+            )
+        command.add_argument("key", help="the key that represents the lock; all contenders use the same one")
+        command.add_argument(
+            "command",
+            nargs=argparse.REMAINDER,
+            help="the command to run, with its arguments. It gets a fencing token in $FOOD_TOKEN, and SIGTERM "
+            "if the lock is lost",
+        )
 
 
 def do_lock(options: argparse.Namespace) -> int:

@@ -1,30 +1,42 @@
-"""`foodctl user`, `role` and `auth`: manage users, their client keys, roles, and authentication."""
+"""`foodctl user`, `role`, `auth` and `client-key`: manage users, their client keys, roles, and authentication."""
 
 from __future__ import annotations
 
 import argparse
 import errno
+import json
 import os
 import sys
-from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
+from shlex import quote
 from typing import Any
 
-from food.client.errors import Refused
+import zmq
+
+from food.client.endpoints import local_socket
+from food.client.errors import FoodError, Refused
+from food.client.key_file import format_key_file
+from food.client.keyring import LOCAL_WAIT_MS_MAX, request_keys
 from food.client.text import display_text
 from food.client.users import KINDS, ROOT, SHARED, TO_END, Permission, User, Users, prefix_range_end
+from food.foodctl.arguments import Commands, Run, add_private_file_argument
 from food.foodctl.backups.file import json_field
 from food.foodctl.interface import (
+    REFUSED,
     STANDARD_STREAM,
     after_change,
     argument_bytes,
     make_client,
     print_result,
+    report_error,
     standard_input,
+    write_private_file,
 )
 from food.foodctl.messages import warn
 from food.shared.files.text_file import UnreadableFile, decode_text, read_bytes
 from food.shared.security import passwords
+from food.shared.security.curve import public_key_of
+from food.shared.security.encryption_keys import INSECURE, KEY_BYTES, ClientKeys
 
 KEY_ID_BYTES = 6
 PASSWORD_FILE_BYTES_MAX = 4 * passwords.PASSWORD_BYTES_MAX + 16  # as UTF-32, with a line end
@@ -36,43 +48,46 @@ NO_PASSWORD_FILE = (
     "there is no such password file in this directory. A password itself is never an argument, where every local user"
     " could read it: give --password-file FILE, or - for standard input, or omit the option to be prompted"
 )
-EXAMPLES = {
-    "user": "user list",
-    "user show": "user show patroni",
-    "user add": "user add patroni --password-file patroni.password",
-    "user delete": "user delete patroni",
-    "user passwd": "user passwd patroni",
-    "user grant-role": "user grant-role patroni patroni",
-    "user revoke-role": "user revoke-role shared root",
-    "user revoke-key": "user revoke-key billing 5f0c2a91e3b7",
-    "role": "role list",
-    "role show": "role show patroni",
-    "role add": "role add patroni",
-    "role delete": "role delete patroni",
-    "role grant": "role grant patroni readwrite /service/ --prefix",
-    "role revoke": "role revoke patroni /service/ --prefix",
-    "auth": "auth status",
-}
-
-Verb = Callable[..., argparse.ArgumentParser]
 
 
-def add_parsers(group: Callable[[str, str], Verb]) -> None:
-    """Add the argument parsers of `foodctl user`, `role` and `auth`.
-
-    `group(name, help)` adds one such command, and returns a function that adds a subcommand to it.
-    """
-    verb = group("user", "Manages users. Permissions apply after `foodctl auth enable`.")
-    verb("list", do_user_list, "Prints each user with its roles.")
-    verb("show", do_user_show, "Shows a user's roles, client keys and permissions.").add_argument(
-        "user", help="the user's name"
+def add_commands(commands: Commands) -> None:
+    _add_user_commands(commands)
+    _add_role_commands(commands)
+    auth = commands.add_group(
+        "auth", "Enables or disables authentication. The system's root user on a node can always do that.", "status"
     )
-    for name, run, text in (
-        ("add", do_user_add, "Adds a user, and asks for its password."),
-        ("passwd", do_user_passwd, "Sets a user's password. Changing it invalidates the user's login tokens."),
-    ):
-        subparser = verb(name, run, text)
+    auth.add("status", do_auth_status, "Shows whether authentication is enabled.")
+    auth.add(
+        "enable", do_auth_enable, "Enables authentication. Adds the user root, without a password, if there is none."
+    )
+    auth.add("disable", do_auth_disable, "Disables authentication: every client that connects may do everything.")
+    key = commands.add(
+        "client-key",
+        do_client_key,
+        "Creates a key file, which clients on other machines need to connect. Run it on a node.",
+        example="food.key",
+    )
+    add_private_file_argument(key)
+    key.add_argument(
+        "--user",
+        help="create a revocable key that authenticates as this user (default: the key that all clients share)",
+    )
+
+
+def _add_user_commands(commands: Commands) -> None:
+    user = commands.add_group("user", "Manages users. Permissions apply after `foodctl auth enable`.", "list")
+    user.add("list", do_user_list, "Prints each user with its roles.")
+
+    def add(name: str, run: Run, text: str, example: str = "patroni") -> argparse.ArgumentParser:
+        subparser = user.add(name, run, text, example)
         subparser.add_argument("user", help="the user's name")
+        return subparser
+
+    add("show", do_user_show, "Shows a user's roles, client keys and permissions.")
+    for subparser in (
+        add("add", do_user_add, "Adds a user, and asks for its password.", "patroni --password-file patroni.password"),
+        add("passwd", do_user_passwd, "Sets a user's password. Changing it invalidates the user's login tokens."),
+    ):
         how = subparser.add_mutually_exclusive_group()
         how.add_argument(
             "--password-file",
@@ -84,48 +99,60 @@ def add_parsers(group: Callable[[str, str], Verb]) -> None:
             action="store_true",
             help="give the user no password; it authenticates with a client key or a certificate",
         )
-    verb(
+    add(
         "delete",
         _change_handler("delete_user", "user"),
         "Deletes a user, and revokes its client keys and login tokens.",
-    ).add_argument("user", help="the user's name")
-    for name, text in (("grant-role", "Grants a role to a user."), ("revoke-role", "Revokes a role from a user.")):
-        subparser = verb(name, _change_handler(name.replace("-", "_"), "user", "role"), text)
-        subparser.add_argument("user", help="the user's name")
+    )
+    for subparser in (
+        add("grant-role", _change_handler("grant_role", "user", "role"), "Grants a role to a user.", "patroni patroni"),
+        add(
+            "revoke-role", _change_handler("revoke_role", "user", "role"), "Revokes a role from a user.", "shared root"
+        ),
+    ):
         subparser.add_argument("role", help="the role's name")
-    subparser = verb("revoke-key", do_user_revoke_key, "Revokes a key created by `foodctl client-key --user`.")
-    subparser.add_argument("user", help="the user's name")
+    subparser = add(
+        "revoke-key",
+        do_user_revoke_key,
+        "Revokes a key created by `foodctl client-key --user`.",
+        "billing 5f0c2a91e3b7",
+    )
     subparser.add_argument("key", help="the key's ID, as shown by `foodctl user show` and in the key file's first line")
 
-    verb = group("role", "Manages roles: what their users may read and write. The role root may do everything.")
-    verb("list", do_role_list, "Prints the names of all roles.")
-    verb("show", do_role_show, "Shows a role's permissions.").add_argument("role", help="the role's name")
-    verb("add", _change_handler("add_role", "role"), "Adds a role with no permissions.").add_argument(
-        "role", help="the role's name"
+
+def _add_role_commands(commands: Commands) -> None:
+    role = commands.add_group(
+        "role", "Manages roles: what their users may read and write. The role root may do everything.", "list"
     )
-    verb(
-        "delete", _change_handler("delete_role", "role"), "Deletes a role and revokes it from its users."
-    ).add_argument("role", help="the role's name")
-    for name, run, text in (
-        ("grant", do_role_grant, "Allows a role to read or write a key, or a range of keys."),
-        ("revoke", do_role_revoke, "Revokes a permission, and cancels the watches that needed it."),
-    ):
-        subparser = verb(name, run, text)
+    role.add("list", do_role_list, "Prints the names of all roles.")
+
+    def add(name: str, run: Run, text: str, example: str = "patroni") -> argparse.ArgumentParser:
+        subparser = role.add(name, run, text, example)
         subparser.add_argument("role", help="the role's name")
-        if name == "grant":
-            subparser.add_argument(
-                "access", choices=KINDS, help="whether the role may read the keys, write them, or both"
-            )
+        return subparser
+
+    add("show", do_role_show, "Shows a role's permissions.")
+    add("add", _change_handler("add_role", "role"), "Adds a role with no permissions.")
+    add("delete", _change_handler("delete_role", "role"), "Deletes a role and revokes it from its users.")
+    grant = add(
+        "grant",
+        do_role_grant,
+        "Allows a role to read or write a key, or a range of keys.",
+        "patroni readwrite /service/ --prefix",
+    )
+    grant.add_argument("access", choices=KINDS, help="whether the role may read the keys, write them, or both")
+    revoke = add(
+        "revoke",
+        do_role_revoke,
+        "Revokes a permission, and cancels the watches that needed it.",
+        "patroni /service/ --prefix",
+    )
+    for subparser in (grant, revoke):
         subparser.add_argument("key", help="a single key, or the prefix or first key of a range")
         how = subparser.add_mutually_exclusive_group()
         how.add_argument("--prefix", action="store_true", help="apply to all keys with the prefix KEY")
         how.add_argument("--to", metavar="END", help="apply to all keys from KEY up to, but not including, END")
         how.add_argument("--from-key", action="store_true", help="apply to KEY and all keys that sort after it")
-
-    verb = group("auth", "Enables or disables authentication. The system's root user on a node can always do that.")
-    verb("status", do_auth_status, "Shows whether authentication is enabled.")
-    verb("enable", do_auth_enable, "Enables authentication. Adds the user root, without a password, if there is none.")
-    verb("disable", do_auth_disable, "Disables authentication: every client that connects may do everything.")
 
 
 def _change(options: argparse.Namespace, change: str, *args: Any) -> int:
@@ -135,7 +162,7 @@ def _change(options: argparse.Namespace, change: str, *args: Any) -> int:
     return 0
 
 
-def _change_handler(change: str, *names: str) -> Callable[[argparse.Namespace], int]:
+def _change_handler(change: str, *names: str) -> Run:
     """Return a command handler that sends the cluster one change to its users or roles, such as "add_role".
 
     `names` lists the command-line options whose values are the change's arguments.
@@ -273,6 +300,9 @@ def _prompt_for_password(user: str) -> str:
     raise ValueError("the two passwords differ: nothing was changed")
 
 
+# --- Client keys ---
+
+
 def key_id(public: bytes) -> str:
     return public[:KEY_ID_BYTES].hex()
 
@@ -286,6 +316,46 @@ def do_user_revoke_key(options: argparse.Namespace) -> int:
             f"{options.key} does not identify exactly one client key of {options.user}, whose keys are: {has}"
         )
     return _change(options, "remove_key", options.user, wanted[0])
+
+
+def do_client_key(options: argparse.Namespace) -> int:
+    if options.endpoints or options.key_file:
+        raise ValueError(
+            "client-key works only with the food instance on this machine: leave out --endpoints and --key-file"
+        )
+    with zmq.Context() as context:
+        keys = request_keys(context, local_socket(options.id), LOCAL_WAIT_MS_MAX)
+    if keys is None:
+        return report_error(options, f"there are no encryption keys: food runs with plaintext={INSECURE}", REFUSED)
+    comment = f"of {options.id or 'food'}, from {os.uname().nodename}"
+    if options.user is not None:
+        keys = ClientKeys(keys.server, os.urandom(KEY_BYTES))
+        comment = f"ID {key_id(public_key_of(keys.secret))}, {comment}"
+    text = format_key_file(keys, comment, options.user or "")
+    if options.output == "json" and options.file in (None, STANDARD_STREAM):
+        text = json.dumps({"key_file": text}) + "\n"
+    if options.user is None:
+        write_private_file(options.file, text)
+    else:
+        _add_key(options, keys, text)
+    return 0
+
+
+def _add_key(options: argparse.Namespace, keys: ClientKeys, text: str) -> None:
+    """Register a user's new key and write its key file. Unregister the key if the file cannot be written."""
+    public = public_key_of(keys.secret)
+    with make_client(options) as client:
+        client.change_users("add_key", options.user, public)
+        try:
+            write_private_file(options.file, text)
+        except OSError as error:
+            revoke = f"foodctl user revoke-key {quote(options.user)} {key_id(public)}"
+            with after_change(f"the key file was not written ({error}), but its key is registered: run {revoke}"):
+                client.change_users("remove_key", options.user, public)
+            raise Refused(str(error)) from None  # also for a closed pipe, which is no success here
+        with suppress(FoodError):  # the key works, whatever happens to this hint
+            if not client.users_on():
+                warn("authentication is disabled, so this key can do everything until you run foodctl auth enable")
 
 
 # --- Roles ---

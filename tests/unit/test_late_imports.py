@@ -12,10 +12,14 @@ AT_THE_START = {
     "__main__.py": {"main"},
     "gateway/__main__.py": {"main", "check"},
     "foodctl/__main__.py": {"main"},
-    "foodctl/command_line.py": {"_do_doctor", "_do_restart", "_do_setup", "_do_switchover"},
+    "foodctl/doctor/arguments.py": {"_run"},
+    "foodctl/restart/arguments.py": {"_run"},
+    "foodctl/setup/arguments.py": {"_run"},
+    "foodctl/switchover_arguments.py": {"_run"},
     "foodctl/coordination.py": {"_run_under_lock"},
     "foodctl/collect.py": {"collect"},
-    "foodctl/commands.py": {"_diagnosis", "_warn_of_short_consensus"},
+    "foodctl/status_commands.py": {"_diagnosis"},
+    "foodctl/member_commands.py": {"_warn_of_short_consensus"},
     "foodctl/backups/commands.py": {"do_backup", "do_check_backup", "do_restore"},
 }
 

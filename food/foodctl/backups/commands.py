@@ -1,13 +1,14 @@
-"""The command handlers of `foodctl backup`, `check-backup` and `restore`."""
+"""The arguments and handlers of `foodctl backup`, `check-backup` and `restore`."""
 
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
 from typing import IO
 
+from food.foodctl.arguments import Commands, integer
 from food.foodctl.backups import restore, restore_steps
 from food.foodctl.backups.file import BackupHeader, Pair, Reader
 from food.foodctl.backups.restore_grant import is_root_on_node
@@ -17,6 +18,72 @@ from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.interface import STANDARD_STREAM, argument_bytes, make_client, print_result
 from food.foodctl.messages import warn
 from food.shared.plurals import pluralize
+from food.shared.wire.unpack import NUMBER_MAX
+
+HOURS_MAX = 24 * 366
+ABOVE_MAX = 2**61  # half of the highest value to which the revision can be raised
+
+
+def add_commands(commands: Commands) -> None:
+    _add_backup(commands)
+    _add_check_backup(commands)
+    _add_restore(commands)
+
+
+def _add_backup(commands: Commands) -> None:
+    saving = commands.add(
+        "backup",
+        do_backup,
+        "Saves a consistent backup of the keys, users and roles. Keys that are attached to a lease are "
+        "omitted, except with --format etcd.",
+        example="food.backup",
+    )
+    saving.add_argument(
+        "file",
+        help="the backup file to create, which must not exist; - writes to standard output. With --keep, an "
+        "existing directory",
+    )
+    saving.add_argument(
+        "--keep",
+        type=_deferring_errors(integer(NUMBER_MAX, 1)),
+        metavar="N",
+        help="add a verified backup to the directory, and delete this node's older backups beyond the newest N",
+    )
+    saving.add_argument(
+        "--overdue-h",
+        type=_deferring_errors(integer(HOURS_MAX, 1)),
+        metavar="HOURS",
+        help="make `foodctl check` warn if this backup fails, or if no later backup succeeds within HOURS; needs "
+        "--keep, and root on a node",
+    )
+    saving.add_argument("--no-users", action="store_true", help="omit users and roles from the backup")
+    saving.add_argument(
+        "--stale",
+        action="store_true",
+        help="back up without a primary, from the only running node; the backup may lack recent writes",
+    )
+    saving.add_argument(
+        "--format",
+        choices=("food", "etcd"),
+        default="food",
+        help="the file format (default: food). etcd writes a snapshot that etcd can restore, including leases "
+        "and their keys, and needs temporary space in TMPDIR (default: /var/tmp)",
+    )
+
+
+def _deferring_errors(parse: Callable[[str], int]) -> Callable[[str], int | argparse.ArgumentTypeError]:
+    """Wrap an argparse type so that it returns its ArgumentTypeError as the option's value.
+
+    The command then runs despite the invalid value, so that a scheduled backup can report it to monitoring.
+    """
+
+    def value_or_error(text: str) -> int | argparse.ArgumentTypeError:
+        try:
+            return parse(text)
+        except argparse.ArgumentTypeError as error:
+            return error
+
+    return value_or_error
 
 
 def do_backup(options: argparse.Namespace) -> int:
@@ -39,6 +106,35 @@ def do_backup(options: argparse.Namespace) -> int:
         header = save(client, options.file, warn, options.stale, not options.no_users)
     print_result(options, _summary(header), header._asdict())
     return 0
+
+
+def _add_check_backup(commands: Commands) -> None:
+    checking = commands.add(
+        "check-backup",
+        do_check_backup,
+        "Checks that a backup is complete and undamaged, or that food can import an etcd snapshot.",
+        example="food.backup",
+    )
+    checking.add_argument("file", help="the backup or etcd snapshot to check; - reads from standard input")
+    checking.add_argument(
+        "--without",
+        action="append",
+        default=[],
+        metavar="PREFIX",
+        help="also report how many keys `restore --without` would skip for this prefix (repeatable)",
+    )
+    _add_import_options(checking)
+
+
+def _add_import_options(command: argparse.ArgumentParser) -> None:
+    command.add_argument(
+        "--no-users", action="store_true", help="skip users and roles, even if that leaves the keys unprotected"
+    )
+    command.add_argument(
+        "--no-hash",
+        action="store_true",
+        help="accept an etcd snapshot that has no SHA-256 checksum, such as a copy of etcd's member/snap/db",
+    )
 
 
 def do_check_backup(options: argparse.Namespace) -> int:
@@ -69,6 +165,56 @@ def do_check_backup(options: argparse.Namespace) -> int:
 
 def _summary(header: BackupHeader) -> str:
     return f"{pluralize(header.keys, 'key')} at revision {header.revision}, saved {header.made}"
+
+
+def _add_restore(commands: Commands) -> None:
+    restoring = commands.add(
+        "restore",
+        do_restore,
+        "Loads a backup or an etcd snapshot into a new, empty cluster, or with --replace into one that is in use. If "
+        "it is interrupted, run the same command again.",
+        example="food.backup",
+    )
+    restoring.add_argument(
+        "file",
+        nargs="?",
+        help="the backup or etcd snapshot to load; - reads from standard input. A pipe is copied to TMPDIR first",
+    )
+    restoring.add_argument(
+        "--replace",
+        action="store_true",
+        help="replace the cluster's keys with the file's, after saving them in the current directory. Leases, their "
+        "keys, users and roles stay, and the file's are left out. Requests fail meanwhile, and food 0.4.0 cannot open "
+        "the cluster's data afterwards",
+    )
+    restoring.add_argument("--yes", action="store_true", help="do not ask for confirmation of --replace")
+    restoring.add_argument(
+        "--missing",
+        action="store_true",
+        help="restore into a cluster that has keys, adding only the missing ones; not for etcd snapshots",
+    )
+    restoring.add_argument(
+        "--without",
+        action="append",
+        default=[],
+        metavar="PREFIX",
+        help="skip the keys with this prefix (repeatable)",
+    )
+    _add_import_options(restoring)
+    restoring.add_argument(
+        "--above",
+        type=integer(ABOVE_MAX),
+        default=0,
+        metavar="REVISION",
+        help="make the restored cluster's revisions start above REVISION; give the highest revision that any client "
+        "may have seen",
+    )
+    restoring.add_argument(
+        "--give-up",
+        action="store_true",
+        help="abort an unfinished restore; takes no file. After --replace, this goes back to the saved keys. "
+        "Otherwise, keys already loaded from an etcd snapshot are deleted, and those from a food backup remain",
+    )
 
 
 def do_restore(options: argparse.Namespace) -> int:

@@ -24,7 +24,7 @@ from support.paths import ROOT, SUPPORT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.endpoints import is_listening
-from food.foodctl import collect, commands, endpoints
+from food.foodctl import collect, endpoints, users
 from food.foodctl.command_line import parser
 from food.shared.security.encryption_keys import derive
 
@@ -163,9 +163,9 @@ def test_every_command_prints_json(
     known = {name for name, command in subcommands.commands(parser()) if not subcommands.subcommands(command)}
     need_pacemaker = {"doctor", "restart", "setup", "switchover"}  # tests/cluster reads their JSON
     assert ASKED.keys() == known - need_pacemaker
-    monkeypatch.setattr(commands, "local_socket", lambda _: cluster["n1"].socket_path)
+    monkeypatch.setattr(users, "local_socket", lambda _: cluster["n1"].socket_path)
     if not LONG:  # reading this machine's logs and running Pacemaker's tools takes seconds
-        monkeypatch.setattr(commands, "collect", lambda: [("versions", collect.versions())])
+        monkeypatch.setattr(collect, "collect", lambda: [("versions", collect.versions())])
     eventually("the backups report that they follow", lambda: cluster.foodctl("check").code == 0)
     given = {"file": tmp_path / "backup"}
     for name, words in ASKED.items():

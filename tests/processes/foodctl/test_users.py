@@ -14,7 +14,7 @@ from support.paths import ROOT
 from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Client, PermissionDenied
-from food.foodctl import commands
+from food.foodctl import bench, users
 from food.shared.security import passwords
 
 PORT = 21_710
@@ -31,9 +31,9 @@ class Root:
     def __init__(self, cluster, node, monkeypatch):
         self.cluster, self.node = cluster, node
         os.environ.pop("FOOD_KEY_FILE", None)  # the cluster set this, and restores the previous value
-        monkeypatch.setattr(commands, "local_socket", lambda _: self.socket)
+        monkeypatch.setattr(users, "local_socket", lambda _: self.socket)
         monkeypatch.setattr("food.foodctl.interface.resolve_endpoints", self.whom_to_ask)
-        monkeypatch.setattr(commands, "resolve_endpoints", self.whom_to_ask)
+        monkeypatch.setattr(bench, "resolve_endpoints", self.whom_to_ask)
         monkeypatch.setattr("food.foodctl.backups.commands.resolve_endpoints", self.whom_to_ask)
 
     @property

@@ -19,7 +19,7 @@ from support.misconfigurations import CASES, facts_of, recorded
 
 from food.client.compat import predates_codes
 from food.client.errors import Unavailable
-from food.foodctl import commands
+from food.foodctl import member_commands
 from food.foodctl.doctor import consensus, gather, sbd_config
 from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.facts import Facts, Forecast, Outage, SbdTimeouts
@@ -384,8 +384,8 @@ def test_member_add_warns_of_the_consensus_for_two_nodes(monkeypatch: pytest.Mon
     def not_root(_: float) -> Facts:
         raise Unavailable("cibadmin: Permission denied")
 
-    monkeypatch.setattr(commands, "make_client", lambda _: contextlib.nullcontext())
-    monkeypatch.setattr(commands, "change", lambda *_: Done("n3 is a member"))
+    monkeypatch.setattr(member_commands, "make_client", lambda _: contextlib.nullcontext())
+    monkeypatch.setattr(member_commands, "change", lambda *_: Done("n3 is a member"))
     for read_cluster, warns in (
         (lambda _: cluster(THREE, 3650, 600), True),
         (lambda _: cluster(THREE, 3650, 4380), False),

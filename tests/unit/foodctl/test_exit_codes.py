@@ -23,7 +23,7 @@ from food.client.errors import PermissionDenied, Unavailable
 from food.client.leases import Lease, Term
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
-from food.foodctl import __main__, bench, commands
+from food.foodctl import __main__, bench, users
 from food.foodctl.backups import commands as backup_commands
 from food.shared.security.encryption_keys import KEY_BYTES, ClientKeys
 from food.shared.wire.restore_leases import RESTORE_LEASES
@@ -35,8 +35,8 @@ foodctl = Foodctl()  # it finds the cluster by FOOD_ENDPOINTS
 @pytest.fixture
 def cluster(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     monkeypatch.setenv("FOOD_ENDPOINTS", cluster.endpoints[0])
-    monkeypatch.setattr(commands, "local_socket", str)
-    monkeypatch.setattr(commands, "request_keys", lambda *_: ClientKeys(bytes(KEY_BYTES), bytes(KEY_BYTES)))
+    monkeypatch.setattr(users, "local_socket", str)
+    monkeypatch.setattr(users, "request_keys", lambda *_: ClientKeys(bytes(KEY_BYTES), bytes(KEY_BYTES)))
     monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)
     reset(cluster, "")
     return cluster

@@ -22,8 +22,9 @@ from food.client.retry import VALUE_BYTES_MAX
 from food.client.status import parse
 from food.core.state.commands import TTL_MS_MAX
 from food.core.state.machine import Result
-from food.foodctl import commands, endpoints
-from food.foodctl.command_line import TTL_S_MAX, main
+from food.foodctl import collect, endpoints, users
+from food.foodctl.command_line import main
+from food.foodctl.coordination import TTL_S_MAX
 from food.foodctl.disk_space import explain_write_errors
 from food.foodctl.interface import write_private_file
 from food.foodctl.members import Done, MembershipView, next_step
@@ -134,10 +135,10 @@ def test_a_dash_is_standard_output_and_standard_input(foodctl, cluster, tmp_path
         with reading(stream(saved.out.encode())):
             foodctl("restore", "-", code=0)
         assert cluster.state.rows[b"k"].value == "ä".encode()
-    monkeypatch.setattr(commands, "collect", lambda: [("log", f"one\n{EVIL}")])
+    monkeypatch.setattr(collect, "collect", lambda: [("log", f"one\n{EVIL}")])
     assert foodctl("collect", "-").out.endswith("=== log\none\na\\x1b[2J\nb\\x9b\n\n")
-    monkeypatch.setattr(commands, "local_socket", str)
-    monkeypatch.setattr(commands, "request_keys", lambda *_: KEYS)
+    monkeypatch.setattr(users, "local_socket", str)
+    monkeypatch.setattr(users, "request_keys", lambda *_: KEYS)
     assert "client-secret " in Foodctl()("client-key", "-", code=0).out
     assert not [*tmp_path.iterdir()]
 

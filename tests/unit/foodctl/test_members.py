@@ -25,7 +25,7 @@ from food.client.errors import (
 )
 from food.client.status import Status, parse
 from food.conditions.catalog import Code
-from food.foodctl import commands, members
+from food.foodctl import member_commands, members
 from food.foodctl.command_line import main
 from food.foodctl.members import (
     IN_SYNC_ENTRIES,
@@ -445,7 +445,7 @@ def test_list_says_that_it_is_not_committed() -> None:
 
 
 def test_progress_is_printed_when_it_changes(capsys: pytest.CaptureFixture[str]) -> None:
-    tell = commands._progress_printer()
+    tell = member_commands._progress_printer()
     for text in ("a", "a", "b"):
         tell(text)
     assert capsys.readouterr().err == "foodctl: a\nfoodctl: b\n"
@@ -458,7 +458,7 @@ def test_the_timeout_may_stand_before_or_after_the_command(monkeypatch, capsys) 
         waits.append(wait_s)
         return Members(2, [("n1", "s1")])
 
-    monkeypatch.setattr(commands, "change", note)
+    monkeypatch.setattr(member_commands, "change", note)
     Foodctl(A)("--timeout", "7", "member", "add", "n1", code=0)
     Foodctl(A)("member", "add", "n1", "--timeout", "7", code=0)
     assert main(["--endpoints", A, "--output", "json", "member", "add", "n1"]) == 0

@@ -18,7 +18,7 @@ from support.misconfigurations import CASES, VERSION, recorded
 from food.client.errors import Unavailable
 from food.client.status import Status
 from food.conditions.catalog import Code
-from food.foodctl import commands
+from food.foodctl import status_commands
 from food.foodctl.doctor import causes, diagnosis, gather, scheduler
 from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
@@ -221,8 +221,10 @@ def test_check_asks_pacemaker_only_where_it_can(uid, words, pacemaker, named, mo
 
     monkeypatch.delenv("FOOD_ENDPOINTS", raising=False)
     monkeypatch.setattr(os, "geteuid", lambda: uid)
-    monkeypatch.setattr(commands, "PACEMAKER_CIB", __file__)
-    monkeypatch.setattr(commands, "probe", lambda _: Health(CRITICAL, "silence", status=Status(None, {"a:1": None})))
+    monkeypatch.setattr(status_commands, "PACEMAKER_CIB", __file__)
+    monkeypatch.setattr(
+        status_commands, "probe", lambda _: Health(CRITICAL, "silence", status=Status(None, {"a:1": None}))
+    )
     monkeypatch.setattr(diagnosis, "read_cluster", read_cluster)
     answer = Foodctl()("check", "--output", "json", *words, code=CRITICAL).json()
     assert answer.get("causes") == named and ("foodctl doctor" in answer["text"]) == (not named)
@@ -248,8 +250,8 @@ def test_only_a_lost_quorum_is_named_for_an_unknown_resource(quorum, codes, monk
 def test_status_asks_pacemaker_only_while_something_is_down(monkeypatch) -> None:
     asked, client = [], mock.MagicMock()
     monkeypatch.setattr(diagnosis, "read_cluster", lambda _: asked.append(True) or cluster("unpromoted", "off"))
-    monkeypatch.setattr(commands, "_diagnosis", lambda _: diagnosis.Diagnosis(None))
-    monkeypatch.setattr(commands, "make_client", lambda _: nullcontext(client))
+    monkeypatch.setattr(status_commands, "_diagnosis", lambda _: diagnosis.Diagnosis(None))
+    monkeypatch.setattr(status_commands, "make_client", lambda _: nullcontext(client))
     client.status.return_value = Status("a:1", {"a:1": {"node": "n1", "role": "primary"}})
     Foodctl()("status", code=0)
     assert not asked

@@ -1,0 +1,100 @@
+"""The means to declare a foodctl command, and the arguments and argument types that several commands share.
+
+A module declares its commands in a function `add_commands`, which command_line.py calls. Every run of foodctl imports
+all of these modules, so a command imports what is slow to load only when it runs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from food.foodctl.interface import USAGE
+from food.shared.wire.unpack import NUMBER_MAX
+
+WAIT_S_MAX = 1_000_000  # largest accepted timeout
+
+Run = Callable[[argparse.Namespace], int]  # runs a command, and returns its exit code
+
+
+class Commands:
+    """The commands of foodctl, or the subcommands of one command. Each accepts the options of the parser `common`."""
+
+    def __init__(self, parent: argparse.ArgumentParser, common: argparse.ArgumentParser, **options: Any):
+        self._subparsers, self._common = parent.add_subparsers(**options), common
+
+    def add(self, name: str, run: Run, text: str, example: str = "") -> argparse.ArgumentParser:
+        """Add a command, and return its parser.
+
+        `example` has the arguments that --help and the man page show after the name.
+        """
+        command: argparse.ArgumentParser = self._subparsers.add_parser(
+            name, help=text, description=text, parents=[self._common]
+        )
+        command.epilog = f"Example: {command.prog} {example}".rstrip()
+        command.set_defaults(run=run)
+        return command
+
+    def add_group(self, name: str, text: str, example: str) -> Commands:
+        """Add a command that only has subcommands, and return those."""
+
+        def print_help(_: argparse.Namespace) -> int:
+            group.print_help(sys.stderr)
+            return USAGE
+
+        group = self.add(name, print_help, text, example)
+        return Commands(group, self._common, metavar="SUBCOMMAND")
+
+
+def add_stale_option(command: argparse.ArgumentParser) -> None:
+    command.add_argument(
+        "--stale", action="store_true", help="read from any node, even without a primary; the result may be out of date"
+    )
+
+
+def add_private_file_argument(command: argparse.ArgumentParser) -> None:
+    command.add_argument(
+        "file", nargs="?", help="write to this new file, readable only by its owner (default, or -: standard output)"
+    )
+
+
+# argparse prints the message of an ArgumentTypeError. For a ValueError it would only print the function's name.
+
+
+def duration(maximum: int, zero: bool = False) -> Callable[[str], float]:
+    """Return an argparse type for seconds up to `maximum`. It accepts 0 only if `zero` is true."""
+
+    def seconds(text: str) -> float:
+        try:
+            value = float(text)
+        except ValueError:
+            value = -1.0
+        if not 0 <= value <= maximum or not (value or zero):
+            minimum = "from 0" if zero else "above 0"
+            raise argparse.ArgumentTypeError(
+                f"{text}: expected a number of seconds {minimum} up to {maximum}, such as 2.5"
+            )
+        return value
+
+    return seconds
+
+
+def integer(maximum: int, minimum: int = 0) -> Callable[[str], int]:
+    """Return an argparse type for integers from `minimum` to `maximum`."""
+
+    def number(text: str) -> int:
+        try:
+            value = int(text)
+        except ValueError:
+            value = minimum - 1
+        if not minimum <= value <= maximum:
+            raise argparse.ArgumentTypeError(f"{text}: expected a whole number from {minimum} to {maximum}")
+        return value
+
+    return number
+
+
+positive_seconds = duration(WAIT_S_MAX)
+whole_number, lease_id = integer(NUMBER_MAX), integer(NUMBER_MAX, -NUMBER_MAX - 1)

@@ -1,0 +1,146 @@
+"""`foodctl status`, `history` and `check`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import sys
+import time
+from contextlib import nullcontext
+from typing import TYPE_CHECKING
+
+from food.client.channels import STATUS_WAIT_S
+from food.client.defaults import TIMEOUT_S
+from food.client.status import Status
+from food.foodctl.arguments import Commands, add_stale_option
+from food.foodctl.endpoints import PACEMAKER_CIB, is_deleted
+from food.foodctl.health import CRITICAL, LEVEL_NAMES, UNKNOWN, Health, evaluate_status, probe, summary
+from food.foodctl.interface import NOT_FOUND, UNAVAILABLE, as_json, make_client, print_result, print_text
+from food.foodctl.members import DOCTOR_HINT
+from food.foodctl.messages import warn
+from food.foodctl.status_text import describe, describe_history
+
+if TYPE_CHECKING:
+    from food.foodctl.doctor.diagnosis import Diagnosis
+
+CHECK_S = 5.0  # default timeout of `check`; monitoring systems usually wait 10 s
+WATCH_S = 1.0
+CLEAR = "\x1b[H\x1b[J"
+
+
+def add_commands(commands: Commands) -> None:
+    status = commands.add(
+        "status",
+        do_status,
+        "Shows each member's role, epoch (Raft term), log position, lag, promotion score and time in its role, "
+        "and whether a failover would work.",
+        example="--watch",
+    )
+    status.add_argument("--watch", action="store_true", help="refresh every second, until Ctrl-C")
+    history = commands.add(
+        "history",
+        do_history,
+        "Shows recent promotions: when, the previous primary, the cause, and the downtime.",
+    )
+    add_stale_option(history)
+    commands.add(
+        "check",
+        do_check,
+        "Prints one line for monitoring systems, with the exit codes of Nagios: 0 (OK); 1 (WARNING) if food "
+        "serves but is degraded, for example by a missing member; 2 (CRITICAL) if no primary serves, commits are "
+        "stalled, an etcd import is unfinished, the quota is reached, the primary's disk is full or a certificate has "
+        "expired; 3 (UNKNOWN).",
+    )
+
+
+def do_status(options: argparse.Namespace) -> int:
+    with make_client(options) as client:
+        while options.watch:  # until Ctrl-C, which is not an error here
+            try:
+                status = client.status(everybody=True)
+                if not _show_status(options, status, clear=sys.stdout.isatty() and options.output == "text"):
+                    return 0
+                time.sleep(WATCH_S)
+            except KeyboardInterrupt:
+                return 0
+        status = client.status(everybody=True)
+    _show_status(options, status)
+    diagnosis = _diagnosis(options) if options.output == "text" else None
+    if diagnosis and (causes := diagnosis.causes(status, serves=bool(status.leader))):
+        print_result(options, ["", *(f"Cause: {cause}" for cause in causes)], {})
+    if status.nodes:
+        return 0 if status.leader else NOT_FOUND
+    if options.output == "text":
+        warn(_no_answer_message(status))
+    return UNAVAILABLE
+
+
+def _no_answer_message(status: Status) -> str:
+    """Return the error message for a status query that no node answered."""
+    reasons = (f"{one}: {status.failed[one]}" if one in status.failed else one for one in status.answers)
+    return "no node answered: " + "; ".join(reasons)
+
+
+def _show_status(options: argparse.Namespace, status: Status, *, clear: bool = False) -> bool:
+    """Print the status, and return False if the reader has closed the pipe."""
+    if options.output == "json":
+        whole = {**summary(status), "leader": status.leader, "answers": status.answers}
+        if not status.nodes:
+            whole |= {"error": _no_answer_message(status), "code": UNAVAILABLE}
+        return print_text(json.dumps(as_json(whole)))
+    first, *rest = describe(status).split("\n")
+    text = "\n".join([_colorize(first, evaluate_status(status).level), *rest])
+    return print_text(f"{CLEAR}{time.strftime('%H:%M:%S')}  {text}" if clear else text)
+
+
+def _colorize(text: str, level: int) -> str:
+    """Color text green, yellow or red by health level, if stdout is a terminal and NO_COLOR is not set."""
+    if not (sys.stdout and sys.stdout.isatty()) or os.environ.get("NO_COLOR"):
+        return text
+    return f"\x1b[{(32, 33, 31, 31)[level]}m{text}\x1b[0m"
+
+
+def do_history(options: argparse.Namespace) -> int:
+    options.timeout = options.timeout or TIMEOUT_S  # whoever looks into an outage should not wait for failover_s
+    with make_client(options) as client:
+        promotions = client.history(stale=options.stale)
+    if options.output == "json":
+        print(json.dumps([promotion._asdict() for promotion in promotions]))
+    else:
+        print(describe_history(promotions))
+    return 0
+
+
+def do_check(options: argparse.Namespace) -> int:
+    """Print a one-line health report, and return the Nagios exit code."""
+    options.timeout = options.timeout or CHECK_S
+    diagnosis, causes = _diagnosis(options), []
+    with diagnosis.overlapping(options.timeout + STATUS_WAIT_S) if diagnosis else nullcontext():
+        health = probe(lambda: make_client(options))
+    if health.level == UNKNOWN and not _has_explicit_endpoints(options) and is_deleted(options.id):
+        health = Health(CRITICAL, "the clone was deleted from Pacemaker: create it again with the same name")
+    elif diagnosis and (causes := diagnosis.causes(health.status, serves=health.serves)):
+        health = health._replace(text="; ".join([health.text, *map(str, causes)]))
+    elif health.level == CRITICAL and health.status and not health.status.nodes:
+        health = health._replace(text=f"{health.text}; {DOCTOR_HINT}")
+    fields = {"level": LEVEL_NAMES[health.level], "text": health.text, **health.perfdata}
+    print_result(options, health.line(), fields | ({"causes": [str(cause.code) for cause in causes]} if causes else {}))
+    return health.level
+
+
+def _has_explicit_endpoints(options: argparse.Namespace) -> bool:
+    return bool(options.endpoints or os.environ.get("FOOD_ENDPOINTS"))
+
+
+def _diagnosis(options: argparse.Namespace) -> Diagnosis | None:
+    """Return a `Diagnosis`, which asks the local Pacemaker why food is down, or None if that is not possible.
+
+    It needs root on a cluster node. The result is also None if endpoints were specified, because they may belong to
+    another cluster.
+    """
+    if _has_explicit_endpoints(options) or os.geteuid() != 0 or not os.path.exists(PACEMAKER_CIB):
+        return None
+    from food.foodctl.doctor.diagnosis import Diagnosis  # a dozen modules, which other commands need not load
+
+    return Diagnosis(options.id)
