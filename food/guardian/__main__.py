@@ -57,9 +57,9 @@ def run(given: dict[str, str], switches: set[str]) -> int:
     os.umask(0o022)  # Pacemaker's umask is stricter; modes that matter are set explicitly
     if "clear" in switches:
         # A stop must work with any parameters, so resolve only the ones that the cleanup needs.
-        found = resolve_parameters({name: given[name] for name in ("id", "node", "run_dir") if name in given}, {})
-        files = RunDirectory(str(found["run_dir"]))
-        if not clear_pacemaker_state(files, str(found["id"]), str(found["node"] or ""), interruptible=True):
+        parameters = resolve_parameters({name: given[name] for name in ("id", "node", "run_dir") if name in given}, {})
+        files = RunDirectory(str(parameters["run_dir"]))
+        if not clear_pacemaker_state(files, str(parameters["id"]), str(parameters["node"] or ""), interruptible=True):
             raise StartRefused(EXIT_GENERIC, NOT_CLEARED)
         return EXIT_OK
     check_installed()

@@ -30,9 +30,9 @@ class AdaptiveTimeout:
         """A sufficient timeout for deleting the promotion score and the node attributes."""
         return min(max(self.working_s, TIMEOUT_FACTOR * self._score_s), LIMIT_S_MAX)
 
-    def record_duration(self, kind: str, duration_s: float, *, worked: bool) -> None:
+    def record_duration(self, kind: str, duration_s: float, *, succeeded: bool) -> None:
         self._duration_s[kind] = max(duration_s, self._duration_s.get(kind, 0.0) / 2)
-        if worked:
+        if succeeded:
             self._success_s = max(duration_s, self._success_s * 0.8)
-        if worked and kind in ("set_score", "delete_score"):
+        if succeeded and kind in ("set_score", "delete_score"):
             self._score_s = duration_s

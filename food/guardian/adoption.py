@@ -61,10 +61,13 @@ class Adoption:
             ticket = None
         if ticket is None:
             return "the start action that requested the adoption is no longer running"
-        resource, node = ticket
-        own = self._instance.node
-        if node and node != own:
-            return f"this node is {node} in Pacemaker and {own} in Corosync: their names must be the same"
+        resource, pacemaker_name = ticket
+        corosync_name = self._instance.node
+        if pacemaker_name and pacemaker_name != corosync_name:
+            return (
+                f"this node is {pacemaker_name} in Pacemaker and {corosync_name} in Corosync:"
+                " their names must be the same"
+            )
         try:
             # Create this file first: its existence tells a stop that there may be state to clear.
             self._files.write_attribute_names()

@@ -25,25 +25,25 @@ class ChildTask:
         The child inherits only the descriptor `stdout`, as its standard output. Raises OSError if the fork fails, for
         lack of memory or because of too many processes.
         """
-        result, writing = os.pipe()
+        read_end, write_end = os.pipe()
         try:
             pid = os.fork()
         except OSError:
-            os.close(result)
-            os.close(writing)
+            os.close(read_end)
+            os.close(write_end)
             raise
         if pid == 0:
             try:
                 signal.set_wakeup_fd(-1)
-                os.dup2(writing, 0)
+                os.dup2(write_end, 0)
                 if stdout >= 0:
                     os.dup2(stdout, 1)
                 close_descriptors(2 if stdout >= 0 else 1)
                 os.write(0, work().encode()[:RESULT_BYTES_MAX])
             finally:
                 os._exit(0)  # the child must never return into the guardian's loop
-        os.close(writing)
-        self._pid, self._result_pipe = pid, result
+        os.close(write_end)
+        self._pid, self._result_pipe = pid, read_end
 
     def on_child_exit(self, pid: int) -> str | None:
         """Return the task's result if `pid` is its process, else None. It is "" if the task was killed or raised."""

@@ -28,7 +28,7 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *,
     """
     poller = select.poll()
     signals = SignalPipe(poller)
-    no_orphans = locks.wait_until_free(files.file(locks.TOOLS_LOCK), ORPHANS_LIMIT_S)
+    orphans_exited = locks.wait_until_free(files.file(locks.TOOLS_LOCK), ORPHANS_LIMIT_S)
     ticket = None
     with contextlib.suppress(ValueError):
         ticket = files.read_ticket("adopted")
@@ -56,7 +56,7 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "", *,
         tools.kill_all()
 
     files.remove("moving")
-    if not no_orphans or not reconciler.is_cleared(now):  # an orphaned tool may restore what was deleted
+    if not orphans_exited or not reconciler.is_cleared(now):  # an orphaned tool may restore what was deleted
         return False
     files.remove("attributes")
     files.remove("adopted")

@@ -165,9 +165,9 @@ def _spawn(argv: Sequence[str], stdout: int, stderr: int, lock: int) -> int:
 
 def _pipe() -> tuple[int, int]:
     """Create a non-inheritable pipe and return (non-blocking read end, write end)."""
-    reading, writing = os.pipe()
-    os.set_blocking(reading, False)
-    return reading, writing
+    read_end, write_end = os.pipe()
+    os.set_blocking(read_end, False)
+    return read_end, write_end
 
 
 class CliRunner:

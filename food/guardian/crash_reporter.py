@@ -25,7 +25,7 @@ class CrashReporter:
     def __init__(self) -> None:
         self.pid = 0  # 0 while no crash reporter is running
         self.start_at = 0.0
-        self._pipe: socket.socket | None = None
+        self._socket: socket.socket | None = None
         self._last_sent = b""
 
     def start(self, now: float, take_over: Callable[[socket.socket], int]) -> None:
@@ -34,36 +34,36 @@ class CrashReporter:
         The child calls `take_over` with its socket to the guardian, and exits with the returned status.
         """
         self.start_at = now + RESTART_S
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        guardian_end, reporter_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         pid = os.fork()
         if pid == 0:
             status = 1
             try:
-                ours.close()
+                guardian_end.close()
                 signal.set_wakeup_fd(-1)  # otherwise the guardian would mistake this process's signals for its own
-                status = take_over(theirs)
+                status = take_over(reporter_end)
             finally:
                 os._exit(status)  # the child must never return into the guardian's loop
-        theirs.close()
-        ours.setblocking(False)
-        self.pid, self._pipe, self._last_sent = pid, ours, b""
+        reporter_end.close()
+        guardian_end.setblocking(False)
+        self.pid, self._socket, self._last_sent = pid, guardian_end, b""
 
-    def send_state(self, handover: bytes) -> None:
+    def send_state(self, guardian_state: bytes) -> None:
         """Send the guardian's serialized state to the standby process that takes over if the guardian is killed.
 
         An unchanged state is not sent again, and a failed send is left to the next call.
         """
-        if self._pipe is not None and handover != self._last_sent:
+        if self._socket is not None and guardian_state != self._last_sent:
             try:
-                self._pipe.send(handover)
+                self._socket.send(guardian_state)
             except OSError:  # the process is dead or stalled; the next iteration retries
                 return
-            self._last_sent = handover
+            self._last_sent = guardian_state
 
     def on_exit(self) -> None:
-        if self._pipe is not None:
-            self._pipe.close()
-        self.pid, self._pipe = 0, None
+        if self._socket is not None:
+            self._socket.close()
+        self.pid, self._socket = 0, None
 
     def stop(self) -> None:
         """Kill and reap the standby process, so that it does not take over when the guardian exits cleanly."""
@@ -80,8 +80,8 @@ def wait_for_guardian_exit(guardian: socket.socket) -> bytes:
     """
     with open("/proc/self/comm", "wb") as file:
         file.write(NAME)
-    handover = b""
+    guardian_state = b""
     while packet := guardian.recv(PACKET_BYTES_MAX):
-        handover = packet
+        guardian_state = packet
     guardian.close()
-    return handover
+    return guardian_state

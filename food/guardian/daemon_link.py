@@ -41,7 +41,7 @@ class DaemonLink:
         reconciler: Reconciler,
         files: RunDirectory,
         adoption: Adoption,
-        had_store: BootstrapRecord,
+        bootstrap_record: BootstrapRecord,
         instance: Instance,
         *,
         identity: str,
@@ -51,7 +51,7 @@ class DaemonLink:
         log: Callable[[str, str], None],
     ) -> None:
         self._daemon, self._reconciler, self._files = daemon, reconciler, files
-        self._adoption, self._had_store, self._instance = adoption, had_store, instance
+        self._adoption, self._bootstrap_record, self._instance = adoption, bootstrap_record, instance
         self._identity, self._external = identity, external
         self._reload, self._would_change, self._log = reload, would_change, log
         self._pauses = RecentPauses()
@@ -89,7 +89,7 @@ class DaemonLink:
         if "exiting" in message:
             self._reconciler.on_daemon_exiting(str(message["exiting"]))
         if "had_store" in message:
-            self._had_store.had_store = True
+            self._bootstrap_record.had_store = True
         if "reload" in message:
             self._reload(dict(message["reload"]))
         if "monitored" in message and self._would_change(dict(message["monitored"])):
@@ -102,51 +102,51 @@ class DaemonLink:
 
         Raises ValueError if it is malformed. The daemon runs as another user and is not trusted.
         """
-        number = message["order"]
-        if not isinstance(number, int):
+        request_id = message["order"]
+        if not isinstance(request_id, int):
             raise ValueError("the field 'order' (the request number) in the daemon's packet must be an integer")
         why = str(message.get("why", ""))
         if "score" in message:
             score = message["score"]
             if score is not None and not (isinstance(score, int) and abs(score) <= INFINITY):
                 raise ValueError("the field 'score' in the daemon's packet must be null or a valid Pacemaker score")
-            self._reconciler.request_score(number, score, why, bool(message.get("if_replaceable")), now)
+            self._reconciler.request_score(request_id, score, why, bool(message.get("if_replaceable")), now)
         elif "attributes" in message:
-            self._request_attributes(number, message["attributes"], message.get("will") or {})
+            self._request_attributes(request_id, message["attributes"], message.get("will") or {})
             self.persist_attribute_names(now)
         elif "look" in message:
             self._reconciler.request_peer_check(
-                number, escape_control_chars(str(message["look"])), message.get("began")
+                request_id, escape_control_chars(str(message["look"])), message.get("began")
             )
         elif "survey" in message:
-            self._reconciler.request_cluster_status(number)
+            self._reconciler.request_cluster_status(request_id)
         elif "fail" in message:
             reason = str(message["fail"])
             self._files.write_reason(reason)
-            self._reconciler.request_failure_report(number, reason, now)
+            self._reconciler.request_failure_report(request_id, reason, now)
         elif "adopt" in message:
-            self._adopt(number, message["adopt"])
+            self._adopt(request_id, message["adopt"])
         elif "release" in message:
-            self._reconciler.request_release(number, now)
+            self._reconciler.request_release(request_id, now)
         else:
             raise ValueError("the daemon's packet contains a request of an unknown type")
 
-    def _request_attributes(self, number: int, attributes: object, exit_attributes: object) -> None:
+    def _request_attributes(self, request_id: int, attributes: object, exit_attributes: object) -> None:
         if not isinstance(attributes, dict) or not isinstance(exit_attributes, dict):
             raise ValueError("the fields 'attributes' and 'will' in the daemon's packet must be JSON objects")
-        texts = {
-            escape_control_chars(name): None if text is None else escape_control_chars(str(text))
-            for name, text in attributes.items()
+        values = {
+            escape_control_chars(name): None if value is None else escape_control_chars(str(value))
+            for name, value in attributes.items()
         }
-        exit_texts = {
-            escape_control_chars(name): escape_control_chars(str(text)) for name, text in exit_attributes.items()
+        exit_values = {
+            escape_control_chars(name): escape_control_chars(str(value)) for name, value in exit_attributes.items()
         }
-        names = texts | exit_texts
+        names = values | exit_values
         if not all(name.startswith(prefixes(self._identity, self._instance.resource)) for name in names):
             raise ValueError("the daemon asked to set a node attribute whose name lacks the resource's name as prefix")
-        if texts and (failure := self._files.last_failure):
-            texts[f"{self._instance.resource}-last-failure"] = escape_control_chars(failure)
-        self._reconciler.request_attributes(number, texts, exit_texts)
+        if values and (failure := self._files.last_failure):
+            values[f"{self._instance.resource}-last-failure"] = escape_control_chars(failure)
+        self._reconciler.request_attributes(request_id, values, exit_values)
 
     def persist_attribute_names(self, now: float) -> None:
         """Record the node attributes' names in the run directory.
@@ -162,14 +162,14 @@ class DaemonLink:
         else:
             attributes.on_names_persisted()
 
-    def _adopt(self, number: int, parameters: object) -> None:
+    def _adopt(self, request_id: int, parameters: object) -> None:
         if not isinstance(parameters, dict):
             raise ValueError("the field 'adopt' in the daemon's packet must be a JSON object")
         error = self._adoption.adopt()
         if error is None:
             self._reload(parameters)
             self._daemon.send({"adopted": self._instance.resource})
-        self._reconciler.outbox.reply(number, error)
+        self._reconciler.outbox.reply(request_id, error)
 
     # Packets to the daemon
 
@@ -183,7 +183,7 @@ class DaemonLink:
             "complaints": [condition.text for condition in conditions],
             "complaint_codes": [str(condition.code) for condition in conditions],
             "failures": self._files.failures,
-            "had_store": self._had_store.had_store,
+            "had_store": self._bootstrap_record.had_store,
         }
         self._daemon.send({"hello": hello})
 
@@ -200,7 +200,10 @@ class DaemonLink:
             return
         if conditions != self._conditions:
             self._conditions = conditions
-            texts, codes = [one.text for one in conditions], [str(one.code) for one in conditions]
+            texts, codes = (
+                [condition.text for condition in conditions],
+                [str(condition.code) for condition in conditions],
+            )
             self._daemon.send({"complaints": texts, "complaint_codes": codes})
         if expiries != self._expiries:
             self._expiries = expiries
@@ -222,8 +225,8 @@ class DaemonLink:
         this node fenced is reported, too.
         """
         outbox = self._reconciler.outbox
-        for number, error in outbox.replies:
-            self._daemon.send({"done": number, "error": error})
+        for request_id, error in outbox.replies:
+            self._daemon.send({"done": request_id, "error": error})
         # Report a pause before any peer check, whose proof may be newer than writes that the peer made during the
         # pause.
         if self.addresses:

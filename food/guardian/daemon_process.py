@@ -47,7 +47,7 @@ def start_child(argv: Sequence[str], owner: Owner, stderr: int, prepare: Callabl
     The new process calls `prepare` while it is still root.
     """
     libc = ctypes.CDLL(None, use_errno=True)
-    parent = os.getpid()
+    guardian_pid = os.getpid()
     env = environment(os.environ)
     pid = os.fork()
     if pid:
@@ -58,15 +58,15 @@ def start_child(argv: Sequence[str], owner: Owner, stderr: int, prepare: Callabl
         for target, source in ((0, null), (1, null), (2, stderr)):
             os.dup2(source, target)
         signal.set_wakeup_fd(-1)
-        for number in (*SIGNALS, signal.SIGHUP):
-            signal.signal(number, signal.SIG_DFL)
+        for signal_number in (*SIGNALS, signal.SIGHUP):
+            signal.signal(signal_number, signal.SIG_DFL)
         if owner.uid is not None and owner.gid is not None:
             os.setgroups([owner.gid])
             os.setgid(owner.gid)
             os.setuid(owner.uid)
         # Set the parent death signal after setuid, which would clear it.
         libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-        if os.getppid() != parent:
+        if os.getppid() != guardian_pid:
             os._exit(1)  # the guardian died before prctl, so the kernel would not send the signal any more
         os.execve(argv[0], list(argv), env)
     except BaseException as error:  # the forked child must never return into the guardian's loop
@@ -83,7 +83,7 @@ class DaemonProcess:
         self.exit_status = 0
         self.last_error = ""  # the last line of its standard error, which is the most useful one in a traceback
         self._pipe: socket.socket | None = None
-        self._errors = -1
+        self._stderr = -1
         self._unsent: list[bytes] = []
 
     def start(self, argv: Sequence[str], owner: Owner, lock: int, *, foreground: bool) -> None:
@@ -91,21 +91,21 @@ class DaemonProcess:
 
         The guardian's copies are closed, so that the daemon's death releases both.
         """
-        self._pipe, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._pipe, daemon_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._pipe.setblocking(False)
-        self._errors, errors_end = os.pipe()
-        os.set_blocking(self._errors, False)
-        argv = [*argv, "--guardian-fd", str(theirs.fileno()), "--lock-fd", str(lock)]
-        self.pid = start_daemon(argv, owner, theirs.fileno(), lock, 2 if foreground else errors_end)
-        theirs.close()
+        self._stderr, stderr_write_end = os.pipe()
+        os.set_blocking(self._stderr, False)
+        argv = [*argv, "--guardian-fd", str(daemon_end.fileno()), "--lock-fd", str(lock)]
+        self.pid = start_daemon(argv, owner, daemon_end.fileno(), lock, 2 if foreground else stderr_write_end)
+        daemon_end.close()
         os.close(lock)
-        os.close(errors_end)
+        os.close(stderr_write_end)
         self._poller.register(self._pipe, select.POLLIN)
 
-    def signal(self, number: int) -> None:
+    def signal(self, signal_number: int) -> None:
         if self.pid:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(self.pid, number)
+                os.kill(self.pid, signal_number)
 
     def on_exit(self, status: int) -> None:
         self.pid, self.exit_status = 0, os.waitstatus_to_exitcode(status)
@@ -114,8 +114,8 @@ class DaemonProcess:
         """Close the descriptors that lead to the daemon, in a forked process that only inherited them."""
         if self._pipe is not None:
             self._pipe.close()
-        if self._errors >= 0:
-            os.close(self._errors)
+        if self._stderr >= 0:
+            os.close(self._stderr)
 
     # Packets
 
@@ -164,10 +164,10 @@ class DaemonProcess:
 
         The pipe does not wake the loop, so a daemon that prints without end cannot keep the loop busy.
         """
-        if self._errors < 0:
+        if self._stderr < 0:
             return
         with contextlib.suppress(BlockingIOError):
-            text = os.read(self._errors, STDERR_BYTES_PER_ITERATION).decode(errors="replace")
+            text = os.read(self._stderr, STDERR_BYTES_PER_ITERATION).decode(errors="replace")
             for line in [*filter(str.strip, text.splitlines())][-STDERR_LINES_PER_ITERATION:]:
                 self.last_error = line.strip()
                 self._log("warning", f"daemon stderr: {line}")

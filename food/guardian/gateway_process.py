@@ -36,7 +36,7 @@ class GatewayProcess:
         self._backoff = Backoff("the etcd gateway", outbox)
         self._argv: Sequence[str] = ()
         self._started_at = self._heartbeat_deadline = 0.0
-        self._errors = -1
+        self._stderr = -1
         self._last_error = ""
 
     def reconcile(self, argv: Sequence[str], now: float) -> None:
@@ -55,7 +55,7 @@ class GatewayProcess:
                 self._backoff.on_success()
             elif not self._backoff.failures and now > self._warning_until:
                 self.condition = None
-        elif argv and (argv != self._argv or now >= self._backoff.at):
+        elif argv and (argv != self._argv or now >= self._backoff.retry_at):
             self._start(argv, now)
         elif not argv:
             self.condition = None
@@ -66,27 +66,27 @@ class GatewayProcess:
 
     def _start(self, argv: Sequence[str], now: float) -> None:
         self._argv, self._started_at, self._heartbeat_deadline, self._last_error = argv, now, now + START_S_MAX, ""
-        self._errors, theirs = os.pipe()
-        os.set_blocking(self._errors, False)
+        self._stderr, stderr_write_end = os.pipe()
+        os.set_blocking(self._stderr, False)
         try:
-            self.pid = start_child(argv, self._owner, theirs, lambda: set_oom_score(OOM_EARLY))
+            self.pid = start_child(argv, self._owner, stderr_write_end, lambda: set_oom_score(OOM_EARLY))
         except OSError as error:  # the fork failed: out of memory, or too many processes
-            os.close(self._errors)
+            os.close(self._stderr)
             self._failed(str(error.strerror), now)
             return
         finally:
-            os.close(theirs)
+            os.close(stderr_write_end)
         self._log("info", f"started the etcd gateway as process {self.pid}")
 
-    def on_exit(self, status: int, wanted: Sequence[str], now: float) -> None:
-        """Handle the gateway's exit. It counts as a failure, and delays the restart, if it ran with the argv `wanted`.
+    def on_exit(self, status: int, desired_argv: Sequence[str], now: float) -> None:
+        """Handle the gateway's exit. It counts as a failure, and delays the restart, if it ran with `desired_argv`.
 
         Otherwise the gateway was killed on purpose, because its command line has changed.
         """
         self._read_errors(now)
-        os.close(self._errors)
+        os.close(self._stderr)
         self.pid = 0
-        if wanted == self._argv:
+        if desired_argv == self._argv:
             self._failed(describe_exit_status(status) + (f": {self._last_error}" if self._last_error else ""), now)
 
     def _failed(self, why: str, now: float) -> None:
@@ -96,7 +96,7 @@ class GatewayProcess:
     def _read_errors(self, now: float) -> None:
         """Process the gateway's standard error: heartbeats (empty lines), certificate expiries and warnings."""
         with contextlib.suppress(BlockingIOError):
-            lines = os.read(self._errors, ERRORS_BYTES_MAX).decode(errors="replace").splitlines()
+            lines = os.read(self._stderr, ERRORS_BYTES_MAX).decode(errors="replace").splitlines()
             if "" in lines:
                 self._heartbeat_deadline = now + HEARTBEAT_TIMEOUT_S
             for line in [*filter(None, map(str.strip, lines))][-STDERR_LINES_PER_ITERATION:]:

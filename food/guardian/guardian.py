@@ -65,7 +65,7 @@ from food.guardian.startup.store_location import location_file, record_location
 from food.guardian.startup.validation import check_start, gateway_options
 from food.shared.security.encryption_keys import INSECURE
 
-PAUSE_THRESHOLD_S = 0.2
+LATE_WAKEUP_S = 0.2
 UNIT_START_S = 600.0  # TimeoutStartSec in deploy/food@.service
 DAEMON_EXIT_POLL_S = 0.005  # interval of polling whether a killed guardian's daemon has exited
 DAEMON_EXIT_S_MAX = 1.0  # after this long, it is enough that the daemon has received SIGKILL
@@ -84,9 +84,9 @@ class Guardian:
         self.arguments = given  # the arguments that a start would get now, including reloaded values
         self.last_good = LastGoodParameters(given)
         self.start_check = StartCheck(self.last_good)
-        choice = self.last_good.start(given)
+        choice = self.last_good.load_and_choose(given)
         self.parameters, self.secret = choice.parameters, choice.secret
-        self.refused = [Code.SETTING_REPLACED(detail=text) for text in choice.refused]
+        self.parameter_conditions = [Code.SETTING_REPLACED(detail=text) for text in choice.refused]
         self.foreground = foreground
         self.identity = str(self.parameters["id"])
         self.external = bool(self.parameters["external"])
@@ -96,7 +96,7 @@ class Guardian:
         self.journal: QueuedLogger | None = None
         self.files = RunDirectory(str(self.parameters["run_dir"]))
         self.instance = Instance("" if self.external else self.identity, str(self.parameters["node"] or ""))
-        self.had_store = BootstrapRecord(location_file(self.identity, self.files.path), self.files.path)
+        self.bootstrap_record = BootstrapRecord(location_file(self.identity, self.files.path), self.files.path)
         self.crash_reporter = CrashReporter()
         self.create_components()
 
@@ -124,7 +124,7 @@ class Guardian:
         self.link = self.new_link()
 
     def new_link(self) -> DaemonLink:
-        parts = self.daemon, self.reconciler, self.files, self.adoption, self.had_store, self.instance
+        parts = self.daemon, self.reconciler, self.files, self.adoption, self.bootstrap_record, self.instance
         return DaemonLink(
             *parts,
             identity=self.identity,
@@ -161,7 +161,7 @@ class Guardian:
         prepare_log(self.identity, self.owner)
         level = str(self.parameters["log_level"])
         self.journal = QueuedLogger(self.identity, "guardian", level, foreground=self.foreground)
-        self.had_store.load(data_dir)
+        self.bootstrap_record.load(data_dir)
         if error := record_location(location_path, data_dir):
             self.log("warning", error)
         self.lock = acquire_lock(self.files.file(locks.GUARDIAN_LOCK), "food is already running: {}")
@@ -176,7 +176,7 @@ class Guardian:
             self.adoption.clear_predecessor(self.identity)
         with refuse_on_os_error(self.files.path):
             locks.write_holder(self.lock, os.getpid(), "external" if self.external else "")
-        for condition in self.refused:
+        for condition in self.parameter_conditions:
             self.log("error", condition.text)
         self.load_leftover_state()  # after the cleanup, which waits for the tools' lock
 
@@ -190,9 +190,9 @@ class Guardian:
         self.reconciler.attributes.restore_names(self.files.attributes)
 
     def run(self) -> int:
-        return self.work(self.start_daemon)
+        return self.run_until_stopped(self.start_daemon)
 
-    def work(self, begin: Callable[[], None]) -> int:
+    def run_until_stopped(self, begin: Callable[[], None]) -> int:
         """Call `begin`, run the main loop until it stops, clean up, and return the exit status.
 
         An unexpected exception is logged and raised as StartRefused. The crash reporter then does the cleanup.
@@ -209,7 +209,7 @@ class Guardian:
             self.log("error", text)
             self.files.write_reason(text)
             self.reconciler.reason = text
-            self.crash_reporter.send_state(self.handover())
+            self.crash_reporter.send_state(self.serialize_state())
             raise StartRefused(EXIT_GENERIC, text) from None
         finally:
             self.pending_reload.cancel()
@@ -233,8 +233,8 @@ class Guardian:
         """Remove the previous daemon's sockets and marker files, acquire the daemon's lock, and start the daemon."""
         set_oom_score(OOM_NEVER)  # the crash reporter and the CLI tools inherit this
         self.files.remove_stale_files()
-        held = "another food daemon still runs: {}; stop the resource first"
-        lock = acquire_lock(self.files.file(locks.DAEMON_LOCK), held)
+        refusal = "another food daemon still runs: {}; stop the resource first"
+        lock = acquire_lock(self.files.file(locks.DAEMON_LOCK), refusal)
         self.daemon_lock = os.fstat(lock)
         self.daemon.start(self.daemon_command(), self.owner, lock, foreground=self.foreground)
         if not self.external and not self.files.attributes:  # if names were loaded, the file exists already
@@ -253,18 +253,24 @@ class Guardian:
 
     def gateway_command(self) -> list[str]:
         """Return the gateway's command line, or [] if no gateway is configured or the daemon is not up."""
-        addresses, given = dict(self.link.addresses), self.parameters
-        own = addresses.pop(self.instance.node, "")
-        wanted = given["etcd_port"] or given["metrics_port"]
-        if not wanted or not own or not self.daemon.pid or self.reconciler.phase != "up":
+        addresses, parameters = dict(self.link.addresses), self.parameters
+        own_addresses = addresses.pop(self.instance.node, "")
+        is_configured = parameters["etcd_port"] or parameters["metrics_port"]
+        if not is_configured or not own_addresses or not self.daemon.pid or self.reconciler.phase != "up":
             return []
-        port = int(given["port"] or 0) + 2
-        known = [address for links in addresses.values() for address in links.split(",")]
-        others = [f"[{address}]:{port}" if ":" in address else f"{address}:{port}" for address in known]
+        client_port = int(parameters["port"] or 0) + 2
+        peer_addresses = [address for links in addresses.values() for address in links.split(",")]
+        peer_endpoints = [
+            f"[{address}]:{client_port}" if ":" in address else f"{address}:{client_port}" for address in peer_addresses
+        ]
         command = [*package_command("food.gateway"), "--beats"]
-        command += ["--daemons", ",".join([self.files.file("client.sock"), *others])]
-        command += ["--addresses", ",".join(filter(None, [own, str(given["client_addresses"] or "")]))]
-        return [*command, *gateway_options(given), *(["--plaintext"] if given["plaintext"] == INSECURE else [])]
+        command += ["--daemons", ",".join([self.files.file("client.sock"), *peer_endpoints])]
+        command += ["--addresses", ",".join(filter(None, [own_addresses, str(parameters["client_addresses"] or "")]))]
+        return [
+            *command,
+            *gateway_options(parameters),
+            *(["--plaintext"] if parameters["plaintext"] == INSECURE else []),
+        ]
 
     def detach(self) -> None:
         """Redirect the standard streams to /dev/null, unless running in the foreground.
@@ -285,13 +291,13 @@ class Guardian:
         self.act(now)
         while not self.reconciler.stopped(now):
             # A long sleep must not look like a pause of the machine.
-            awake_at = now + self.reconciler.peer_checks.pause_threshold_s / 4
+            pause_check_at = now + self.reconciler.peer_checks.pause_threshold_s / 4
             tools_at = min(self.cli_runner.wake_at(), self.cli_runner.read_at(now))
-            timeout_ms = max(0, min(self.reconciler.wake_at(now), tools_at, awake_at) - now) * 1000 + 1
+            timeout_ms = max(0, min(self.reconciler.wake_at(now), tools_at, pause_check_at) - now) * 1000 + 1
             self.poller.poll(timeout_ms)
             late_s = time.monotonic() - now - timeout_ms / 1000
             now = time.monotonic()
-            if late_s > PAUSE_THRESHOLD_S:
+            if late_s > LATE_WAKEUP_S:
                 self.reconciler.watchdog.on_guardian_pause(late_s, now)
                 self.gateway.on_guardian_pause(late_s)
             self.read(now)
@@ -334,11 +340,11 @@ class Guardian:
                 self.gateway.on_exit(status, self.gateway_command(), now)
             elif error := self.last_good.on_child_exit(pid, now):
                 self.log("warning", error)
-            elif (refused := self.start_check.on_child_exit(pid)) is not None:
-                self.report_invalid_parameters(refused)
-            elif result := self.pending_reload.on_child_exit(pid):
-                self.apply_reload(result)
-            elif self.had_store.on_child_exit(pid, now) or (self.journal and self.journal.on_child_exit(pid)):
+            elif (conditions := self.start_check.on_child_exit(pid)) is not None:
+                self.report_invalid_parameters(conditions)
+            elif reload_result := self.pending_reload.on_child_exit(pid):
+                self.apply_reload(reload_result)
+            elif self.bootstrap_record.on_child_exit(pid, now) or (self.journal and self.journal.on_child_exit(pid)):
                 continue
             elif pid == self.crash_reporter.pid:
                 self.crash_reporter.on_exit()
@@ -353,7 +359,7 @@ class Guardian:
         self.send_hello()
         self.link.send_addresses()
         self.gateway.reconcile(self.gateway_command(), now)
-        self.had_store.persist_if_due(now)
+        self.bootstrap_record.persist_if_due(now)
         if self.reconciler.attributes.must_retry_persist(now):
             self.link.persist_attribute_names(now)
         self.link.send_changes(self.conditions(), self.gateway.expiries)
@@ -382,7 +388,7 @@ class Guardian:
             self.journal.flush()
 
     def run_tools(self, now: float) -> None:
-        self.reconciler.failure_report.time_of_day_s = time.time() - time.monotonic()
+        self.reconciler.failure_report.wall_clock_offset_s = time.time() - time.monotonic()
         while not self.cli_runner.is_full() and (job := self.reconciler.next_job(now)):
             if job.kind == "get_history":  # the failure report may never succeed, so let monitors report too
                 self.files.remove("moving")
@@ -426,9 +432,9 @@ class Guardian:
             describe_exit_status(status) + (f": {self.daemon.last_error}" if self.daemon.last_error else ""), now
         )
 
-    def recover(self, text: str, now: float) -> None:
+    def recover(self, exit_description: str, now: float) -> None:
         """Start the recovery from the daemon's death, so that Pacemaker promotes another node and restarts this one."""
-        self.reconciler.daemon_died(text, now)
+        self.reconciler.daemon_died(exit_description, now)
         if self.reconciler.awaits_role_move():
             self.files.write_moving(now)  # before the reason, because that is what a monitor waits for
         if self.reconciler.reason:
@@ -453,9 +459,9 @@ class Guardian:
                     "warning",
                     f"cannot start the crash reporter process: {error.strerror}; food keeps running, retrying",
                 )
-        self.crash_reporter.send_state(self.handover())
+        self.crash_reporter.send_state(self.serialize_state())
 
-    def handover(self) -> bytes:
+    def serialize_state(self) -> bytes:
         """Serialize the state that a standby process needs to take over if this guardian is killed.
 
         That is the daemon's role, why it died, the node attributes to set after its death, and whether to stop.
@@ -465,21 +471,21 @@ class Guardian:
             [reconciler.role, reconciler.reason, reconciler.attributes.exit_attributes, self.stop_requested]
         ).encode()
 
-    def take_over(self, guardian: socket.socket) -> int:
+    def take_over(self, guardian_socket: socket.socket) -> int:
         """Wait in the forked standby process for the guardian to die, then take its place. Return the exit status.
 
         If systemd started the guardian, it starts another, so this only deletes the promotion score and attributes.
         """
-        handover = self.handover()
+        guardian_state = self.serialize_state()
         os.close(self.cli_runner.lock)  # otherwise this process would look like an orphaned tool
         self.daemon.close()
         self.create_components()
         if self.journal:
             self.journal.reset()
-        handover = wait_for_guardian_exit(guardian) or handover
+        guardian_state = wait_for_guardian_exit(guardian_socket) or guardian_state
         try:
             if not self.external:
-                return self.work(lambda: self.inherit(handover))
+                return self.run_until_stopped(lambda: self.inherit(guardian_state))
             locks.write_holder(self.lock, os.getpid(), "external clearing")
             if self.files.has("adopted"):
                 self.log("error", "the guardian died: deleting this node's promotion score and attributes")
@@ -488,14 +494,14 @@ class Guardian:
         finally:
             self.drain_log()
 
-    def inherit(self, handover: bytes) -> None:
-        """Restore a killed guardian's state from `handover`, in the standby process that takes its place.
+    def inherit(self, guardian_state: bytes) -> None:
+        """Restore a killed guardian's state from `guardian_state`, in the standby process that takes its place.
 
         The kernel kills the daemon together with its guardian. This waits for its death, and then starts to delete the
         promotion score and to report the failure to Pacemaker.
         """
         locks.write_holder(self.lock, os.getpid())
-        role, reason, exit_values, stop_requested = json.loads(handover)
+        role, reason, exit_attributes, stop_requested = json.loads(guardian_state)
         self.log("error", "food's supervisor (guardian) died, which stops food: the crash reporter takes over")
         self.wait_for_daemon_death()
         # A tool of the killed guardian may still set what is deleted now. Then the agent's stop has to clear once more.
@@ -503,7 +509,7 @@ class Guardian:
         self.load_leftover_state()
         now = time.monotonic()
         self.reconciler.role_changed(role, now)
-        self.reconciler.attributes.exit_attributes = exit_values
+        self.reconciler.attributes.exit_attributes = exit_attributes
         if stop_requested:
             self.stop(now)
         self.recover(reason or "its guardian was killed", now)
@@ -537,28 +543,31 @@ class Guardian:
         """
         nodes = self.reconciler.nodes
         node_list_error = Code.START_WOULD_FAIL(detail=nodes.refusal) if nodes.refusal else None
-        others = self.pending_reload.condition, self.gateway.condition, node_list_error, self.had_store.condition
-        return [*self.refused, *filter(None, others)]
+        others = self.pending_reload.condition, self.gateway.condition, node_list_error, self.bootstrap_record.condition
+        return [*self.parameter_conditions, *filter(None, others)]
 
-    def reloaded(self, changed: dict[str, object]) -> dict[str, str]:
-        """Return a value for every reloadable parameter: the agent's from `changed`, or "" if it is unset.
+    def reloadable_arguments(self, agent_parameters: dict[str, object]) -> dict[str, str]:
+        """Return a value for every reloadable parameter: the agent's from `agent_parameters`, or "" if it is unset.
 
         If systemd started the guardian, an unset parameter falls back to the original command line.
         """
         fallback = self.given if self.external else {}
-        return {name: str(changed.get(name) or fallback.get(name) or "") for name in RELOADABLE}
+        return {name: str(agent_parameters.get(name) or fallback.get(name) or "") for name in RELOADABLE}
 
-    def would_change(self, changed: dict[str, object]) -> bool:
-        return any(str(self.arguments.get(name) or "") != value for name, value in self.reloaded(changed).items())
+    def would_change(self, agent_parameters: dict[str, object]) -> bool:
+        return any(
+            str(self.arguments.get(name) or "") != value
+            for name, value in self.reloadable_arguments(agent_parameters).items()
+        )
 
-    def reload(self, changed: dict[str, object]) -> None:
+    def reload(self, agent_parameters: dict[str, object]) -> None:
         """Begin to apply the reloadable parameters that the agent sent through the daemon.
 
         A parameter that the agent does not set falls back to the configuration file. If systemd started this instance
         (the resource parameter external=true), the command line's value takes precedence over that file. An invalid
         value is replaced by the last good one (last_good.py).
         """
-        self.arguments = {**self.given, **self.reloaded(changed)}
+        self.arguments = {**self.given, **self.reloadable_arguments(agent_parameters)}
         self.start_check.expedite()
         self.pending_reload.request(self.arguments)
 
@@ -578,9 +587,9 @@ class Guardian:
     def report_invalid_parameters(self, conditions: list[Condition]) -> None:
         """Replace the warnings about parameters that the node attribute food-state shows, and log the new ones."""
         for condition in conditions:
-            if condition not in self.refused:
+            if condition not in self.parameter_conditions:
                 self.log("error", condition.text)
-        self.refused = conditions
+        self.parameter_conditions = conditions
 
 
 def error_location(error: BaseException) -> str:

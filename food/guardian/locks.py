@@ -48,11 +48,11 @@ def acquire(path: str) -> int:
     raise LockHeld(path, pid)
 
 
-def _lock(descriptor: int, how: int, limit_s: float) -> bool:
+def _lock(descriptor: int, operation: int, limit_s: float) -> bool:
     deadline = time.monotonic() + limit_s
     while True:
         with contextlib.suppress(BlockingIOError):
-            fcntl.flock(descriptor, how | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, operation | fcntl.LOCK_NB)
             return True
         if time.monotonic() > deadline:
             return False
@@ -61,9 +61,9 @@ def _lock(descriptor: int, how: int, limit_s: float) -> bool:
 
 def acquire_shared(path: str) -> int:
     """Acquire the lock file in shared mode and return its descriptor. Raises OSError or LockHeld."""
-    found = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o644)
-    descriptor: int = fcntl.fcntl(found, fcntl.F_DUPFD_CLOEXEC, SHARED_DESCRIPTOR_MIN)
-    os.close(found)
+    low_descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o644)
+    descriptor: int = fcntl.fcntl(low_descriptor, fcntl.F_DUPFD_CLOEXEC, SHARED_DESCRIPTOR_MIN)
+    os.close(low_descriptor)
     if _lock(descriptor, fcntl.LOCK_SH, ACQUIRE_TIMEOUT_S):
         return descriptor
     os.close(descriptor)

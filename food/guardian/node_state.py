@@ -26,13 +26,17 @@ class FencingRecord:
         """Summarize the node's fence events. Raises ValueError if a timestamp is invalid."""
         from zlib import crc32
 
-        timed = sorted(((_utc(event["completed"]), event) for event in events), key=lambda pair: pair[0])
-        successes = [(time, event) for time, event in timed if event.get("status") == "success"][-EVENTS_MAX:]
+        events_by_time = sorted(((_utc(event["completed"]), event) for event in events), key=lambda pair: pair[0])
+        successes = [(time, event) for time, event in events_by_time if event.get("status") == "success"][-EVENTS_MAX:]
         self.succeeded = [
             crc32(repr([time, *map(event.get, ("action", "origin", "client"))]).encode()) for time, event in successes
         ]
         # When the last attempt failed; empty if it succeeded, or if there was none.
-        self.failed = timed[-1][0] if timed and (not successes or timed[-1][0] > successes[-1][0]) else ""
+        self.failed = (
+            events_by_time[-1][0]
+            if events_by_time and (not successes or events_by_time[-1][0] > successes[-1][0])
+            else ""
+        )
 
 
 class FencingHistory:
@@ -134,9 +138,9 @@ class NodeState:
 
         Both values come from that node, and increase together.
         """
-        found = self._operations.get(f"{resource}_last_0", {})
+        operation = self._operations.get(f"{resource}_last_0", {})
         try:
-            return int(found["last-rc-change"]), int(found["call-id"])
+            return int(operation["last-rc-change"]), int(operation["call-id"])
         except (KeyError, ValueError):
             return None
 
@@ -147,7 +151,7 @@ class NodeState:
         only while the node is online, or after it was shut down cleanly or fenced. Such a probe may be the only
         evidence in maintenance mode, where Pacemaker neither fences a node nor starts anything there.
         """
-        return self._last(resource) == ("stop", "0", "0") or self._probed(resource) == OCF_NOT_RUNNING
+        return self._last_operation(resource) == ("stop", "0", "0") or self._probe_status(resource) == OCF_NOT_RUNNING
 
     def probe_found_stopped(self, resource: str) -> bool:
         """Return whether a probe found the resource stopped or not installed here, or Pacemaker skips its probe.
@@ -155,22 +159,22 @@ class NodeState:
         A probe counts as skipped if the node is online and has operations of other resources only. A node that has just
         joined has no operations at all yet, whatever runs there.
         """
-        if self._probed(resource) in (OCF_NOT_RUNNING, OCF_NOT_INSTALLED):
+        if self._probe_status(resource) in (OCF_NOT_RUNNING, OCF_NOT_INSTALLED):
             return True
-        return self.online and not self._last(resource)[0] and bool(self._operations)
+        return self.online and not self._last_operation(resource)[0] and bool(self._operations)
 
-    def _probed(self, resource: str) -> str:
+    def _probe_status(self, resource: str) -> str:
         """Return the OCF exit status of the resource's last operation if that was a probe, else "".
 
         The result is also "" unless the node is online, or was shut down cleanly or fenced.
         """
-        operation, code, _ = self._last(resource)
+        operation, code, _ = self._last_operation(resource)
         return code if operation == "monitor" and (self.online or self.left) else ""
 
-    def _last(self, resource: str) -> tuple[str, str, str]:
+    def _last_operation(self, resource: str) -> tuple[str, str, str]:
         """Return (operation, rc-code, op-status) of the resource's last operation, excluding recurring monitors."""
-        found = self._operations.get(f"{resource}_last_0", {})
-        return found.get("operation", ""), found.get("rc-code", ""), found.get("op-status", "")
+        operation = self._operations.get(f"{resource}_last_0", {})
+        return operation.get("operation", ""), operation.get("rc-code", ""), operation.get("op-status", "")
 
 
 def _cluster_options(elements: list[Element]) -> ClusterOptions:

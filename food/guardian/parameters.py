@@ -86,10 +86,10 @@ def _in_unit(text: str, unit: str) -> int | None:
     number = text.strip().lower().rstrip("abcdefghijklmnopqrstuvwxyz")
     factor = FACTORS.get(unit, {}).get(text.strip().lower().removeprefix(number))
     try:
-        found = float(number) * factor if factor else None
+        converted = float(number) * factor if factor else None
     except ValueError:
         return None
-    return int(found) if found is not None and found.is_integer() else None
+    return int(converted) if converted is not None and converted.is_integer() else None
 
 
 class Integer:
@@ -165,32 +165,32 @@ def identifier(name: str, raw: object) -> Value:
 
 
 def numeric_address(name: str, raw: object) -> Value:
-    found = parse_address(raw.strip()) if isinstance(raw, str) else b""
-    if not any(found):  # 0.0.0.0 is refused, too, because peers and clients must be able to connect to this address
+    packed = parse_address(raw.strip()) if isinstance(raw, str) else b""
+    if not any(packed):  # 0.0.0.0 is refused, too, because peers and clients must be able to connect to this address
         raise InvalidParameter(f"{name} is {raw!r}: must be a numeric IPv4 or IPv6 address of this node")
     return str(raw).strip()
 
 
 def numeric_addresses(name: str, raw: object) -> Value:
     """Check and normalize a comma-separated list of IP addresses. This node need not have them yet."""
-    found = [part.strip() for part in raw.split(",")] if isinstance(raw, str) else []
-    if not found or len(found) > ADDRESSES_MAX or not all(map(is_numeric_address, found)):
+    addresses = [part.strip() for part in raw.split(",")] if isinstance(raw, str) else []
+    if not addresses or len(addresses) > ADDRESSES_MAX or not all(map(is_numeric_address, addresses)):
         raise InvalidParameter(
             f"{name} is {raw!r}: must be 1 to {ADDRESSES_MAX} numeric IPv4 or IPv6 addresses, separated by commas"
         )
-    if any(address in UNSPECIFIED for address in found):
+    if any(address in UNSPECIFIED for address in addresses):
         raise InvalidParameter(f"{name} is {raw!r}: must not contain 0.0.0.0 or ::; list each address")
-    return ",".join(dict.fromkeys(found))
+    return ",".join(dict.fromkeys(addresses))
 
 
 def host_names(name: str, raw: object) -> Value:
     """Check and normalize a comma-separated list of host names."""
-    found = [part.strip().lower() for part in raw.split(",")] if isinstance(raw, str) else [""]
-    named = all(part.isascii() and part[:1].isalnum() and part.translate(IN_HOST_NAMES).isalnum() for part in found)
-    if not named or len(found) > HOSTS_MAX or max(map(len, found)) > HOST_CHARS_MAX:
+    hosts = [part.strip().lower() for part in raw.split(",")] if isinstance(raw, str) else [""]
+    are_valid = all(part.isascii() and part[:1].isalnum() and part.translate(IN_HOST_NAMES).isalnum() for part in hosts)
+    if not are_valid or len(hosts) > HOSTS_MAX or max(map(len, hosts)) > HOST_CHARS_MAX:
         limits = f"1 to {HOSTS_MAX} host names without ports or wildcards, separated by commas"
         raise InvalidParameter(f"{name} is {raw!r}: must be {limits}")
-    return ",".join(dict.fromkeys(found))
+    return ",".join(dict.fromkeys(hosts))
 
 
 # Do not reorder existing entries. The agent builds the guardian's command line in this order, and restarts a running
@@ -320,18 +320,18 @@ def parse_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
     remaining = iter(argv)
     for option in remaining:
         name, separator, value = option.partition("=")
-        key = name[2:].replace("-", "_")
-        if not name.startswith("--") or (key not in BY_NAME and separator):
+        parameter_name = name[2:].replace("-", "_")
+        if not name.startswith("--") or (parameter_name not in BY_NAME and separator):
             raise InvalidParameter(f"{option!r} is not an option; --help lists them")
-        if key not in BY_NAME:
-            switches.add(key)
+        if parameter_name not in BY_NAME:
+            switches.add(parameter_name)
             continue
         if not separator:
-            following = next(remaining, None)
-            if following is None or following.startswith("--"):
+            next_argument = next(remaining, None)
+            if next_argument is None or next_argument.startswith("--"):
                 raise InvalidParameter(f"{option} needs a value")
-            value = following
-        values[key] = value
+            value = next_argument
+        values[parameter_name] = value
     return values, switches
 
 
@@ -340,18 +340,18 @@ def parse_config(text: str) -> dict[str, object]:
     import tomllib  # takes 10 ms
 
     try:
-        found = tomllib.loads(text)
+        config = tomllib.loads(text)
     except RecursionError:
         raise InvalidParameter(
             "the configuration file is not TOML that food can parse: it is nested too deeply"
         ) from None
     except ValueError as error:
-        form = 'write lines such as port = 9999 and data_dir = "/srv/food"'
+        remedy = 'write lines such as port = 9999 and data_dir = "/srv/food"'
         if "\u00a0" in text:  # common in text copied from a web page
-            form = "replace the no-break spaces with ordinary ones"
-        raise InvalidParameter(f"the configuration file is not TOML: {error}; {form}") from None
-    for name in found:
-        if isinstance(found[name], dict):
+            remedy = "replace the no-break spaces with ordinary ones"
+        raise InvalidParameter(f"the configuration file is not TOML: {error}; {remedy}") from None
+    for name in config:
+        if isinstance(config[name], dict):
             raise InvalidParameter(f"the configuration file has a section {name!r}: remove the section header")
         if name not in IN_CONFIG and (suggestion := name.lower().replace("-", "_")) in IN_CONFIG:
             raise InvalidParameter(
@@ -359,7 +359,7 @@ def parse_config(text: str) -> dict[str, object]:
             )
         if name not in IN_CONFIG:
             raise InvalidParameter(f"the configuration file sets {name!r}, but may set only {', '.join(IN_CONFIG)}")
-    return found
+    return config
 
 
 def refuse(parameter: Parameter, error: InvalidParameter) -> Value:
@@ -388,10 +388,10 @@ def resolve_parameters(
     if resolved["id"] is None:
         raise InvalidParameter("the parameter id is missing: give the resource's name with --id")
     if resolved["plaintext"] == INSECURE and resolved["key_file"]:
-        both = InvalidParameter(f"key_file and plaintext={INSECURE} exclude each other: unset one of them")
-        resolved["plaintext"] = replace(BY_NAME["plaintext"], both)
-    certificates = [bool(resolved[name]) for name in ("etcd_cert", "etcd_key", "etcd_ca")]
-    if any(certificates) and not all(certificates):
+        conflict = InvalidParameter(f"key_file and plaintext={INSECURE} exclude each other: unset one of them")
+        resolved["plaintext"] = replace(BY_NAME["plaintext"], conflict)
+    has_tls_files = [bool(resolved[name]) for name in ("etcd_cert", "etcd_key", "etcd_ca")]
+    if any(has_tls_files) and not all(has_tls_files):
         raise InvalidParameter("only some of etcd_cert, etcd_key and etcd_ca are set: set all three, or none")
     port = int(resolved["port"] or 0)
     if resolved["etcd_port"] in range(port, port + 3):
@@ -402,9 +402,9 @@ def resolve_parameters(
         raise InvalidParameter(
             f"metrics_port is {resolved['metrics_port']}: food uses that port; choose another, usually 2381"
         )
-    if not any(certificates) and (resolved["etcd_crl"] or resolved["etcd_local"] == "certificate"):
-        which = "etcd_crl" if resolved["etcd_crl"] else "etcd_local=certificate"
-        raise InvalidParameter(f"{which} needs certificates: set etcd_cert, etcd_key and etcd_ca")
+    if not any(has_tls_files) and (resolved["etcd_crl"] or resolved["etcd_local"] == "certificate"):
+        setting = "etcd_crl" if resolved["etcd_crl"] else "etcd_local=certificate"
+        raise InvalidParameter(f"{setting} needs certificates: set etcd_cert, etcd_key and etcd_ca")
     resolved["run_dir"] = resolved["run_dir"] or f"/run/food/{resolved['id']}"
     resolved["data_dir"] = resolved["data_dir"] or f"/var/lib/food/{resolved['id']}"
     if len((str(resolved["run_dir"]) + LONGEST_SOCKET_NAME).encode()) > SOCKET_PATH_LIMIT_BYTES:

@@ -36,7 +36,7 @@ def read_lead() -> float | None:
 
 class PauseDetector:
     def __init__(self, clocks: Clocks) -> None:
-        self._clocks, self._lead = clocks, read_lead()
+        self._clocks, self._hardware_offset_s = clocks, read_lead()
 
     def by_hardware_clock(self) -> float:
         """Return how long the machine was paused since the last call, in seconds, according to the hardware clock.
@@ -44,10 +44,13 @@ class PauseDetector:
         That is what this clock has gained on the monotonic one. A small gain or an unreadable clock gives 0.
         Reading that clock can take milliseconds, so do not call this in every loop iteration.
         """
-        if (lead := read_lead()) is None:
+        if (offset_s := read_lead()) is None:
             return 0.0
-        gained, self._lead = 0.0 if self._lead is None else lead - self._lead, lead
-        return gained if gained >= HARDWARE_S_MIN else 0.0
+        gained_s, self._hardware_offset_s = (
+            0.0 if self._hardware_offset_s is None else offset_s - self._hardware_offset_s,
+            offset_s,
+        )
+        return gained_s if gained_s >= HARDWARE_S_MIN else 0.0
 
     def since_last(self, clocks: Clocks) -> float:
         """Return the largest advance of any clock since the last call, in seconds."""

@@ -32,16 +32,16 @@ class SignalPipe:
         os.set_blocking(self._descriptor, False)
         os.set_blocking(self._writing, False)
         signal.set_wakeup_fd(self._writing, warn_on_full_buffer=False)
-        for number in SIGNALS:
-            signal.signal(number, lambda *_: None)
+        for signal_number in SIGNALS:
+            signal.signal(signal_number, lambda *_: None)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         poller.register(self._descriptor, select.POLLIN)
 
     def termination_requested(self) -> bool:
         """Return whether SIGTERM or SIGINT arrived since the last call."""
         with contextlib.suppress(BlockingIOError):
-            numbers = os.read(self._descriptor, 4096)
-            return signal.SIGTERM in numbers or signal.SIGINT in numbers
+            signal_numbers = os.read(self._descriptor, 4096)
+            return signal.SIGTERM in signal_numbers or signal.SIGINT in signal_numbers
         return False
 
 
@@ -72,11 +72,11 @@ def set_oom_score(score: int) -> None:
 def describe_exit_status(status: int) -> str:
     """Describe a wait status, for example as "exit status 1" or "killed by signal 9 (SIGKILL)"."""
     if os.WIFSIGNALED(status):
-        number = os.WTERMSIG(status)
+        signal_number = os.WTERMSIG(status)
         try:
-            return f"killed by signal {number} ({signal.Signals(number).name})"
+            return f"killed by signal {signal_number} ({signal.Signals(signal_number).name})"
         except ValueError:
-            return f"killed by signal {number}"
+            return f"killed by signal {signal_number}"
     return f"exit status {os.waitstatus_to_exitcode(status)}"
 
 

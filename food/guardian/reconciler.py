@@ -94,9 +94,9 @@ class Reconciler:
         self._killed = False
         self._role_moved = False  # Pacemaker has demoted the dead primary
         self._exit_at: float | None = None
-        self._release: int | None = None  # number of the daemon's release request, until the reply
+        self._release_request: int | None = None  # number of the daemon's release request, until the reply
         self._cleanup_deadline = 0.0  # the deadline of the stop or release
-        self._running: dict[Job, float] = {}  # start time of each running job
+        self._running_jobs: dict[Job, float] = {}  # start time of each running job
         self.timeouts = AdaptiveTimeout()
         self.watchdog = Watchdog(now, watchdog_ms)
         self.outbox = Outbox()
@@ -175,7 +175,7 @@ class Reconciler:
         self.attributes.defer_writes(now)
         if role != "starting" and self.phase == "starting":
             self.phase = "up"
-        self.stalls.leads = role == "primary"
+        self.stalls.is_primary = role == "primary"
         self.default_score.set_peers(self._other_members if role == "primary" else [])
 
     def members_changed(self, voters: list[str], needed: int, away: list[str]) -> None:
@@ -190,59 +190,59 @@ class Reconciler:
     def on_daemon_exiting(self, why: str) -> None:
         self._exit_reason = why
 
-    def request_score(self, number: int, score: int | None, why: str, if_replaceable: bool, now: float) -> None:
-        if not self._accepts(number):
+    def request_score(self, request_id: int, score: int | None, why: str, if_replaceable: bool, now: float) -> None:
+        if not self._accept_or_reject(request_id):
             return
         if score is None and if_replaceable:
-            self.score.request_clear_if_replaceable(number, why, now)
+            self.score.request_clear_if_replaceable(request_id, why, now)
             return
         if score is not None:
             self.failure_report.cancel("failure report canceled: the daemon can be promoted again")
-        self.score.request(number, score, why, now)
+        self.score.request(request_id, score, why, now)
 
     def request_attributes(
-        self, number: int, attributes: dict[str, str | None], exit_attributes: dict[str, str] | None = None
+        self, request_id: int, attributes: dict[str, str | None], exit_attributes: dict[str, str] | None = None
     ) -> None:
-        """Handle the daemon's request `number` to set node attributes. `exit_attributes` are set only after it dies."""
-        if self._accepts(number):
-            self.attributes.request(number, attributes, exit_attributes or {})
+        """Handle the daemon's request to set node attributes. `exit_attributes` are set only after it dies."""
+        if self._accept_or_reject(request_id):
+            self.attributes.request(request_id, attributes, exit_attributes or {})
 
-    def request_failure_report(self, number: int, why: str, now: float) -> None:
-        if self._accepts(number):
-            self.failure_report.request(number, why, now)
+    def request_failure_report(self, request_id: int, why: str, now: float) -> None:
+        if self._accept_or_reject(request_id):
+            self.failure_report.request(request_id, why, now)
 
-    def request_peer_check(self, number: int, node: str, began: Moment | None = None) -> None:
-        if self._accepts(number):
-            self.peer_checks.request(number, node, began)
+    def request_peer_check(self, request_id: int, node: str, began: Moment | None = None) -> None:
+        if self._accept_or_reject(request_id):
+            self.peer_checks.request(request_id, node, began)
 
-    def request_cluster_status(self, number: int) -> None:
-        if self._accepts(number):
-            self.cluster_status.request(number)
+    def request_cluster_status(self, request_id: int) -> None:
+        if self._accept_or_reject(request_id):
+            self.cluster_status.request(request_id)
 
-    def request_release(self, number: int, now: float) -> None:
+    def request_release(self, request_id: int, now: float) -> None:
         """Start detaching a daemon that systemd started from its Pacemaker resource, leaving it running.
 
-        The daemon's request `number` gets its reply once the promotion score and node attributes are deleted, or an
+        The daemon's request `request_id` gets its reply once the promotion score and node attributes are deleted, or an
         error on timeout.
         """
         if not self.adopted or self.phase == "stopping":
-            self.outbox.reply(number)
+            self.outbox.reply(request_id)
             return
-        self._release = number
+        self._release_request = request_id
         self._clear(now)
 
-    def _accepts(self, number: int) -> bool:
-        """Return whether the daemon's request `number` may be passed on to Pacemaker. If not, reply with an error.
+    def _accept_or_reject(self, request_id: int) -> bool:
+        """Return whether the daemon's request `request_id` may be passed on to Pacemaker. If not, reply with an error.
 
         It is rejected if the daemon belongs to no resource, is dead, or is being stopped or detached from its resource.
         The daemon may send a request before it learns of that, and nothing would delete what it sets then.
         """
         if not self.adopted:
-            self.outbox.reply(number, "no resource has adopted this daemon: it runs outside Pacemaker")
+            self.outbox.reply(request_id, "no resource has adopted this daemon: it runs outside Pacemaker")
         elif self._killed or not self.daemon_alive:
-            self.outbox.reply(number, "the daemon has exited")
+            self.outbox.reply(request_id, "the daemon has exited")
         elif self.withdrawing:
-            self.outbox.reply(number, "the resource is being stopped")
+            self.outbox.reply(request_id, "the resource is being stopped")
         else:
             return True
         return False
@@ -264,18 +264,20 @@ class Reconciler:
 
         This replies to the daemon once the promotion score and node attributes are deleted, or that has timed out.
         """
-        if self._release is None:
+        if self._release_request is None:
             return False
-        done = self.is_cleared(now)
-        if not done and now < self._cleanup_deadline:
+        is_cleared = self.is_cleared(now)
+        if not is_cleared and now < self._cleanup_deadline:
             return False
-        self.outbox.reply(self._release, None if done else "timed out deleting the score and node attributes")
-        self._release = None
-        if done:
+        self.outbox.reply(
+            self._release_request, None if is_cleared else "timed out deleting the score and node attributes"
+        )
+        self._release_request = None
+        if is_cleared:
             self.adopted = False
             self.score.reset()
             self.attributes.reset()
-        return done
+        return is_cleared
 
     def stop(self, now: float, limit_s: float = 0.0) -> None:
         """Begin shutting down: schedule the deletion of score and attributes, with a timeout of at least `limit_s`."""
@@ -294,11 +296,11 @@ class Reconciler:
     @property
     def withdrawing(self) -> bool:
         """Whether score and attributes are being deleted, to stop the daemon or detach it from its resource."""
-        return self.phase == "stopping" or self._release is not None
+        return self.phase == "stopping" or self._release_request is not None
 
     def is_cleared(self, now: float) -> bool:
         """Return whether the score and attributes have no pending writes, and no running tool could change them."""
-        writing = any(self._kinds[job.kind].effect != QUERIES for job in self._running)
+        writing = any(self._kinds[job.kind].effect != QUERIES for job in self._running_jobs)
         later = now + RETRY_S_MAX  # include the writes that are waiting for a retry
         return not writing and not [*self.score.writes(later), *self.attributes.writes(later)]
 
@@ -320,11 +322,11 @@ class Reconciler:
         the deletion of the promotion score and the attribute writes that announce the death.
         """
         is_alive = self.daemon_alive and not self._killed
-        watched = is_alive and self.phase == "up" and self.adopted  # otherwise peers' scores cannot be queried
-        self.stalls.update(watched and self.watchdog.stalled(now), now)
+        can_query_peers = is_alive and self.phase == "up" and self.adopted  # otherwise peers' scores cannot be queried
+        self.stalls.update(can_query_peers and self.watchdog.stalled(now), now)
         if not is_alive:
             return False
-        self.watchdog.timeout_extended = watched and not self.stalls.replaceable(now)
+        self.watchdog.timeout_extended = can_query_peers and not self.stalls.replaceable(now)
         if self.nodes.refusal and not self.nodes.addresses:
             self._exit_reason = self.nodes.refusal
         else:
@@ -340,14 +342,14 @@ class Reconciler:
             self.attributes.daemon_died()
         return True
 
-    def daemon_died(self, text: str, now: float) -> None:
+    def daemon_died(self, exit_description: str, now: float) -> None:
         self.daemon_alive = False
-        releasing, self._release = self._release is not None, None
+        was_releasing, self._release_request = self._release_request is not None, None
         if self.phase == "stopping":
             return
         came_up = self.phase == "up"
         self.phase = "dead"
-        self.reason = self._exit_reason or self.reason or text
+        self.reason = self._exit_reason or self.reason or exit_description
         self.outbox.log("error", f"the daemon exited (last role: {self.role}): {self.reason}")
         if not came_up or not self.adopted:
             # There is nothing to report. Either the agent's start is still waiting, finds the daemon's lock free and
@@ -357,7 +359,7 @@ class Reconciler:
         self.score.daemon_died()
         self.attributes.daemon_died()
         self.failure_report.daemon_died(self.role, self.reason, now)
-        if releasing:
+        if was_releasing:
             self.failure_report.cancel("failure report canceled: the resource is being stopped")
         self._exit_at = now + EXIT_DELAY_S if self.external else None
 
@@ -384,21 +386,21 @@ class Reconciler:
         exceptions: while the score and attributes are being deleted for a stop, for the score of a dead or stalled
         daemon, for job kinds that delay no others (CONCURRENT_KINDS), and while the running tool is overdue.
         """
-        busy = any(job.kind not in CONCURRENT_KINDS and not self._is_overdue(job, now) for job in self._running)
+        busy = any(job.kind not in CONCURRENT_KINDS and not self._is_overdue(job, now) for job in self._running_jobs)
         for job in self._due_jobs(now):
             if busy and not self.withdrawing and not self._has_priority(job) and job.kind not in CONCURRENT_KINDS:
                 return None
             conflicting = job.kind, OPPOSITES.get(job.kind)
-            if any(other.kind in conflicting and other.name == job.name for other in self._running):
+            if any(other.kind in conflicting and other.name == job.name for other in self._running_jobs):
                 continue
-            self._running[job] = now
+            self._running_jobs[job] = now
             for controller in self._controllers:
                 controller.on_job_started(job, now)
             return job
         return None
 
     def _is_overdue(self, job: Job, now: float) -> bool:
-        return now >= self._running[job] + BASE_TIMEOUT_S
+        return now >= self._running_jobs[job] + BASE_TIMEOUT_S
 
     def _has_priority(self, job: Job) -> bool:
         return self.stalls.stalled if job.kind == "set_score" else job.kind == "delete_score" and not self.daemon_alive
@@ -434,9 +436,9 @@ class Reconciler:
     def on_job_done(self, job: Job, status: int, output: str, error: str, now: float) -> None:
         """Parse the output of a job's finished tool, record its duration, and pass the result to its controller."""
         kind = self._kinds[job.kind]
-        worked, value = kind.parse(status, output)
-        self.timeouts.record_duration(job.kind, now - self._running.pop(job), worked=worked and status >= 0)
-        kind.on_result(job, JobResult(worked, value, status, error), now)
+        succeeded, value = kind.parse(status, output)
+        self.timeouts.record_duration(job.kind, now - self._running_jobs.pop(job), succeeded=succeeded and status >= 0)
+        kind.on_result(job, JobResult(succeeded, value, status, error), now)
 
     def is_obsolete(self, job: Job, now: float) -> bool:
         """Return whether a running CLI job must be killed because it would undo or delay a cleanup.
@@ -457,7 +459,7 @@ class Reconciler:
 
     def on_job_cancelled(self, job: Job) -> None:
         """Remove a job whose tool was killed from the running jobs, and notify the controllers."""
-        del self._running[job]
+        del self._running_jobs[job]
         for controller in self._controllers:
             controller.on_job_cancelled(job)
 
@@ -468,7 +470,7 @@ class Reconciler:
 
         Jobs that wait for a running tool need no timer, because that tool's exit wakes the loop.
         """
-        times = [now + SLEEP_S_MAX, *(since + BASE_TIMEOUT_S for since in self._running.values())]
+        times = [now + SLEEP_S_MAX, *(started_at + BASE_TIMEOUT_S for started_at in self._running_jobs.values())]
         for controller in self._controllers:
             times += controller.wake_times()
         if self.daemon_alive:

@@ -94,9 +94,9 @@ class RunDirectory:
         except (OSError, ValueError):
             return 0
 
-    def add_failures(self, number: int) -> None:
+    def add_failures(self, count: int) -> None:
         with contextlib.suppress(OSError):
-            self._replace("failures", b"%d" % (self.failures + number))
+            self._replace("failures", b"%d" % (self.failures + count))
 
     # Adoption ticket
 

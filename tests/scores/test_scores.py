@@ -445,7 +445,7 @@ def failure_injected_first() -> Iterator[None]:
     def at_once(self: Reconciler, text: str, now: float) -> None:
         died(self, text, now)
         if self.phase == "dead":
-            self.failure_report.at = now
+            self.failure_report.report_at = now
 
     with patch.object(Reconciler, "_due_jobs", failure_first), patch.object(Reconciler, "daemon_died", at_once):
         yield
@@ -456,12 +456,12 @@ def stop_does_not_cancel_a_failure() -> Iterator[None]:
     jobs, clear = Reconciler._due_jobs, Reconciler._clear
 
     def keeping(self: Reconciler, now: float, limit_s: float = 0.0) -> None:
-        pending = self.failure_report.at
+        pending = self.failure_report.report_at
         clear(self, now)
-        self.failure_report.at = pending and 0.0
+        self.failure_report.report_at = pending and 0.0
 
     def failing(self: Reconciler, now: float) -> Iterator[Job]:
-        if self.phase == "stopping" and self.failure_report.at is not None:
+        if self.phase == "stopping" and self.failure_report.report_at is not None:
             yield Job("fail", why="pending")
         yield from jobs(self, now)
 

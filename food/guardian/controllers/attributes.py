@@ -34,28 +34,28 @@ class AttributeController(Controller):
         self._unrecorded: set[str] = set()
         self._persist_backoff = Backoff("recording the node attribute names", outbox)
         self._check_at = 0.0
-        self._to_check: list[str] = []
-        self._checking = ""  # the attribute being read; reset if a write to it starts meanwhile
+        self._names_to_check: list[str] = []
+        self._name_being_read = ""  # the attribute being read; reset if a write to it starts meanwhile
         self.quiet_until = 0.0
-        self._waiting_since: float | None = None  # since when writes have been pending
+        self._pending_since: float | None = None  # since when writes have been pending
 
     # Requests
 
     def has_capacity(self, names: Iterable[str]) -> bool:
         return len({*self._desired, *names}) <= ATTRIBUTES_MAX
 
-    def request(self, number: int, attributes: dict[str, str | None], exit_attributes: dict[str, str]) -> None:
-        """Store the node attributes that the daemon wants, and reply to its request `number` before they are written.
+    def request(self, request_id: int, attributes: dict[str, str | None], exit_attributes: dict[str, str]) -> None:
+        """Store the node attributes that the daemon wants, and reply to its request before they are written.
 
         A value of None deletes the attribute. `exit_attributes` are written only after the daemon has died, to tell the
         peer so. The reply is an error if there are too many attributes.
         """
         if not self.has_capacity(attributes | exit_attributes):
-            self._outbox.reply(number, f"the daemon requested more than {ATTRIBUTES_MAX} node attributes")
+            self._outbox.reply(request_id, f"the daemon requested more than {ATTRIBUTES_MAX} node attributes")
             return
         self._desired.update(attributes)
         self.exit_attributes = exit_attributes
-        self._outbox.reply(number)
+        self._outbox.reply(request_id)
 
     @property
     def names(self) -> list[str]:
@@ -71,7 +71,7 @@ class AttributeController(Controller):
         self._persist_backoff.on_failure(now, error)
 
     def must_retry_persist(self, now: float) -> bool:
-        return bool(self._unrecorded) and now >= self._persist_backoff.at
+        return bool(self._unrecorded) and now >= self._persist_backoff.retry_at
 
     @property
     def persistent_error(self) -> str:
@@ -92,15 +92,15 @@ class AttributeController(Controller):
 
         That one stays for a primary on the other node that has not read it yet. The next daemon deletes it.
         """
-        proofs = {name for name in self._urgent if name.endswith("-ended")}
-        self._desired = dict.fromkeys(name for name in [*self._desired, *self._observed] if name not in proofs)
+        kept_names = {name for name in self._urgent if name.endswith("-ended")}
+        self._desired = dict.fromkeys(name for name in [*self._desired, *self._observed] if name not in kept_names)
         self._urgent = {}
         self._backoff.reset()
 
     def reset(self) -> None:
         self._desired.clear()
         self._observed.clear()
-        self._to_check.clear()
+        self._names_to_check.clear()
         self.exit_attributes = {}
         self._unrecorded = set()
         self._persist_backoff.reset()
@@ -109,13 +109,13 @@ class AttributeController(Controller):
         """Delay attribute writes and checks briefly, because Pacemaker may be moving the promoted role."""
         self.quiet_until = now + QUIET_S
 
-    def check(self, now: float) -> None:
+    def schedule_check(self, now: float) -> None:
         self._check_at = now
 
     # Jobs
 
     def writes(self, now: float) -> Iterator[Job]:
-        if now < self._backoff.at:
+        if now < self._backoff.retry_at:
             return
         for name, value in self._desired.items():
             observed = self._observed.get(name, UNKNOWN)
@@ -138,41 +138,41 @@ class AttributeController(Controller):
 
         Writes are delayed while Pacemaker may be promoting or demoting, but for at most WAIT_S_MAX seconds.
         """
-        if now < self._backoff.at:
+        if now < self._backoff.retry_at:
             return
         pending = list(self.writes(now))
         if pending:
-            if self._waiting_since is None:
-                self._waiting_since = now
-            if now >= self._write_at(self._waiting_since):
+            if self._pending_since is None:
+                self._pending_since = now
+            if now >= self._write_at(self._pending_since):
                 yield from pending
             return
-        self._waiting_since = None
+        self._pending_since = None
         self._backoff.reset()  # no failed write is pending any more
-        if not self._to_check and now >= self._check_at:
+        if not self._names_to_check and now >= self._check_at:
             self._check_at = now + CHECK_S
-            self._to_check = [name for name, value in self._desired.items() if value is not None]
-        if self._to_check and now >= self.quiet_until:
-            yield Job("get_attribute", self._to_check[0])
+            self._names_to_check = [name for name, value in self._desired.items() if value is not None]
+        if self._names_to_check and now >= self.quiet_until:
+            yield Job("get_attribute", self._names_to_check[0])
 
-    def _write_at(self, waiting_since: float) -> float:
-        return min(self.quiet_until, waiting_since + WAIT_S_MAX)
+    def _write_at(self, pending_since: float) -> float:
+        return min(self.quiet_until, pending_since + WAIT_S_MAX)
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind == "get_attribute":
-            self._checking = job.name
-        elif job.kind in ("set_attribute", "delete_attribute") and job.name == self._checking:
-            self._checking = ""
+            self._name_being_read = job.name
+        elif job.kind in ("set_attribute", "delete_attribute") and job.name == self._name_being_read:
+            self._name_being_read = ""
 
     def on_job_cancelled(self, job: Job) -> None:
         if job.kind == "set_attribute":
             self._observed[job.name] = UNKNOWN
 
     def wake_times(self) -> Iterator[float]:
-        yield self._backoff.at
-        yield self._persist_backoff.at
-        if self._waiting_since is not None:
-            yield self._write_at(self._waiting_since)
+        yield self._backoff.retry_at
+        yield self._persist_backoff.retry_at
+        if self._pending_since is not None:
+            yield self._write_at(self._pending_since)
 
     # Job results
 
@@ -189,14 +189,14 @@ class AttributeController(Controller):
         self._check_at = max(self._check_at, now + QUIET_S)
 
     def on_checked(self, job: Job, result: JobResult, now: float) -> None:
-        if self._to_check and self._to_check[0] == job.name:
-            self._to_check.pop(0)
+        if self._names_to_check and self._names_to_check[0] == job.name:
+            self._names_to_check.pop(0)
         desired = self._desired.get(job.name)
         if (
             not result.succeeded
             or desired is None
             or self._observed.get(job.name) != desired
-            or job.name != self._checking
+            or job.name != self._name_being_read
         ):
             return
         if result.value != desired:

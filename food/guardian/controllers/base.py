@@ -49,8 +49,8 @@ class JobResult:
 
     __slots__ = ("error", "status", "succeeded", "value")
 
-    def __init__(self, worked: bool, value: object, status: int, error: str) -> None:
-        self.succeeded = worked
+    def __init__(self, succeeded: bool, value: object, status: int, error: str) -> None:
+        self.succeeded = succeeded
         self.value = value
         self.status = status
         self.error = error
@@ -68,8 +68,8 @@ class Outbox:
         self.reason = ""  # why the daemon is not up yet, for the agent to report if its start times out
         self.failures = 0  # number of new daemon failures, for the metrics
 
-    def reply(self, number: int, error: str | None = None) -> None:
-        self.replies.append((number, error))
+    def reply(self, request_id: int, error: str | None = None) -> None:
+        self.replies.append((request_id, error))
 
     def log(self, level: str, text: str) -> None:
         self.lines.append((level, text))
@@ -84,40 +84,51 @@ class Outbox:
 class Backoff:
     """Exponential backoff for a failing operation. Logs the first failure and the recovery, not every retry."""
 
-    __slots__ = ("_error", "_is_slow", "_outbox", "_since", "_what", "at", "failures", "is_persistent")
+    __slots__ = (
+        "_error",
+        "_first_failure_at",
+        "_is_slow",
+        "_operation",
+        "_outbox",
+        "failures",
+        "is_persistent",
+        "retry_at",
+    )
 
-    def __init__(self, what: str, outbox: Outbox) -> None:
-        self._what = what
+    def __init__(self, operation: str, outbox: Outbox) -> None:
+        self._operation = operation
         self._outbox = outbox
-        self.at = 0.0
+        self.retry_at = 0.0
         self.failures = 0
         self.is_persistent = False  # the failures have lasted long enough to be reported
         self._is_slow = False  # the tool timed out, so the next retries may take half a minute
-        self._since = 0.0
+        self._first_failure_at = 0.0
         self._error = ""
 
     @property
     def persistent_error(self) -> str:
         """A message with the operation and its last error, if it keeps failing or timed out; otherwise empty."""
-        return f"{self._what} fails: {self._error}" if self.is_persistent or self._is_slow else ""
+        return f"{self._operation} fails: {self._error}" if self.is_persistent or self._is_slow else ""
 
     def on_failure(self, now: float, error: str, *, is_slow: bool = False) -> None:
         self._error, self._is_slow = error, is_slow
-        self.at = now + min(RETRY_FIRST_S * 2 ** min(self.failures, 10), RETRY_S_MAX)
+        self.retry_at = now + min(RETRY_FIRST_S * 2 ** min(self.failures, 10), RETRY_S_MAX)
         self.failures += 1
         if self.failures == 1:
-            self._since = now
-            self._outbox.log("warning", f"{self._what} failed: {error}; retrying")
-        self.is_persistent = self.failures >= PERSISTENT_FAILURES or now - self._since >= PERSISTENT_FAILURE_S
+            self._first_failure_at = now
+            self._outbox.log("warning", f"{self._operation} failed: {error}; retrying")
+        self.is_persistent = (
+            self.failures >= PERSISTENT_FAILURES or now - self._first_failure_at >= PERSISTENT_FAILURE_S
+        )
 
     def on_success(self) -> None:
         if self.failures:
-            self._outbox.log("notice", f"{self._what} works again after {self.failures} failed attempts")
+            self._outbox.log("notice", f"{self._operation} works again after {self.failures} failed attempts")
         self.reset()
 
     def reset(self) -> None:
         """Clear the failure count and the delay, so that the next attempt can run immediately."""
-        self.at, self.failures, self.is_persistent, self._is_slow = 0.0, 0, False, False
+        self.retry_at, self.failures, self.is_persistent, self._is_slow = 0.0, 0, False, False
 
 
 class Controller:

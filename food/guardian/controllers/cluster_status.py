@@ -28,24 +28,24 @@ class ClusterStatusController(Controller):
     def __init__(self, outbox: Outbox, instance: Instance) -> None:
         super().__init__(outbox)
         self._instance = instance
-        self._wanted = False
+        self._is_requested = False
         self._results: list[ClusterStatus | None] = []
         self._backoff = Backoff("asking Pacemaker whether it would promote this node", outbox)
 
-    def request(self, number: int) -> None:
-        """Schedule a run of crm_mon, and acknowledge the daemon's request `number` without waiting for it."""
-        self._wanted = True
-        self._outbox.reply(number)
+    def request(self, request_id: int) -> None:
+        """Schedule a run of crm_mon, and acknowledge the daemon's request `request_id` without waiting for it."""
+        self._is_requested = True
+        self._outbox.reply(request_id)
 
     def reset(self) -> None:
-        self._wanted = False
+        self._is_requested = False
 
     def jobs(self, now: float) -> Iterator[Job]:
-        if self._wanted:
+        if self._is_requested:
             yield Job("get_crm_mon")
 
     def on_result(self, job: Job, result: JobResult, now: float) -> None:
-        self._wanted = False
+        self._is_requested = False
         if isinstance(result.value, list):
             self._backoff.on_success()
             self._results.append(summarize_status(result.value, self._instance))
@@ -61,12 +61,12 @@ class ClusterStatusController(Controller):
 
 def summarize_status(elements: list[Element], instance: Instance) -> ClusterStatus:
     """Extract from crm_mon's XML the facts that decide whether Pacemaker can promote `instance`."""
-    promoted, here, within = list[Fields](), Fields(), dict[str, Fields]()
-    controller, bans, busy = Fields(), list[Fields](), False
+    promoted_resources, own_resource, own_ancestors = list[Fields](), Fields(), dict[str, Fields]()
+    dc, bans, busy = Fields(), list[Fields](), False
     for tag, fields, ancestors in elements:
         parent, parent_fields = ancestors[-1] if ancestors else ("", {})
         if tag == "current_dc":
-            controller = fields
+            dc = fields
         elif tag == "ban":
             bans.append(fields)
         elif tag == "resource":
@@ -75,19 +75,23 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
             busy = busy or "true" in (fields.get("unclean"), fields.get("pending"))
         elif tag == "node" and parent == "resource" and _plain_id(parent_fields) == instance.resource:
             if parent_fields.get("role") in PROMOTED:
-                promoted.append(parent_fields)
+                promoted_resources.append(parent_fields)
             if fields.get("name", "").lower() == instance.node.lower():
-                here, within = parent_fields, dict(ancestors)
-    ids = {_plain_id(fields) for fields in within.values()}
-    ours = (ban for ban in bans if ban.get("resource") in ids and ban.get("node", "").lower() == instance.node.lower())
-    clone = within.get("clone", {})
+                own_resource, own_ancestors = parent_fields, dict(ancestors)
+    enclosing_ids = {_plain_id(fields) for fields in own_ancestors.values()}
+    own_bans = (
+        ban
+        for ban in bans
+        if ban.get("resource") in enclosing_ids and ban.get("node", "").lower() == instance.node.lower()
+    )
+    clone = own_ancestors.get("clone", {})
     return {
         "clone": _plain_id(clone) if clone.get("multi_state") == "true" else "",
-        "managed": all(fields.get("managed") != "false" for fields in (here, *promoted)),
-        "busy": busy or controller.get("present") != "true",
-        "quorum": controller.get("with_quorum") == "true",
-        "promoted": bool(promoted),
-        "ban": next((ban.get("id", "") for ban in ours if ban.get("weight") == str(-INFINITY)), ""),
+        "managed": all(fields.get("managed") != "false" for fields in (own_resource, *promoted_resources)),
+        "busy": busy or dc.get("present") != "true",
+        "quorum": dc.get("with_quorum") == "true",
+        "promoted": bool(promoted_resources),
+        "ban": next((ban.get("id", "") for ban in own_bans if ban.get("weight") == str(-INFINITY)), ""),
     }
 
 

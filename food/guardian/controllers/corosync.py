@@ -13,7 +13,7 @@ from food.shared.net.ip_version import FAMILIES, family_of, preferred_address
 
 READ_AGAIN_S = 5.0
 RESOLVE_INTERVAL_S = 60.0  # host names are resolved periodically, because their addresses may change
-LINKS = [f"ring{number}_addr" for number in range(8)]  # as many as Corosync allows
+LINKS = [f"ring{link}_addr" for link in range(8)]  # as many as Corosync allows
 NAMES_UNKNOWN = "Corosync's node list lacks names, and Pacemaker's cannot be read"
 
 
@@ -25,8 +25,8 @@ class Node:
     def __init__(self, entry: dict[str, str], hosts: list[str], local: bool, ip_version: str) -> None:
         self.id = entry.get("nodeid", "")
         # Empty if Pacemaker calls the node by its `uname -n`, which Corosync does not know.
-        first = entry.get(LINKS[0], "")
-        self.name = entry.get("name") or ("" if is_numeric_address(first) else first)
+        first_host = entry.get(LINKS[0], "")
+        self.name = entry.get("name") or ("" if is_numeric_address(first_host) else first_host)
         self.hosts = hosts
         self.local = local
         self.ip_version = ip_version  # the cluster's setting, which selects among a host name's addresses
@@ -83,16 +83,16 @@ def parse_resolved(status: int, output: str) -> tuple[bool, str]:
     return status == EXIT_OK and bool(fields), " ".join(fields)
 
 
-def addresses_of(found: list[str], ip_version: str) -> list[str]:
+def addresses_of(results: list[str], ip_version: str) -> list[str]:
     """Select from a host's resolved addresses the one that Corosync uses, plus at most one of the other IP family.
 
     The second address is an extra link that connects nodes which chose differently: a legacy version uses the
     resolver's first result, and a running instance keeps its address when the name gains one of a preferred family.
     """
-    address = preferred_address(found, ip_version)
+    address = preferred_address(results, ip_version)
     if not address:
         return []
-    candidates = found if len(FAMILIES[ip_version]) > 1 else found[:1]
+    candidates = results if len(FAMILIES[ip_version]) > 1 else results[:1]
     others = (other for other in candidates if family_of(other) not in (0, family_of(address)))
     # Skip loopback and link-local addresses, to which a node's own name often resolves: peers cannot reach them.
     return [address, *[other for other in others if not is_loopback(other) and not other.startswith("fe80:")][:1]]
@@ -113,7 +113,7 @@ class NodeListController(Controller):
         self.refusal = ""  # why this node could not start with the list as it is now
         self._resolve_at = 0.0
         self.error = ""  # why the list could not be read
-        self._listed: list[Node] = []
+        self._listed_nodes: list[Node] = []
         self._ip_version = effective_ip_version("", "")
         self._resolved: dict[str, list[str]] = {}  # by host name: see `addresses_of`
         self._resolved_before: dict[str, list[str]] = {}
@@ -135,17 +135,17 @@ class NodeListController(Controller):
         if self._names_due:
             yield Job("get_node_names")
         if self._resolving:
-            for host in self._unresolved()[:1]:
+            for host in self._unresolved_hosts()[:1]:
                 # /etc/hosts may have one family and DNS the other. Only a query for that family finds it then.
                 database = f"ahostsv{FAMILIES[self._ip_version][0]}" if host in self._wrong_family else None
                 yield Job("resolve", host, database)
 
     def jobs(self, now: float) -> Iterator[Job]:
-        if now >= max(self._read_at, self._backoff.at):
+        if now >= max(self._read_at, self._backoff.retry_at):
             yield Job("list_nodes")
 
     def wake_times(self) -> Iterator[float]:
-        yield max(self._read_at, self._backoff.at)
+        yield max(self._read_at, self._backoff.retry_at)
 
     # Job results
 
@@ -154,7 +154,7 @@ class NodeListController(Controller):
         if result.succeeded and isinstance(result.value, list):
             self._set_nodes(result.value, now)
             error = ""
-            if not self.addresses and not self._unresolved() and not self._awaits_names():
+            if not self.addresses and not self._unresolved_hosts() and not self._awaits_names():
                 error = f"no usable node list from Corosync for node {self._instance.node or 'unknown'}"
         self.error = error
         if error:
@@ -169,26 +169,26 @@ class NodeListController(Controller):
         self._names_due = False
         if isinstance(result.value, dict):
             self._names = result.value
-            self._update()
+            self._update_addresses()
         elif self._names is None:
             self._outbox.log("warning", f"{NAMES_UNKNOWN}: {result.error}; trying again")
             self._outbox.reason = NAMES_UNKNOWN
 
     def on_resolved(self, job: Job, result: JobResult, now: float) -> None:
         host = job.name
-        found = self._wrong_family.pop(host, []) + (str(result.value).split() if result.succeeded else [])
-        before = self._resolved_before.get(host, [])
+        results = self._wrong_family.pop(host, []) + (str(result.value).split() if result.succeeded else [])
+        previous = self._resolved_before.get(host, [])
         # Keep the previous choice, because a name server may reorder the addresses or add some.
-        if addresses := before if before and before[0] in found else addresses_of(found, self._ip_version):
+        if addresses := previous if previous and previous[0] in results else addresses_of(results, self._ip_version):
             self._resolved[host] = addresses
-            self._update()
-        elif found and job.value is None:
-            self._wrong_family[host] = found
+            self._update_addresses()
+        elif results and job.value is None:
+            self._wrong_family[host] = results
         else:
             self._resolving = False
-            self._outbox.log("debug" if self.addresses else "warning", f"{self._unresolvable(host)}; trying again")
+            self._outbox.log("debug" if self.addresses else "warning", f"{self._resolution_error(host)}; trying again")
             if not self.addresses:
-                self._outbox.reason = self._unresolvable(host)
+                self._outbox.reason = self._resolution_error(host)
 
     # Node list
 
@@ -196,26 +196,30 @@ class NodeListController(Controller):
         """Return why Corosync's node list cannot be read or resolved yet, or "" if no cause is known."""
         if self.error or self.addresses:
             return self.error
-        return next(map(self._unresolvable, self._unresolved()), NAMES_UNKNOWN if self._awaits_names() else "")
+        return next(
+            map(self._resolution_error, self._unresolved_hosts()), NAMES_UNKNOWN if self._awaits_names() else ""
+        )
 
     def peer_names(self) -> list[str]:
         return sorted(name for name in self.addresses if name != self._instance.node)
 
     def _set_nodes(self, nodes: list[Node], now: float) -> None:
-        changed = [(node.name, node.hosts) for node in nodes] != [(node.name, node.hosts) for node in self._listed]
+        changed = [(node.name, node.hosts) for node in nodes] != [
+            (node.name, node.hosts) for node in self._listed_nodes
+        ]
         if changed or now > self._resolve_at:
             self._resolved_before |= self._resolved
             self._resolved.clear()  # the previous addresses stay in use until all are resolved again
             self._resolve_at = now + RESOLVE_INTERVAL_S
-        self._listed = nodes
+        self._listed_nodes = nodes
         self._resolving = True
         self._names_due = not self._external and not all(node.name for node in nodes)
         for node in nodes:
             self._ip_version = node.ip_version
-        self._update()
+        self._update_addresses()
 
     def _awaits_names(self) -> bool:
-        return self._names is None and not all(node.name for node in self._listed)
+        return self._names is None and not all(node.name for node in self._listed_nodes)
 
     def _by_name(self) -> dict[str, Node]:
         """Return all listed nodes by the names that Pacemaker uses.
@@ -223,24 +227,26 @@ class NodeListController(Controller):
         A node whose name is unknown goes by its address until it joins. It must not be left out, because the others
         would then bootstrap or lead without waiting for it. For that reason, no two nodes may share a name either.
         """
-        found: dict[str, Node] = {}
-        own = "" if self._external else self._instance.node
+        nodes: dict[str, Node] = {}
+        own_name = "" if self._external else self._instance.node
         # A name in the CIB may be left over from a former node, so the more reliable ones come first.
-        for node in sorted(self._listed, key=lambda node: (not node.name, not node.local)):
-            known = own if node.local and own else (self._names or {}).get(node.id, "")
-            found[node.name or (known if known and known not in found else node.hosts[0])] = node
-        return dict(sorted(found.items(), key=lambda item: self._listed.index(item[1])))
+        for node in sorted(self._listed_nodes, key=lambda node: (not node.name, not node.local)):
+            pacemaker_name = own_name if node.local and own_name else (self._names or {}).get(node.id, "")
+            nodes[
+                node.name or (pacemaker_name if pacemaker_name and pacemaker_name not in nodes else node.hosts[0])
+            ] = node
+        return dict(sorted(nodes.items(), key=lambda item: self._listed_nodes.index(item[1])))
 
-    def _unresolved(self) -> list[str]:
-        hosts = [host for node in self._listed for host in node.hosts]
+    def _unresolved_hosts(self) -> list[str]:
+        hosts = [host for node in self._listed_nodes for host in node.hosts]
         return [host for host in hosts if not is_numeric_address(host) and host not in self._resolved]
 
-    def _unresolvable(self, host: str) -> str:
+    def _resolution_error(self, host: str) -> str:
         first, *others = FAMILIES[self._ip_version]
         family = "" if others else f" to an IPv{first} address, which totem.ip_version requires"
         return f"Corosync's node address {host!r} cannot be resolved{family}"
 
-    def _links(self, node: Node) -> str:
+    def _link_addresses(self, node: Node) -> str:
         """Return a node's IP addresses, separated by commas.
 
         The address that Corosync uses on each link comes first, because the first working address is used. Any
@@ -249,36 +255,36 @@ class NodeListController(Controller):
         links = [self._resolved.get(host, [host]) for host in node.hosts]
         return ",".join(dict.fromkeys([*(link[0] for link in links), *(link[-1] for link in links)]))
 
-    def _update(self) -> None:
+    def _update_addresses(self) -> None:
         if self._awaits_names():
             return
         nodes = self._by_name()
-        own = self._instance.node = self._instance.node or next((name for name in nodes if nodes[name].local), "")
-        if not own or not nodes or self._unresolved():
+        own_name = self._instance.node = self._instance.node or next((name for name in nodes if nodes[name].local), "")
+        if not own_name or not nodes or self._unresolved_hosts():
             return
-        found = {name: self._links(node) for name, node in nodes.items()}
+        addresses = {name: self._link_addresses(node) for name, node in nodes.items()}
         if self._own_address:
-            found[own] = self._own_address
-        before, self.refusal = self.refusal, check_addresses(own, found)
+            addresses[own_name] = self._own_address
+        previous_refusal, self.refusal = self.refusal, check_addresses(own_name, addresses)
         if not self.refusal:
-            self.addresses = found
-        elif self.refusal != before:
+            self.addresses = addresses
+        elif self.refusal != previous_refusal:
             self._outbox.log("error", self.refusal)
 
 
-def check_addresses(own: str, addresses: dict[str, str]) -> str:
-    """Return an error if node `own` is missing from Corosync's node list or wrongly has a loopback address, else "".
+def check_addresses(own_name: str, addresses: dict[str, str]) -> str:
+    """Return an error if this node is missing from Corosync's node list or wrongly has a loopback address, else "".
 
     A loopback address is wrong if some other node has none. Actual reachability is not tested.
     """
-    if own not in addresses:
-        text = f"this node, {own}, is not in Corosync's node list ({', '.join(addresses)})"
+    if own_name not in addresses:
+        text = f"this node, {own_name}, is not in Corosync's node list ({', '.join(addresses)})"
         nameless = any(map(is_numeric_address, addresses))  # Pacemaker uses `uname -n` then
-        return text + (f": add `name: {own}` to its entry in corosync.conf, on all nodes" if nameless else "")
+        return text + (f": add `name: {own_name}` to its entry in corosync.conf, on all nodes" if nameless else "")
     for node, address in addresses.items():
-        if any(map(is_loopback, addresses[own].split(","))) and not any(map(is_loopback, address.split(","))):
+        if any(map(is_loopback, addresses[own_name].split(","))) and not any(map(is_loopback, address.split(","))):
             return (
-                f"address is {addresses[own]}, which {node} ({address}) cannot reach: use a non-loopback address,"
+                f"address is {addresses[own_name]}, which {node} ({address}) cannot reach: use a non-loopback address,"
                 " or unset it"
             )
     return ""

@@ -33,41 +33,46 @@ class DefaultScoreController(Controller):
         self._instance = instance
         self._nodes = nodes
         self._attributes = attributes
-        self._others: list[str] = []
-        self._to_check: list[str] = []
-        self._missing = ""  # the node that was just found to lack a default score
+        self._peers: list[str] = []
+        self._nodes_to_check: list[str] = []
+        self._node_without_score = ""  # the node that was just found to lack a default score
         self._check_at = 0.0
         self._backoff = Backoff("writing the permanent promotion score", outbox)
 
-    def set_peers(self, others: list[str]) -> None:
+    def set_peers(self, peers: list[str]) -> None:
         """Set the other nodes whose permanent promotion score this node keeps at -INFINITY.
 
         The primary does this for all members, because their nodes may be off or run a legacy version.
         """
-        if {*others} - {*self._others}:
+        if {*peers} - {*self._peers}:
             self._check_at = 0.0
-        self._others = others
+        self._peers = peers
 
     def reset(self) -> None:
         """Start checking the nodes' permanent promotion scores from the beginning.
 
         This is needed when a resource takes over a daemon that systemd started, because its name may be different.
         """
-        self._to_check, self._missing, self._check_at = [], "", 0.0
+        self._nodes_to_check, self._node_without_score, self._check_at = [], "", 0.0
 
     # Jobs
 
     def jobs(self, now: float) -> Iterator[Job]:
         if now < self._due_at():
             return
-        if not self._to_check:
+        if not self._nodes_to_check:
             self._check_at = now + CHECK_S
-            self._to_check = [self._instance.node, *(node for node in self._nodes.peer_names() if node in self._others)]
-        node = self._to_check[0]
-        yield Job("set_default_score" if node == self._missing else "get_default_score", node)
+            self._nodes_to_check = [
+                self._instance.node,
+                *(node for node in self._nodes.peer_names() if node in self._peers),
+            ]
+        node = self._nodes_to_check[0]
+        yield Job("set_default_score" if node == self._node_without_score else "get_default_score", node)
 
     def _due_at(self) -> float:
-        return max(self._attributes.quiet_until, self._backoff.at, 0.0 if self._to_check else self._check_at)
+        return max(
+            self._attributes.quiet_until, self._backoff.retry_at, 0.0 if self._nodes_to_check else self._check_at
+        )
 
     def wake_times(self) -> Iterator[float]:
         yield self._due_at()
@@ -76,7 +81,7 @@ class DefaultScoreController(Controller):
 
     def on_checked(self, job: Job, result: JobResult, now: float) -> None:
         if result.succeeded and result.value != -INFINITY:
-            self._missing = job.name
+            self._node_without_score = job.name
         else:
             self._finish_node(job.name, result, now)
 
@@ -94,10 +99,10 @@ class DefaultScoreController(Controller):
 
         A failure does not block the other nodes, and is retried in the next pass over all nodes.
         """
-        self._missing = ""
-        self._to_check = [other for other in self._to_check if other != node]
+        self._node_without_score = ""
+        self._nodes_to_check = [other for other in self._nodes_to_check if other != node]
         if not result.succeeded:
             self._backoff.on_failure(now, result.error)
             self._check_at = now
-        elif not self._to_check and self._check_at > now:
+        elif not self._nodes_to_check and self._check_at > now:
             self._backoff.on_success()

@@ -26,27 +26,29 @@ HISTORY_RETRY_S = 1.0
 class FailureReportController(Controller):
     def __init__(self, outbox: Outbox) -> None:
         super().__init__(outbox)
-        self.at: float | None = None  # when to report, None for nothing to report
+        self.report_at: float | None = None  # when to report, None for nothing to report
         self.why = ""
-        self._requests: list[int] = []  # numbers of the daemon's requests that await a reply
+        self._pending_requests: list[int] = []  # numbers of the daemon's requests that await a reply
         self._backoff = Backoff("reporting the failure", outbox)
         self._daemon_died = False
         self._canceled = False  # a stop or release has made the result of a running report irrelevant
         self._repeats = 0
-        self._in_history = False  # Pacemaker has operation history for this instance, but no record of this failure
+        self._cib_shows_healthy = (
+            False  # Pacemaker has operation history for this instance, but no record of this failure
+        )
         self._failed_at = 0.0
-        self.time_of_day_s = 0.0  # offset of the wall clock from the monotonic time that is passed in
+        self.wall_clock_offset_s = 0.0  # offset of the wall clock from the monotonic time that is passed in
 
     # Requests
 
-    def request(self, number: int, why: str, now: float) -> None:
-        """Schedule an immediate `crm_resource --fail` for this instance, for the daemon's request `number`."""
-        self._requests.append(number)
-        self._report(why, now, 0.0)
+    def request(self, request_id: int, why: str, now: float) -> None:
+        """Schedule an immediate `crm_resource --fail` for this instance, for the daemon's request `request_id`."""
+        self._pending_requests.append(request_id)
+        self._schedule_report(why, now, 0.0)
 
     def daemon_died(self, role: str, why: str, now: float) -> None:
         self._daemon_died = True
-        self._report(why, now, {"primary": ROLE_MOVE_LIMIT_S, "candidate": CANDIDATE_DELAY_S}.get(role, 0.0))
+        self._schedule_report(why, now, {"primary": ROLE_MOVE_LIMIT_S, "candidate": CANDIDATE_DELAY_S}.get(role, 0.0))
 
     def role_moved(self, now: float) -> None:
         """Postpone `crm_resource --fail` after Pacemaker demoted the dead primary, so it can promote another node.
@@ -54,24 +56,24 @@ class FailureReportController(Controller):
         Usually Pacemaker's next monitor action detects the dead daemon meanwhile. A monitor that runs before the other
         node's promote does not report the failure, so the postponed command is still needed for that case.
         """
-        self.at = now + ROLE_MOVE_LIMIT_S
+        self.report_at = now + ROLE_MOVE_LIMIT_S
 
     def cancel(self, why: str) -> None:
         """Cancel the pending `crm_resource --fail`, and reply to the daemon's waiting requests with the error `why`."""
-        self.at, self._in_history = None, False
-        self._reply(why)
+        self.report_at, self._cib_shows_healthy = None, False
+        self._reply_to_all(why)
 
     def clear(self) -> None:
-        self.at, self._canceled = None, True
+        self.report_at, self._canceled = None, True
 
-    def _report(self, why: str, now: float, wait_s: float) -> None:
-        self.why, self._failed_at, self.at, self._canceled = why, now, now + wait_s, False
+    def _schedule_report(self, why: str, now: float, delay_s: float) -> None:
+        self.why, self._failed_at, self.report_at, self._canceled = why, now, now + delay_s, False
         self._outbox.failures += 1  # count it now, because a monitor may find the failure before it is reported
 
-    def _reply(self, error: str | None) -> None:
-        for number in self._requests:
-            self._outbox.reply(number, error)
-        self._requests.clear()
+    def _reply_to_all(self, error: str | None) -> None:
+        for request_id in self._pending_requests:
+            self._outbox.reply(request_id, error)
+        self._pending_requests.clear()
 
     # Jobs
 
@@ -82,50 +84,50 @@ class FailureReportController(Controller):
         Pacemaker remembers nothing until it has probed the node again. A failure that is reported in between gets the
         call ID 999999999, and so stays newer than every later start.
         """
-        if self.at is not None and now >= max(self.at, self._backoff.at):
-            since = int(self._failed_at + self.time_of_day_s)
-            yield Job("fail", why=self.why) if self._in_history else Job("get_history", value=since)
+        if self.report_at is not None and now >= max(self.report_at, self._backoff.retry_at):
+            failure_time = int(self._failed_at + self.wall_clock_offset_s)
+            yield Job("fail", why=self.why) if self._cib_shows_healthy else Job("get_history", value=failure_time)
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind == "get_history":
-            self.at = now + HISTORY_RETRY_S
+            self.report_at = now + HISTORY_RETRY_S
         elif job.kind == "fail":
-            self.at, self._in_history = None, False
+            self.report_at, self._cib_shows_healthy = None, False
 
     def on_job_cancelled(self, job: Job) -> None:
-        if job.kind == "fail" and self.at is None and not self._canceled:
-            self.at = 0.0
+        if job.kind == "fail" and self.report_at is None and not self._canceled:
+            self.report_at = 0.0
 
     def wake_times(self) -> Iterator[float]:
-        yield self._backoff.at
-        if self.at is not None:
-            yield max(self.at, self._backoff.at)
+        yield self._backoff.retry_at
+        if self.report_at is not None:
+            yield max(self.report_at, self._backoff.retry_at)
 
     # Job results
 
     def on_history_read(self, job: Job, result: JobResult, now: float) -> None:
-        if self.at is None:
+        if self.report_at is None:
             return
         if not result.succeeded:
-            self._failed(result, now)
+            self._retry_after_error(result, now)
         elif result.value:
-            self.at, self._in_history = now, True
+            self.report_at, self._cib_shows_healthy = now, True
 
     def on_reported(self, job: Job, result: JobResult, now: float) -> None:
         if self._canceled:
             return
         if not result.succeeded:
-            self._failed(result, now)
+            self._retry_after_error(result, now)
             return
         self._outbox.log("warning", f"resource failure reported to Pacemaker: {job.why}")
         self._backoff.on_success()
-        self._reply(None)
+        self._reply_to_all(None)
         if self._daemon_died:
-            self.at = now + min(REPEAT_FIRST_S * 2 ** min(self._repeats, 10), REPEAT_S_MAX)
+            self.report_at = now + min(REPEAT_FIRST_S * 2 ** min(self._repeats, 10), REPEAT_S_MAX)
             self._repeats += 1
 
-    def _failed(self, result: JobResult, now: float) -> None:
+    def _retry_after_error(self, result: JobResult, now: float) -> None:
         self._backoff.on_failure(now, result.error)
-        self.at = now
+        self.report_at = now
         if self._backoff.is_persistent:
-            self._reply(result.error)
+            self._reply_to_all(result.error)

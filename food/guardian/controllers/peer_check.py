@@ -40,20 +40,20 @@ class PeerCheckController(Controller):
         self._started_jobs: list[Job] = []
         # A shorter pause cannot get this node fenced (protocol.md, T9).
         self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S
-        self._started_outside: set[str] = set()  # nodes whose food-store attribute last said "external"
+        self._external_nodes: set[str] = set()  # nodes whose food-store attribute last said "external"
         self._backoff = Backoff("checking the peer's state in Pacemaker", outbox)
 
-    def request(self, number: int, node: str, began: Moment | None = None) -> None:
+    def request(self, request_id: int, node: str, began: Moment | None = None) -> None:
         """Start reading the fencing history, CIB state and Corosync membership of `node`, unless a check is running.
 
-        The daemon's request `number` is acknowledged at once.
+        The daemon's request `request_id` is acknowledged at once.
         The result appears in `Outbox.peer_checks` and echoes `began`, the daemon's timestamp for the check. A check in
         progress keeps its own timestamp: if every request restarted it, a slow check would never finish.
         """
         if not self._node:
             self._node, self._started_at = node, began
             self._fencing, self._state, self._membership, self._started_jobs = None, None, None, []
-        self._outbox.reply(number)
+        self._outbox.reply(request_id)
 
     def reset(self) -> None:
         self._node = ""
@@ -76,50 +76,50 @@ class PeerCheckController(Controller):
     def on_result(self, job: Job, result: JobResult, now: float) -> None:
         if not self._node or job not in self._started_jobs:
             return  # the job's check has failed or was aborted
-        found = result.value
-        if isinstance(found, FencingHistory):
+        parsed = result.value
+        if isinstance(parsed, FencingHistory):
             try:
-                self._fencing = found.of(self._node)
+                self._fencing = parsed.of(self._node)
             except ValueError as error:
-                self._failed(f"stonith_admin: {error}", now)
-        elif isinstance(found, NodeState):
-            self._state = found
-        elif isinstance(found, Membership):
-            self._membership = found
+                self._abort_check(f"stonith_admin: {error}", now)
+        elif isinstance(parsed, NodeState):
+            self._state = parsed
+        elif isinstance(parsed, Membership):
+            self._membership = parsed
             # A reload may have shortened the timeouts, so the previous threshold cannot stand in for an unknown one.
             fallback_s = min(self.pause_threshold_s, FALLBACK_PAUSE_THRESHOLD_S)
-            self.pause_threshold_s = found.pause_threshold_s() or fallback_s
+            self.pause_threshold_s = parsed.pause_threshold_s() or fallback_s
         else:
-            self._failed(result.error, now)
+            self._abort_check(result.error, now)
         if self._fencing and self._state and self._membership:
             self._backoff.on_success()
-            self._outbox.peer_checks.append(self._describe(self._state, self._membership, self._fencing))
+            self._outbox.peer_checks.append(self._build_result(self._state, self._membership, self._fencing))
             self._node = ""
 
-    def _failed(self, error: str, now: float) -> None:
+    def _abort_check(self, error: str, now: float) -> None:
         self._backoff.on_failure(now, error)
         self._outbox.peer_checks.append(None)
         self._node = ""
 
-    def _describe(self, state: NodeState, membership: Membership, fencing: FencingRecord) -> PeerCheck:
+    def _build_result(self, state: NodeState, membership: Membership, fencing: FencingRecord) -> PeerCheck:
         resource, node = self._instance.resource, self._node
         store_attribute = state.attributes.get(f"{resource}-store", "")
-        process, condition = parse_store_attribute(store_attribute)
-        if condition == "external":
-            self._started_outside.add(node)
-        elif store_attribute and condition != "ended":
-            self._started_outside.discard(node)
+        process, process_state = parse_store_attribute(store_attribute)
+        if process_state == "external":
+            self._external_nodes.add(node)
+        elif store_attribute and process_state != "ended":
+            self._external_nodes.discard(node)
         # A stop action does not terminate a daemon that was started outside Pacemaker, and a probe does not find it.
-        is_external = self._external or node in self._started_outside
+        is_external = self._external or node in self._external_nodes
         stopped = state.has_stopped(resource) and not is_external
-        unseen = state.probe_found_stopped(resource) and not is_external and not store_attribute
+        probed_as_stopped = state.probe_found_stopped(resource) and not is_external and not store_attribute
         return {
             "node": node,
             "process": process,
-            "ended": condition == "ended",
+            "ended": process_state == "ended",
             "stopped": stopped,
             "off": state.off,
-            "absent": state.off or stopped or unseen,
+            "absent": state.off or stopped or probed_as_stopped,
             "fenced": fencing.succeeded,
             "fencing_failed": fencing.failed,
             "fencing_disabled": state.fencing_disabled,
@@ -142,5 +142,5 @@ def parse_store_attribute(text: str) -> tuple[Process | None, str]:
     The daemon writes the attribute: `store_text` in food/daemon/status.py.
     """
     store, _, rest = text.partition(", start ")
-    start, _, condition = rest.partition(", ")
-    return ((store, int(start)) if store and start.isdecimal() else None), condition
+    start, _, process_state = rest.partition(", ")
+    return ((store, int(start)) if store and start.isdecimal() else None), process_state

@@ -32,9 +32,9 @@ def can_take_over(score: object) -> bool:
     return isinstance(score, int) and score >= 0 and not has_stall_mark(score)
 
 
-def is_promotion_blocked(overview: list[Element], resource: str, node: str) -> bool:
+def is_promotion_blocked(crm_mon_elements: list[Element], resource: str, node: str) -> bool:
     """Return whether crm_mon's output shows that a ban or an unmanaged resource prevents the promotion of `node`."""
-    status = summarize_status(overview, Instance(resource, node))
+    status = summarize_status(crm_mon_elements, Instance(resource, node))
     return bool(status["ban"]) or not status["managed"]
 
 
@@ -56,22 +56,22 @@ class ScoreController(Controller):
         self._why = ""
         self._pending_request: int | None = None  # number of the daemon's request that awaits a reply
         self._backoff = Backoff("writing the promotion score", outbox)
-        self._unmarked: int | None = None  # the daemon's own score, while `desired` is the marked one
+        self._unmarked_score: int | None = None  # the daemon's own score, while `desired` is the marked one
         self._written_at = 0.0
         self._check_started_at = 0.0
         self._check_at = 0.0
         self._mismatches = 0  # consecutive checks that found a score other than the one written
         # An isolated primary clears its score only if another node can take over, and Pacemaker would promote it.
         self._clear_if_replaceable = False
-        self._query_at = 0.0
-        self._to_query: list[str] = []
+        self._peer_query_at = 0.0
+        self._peers_to_query: list[str] = []
         # The score of the first peer in `_to_query`, while its bans are being queried.
         self._peer_score: int | None = None
 
     # Requests
 
-    def request(self, number: int, score: int | None, why: str, now: float) -> None:
-        """Set the desired promotion score (None deletes it), and reply to the daemon's request `number` later.
+    def request(self, request_id: int, score: int | None, why: str, now: float) -> None:
+        """Set the desired promotion score (None deletes it), and reply to the daemon's request `request_id` later.
 
         The reply is sent once the score is written or a newer request replaces it, or as an error if writes keep
         failing.
@@ -81,23 +81,23 @@ class ScoreController(Controller):
         if score != self.desired:
             # Debug level, because the daemon logs its own requests.
             self._outbox.log("debug", f"this node's promotion score {score if score is not None else 'deleted'}: {why}")
-        self._pending_request = number
+        self._pending_request = request_id
         self._set_desired(score, why)
         if self._is_converged():
             self._reply(None)
             # The daemon repeats its request when Pacemaker probes the node, because the score may have been lost then.
             self._check_at = min(self._check_at, max(now, self._written_at + CHECK_FIRST_S))
 
-    def request_clear_if_replaceable(self, number: int, why: str, now: float) -> None:
+    def request_clear_if_replaceable(self, request_id: int, why: str, now: float) -> None:
         """Start polling the peers, and delete this node's promotion score once a peer could take over.
 
-        The daemon's request `number` is acknowledged at once.
+        The daemon's request `request_id` is acknowledged at once.
         """
         self._reply(None)
         self._attributes.defer_writes(now)
-        self._clear_if_replaceable, self._query_at, self._to_query, self._peer_score = True, now, [], None
+        self._clear_if_replaceable, self._peer_query_at, self._peers_to_query, self._peer_score = True, now, [], None
         self._why = why
-        self._outbox.reply(number)
+        self._outbox.reply(request_id)
 
     def set_stall_mark(self, stalled: bool) -> None:
         """Lower the desired promotion score by one while the daemon is stalled, and restore it afterwards.
@@ -105,9 +105,9 @@ class ScoreController(Controller):
         This mark tells other nodes of the stall, but is too small to make Pacemaker promote another node.
         """
         if stalled and isinstance(self.desired, int) and has_stall_mark(self.desired - 1):
-            self._unmarked, self.desired, self._mismatches = self.desired, self.desired - 1, 0
-        elif not stalled and self._unmarked is not None:
-            self._unmarked, self.desired, self._mismatches = None, self._unmarked, 0
+            self._unmarked_score, self.desired, self._mismatches = self.desired, self.desired - 1, 0
+        elif not stalled and self._unmarked_score is not None:
+            self._unmarked_score, self.desired, self._mismatches = None, self._unmarked_score, 0
 
     @property
     def persistent_error(self) -> str:
@@ -129,10 +129,10 @@ class ScoreController(Controller):
         Call this when a daemon that systemd started is attached to a resource or detached from it.
         """
         self.desired = self.observed = UNKNOWN
-        self._unmarked = None
+        self._unmarked_score = None
 
     def _set_desired(self, score: int | None, why: str) -> None:
-        self._clear_if_replaceable, self._unmarked = False, None
+        self._clear_if_replaceable, self._unmarked_score = False, None
         self.desired, self._why = score, why
         self._backoff.reset()
         self._mismatches = 0  # the CIB may still show the previous score, which does not mean a loss
@@ -148,7 +148,7 @@ class ScoreController(Controller):
     # Jobs
 
     def writes(self, now: float) -> Iterator[Job]:
-        if self._is_converged() or now < self._backoff.at:
+        if self._is_converged() or now < self._backoff.retry_at:
             return
         if isinstance(self.desired, int) and self.observed is not LOST:
             yield Job("set_score", value=self.desired)
@@ -157,10 +157,14 @@ class ScoreController(Controller):
 
     def jobs(self, now: float) -> Iterator[Job]:
         if self._clear_if_replaceable and isinstance(self.desired, int):
-            if not self._to_query and now >= self._query_at:
-                self._to_query, self._query_at = self._nodes.peer_names(), now + PEER_POLL_S
-            if self._to_query:
-                yield Job("get_other_score", self._to_query[0]) if self._peer_score is None else Job("get_other_ban")
+            if not self._peers_to_query and now >= self._peer_query_at:
+                self._peers_to_query, self._peer_query_at = self._nodes.peer_names(), now + PEER_POLL_S
+            if self._peers_to_query:
+                yield (
+                    Job("get_other_score", self._peers_to_query[0])
+                    if self._peer_score is None
+                    else Job("get_other_ban")
+                )
         if self.desired is not UNKNOWN and self._is_converged() and now >= self._check_at:
             yield Job("get_score")
 
@@ -173,9 +177,9 @@ class ScoreController(Controller):
             self.observed = UNKNOWN
 
     def wake_times(self) -> Iterator[float]:
-        yield self._backoff.at
+        yield self._backoff.retry_at
         if self._clear_if_replaceable:
-            yield self._query_at
+            yield self._peer_query_at
         if self.desired is not UNKNOWN:
             yield self._check_at
 
@@ -213,30 +217,31 @@ class ScoreController(Controller):
         if result.value == self.desired:
             self._mismatches = 0
             return
-        lost = result.value is None
-        if self._mismatches and not lost and now - self._written_at < CIB_LAG_S:
+        is_missing = result.value is None
+        if self._mismatches and not is_missing and now - self._written_at < CIB_LAG_S:
             self._check_at = now + CHECK_FIRST_S
             return
-        was = "deleted" if self.desired is None else f"set to {self.desired}"
-        found = "missing" if lost else result.value
+        expected = "deleted" if self.desired is None else f"set to {self.desired}"
+        actual = "missing" if is_missing else result.value
         self._outbox.log(
-            "warning", f"this node's promotion score is {found} in the CIB, but should be {was}: correcting the CIB"
+            "warning",
+            f"this node's promotion score is {actual} in the CIB, but should be {expected}: correcting the CIB",
         )
-        if lost:
-            self._attributes.check(now)  # whatever lost the score has probably lost the attributes, too
+        if is_missing:
+            self._attributes.schedule_check(now)  # whatever lost the score has probably lost the attributes, too
         # LOST deletes the score before it is set, which would demote a healthy primary. So use it only if there is
         # nothing left to delete, or if setting the score did not help: attrd does not write a value that it believes to
         # be in the CIB already.
-        self.observed = LOST if lost or self._mismatches else result.value
+        self.observed = LOST if is_missing or self._mismatches else result.value
         self._mismatches += 1
 
     def on_peer_score(self, job: Job, result: JobResult, now: float) -> None:
-        if self._to_query[:1] != [job.name]:
+        if self._peers_to_query[:1] != [job.name]:
             return  # the query belongs to an earlier request
         if result.succeeded and isinstance(result.value, int) and can_take_over(result.value):
             self._peer_score = result.value
         else:
-            self._to_query.pop(0)
+            self._peers_to_query.pop(0)
 
     def on_peer_ban(self, job: Job, result: JobResult, now: float) -> None:
         """Handle crm_mon's output: delete this node's promotion score unless Pacemaker would not promote the peer.
@@ -245,7 +250,7 @@ class ScoreController(Controller):
         """
         if not self._clear_if_replaceable or self._peer_score is None:
             return
-        node, peer_score, self._peer_score = self._to_query.pop(0), self._peer_score, None
+        node, peer_score, self._peer_score = self._peers_to_query.pop(0), self._peer_score, None
         if not (isinstance(result.value, list) and is_promotion_blocked(result.value, self._instance.resource, node)):
             self._outbox.log(
                 "warning", f"promotion score deleted, {node} can take over (score {peer_score}); reason: {self._why}"

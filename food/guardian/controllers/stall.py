@@ -37,8 +37,8 @@ class StallController(Controller):
         self._score = score
         self._watchdog = watchdog
         self._voters: list[str] = []  # the nodes of the other voting members
-        self._needed = 1  # how many of them are needed to continue without this node
-        self.leads = False  # the daemon is the primary
+        self._voters_needed = 1  # how many of them are needed to continue without this node
+        self.is_primary = False  # the daemon is the primary
         self.stalled = False
         self._reset_queries(0.0)
 
@@ -47,16 +47,16 @@ class StallController(Controller):
         # score without a mark means nothing.
         self._mark_in_cib = False
         self._promotion_blocked: bool | None = None  # Pacemaker would promote no other member; None until queried
-        self._query: Job | None = None
-        self._query_at = self._round_at = now
-        self._to_query: list[str] = []
-        self._running = 0  # in this round: nodes that show a score without a mark
-        self._enough_at = NEVER  # start of the last round that found enough running nodes
-        self._too_few_at = NEVER  # end of the last round that found too few
+        self._running_query: Job | None = None
+        self._query_at = self._round_started_at = now
+        self._peers_to_query: list[str] = []
+        self._running_peers = 0  # in this round: nodes that show a score without a mark
+        self._enough_running_at = NEVER  # start of the last round that found enough running nodes
+        self._too_few_running_at = NEVER  # end of the last round that found too few
         self._kill_deferred = False
 
     def members_changed(self, voters: list[str], needed: int) -> None:
-        self._voters, self._needed = voters, max(1, needed)
+        self._voters, self._voters_needed = voters, max(1, needed)
 
     def update(self, stalled: bool, now: float) -> None:
         """Record whether the daemon is stalled, and lower its promotion score by one while it is, to tell the peers.
@@ -73,10 +73,14 @@ class StallController(Controller):
     def replaceable(self, now: float) -> bool:
         """Return whether the kill of the stalled daemon is due and enough other nodes could continue without it."""
         due_at = self._kill_due_at()
-        return now >= due_at and self._enough_at > self._too_few_at and self._enough_at >= due_at - FRESH_S
+        return (
+            now >= due_at
+            and self._enough_running_at > self._too_few_running_at
+            and self._enough_running_at >= due_at - FRESH_S
+        )
 
     def _kill_due_at(self) -> float:
-        return max(self._watchdog.limit_at(), self._too_few_at + RESUME_GRACE_S)
+        return max(self._watchdog.limit_at(), self._too_few_running_at + RESUME_GRACE_S)
 
     # Jobs
 
@@ -88,34 +92,34 @@ class StallController(Controller):
         """
         if (
             not self.stalled
-            or self._query
+            or self._running_query
             or now < self._query_at
             or self._watchdog.limit_ms >= EXTENDED_TIMEOUT_S * 1000
         ):
             return
         voters = self._listed_voters()
-        if len(voters) < self._needed or self._promotion_blocked:
+        if len(voters) < self._voters_needed or self._promotion_blocked:
             self._on_too_few_running(now)
-        elif self.leads and self._promotion_blocked is None:
+        elif self.is_primary and self._promotion_blocked is None:
             yield Job("get_bans")
         elif has_stall_mark(self._score.desired) and not self._mark_in_cib:
             if self._score.observed == self._score.desired:
                 yield Job("get_mark", self._instance.node)
         else:
-            if not self._to_query:
-                self._to_query, self._running, self._round_at = voters, 0, now
-            yield Job("get_mark", self._to_query[0])
+            if not self._peers_to_query:
+                self._peers_to_query, self._running_peers, self._round_started_at = voters, 0, now
+            yield Job("get_mark", self._peers_to_query[0])
 
     def _listed_voters(self) -> list[str]:
         return [node for node in self._nodes.peer_names() if node in self._voters]
 
     def on_job_started(self, job: Job, now: float) -> None:
         if job.kind in ("get_bans", "get_mark"):
-            self._query = job
+            self._running_query = job
 
     def on_job_cancelled(self, job: Job) -> None:
-        if job is self._query:
-            self._query = None
+        if job is self._running_query:
+            self._running_query = None
 
     def wake_times(self) -> Iterator[float]:
         if self.stalled:
@@ -125,9 +129,9 @@ class StallController(Controller):
 
     def on_bans_read(self, job: Job, result: JobResult, now: float) -> None:
         """Record whether bans or unmanaged resources prevent every peer's promotion. A failed query counts as no."""
-        if job is not self._query:
+        if job is not self._running_query:
             return
-        self._query, self._promotion_blocked = None, False
+        self._running_query, self._promotion_blocked = None, False
         if isinstance(result.value, list):
             self._promotion_blocked = all(
                 is_promotion_blocked(result.value, self._instance.resource, node) for node in self._listed_voters()
@@ -139,25 +143,25 @@ class StallController(Controller):
         After a failed query, a peer does not count. This node's own score only shows whether its stall mark has reached
         the CIB.
         """
-        if job is not self._query:
+        if job is not self._running_query:
             return  # the query belongs to an earlier stall
-        self._query = None
+        self._running_query = None
         score = result.value if result.succeeded else None
         if job.name == self._instance.node:
             self._mark_in_cib = has_stall_mark(score)
             self._query_at = now if self._mark_in_cib else now + QUERY_INTERVAL_S
             return
-        self._to_query.pop(0)
-        self._running += can_take_over(score)
-        if self._running >= self._needed:
-            self._enough_at = self._round_at
-            self._to_query, self._query_at = [], self._round_at + QUERY_INTERVAL_S
-        elif self._running + len(self._to_query) < self._needed:
+        self._peers_to_query.pop(0)
+        self._running_peers += can_take_over(score)
+        if self._running_peers >= self._voters_needed:
+            self._enough_running_at = self._round_started_at
+            self._peers_to_query, self._query_at = [], self._round_started_at + QUERY_INTERVAL_S
+        elif self._running_peers + len(self._peers_to_query) < self._voters_needed:
             self._on_too_few_running(now)
 
     def _on_too_few_running(self, now: float) -> None:
-        self._too_few_at = now
-        self._to_query, self._query_at = [], now + QUERY_INTERVAL_S
+        self._too_few_running_at = now
+        self._peers_to_query, self._query_at = [], now + QUERY_INTERVAL_S
         if now >= self._watchdog.limit_at() and not self._kill_deferred:
             self._kill_deferred = True
             text = (

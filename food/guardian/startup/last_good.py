@@ -57,21 +57,21 @@ class LastGoodParameters:
         # Resolve only these, because checking the others needs the configuration file, which is not read yet.
         location = resolve_parameters({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
         self.path = f"{str(location['data_dir']).rstrip('/')}.parameters"
-        found = read(self.path)
-        config = found.get("config")
-        self._values = valid_values(found, PERSISTED)
+        saved = read(self.path)
+        config = saved.get("config")
+        self._last_good_values = valid_values(saved, PERSISTED)
         # None if no last good content is known.
-        self._last_config = valid_values(config, PERSISTED_CONFIG) if isinstance(config, dict) else None
+        self._last_good_config = valid_values(config, PERSISTED_CONFIG) if isinstance(config, dict) else None
         self._config: Mapping[str, object] = {}  # the configuration file's content, or its last good content
-        self._written: object = self._values, self._last_config
+        self._written: object = self._last_good_values, self._last_good_config
         self._writer, self._write_at = ChildTask(), 0.0
 
-    def start(self, given: Mapping[str, object]) -> EffectiveParameters:
+    def load_and_choose(self, given: Mapping[str, object]) -> EffectiveParameters:
         """Read the configuration file and return the parameters that would be in effect if food started now.
 
         Raises InvalidParameter, KeyMissing or KeyUnusable for an error that no last good value can replace.
         """
-        before, config_error = self._config, self._read_config(given)
+        previous_config, config_error = self._config, self._read_config(given)
         if config_error is None:
             return self.choose(given)
         try:
@@ -80,20 +80,20 @@ class LastGoodParameters:
             raise config_error from None
         if not has_files(str(choice.parameters["data_dir"])):
             raise config_error
-        encrypted = before.get("plaintext") == INSECURE and choice.parameters["plaintext"] != INSECURE
-        without = " with plaintext=no" if encrypted else ""
-        choice.refused.insert(0, f"{shortened(config_error)}; using its last good content{without}")
+        drops_plaintext = previous_config.get("plaintext") == INSECURE and choice.parameters["plaintext"] != INSECURE
+        suffix = " with plaintext=no" if drops_plaintext else ""
+        choice.refused.insert(0, f"{shortened(config_error)}; using its last good content{suffix}")
         return choice
 
     def _read_config(self, given: Mapping[str, object]) -> InvalidParameter | None:
         """Load the configuration file. If invalid, return the error and use its last good content, or else raise."""
         try:
             config = read_config_file(str(given.get("config") or ""))
-            resolve_with_config(given, config, default)
+            resolve_with_config(given, config, default_if_reloadable)
         except InvalidParameter as error:
-            if self._last_config is None:
+            if self._last_good_config is None:
                 raise
-            self._config = self._last_config
+            self._config = self._last_good_config
             return error
         self._config = config
         return None
@@ -106,22 +106,22 @@ class LastGoodParameters:
         errors: dict[str, ValueError] = {}
 
         def replace(parameter: Parameter, error: InvalidParameter) -> Value:
-            if not parameter.reloadable or (parameter.name == "key_file" and "key_file" not in self._values):
+            if not parameter.reloadable or (parameter.name == "key_file" and "key_file" not in self._last_good_values):
                 raise error
             errors[parameter.name] = error
-            return self._values.get(parameter.name, parameter.default)
+            return self._last_good_values.get(parameter.name, parameter.default)
 
         parameters = resolve_with_config(given, self._config, replace)
         try:
             secret = read_secret(parameters)
         except ValueError as error:
             errors["key_file"] = error
-            parameters["key_file"] = self._values.get("key_file", parameters["key_file"])
+            parameters["key_file"] = self._last_good_values.get("key_file", parameters["key_file"])
             try:
                 secret = read_secret(parameters)
             except ValueError:
                 raise error from None
-        refused = [f"{shortened(error)}; using {in_use(name, parameters)}" for name, error in errors.items()]
+        refused = [f"{shortened(error)}; using {format_setting(name, parameters)}" for name, error in errors.items()]
         return EffectiveParameters(parameters, secret, refused)
 
     def persist(self, parameters: Mapping[str, Value], now: float) -> None:
@@ -130,13 +130,15 @@ class LastGoodParameters:
         A child process writes them, and only if they have changed. Call this repeatedly.
         """
         encrypted = parameters["plaintext"] != INSECURE  # otherwise the key file is untested
-        values = self._values | {name: parameters[name] for name in PERSISTED if encrypted or name != "key_file"}
+        values = self._last_good_values | {
+            name: parameters[name] for name in PERSISTED if encrypted or name != "key_file"
+        }
         config = valid_values(self._config, PERSISTED_CONFIG)
         if self._writer.is_running or now < self._write_at or (values, config) == self._written:
             return
         with contextlib.suppress(OSError):  # the next call tries again
             self._writer.start(lambda: write(self.path, {**values, "config": config}))
-            self._values, self._last_config = values, config
+            self._last_good_values, self._last_good_config = values, config
             self._written = values, config
 
     def on_child_exit(self, pid: int, now: float) -> str:
@@ -160,7 +162,7 @@ def resolve_with_config(
     return resolve_parameters({**given, "config": None}, config, replace)
 
 
-def default(parameter: Parameter, error: InvalidParameter) -> Value:
+def default_if_reloadable(parameter: Parameter, error: InvalidParameter) -> Value:
     if not parameter.reloadable:
         raise error
     return parameter.default
@@ -171,7 +173,7 @@ def shortened(error: ValueError) -> str:
     return text if len(text) <= ERROR_CHARS_MAX else f"{text[:ERROR_CHARS_MAX]}…"
 
 
-def in_use(name: str, parameters: Mapping[str, Value]) -> str:
+def format_setting(name: str, parameters: Mapping[str, Value]) -> str:
     value = parameters[name]
     if value is None:
         return f"the default {name}"
@@ -195,22 +197,22 @@ def read(path: str) -> dict[str, object]:
     except OSError:
         return {}
     try:
-        state = os.fstat(descriptor)
-        found = json.loads(os.read(descriptor, FILE_BYTES_MAX)) if state.st_uid in (0, os.geteuid()) else {}
+        file_status = os.fstat(descriptor)
+        content = json.loads(os.read(descriptor, FILE_BYTES_MAX)) if file_status.st_uid in (0, os.geteuid()) else {}
     except (OSError, ValueError, RecursionError):
         return {}
     finally:
         os.close(descriptor)
-    return found if isinstance(found, dict) else {}
+    return content if isinstance(content, dict) else {}
 
 
-def valid_values(found: Mapping[str, object], names: Sequence[str]) -> dict[str, Value]:
-    """Return the checked values of the parameters `names` in `found`, omitting invalid ones."""
+def valid_values(saved: Mapping[str, object], names: Sequence[str]) -> dict[str, Value]:
+    """Return the checked values of the parameters `names` in `saved`, omitting invalid ones."""
     values: dict[str, Value] = {}
     for name in names:
-        if name in found:
+        if name in saved:
             with contextlib.suppress(InvalidParameter):
-                value, parameter = found[name], BY_NAME[name]
+                value, parameter = saved[name], BY_NAME[name]
                 values[name] = parameter.default if value is None else parameter.check(name, value)
     return values
 

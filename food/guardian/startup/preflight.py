@@ -133,10 +133,10 @@ def check_directory(path: str, owner: Owner) -> None:
     with refuse_on_os_error(path), contextlib.suppress(FileNotFoundError):
         if os.path.lexists(path) and not os.path.isdir(path):
             raise FileExistsError
-        state = os.stat(path)
-        if owner.uid is not None and state.st_uid != owner.uid:
+        file_status = os.stat(path)
+        if owner.uid is not None and file_status.st_uid != owner.uid:
             names = {*os.listdir(path)} - {"lost+found"}
-            if names and state.st_uid != 0:
+            if names and file_status.st_uid != 0:
                 raise StartRefused(EXIT_PERMISSION, f"{path} belongs to another user: chown -R {owner.name} {path}")
             if names and not any(name.startswith(FILES_OF_FOOD) for name in names):
                 raise StartRefused(

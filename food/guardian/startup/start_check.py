@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
 from food.guardian.parameters import IN_CONFIG, Value
-from food.guardian.startup.last_good import LastGoodParameters, in_use, shortened
+from food.guardian.startup.last_good import LastGoodParameters, format_setting, shortened
 from food.guardian.startup.preflight import keys_packet
 from food.guardian.startup.validation import unit_options
 from food.shared.files.backup_status import BACKUP_STATUS_FILE, read_backup_status
@@ -27,7 +27,7 @@ class StartCheck:
     def __init__(self, last_good: LastGoodParameters) -> None:
         self._last_good = last_good
         self._task = ChildTask()
-        self._at = 0.0
+        self._check_at = 0.0
         self._is_outdated = False  # the running check uses parameters that have changed since
 
     def begin_if_due(
@@ -38,8 +38,8 @@ class StartCheck:
         `given` holds the parameters that a start would get now. `running` and `keys` are the parameters and encryption
         keys in use. The check also looks for a failed scheduled backup.
         """
-        if now >= self._at and not self._task.is_running:
-            self._at, self._is_outdated = now + EVERY_S, False
+        if now >= self._check_at and not self._task.is_running:
+            self._check_at, self._is_outdated = now + EVERY_S, False
             with contextlib.suppress(OSError):
                 self._task.start(lambda: _pack(self._conditions(given, running, keys) + _backup_conditions(running)))
 
@@ -48,7 +48,7 @@ class StartCheck:
 
         The result of a check that is already running is discarded.
         """
-        self._at, self._is_outdated = 0.0, True
+        self._check_at, self._is_outdated = 0.0, True
 
     def on_child_exit(self, pid: int) -> list[Condition] | None:
         """Return the health problems found by the child process that checked whether food could restart.
@@ -62,7 +62,7 @@ class StartCheck:
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None
     ) -> list[Condition]:
         try:
-            choice = self._last_good.start(given)
+            choice = self._last_good.load_and_choose(given)
         except ValueError as error:
             return [Code.START_WOULD_FAIL(detail=shortened(error))]
         if running["external"]:
@@ -71,11 +71,13 @@ class StartCheck:
             except ValueError as error:
                 choice.refused.append(shortened(error))
         conditions = [Code.SETTING_REPLACED(detail=text) for text in choice.refused]
-        found = keys_packet(choice.secret, str(running["id"]))
-        if found and keys and found["source"] == keys["source"] and found["name"] != keys["name"]:
+        new_keys = keys_packet(choice.secret, str(running["id"]))
+        if new_keys and keys and new_keys["source"] == keys["source"] and new_keys["name"] != keys["name"]:
             conditions.append(Code.SECRET_CHANGED(file=keys["source"]))
         # With a misspelled data_dir, for example, all nodes would begin with an empty store after a power loss.
-        changes = [in_use(name, choice.parameters) for name in IN_CONFIG if choice.parameters[name] != running[name]]
+        changes = [
+            format_setting(name, choice.parameters) for name in IN_CONFIG if choice.parameters[name] != running[name]
+        ]
         return [*conditions, Code.CONFIGURATION_CHANGED(settings=", ".join(changes))] if changes else conditions
 
 

@@ -12,7 +12,7 @@ from food.guardian.startup.last_good import WRITTEN, read, write
 from food.shared.host.mountinfo import read_mounts
 
 STORE_FILES = ("food.db", "food.db-wal")
-COPIED_S = 2.0  # tolerance for a copied store's mtime: some programs and file systems round times
+MTIME_TOLERANCE_S = 2.0  # tolerance for a copied store's mtime: some programs and file systems round times
 
 
 class NotMounted(InvalidParameter):
@@ -34,21 +34,21 @@ def location_file(resource: str, run_dir: str) -> str:
 def check_location(record_path: str, data_dir: str) -> None:
     """Raise InvalidParameter if the record file `record_path` shows that the store used last is not in `data_dir`."""
     record = read(record_path)
-    former, mount = str(record.get("data_dir", data_dir)), str(record.get("mount", "/"))
-    former_mtime, current_mtime = _written_at(former), _written_at(data_dir)
-    otherwise = f"to start without that store, remove {record_path}"
+    former_dir, mount = str(record.get("data_dir", data_dir)), str(record.get("mount", "/"))
+    former_mtime, current_mtime = _store_mtime(former_dir), _store_mtime(data_dir)
+    alternative = f"to start without that store, remove {record_path}"
     if not record and not current_mtime and os.path.lexists(record_path):
         raise InvalidParameter(
-            f"data_dir={data_dir} has no store, and {record_path}, the store location record, is damaged; {otherwise}"
+            f"data_dir={data_dir} has no store, and {record_path}, the store location record, is damaged; {alternative}"
         )
     # The record dates from when the store got its location. So a newer store was moved here, and an older one is stale.
-    if mount not in _mounts() and current_mtime + COPIED_S < _changed_at(record_path):
-        raise NotMounted(mount, f"the store is on {mount}, which is not mounted: mount it; {otherwise}")
-    if former_mtime > current_mtime + COPIED_S:
-        found = "an older store" if current_mtime else "no store"
+    if mount not in _mounts() and current_mtime + MTIME_TOLERANCE_S < _mtime(record_path):
+        raise NotMounted(mount, f"the store is on {mount}, which is not mounted: mount it; {alternative}")
+    if former_mtime > current_mtime + MTIME_TOLERANCE_S:
+        contents = "an older store" if current_mtime else "no store"
         raise InvalidParameter(
-            f"data_dir={data_dir} has {found}, but the most recently used store is in {former}: move the files "
-            f"from there to {data_dir}. Or, {otherwise}"
+            f"data_dir={data_dir} has {contents}, but the most recently used store is in {former_dir}: move the files "
+            f"from there to {data_dir}. Or, {alternative}"
         )
 
 
@@ -77,12 +77,12 @@ def _mount_of(directory: str) -> str:
     return path
 
 
-def _written_at(directory: str) -> float:
+def _store_mtime(directory: str) -> float:
     """Return the modification time of the store in `directory`, or 0 if there is none."""
-    return max(_changed_at(os.path.join(directory, name)) for name in STORE_FILES)
+    return max(_mtime(os.path.join(directory, name)) for name in STORE_FILES)
 
 
-def _changed_at(path: str) -> float:
+def _mtime(path: str) -> float:
     try:
         return os.stat(path).st_mtime
     except OSError:

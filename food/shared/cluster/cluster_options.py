@@ -57,7 +57,7 @@ class NvSet:
 
 def by_precedence(sets: list[NvSet]) -> list[NvSet]:
     """Sort sets that are in document order: the highest score comes first, and among equals the last set."""
-    return sorted(sets, key=lambda one: one.score)[::-1]
+    return sorted(sets, key=lambda nvset: nvset.score)[::-1]
 
 
 class ClusterOptions:
@@ -69,41 +69,43 @@ class ClusterOptions:
         """Take the CIB's attribute crm_feature_set, and its cluster_property_sets in document order."""
         self.feature_set = tuple(map(score, feature_set.split(".")))
         self._first_in_document = sets[0] if sets else None
-        self._sets = sorted(by_precedence(sets), key=lambda one: one.id != FIRST_SET)
+        self._sets = sorted(by_precedence(sets), key=lambda nvset: nvset.id != FIRST_SET)
 
     def get(self, name: str) -> str | None:
         """Return the option's value while no rule applies, or None if it is not set."""
-        return next((one.values[actual] for actual, one in self._definitions(name) if not one.has_rule), None)
+        return next(
+            (nvset.values[actual_name] for actual_name, nvset in self._definitions(name) if not nvset.has_rule), None
+        )
 
     def name_in_effect(self, name: str) -> str:
         """Return the name under which the option has the value that `get` returns."""
-        return next((actual for actual, one in self._definitions(name) if not one.has_rule), name)
+        return next((actual_name for actual_name, nvset in self._definitions(name) if not nvset.has_rule), name)
 
     def overrides_by_rule(self, name: str) -> dict[str, str]:
         """Return the values that replace the result of `get` while a rule applies, by the ID of their set."""
-        found: dict[str, str] = {}
-        for actual, one in self._definitions(name):
-            if not one.has_rule:
+        overrides: dict[str, str] = {}
+        for actual_name, nvset in self._definitions(name):
+            if not nvset.has_rule:
                 break
-            found.setdefault(one.id, one.values[actual])
-        return found
+            overrides.setdefault(nvset.id, nvset.values[actual_name])
+        return overrides
 
     def command(self, name: str, value: str, *, has_pcs: bool = True) -> str:
         """Return the shell command that makes `value` take effect, or restores the default if `value` is empty."""
-        everywhere = self._definitions(name)
-        found = [(actual, one) for actual, one in everywhere if not one.has_rule]
+        definitions = self._definitions(name)
+        without_rule = [(actual_name, nvset) for actual_name, nvset in definitions if not nvset.has_rule]
         # pcs may lack a new name, and changes only the first set.
-        if has_pcs and found in ([], [(name, self._first_in_document)]):
+        if has_pcs and without_rule in ([], [(name, self._first_in_document)]):
             return f"pcs property set {name}={value}"
         change = f"--update {value}" if value else "--delete"
         commands = []
         # Deleting only the value in effect would uncover the next one.
-        for actual, one in found[:1] if value else reversed(found):
-            is_ambiguous = sum(other == actual for other, _ in everywhere) > 1
-            commands.append(f"crm_attribute --name {actual} {f'--set-name {one.id} ' * is_ambiguous}{change}")
+        for actual_name, nvset in without_rule[:1] if value else reversed(without_rule):
+            is_ambiguous = sum(other == actual_name for other, _ in definitions) > 1
+            commands.append(f"crm_attribute --name {actual_name} {f'--set-name {nvset.id} ' * is_ambiguous}{change}")
         return " && ".join(commands) or f"crm_attribute --name {name} {change}"
 
     def _definitions(self, name: str) -> list[tuple[str, NvSet]]:
         """Return (name, set) for each nvpair that Pacemaker reads for the option, in order of precedence."""
         names = (NEW_NAMES[name], name) if name in NEW_NAMES and self.feature_set >= PACEMAKER_3_0_2 else (name,)
-        return [(actual, one) for actual in names for one in self._sets if actual in one.values]
+        return [(actual_name, nvset) for actual_name in names for nvset in self._sets if actual_name in nvset.values]

@@ -68,7 +68,7 @@ class Instance(Guardian):
         self.reconciler.watchdog.set_start_timeout(2 * sim.timeout_s)
         self.cli_runner = Runner(sim, name, self.reconciler)
         self.files = Files()
-        self.gateway = self.had_store = self.last_good = self.start_check = self.pauses = NOTHING
+        self.gateway = self.bootstrap_record = self.last_good = self.start_check = self.pauses = NOTHING
         self.pending_reload = self.journal = NOTHING
         self.arguments = self.parameters = None
         self.gateway_command = self.maintain_crash_reporter = self.adoption = NOTHING

@@ -409,7 +409,7 @@ def test_a_stop_removes_score_and_attributes_and_waits_for_the_daemon() -> None:
 
 def test_hanging_cli_delays_a_deletion_only_for_the_base_timeout() -> None:
     reconciler = up()
-    reconciler.timeouts.record_duration("set_score", 30.0, worked=False)
+    reconciler.timeouts.record_duration("set_score", 30.0, succeeded=False)
     reconciler.request_score(2, 1000, "primary", False, 2.0)
     hanging = reconciler.next_job(2.0)
     reconciler.request_score(3, None, "isolated", False, 3.0)

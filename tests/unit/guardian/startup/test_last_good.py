@@ -28,13 +28,13 @@ def keep(directory: Path, **more: str) -> str:
     """Persist these parameters as the guardian does after a successful start, and return the error text, if any."""
     arguments = given(directory, **more)
     last_good = LastGoodParameters(arguments)
-    last_good.persist(last_good.start(arguments).parameters, 0.0)
+    last_good.persist(last_good.load_and_choose(arguments).parameters, 0.0)
     return last_good.on_child_exit(os.waitpid(last_good._writer._pid, 0)[0], 0.0)
 
 
 def chosen(directory: Path, name: str, **more: str) -> Any:
     arguments = given(directory, **more)
-    return LastGoodParameters(arguments).start(arguments).parameters[name]
+    return LastGoodParameters(arguments).load_and_choose(arguments).parameters[name]
 
 
 @pytest.fixture
@@ -100,7 +100,7 @@ def test_write_failure_is_reported(directory: Path) -> None:
 
 def test_very_long_invalid_value_is_truncated(directory: Path) -> None:
     arguments = given(directory, watchdog_ms="9s" * 50_000)
-    (text,) = LastGoodParameters(arguments).start(arguments).refused
+    (text,) = LastGoodParameters(arguments).load_and_choose(arguments).refused
     assert len(text) < 600 and text.endswith("watchdog_ms=1500")
 
 
@@ -127,7 +127,7 @@ def test_a_broken_configuration_file_is_replaced_by_its_last_good_content(direct
     configured(directory, GOOD)
     assert keep(directory, config=f"{directory}/food.toml") == ""
     arguments = configured(directory, text)
-    choice = LastGoodParameters(arguments).start(arguments)
+    choice = LastGoodParameters(arguments).load_and_choose(arguments)
     assert (choice.parameters["port"], choice.parameters["watchdog_ms"]) == (10002, 2000)
     (refused,) = choice.refused
     assert "last good" in refused
@@ -136,7 +136,7 @@ def test_a_broken_configuration_file_is_replaced_by_its_last_good_content(direct
 def test_a_broken_configuration_file_without_a_good_one_before_is_refused(directory: Path) -> None:
     arguments = configured(directory, "port = ")
     with pytest.raises(InvalidParameter, match="TOML"):
-        LastGoodParameters(arguments).start(arguments)
+        LastGoodParameters(arguments).load_and_choose(arguments)
 
 
 def test_broken_configuration_file_does_not_create_a_new_store(directory: Path) -> None:
@@ -145,17 +145,17 @@ def test_broken_configuration_file_does_not_create_a_new_store(directory: Path) 
     keep(directory, config=f"{directory}/food.toml")
     arguments = configured(directory, "port = ")
     with pytest.raises(InvalidParameter, match="TOML"):
-        LastGoodParameters(arguments).start(arguments)
+        LastGoodParameters(arguments).load_and_choose(arguments)
     (directory / "data").mkdir()
     with pytest.raises(InvalidParameter, match="TOML"):
-        LastGoodParameters(arguments).start(arguments)
+        LastGoodParameters(arguments).load_and_choose(arguments)
 
 
 def test_a_single_reloadable_value_of_the_configuration_file_is_replaced_by_itself(directory: Path) -> None:
     configured(directory, GOOD)
     keep(directory, config=f"{directory}/food.toml")
     arguments = configured(directory, 'port = 10005\nwatchdog_ms = "2s"\n')
-    choice = LastGoodParameters(arguments).start(arguments)
+    choice = LastGoodParameters(arguments).load_and_choose(arguments)
     assert (choice.parameters["port"], choice.parameters["watchdog_ms"]) == (10005, 2000)
     assert choice.refused[0].endswith("watchdog_ms=2000") and len(choice.refused) == 1
 
@@ -165,9 +165,9 @@ def test_plaintext_does_not_come_from_the_last_good_configuration_file(directory
     (directory / "data" / "food.db").touch()
     arguments = configured(directory, f'plaintext = "{INSECURE}"\n') | {"key_file": ""}
     last_good = LastGoodParameters(arguments)
-    last_good.persist(last_good.start(arguments).parameters, 0.0)
+    last_good.persist(last_good.load_and_choose(arguments).parameters, 0.0)
     assert last_good.on_child_exit(os.waitpid(last_good._writer._pid, 0)[0], 0.0) == ""
     arguments = configured(directory, None)
-    choice = last_good.start(arguments)
+    choice = last_good.load_and_choose(arguments)
     assert choice.parameters["plaintext"] == "no" and choice.secret
     assert choice.refused[0].endswith("plaintext=no")
