@@ -115,8 +115,9 @@ def _warn_of_short_consensus() -> None:
     """
     from xml.etree.ElementTree import ParseError
 
-    from food.foodctl.doctor import consensus, gather  # a dozen modules, which other commands need not load
+    from food.foodctl.doctor.checks import consensus  # a dozen modules, which other commands need not load
     from food.foodctl.doctor.diagnosis import CLI_TIMEOUT_S
+    from food.foodctl.facts import gather
 
     with suppress(FoodError, ParseError):
         if finding := consensus.too_short(gather.read_cluster(CLI_TIMEOUT_S)):

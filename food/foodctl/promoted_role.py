@@ -17,12 +17,11 @@ from food.client.client import Client
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus
 from food.conditions.catalog import Condition
-from food.foodctl.doctor import causes
-from food.foodctl.doctor.facts import Facts, food_resources
-from food.foodctl.doctor.gather import read_cib, read_cluster
-from food.foodctl.doctor.locations import locations, removal_command
-from food.foodctl.doctor.placement import IN_SYNC, PRIMARY
-from food.foodctl.doctor.scheduler import Scheduler
+from food.foodctl.facts import causes
+from food.foodctl.facts.gather import read_cib, read_cluster
+from food.foodctl.facts.locations import IN_SYNC, PRIMARY, locations, removal_command
+from food.foodctl.facts.model import Facts, food_resources
+from food.foodctl.facts.scheduler import Scheduler
 from food.foodctl.interface import SWITCHOVER_S
 from food.foodctl.pacemaker.cib import Resource, score
 from food.foodctl.pacemaker.commands import join_commands

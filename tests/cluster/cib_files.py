@@ -19,11 +19,11 @@ from support.misconfigurations import facts_of
 from support.paths import AGENT
 from support.scratch import in_scratch
 
-from food.foodctl.doctor.checks import run_checks
-from food.foodctl.doctor.facts import Facts
+from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.finding import Finding
-from food.foodctl.doctor.placement import IN_SYNC, PRIMARY
-from food.foodctl.doctor.scheduler import set_attribute
+from food.foodctl.facts.locations import IN_SYNC, PRIMARY
+from food.foodctl.facts.model import Facts
+from food.foodctl.facts.scheduler import set_attribute
 
 # pcs wants the agents' metadata. Pacemaker's own tools work on the file that CIB_file names.
 ON_A_FILE = f"""

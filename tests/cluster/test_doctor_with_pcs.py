@@ -18,9 +18,9 @@ from lab import packages
 from support.marks import only_release
 from support.misconfigurations import CASES, RECORDED, facts_of, filled_in, recorded
 
-from food.foodctl.doctor import fence_agents
-from food.foodctl.doctor.checks import run_checks
+from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.finding import NOTE
+from food.foodctl.facts import fence_agents
 
 pytestmark = [pytest.mark.cluster, only_release]
 

@@ -1,4 +1,4 @@
-"""`foodctl restart` on real Pacemaker. tests/unit/foodctl/test_restart.py interrupts it at every step."""
+"""`foodctl restart` on real Pacemaker. tests/unit/foodctl/restart/test_restart.py interrupts it at every step."""
 
 import contextlib
 import random
@@ -14,7 +14,7 @@ from lab.clone import COMMAND_S
 from support.long import SEED, size
 from support.marks import only_long, only_release
 
-from food.foodctl.doctor.facts import food_resources
+from food.foodctl.facts.model import food_resources
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, USAGE
 from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.pacemaker.temporary_constraints import ban

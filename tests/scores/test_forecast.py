@@ -19,7 +19,7 @@ from support.long import SEED, size
 from support.marks import only_long
 from support.misconfigurations import facts_of
 
-from food.foodctl.doctor.checks import run_checks
+from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.finding import DANGER, Finding
 
 TRANSITIONS_MAX = 5

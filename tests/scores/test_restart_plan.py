@@ -9,8 +9,8 @@ from support.marks import only_long
 from food.client.errors import Refused
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.conditions.catalog import Code
-from food.foodctl.doctor.facts import Facts, food_resources
-from food.foodctl.doctor.scheduler import set_attribute
+from food.foodctl.facts.model import Facts, food_resources
+from food.foodctl.facts.scheduler import set_attribute
 from food.foodctl.pacemaker.cib import Cib
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, is_in_effect
 from food.foodctl.restart.plan import make_plan

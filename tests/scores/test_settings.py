@@ -18,8 +18,8 @@ from scores.scheduler import LIMIT_S, SAVED
 from support.long import SEED, size
 from support.misconfigurations import facts_of, recorded
 
-from food.foodctl.doctor.checks import run_checks
-from food.foodctl.doctor.facts import food_resources
+from food.foodctl.doctor.checks.run import run_checks
+from food.foodctl.facts.model import food_resources
 from food.foodctl.pacemaker.cib import Cib, is_false, is_true, seconds
 from food.guardian.node_state import NodeState, get_node_state, parse_node_state
 from food.guardian.pacemaker import Instance

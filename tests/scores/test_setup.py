@@ -14,9 +14,9 @@ from support.marks import only_long, only_release
 from support.misconfigurations import CASES, facts_of, recorded
 
 from food.client.errors import Unavailable
-from food.foodctl.doctor import quorum
-from food.foodctl.doctor.checks import run_checks
+from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.finding import DANGER
+from food.foodctl.facts import fence_delays
 from food.foodctl.interface import OUTCOME_UNKNOWN, REFUSED, UNAVAILABLE, USAGE
 from food.foodctl.pacemaker import cli
 from food.foodctl.pacemaker.cib import seconds
@@ -47,7 +47,7 @@ def cluster(simulated):
 
 
 def delays(cluster):
-    return cluster.cib.option(quorum.PRIORITY_DELAY), cluster.resource(DEVICE).parameters.get("pcmk_delay_base")
+    return cluster.cib.option(fence_delays.PRIORITY_DELAY), cluster.resource(DEVICE).parameters.get("pcmk_delay_base")
 
 
 def test_a_kill_at_any_point_leaves_all_or_nothing(cluster, monkeypatch):
@@ -257,7 +257,7 @@ def test_sbd_takes_its_msgwait(cluster):
 
 @only_long
 def test_a_delay_like_crmshs_is_lowered_only_on_request(cluster):
-    cluster.load(new_cib(device={"pcmk_delay_max": "30s"}, **{quorum.PRIORITY_DELAY: "60"}))
+    cluster.load(new_cib(device={"pcmk_delay_max": "30s"}, **{fence_delays.PRIORITY_DELAY: "60"}))
     kept = cluster.setup("--yes").json()
     assert delays(cluster) == ("60", None) and any("--shorten-delay" in note for note in kept["notes"])
     assert kept["failover_s"] > 89 > 30 > cluster.setup("--yes", "--shorten-delay").json()["failover_s"]
@@ -269,12 +269,12 @@ def test_one_node_is_off_before_it_would_fence_the_other(cluster, seed):
     rng = random.Random(seed)
     choices = {"pcmk_delay_base": ["1s", "4", "n2:1s", "n1:0s;n2:12s"], "pcmk_delay_max": ["1", "15"], "delay": ["2"]}
     device = {name: rng.choice(values) for name, values in choices.items() if rng.random() < 0.4}
-    cluster.load(new_cib(device=device, **{quorum.PRIORITY_DELAY: rng.choice(["0", "1", "5s", "1min"])}))
+    cluster.load(new_cib(device=device, **{fence_delays.PRIORITY_DELAY: rng.choice(["0", "1", "5s", "1min"])}))
     fence_s, shorten = rng.choice([0.5, 3, 4, 9.5, 30]), rng.random() < 0.4
 
     def waits():
-        ranges = [quorum.delay_range_s([cluster.resource(DEVICE)], node) for node in cluster.nodes]
-        return seconds(cluster.cib.option(quorum.PRIORITY_DELAY)), ranges
+        ranges = [fence_delays.delay_range_s([cluster.resource(DEVICE)], node) for node in cluster.nodes]
+        return seconds(cluster.cib.option(fence_delays.PRIORITY_DELAY)), ranges
 
     old_priority_s, old_ranges = waits()
     result = cluster.setup("--yes", "--fence-s", fence_s, *["--shorten-delay"] * shorten).json()

@@ -18,8 +18,9 @@ from support.foodctl import Foodctl, Result
 from support.paths import AGENT
 
 from food import __version__
-from food.foodctl.doctor import gather, quorum, scheduler
-from food.foodctl.doctor.facts import Facts, FoodResource, Forecast, SbdTimeouts
+from food.foodctl.doctor.checks import run
+from food.foodctl.facts import fence_delays, gather, scheduler
+from food.foodctl.facts.model import Facts, FoodResource, Forecast, SbdTimeouts
 from food.foodctl.interface import print_result
 from food.foodctl.pacemaker import cli
 from food.foodctl.pacemaker.cib import Cib, Resource
@@ -43,7 +44,7 @@ class FileCluster:
         monkeypatch.setattr(draft, "SCRATCH_PREFIX", f"{directory}/scratch-")
         monkeypatch.setattr(gather, "read_cluster", self.facts)
         monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: FoodResource(resource, {}))
-        monkeypatch.setattr(gather, "examine_host", lambda _: ())
+        monkeypatch.setattr(run, "examine_host", lambda _: ())
         monkeypatch.setattr(gather, "ask_fencer", lambda _: ())
         monkeypatch.setattr(gather, "read_sbd_timeouts", lambda _: SbdTimeouts(self.msgwait_s))
         monkeypatch.setattr(gather, "run", self._run)
@@ -55,7 +56,7 @@ class FileCluster:
         """Assume that this node is the primary and that every failover works, which saves half a second each time."""
 
         def add_forecast(facts: Facts) -> Facts:
-            delays_s = dict.fromkeys(facts.nodes, 0) | {facts.local: quorum.possible_priority_delay_s(facts)}
+            delays_s = dict.fromkeys(facts.nodes, 0) | {facts.local: fence_delays.possible_priority_delay_s(facts)}
             forecast = Forecast({food.resource.id: [] for food in facts.foods}, delays_s)
             return dataclasses.replace(facts, forecast=forecast)
 

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import NamedTuple
 from xml.etree import ElementTree
 
-from food.foodctl.doctor import scheduler
-from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
+from food.foodctl.facts import scheduler
+from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.pacemaker.cib import Cib
 
 RECORDED = Path(__file__).with_suffix(".xml")

@@ -7,11 +7,11 @@ import json
 
 from food.client.errors import Unavailable
 from food.client.text import printable
-from food.foodctl.doctor.checks import run_checks
-from food.foodctl.doctor.failover_time import application_timeouts
+from food.foodctl.doctor.checks.run import run_checks
+from food.foodctl.doctor.estimate.failover_time import application_timeouts
+from food.foodctl.doctor.estimate.pause import estimate_pause
 from food.foodctl.doctor.finding import DANGER, Finding
-from food.foodctl.doctor.gather import gather_facts
-from food.foodctl.doctor.pause import estimate_pause
+from food.foodctl.facts.gather import gather_facts
 from food.foodctl.interface import print_text
 
 ENDANGERED = 1
@@ -24,17 +24,17 @@ def do_doctor(options: argparse.Namespace) -> int:
             "doctor examines the cluster of this machine: run it on a node, without --endpoints and --key-file"
         )
     facts = gather_facts(options.id, options.timeout)
-    findings = run_checks(facts)
+    findings = run_checks(facts, include_host=True)
     safe = all(finding.level != DANGER for finding in findings)
     if options.output == "json":
-        pause = estimate_pause(facts, findings).as_json()
+        pause = estimate_pause(facts).as_json()
         pause["timeouts"] = [one.as_json() for one in application_timeouts(facts)]
         print_text(json.dumps({"safe": safe, "findings": [finding._asdict() for finding in findings], "pause": pause}))
     else:
         if findings:
             print_text(as_text(findings).removesuffix("\n"))
         if options.pause:
-            lines = estimate_pause(facts, findings).lines()
+            lines = estimate_pause(facts).lines()
             lines += [line for timeouts in application_timeouts(facts) for line in timeouts.lines()]
             for line in lines:
                 print_text(printable(line, LINE_CHARS_MAX))
@@ -48,6 +48,6 @@ def as_text(findings: list[Finding]) -> str:
 def report() -> str:
     """Return the findings for all food resources as text for `foodctl collect`, or why they cannot be gathered."""
     try:
-        return as_text(run_checks(gather_facts(None))) or "no findings"
+        return as_text(run_checks(gather_facts(None), include_host=True)) or "no findings"
     except Unavailable as error:
         return str(error)

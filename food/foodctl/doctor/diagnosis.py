@@ -10,9 +10,9 @@ from xml.etree import ElementTree
 from food.client.errors import Unavailable
 from food.client.status import Status
 from food.conditions.catalog import Code, Condition
-from food.foodctl.doctor import causes
-from food.foodctl.doctor.facts import Facts, food_resources
-from food.foodctl.doctor.gather import from_status, read_cluster
+from food.foodctl.facts import causes
+from food.foodctl.facts.gather import from_status, read_cluster
+from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.pacemaker.cli import CliFailed
 
 CLI_TIMEOUT_S = 1.0  # for each of two tools

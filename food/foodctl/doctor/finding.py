@@ -8,6 +8,7 @@ DANGER = "danger"  # endangers data or failover
 WARNING = "warning"  # should be fixed, but endangers neither
 NOTE = "note"  # nothing to fix, but the operator must know it
 LEVELS = (DANGER, WARNING, NOTE)
+LOSS = "so acknowledged writes can be lost"  # ends the text of a finding
 
 
 class Finding(NamedTuple):

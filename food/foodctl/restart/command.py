@@ -13,8 +13,8 @@ from xml.etree import ElementTree
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.foodctl.confirmation import confirm
-from food.foodctl.doctor.facts import Facts, food_resources
-from food.foodctl.doctor.gather import read_cib
+from food.foodctl.facts.gather import read_cib
+from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.interface import RESTART_S, SWITCHOVER_S, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.pacemaker import cli, instances

@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from food.client.errors import Refused
-from food.foodctl.doctor.gather import parameters_of
-from food.foodctl.doctor.scheduler import Action, Scheduler
+from food.foodctl.facts.gather import parameters_of
+from food.foodctl.facts.scheduler import Action, Scheduler
 from food.foodctl.interface import RESTART_S
 from food.foodctl.pacemaker.temporary_constraints import Purpose, ban, preference
 from food.foodctl.promoted_role import choose_target

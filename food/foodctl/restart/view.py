@@ -8,9 +8,9 @@ from functools import cached_property
 
 from food.client.status import NodeStatus, Status
 from food.conditions.catalog import Code, Condition
-from food.foodctl.doctor import causes
-from food.foodctl.doctor.facts import Facts, FoodResource
-from food.foodctl.doctor.gather import from_status
+from food.foodctl.facts import causes
+from food.foodctl.facts.gather import from_status
+from food.foodctl.facts.model import Facts, FoodResource
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Resource
 from food.foodctl.pacemaker.instances import Instance

@@ -11,11 +11,11 @@ from typing import Any
 from food.client.errors import FoodError, Refused, Unavailable
 from food.client.text import escape_line
 from food.foodctl.confirmation import confirm
-from food.foodctl.doctor import gather
-from food.foodctl.doctor.checks import run_checks
+from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.command import ENDANGERED
-from food.foodctl.doctor.failover_time import failover_s_in_effect
+from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
 from food.foodctl.doctor.finding import DANGER
+from food.foodctl.facts import gather
 from food.foodctl.interface import (
     OUTCOME_UNKNOWN,
     REFUSED,
@@ -111,7 +111,7 @@ def _wait_and_report(options: argparse.Namespace, plan: Plan, directory: str, fi
         _show(options, ["The plan is applied. Waiting until a failover would work."])
     health = Readiness(food, directory).wait(options.timeout or SETUP_S)
     facts = gather.gather_facts(food.resource.id)
-    findings, steps = run_checks(facts), list(report.remaining_steps(facts))
+    findings, steps = run_checks(facts, include_host=True), list(report.remaining_steps(facts))
     is_safe = all(finding.level != DANGER for finding in findings)
     primary = health.status.primary if health.status else None
     state = f"{health.text}." + " Failover: ready." * bool(primary and primary.failover_ready)

@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 from xml.etree.ElementTree import Element, SubElement
 
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
-from food.foodctl.doctor.gather import read_cib
+from food.foodctl.facts.gather import read_cib
 from food.foodctl.pacemaker import cli, instances
 from food.foodctl.pacemaker.cib import Cib
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from food.foodctl.doctor import fence_agents, fencing, quorum
-from food.foodctl.doctor.facts import Facts
-from food.foodctl.doctor.failover_time import FENCE_DEVICE_S
-from food.foodctl.doctor.quorum import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
+from food.foodctl.doctor.estimate.failover_time import FENCE_DEVICE_S
+from food.foodctl.facts import fence_agents, fence_delays, fence_devices
+from food.foodctl.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
+from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Resource, score
 from food.foodctl.setup.plan import Change
 from food.foodctl.setup.request import Request
@@ -29,22 +29,22 @@ def device_delays(facts: Facts, request: Request) -> Iterator[Change]:
     if max(most for _, most in ranges) > _tie_s(facts):
         if not request.shorten_delay:
             return
-    elif quorum.greatest_lead_s(ranges) == _tie_s(facts):
+    elif fence_delays.greatest_lead_s(ranges) == _tie_s(facts):
         return
     text, base = "Remove a fence device's own delay, because quorum decides which nodes may fence", {}
     if _can_race(facts):
-        winner = quorum.tie_winner(facts)
+        winner = fence_delays.tie_winner(facts)
         text = f"Let {winner} win a fence race between nodes of equal priority"
         base = {level[0].id: f"{winner}:{TIE_DELAY_S}s" for level in _first_levels(facts, winner)}
     levels = [level for node in facts.nodes for level in _first_levels(facts, node)]
-    commands = quorum.device_delay_commands(facts, levels, base)
+    commands = fence_delays.device_delay_commands(facts, levels, base)
     if all(commands):  # otherwise a change could restart every resource, and the doctor's finding remains
         yield from (Change(text, command, whole_cluster=True) for command in commands)
 
 
 def priority_delay(facts: Facts, request: Request) -> Iterator[Change]:
     """Yield the changes that let the primary's node win a fence race, given the devices' own delays."""
-    ranges, current_s = _ranges(facts), quorum.priority_delay_s(facts.cib)
+    ranges, current_s = _ranges(facts), fence_delays.priority_delay_s(facts.cib)
     if not ranges or len(facts.nodes) != 2:
         return
     if not _can_race(facts):
@@ -55,7 +55,7 @@ def priority_delay(facts: Facts, request: Request) -> Iterator[Change]:
     (least, most), (other_least, other_most) = ranges
     if not current_s and max(least - other_most, other_least - most) > _power_off_s(facts, request):
         return  # the operator has chosen a node that always wins
-    needed_s = _needed_s(facts, request, quorum.greatest_lead_s(ranges))
+    needed_s = _needed_s(facts, request, fence_delays.greatest_lead_s(ranges))
     if current_s < needed_s or (current_s > needed_s and request.shorten_delay):
         text = f"In a fence race, wait {needed_s} s before fencing the node with the higher priority"
         yield Change(text, facts.commands.option(PRIORITY_DELAY, f"{needed_s}s"), whole_cluster=True)
@@ -77,13 +77,13 @@ def notes(facts: Facts, request: Request) -> Iterator[str]:
         )
     elif request.fence_s is None and _can_race(facts):
         yield f"sbd is assumed to turn a node off within {_power_off_s(facts, request):g} s, going by its msgwait."
-    lead_s = quorum.greatest_lead_s(ranges)
-    if _can_race(facts) and quorum.can_priorities_tie(facts.cib) and lead_s <= _power_off_s(facts, request):
+    lead_s = fence_delays.greatest_lead_s(ranges)
+    if _can_race(facts) and fence_delays.can_priorities_tie(facts.cib) and lead_s <= _power_off_s(facts, request):
         yield (
             "Both nodes can have the same priority, as with two clones whose primaries are on different nodes. Only "
             f"{lead_s:g} s then decide a fence race, so a slower fence device can turn both nodes off."
         )
-    longest_s = quorum.possible_priority_delay_s(facts) + max(most for _, most in ranges)
+    longest_s = fence_delays.possible_priority_delay_s(facts) + max(most for _, most in ranges)
     enough_s = _needed_s(facts, request, TIE_DELAY_S) + TIE_DELAY_S if _can_race(facts) else 0
     if longest_s > enough_s and not request.shorten_delay:
         enough = "No delay is needed, because quorum decides which nodes may fence"
@@ -105,16 +105,16 @@ def _tie_s(facts: Facts) -> int:
 
 def _first_levels(facts: Facts, node: str) -> list[list[Resource]]:
     """Return the sets of devices that Pacemaker may try first against the node. Without levels, each device is one."""
-    if fencing.has_levels(facts, node):
-        return [level] if (level := quorum.first_level(facts, node)) else []
-    return [level for level in fencing.usable(facts, node) if not fencing.requires_kernel_crash(level)]
+    if fence_devices.has_levels(facts, node):
+        return [level] if (level := fence_delays.first_level(facts, node)) else []
+    return [level for level in fence_devices.usable(facts, node) if not fence_devices.requires_kernel_crash(level)]
 
 
 def _ranges(facts: Facts) -> list[tuple[float, float]]:
     """Return the devices' shortest and longest delay for each node, or [] if some node has no fence device."""
     found = []
     for node in facts.nodes:
-        if not (ranges := [quorum.delay_range_s(level, node) for level in _first_levels(facts, node)]):
+        if not (ranges := [fence_delays.delay_range_s(level, node) for level in _first_levels(facts, node)]):
             return []
         found.append((min(least for least, _ in ranges), max(most for _, most in ranges)))
     return found

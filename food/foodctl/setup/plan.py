@@ -7,11 +7,12 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from food.client.defaults import default_timeout_s, default_ttl_s
-from food.foodctl.doctor import failover_time, locations
-from food.foodctl.doctor.checks import run_checks
-from food.foodctl.doctor.facts import Facts
-from food.foodctl.doctor.pause import NoEstimate
-from food.foodctl.doctor.pause_model import UPDATES_PENDING_S
+from food.foodctl.doctor.checks.run import run_checks
+from food.foodctl.doctor.estimate import failover_time
+from food.foodctl.doctor.estimate.pause import NoEstimate
+from food.foodctl.doctor.estimate.pause_model import UPDATES_PENDING_S
+from food.foodctl.facts import locations
+from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import seconds
 from food.foodctl.pacemaker.commands import Commands

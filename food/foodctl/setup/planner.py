@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from food.client.errors import Refused
-from food.foodctl.doctor import gather, scheduler
-from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
+from food.foodctl.facts import gather, scheduler
+from food.foodctl.facts.model import Facts, FoodResource, food_resources
 from food.foodctl.pacemaker.cib import Resource, score
 from food.foodctl.setup import fencing_delay, plan, refusals
 from food.foodctl.setup.draft import Draft

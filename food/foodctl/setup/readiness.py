@@ -8,10 +8,10 @@ from xml.etree import ElementTree
 
 from food.client.client import Client
 from food.client.errors import Unavailable
-from food.foodctl.doctor import causes, gather, locations, scheduler
-from food.foodctl.doctor.facts import FoodResource
-from food.foodctl.doctor.failover_time import failover_s_in_effect
+from food.foodctl.doctor.estimate.failover_time import failover_s_in_effect
 from food.foodctl.endpoints import resolve_endpoints
+from food.foodctl.facts import causes, gather, locations, scheduler
+from food.foodctl.facts.model import FoodResource
 from food.foodctl.health import OK, Health, probe
 from food.foodctl.pacemaker import cli
 

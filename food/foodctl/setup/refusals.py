@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
-from food.foodctl.doctor import causes, locations
-from food.foodctl.doctor.checks import run_checks
-from food.foodctl.doctor.facts import Facts
+from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.finding import DANGER, Finding
+from food.foodctl.facts import causes, locations
+from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker import instances
 from food.foodctl.setup.plan import Plan
 
@@ -47,7 +47,7 @@ def check_plan(plan: Plan, *, creates: bool) -> None:
             f"nothing was changed: {'; '.join(map(str, failures))}. If the old parameters are the cause, first change "
             f"them yourself, which restarts food on all nodes: {command}"
         )
-    if dangers := [finding for finding in run_checks(facts) if finding.level == DANGER]:
+    if dangers := [finding for finding in run_checks(facts, include_host=True) if finding.level == DANGER]:
         raise Unsafe(dangers)
     if creates or plan.restarts:
         found = (cause for node in food.members or hosts for cause in causes.of_node(facts, food.resource, node))

@@ -6,8 +6,8 @@ import os
 import shlex
 from collections.abc import Iterator
 
-from food.foodctl.doctor.facts import Facts
-from food.foodctl.doctor.gather import parameters_of
+from food.foodctl.facts.gather import parameters_of
+from food.foodctl.facts.model import Facts
 from food.foodctl.setup.plan import Plan
 from food.shared.files.backup_status import BACKUP_STATUS_FILE
 

@@ -11,9 +11,9 @@ from xml.etree import ElementTree
 
 from food.client.endpoints import DEFAULT_RESOURCE
 from food.client.errors import Refused, Unavailable
-from food.foodctl.doctor.facts import food_resources
-from food.foodctl.doctor.gather import parameters_of
 from food.foodctl.endpoints import PORT_DEFAULT
+from food.foodctl.facts.gather import parameters_of
+from food.foodctl.facts.model import food_resources
 from food.foodctl.pacemaker import cli
 from food.foodctl.pacemaker.cib import Cib, Resource, is_true
 from food.foodctl.parameters import in_effect, is_external

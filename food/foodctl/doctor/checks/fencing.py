@@ -1,0 +1,198 @@
+"""Findings about fencing: whether every node can be fenced, and whether a reported fencing has really stopped food.
+
+With three or more members, a majority protects the writes whatever a fence agent reports. With two, the survivor
+continues alone on the strength of that report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from food.foodctl.doctor.finding import DANGER, LOSS, NOTE, Finding
+from food.foodctl.facts import fence_agents
+from food.foodctl.facts.fence_devices import (
+    can_target,
+    devices,
+    fencing_methods,
+    is_enabled,
+    is_fenced_by_watchdog,
+    others_may_use,
+    requested_action,
+    requires_kernel_crash,
+    trusts_watchdog,
+    usable,
+    usable_by_level,
+    usable_devices,
+)
+from food.foodctl.facts.locations import MOVE_CONSTRAINT_PREFIXES, locations, removal_command
+from food.foodctl.facts.model import Facts
+from food.foodctl.pacemaker.cib import Resource, is_false
+from food.foodctl.pacemaker.commands import join_commands
+
+HARMLESS = "which is safe for food unless it has exactly two members"
+
+
+def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
+    found = list(_device_findings(facts, pair))
+    if is_false(facts.cib.option("stonith-enabled")):
+        harm = (
+            "if one of the two nodes dies, writes wait" if pair else "a node that cannot stop food blocks the failover"
+        )
+        # With fencing and no device, Pacemaker stops managing every resource. With an unsafe one, writes can be lost.
+        is_ready = (devices(facts.cib) or trusts_watchdog(facts.cib)) and all(one.level != DANGER for one in found)
+        yield Finding(
+            DANGER,
+            "fencing-off",
+            f"fencing is off: {harm}",
+            "Once every node has a working fence device, turn fencing on, which fences any node that is lost now",
+            facts.commands.option("stonith-enabled", "true") if is_ready else "",
+        )
+    yield from found
+
+
+def _device_findings(facts: Facts, pair: bool) -> Iterator[Finding]:
+    in_use: dict[str, Resource] = {}
+    for node in facts.nodes if len(facts.nodes) > 1 else ():
+        methods = usable(facts, node)
+        in_use |= {device.id: device for method in methods for device in method}
+        if all(requires_kernel_crash(method) for method in methods) and not is_fenced_by_watchdog(facts, node):
+            yield _no_device_finding(facts, node, pair)
+        yield from _left_running(facts, node, pair)
+    for device in in_use.values():
+        yield from _unchecked(facts, device, pair)
+    if virtual := [device for device in in_use.values() if device.agent in fence_agents.VIRTUAL]:
+        harm = (
+            "a suspended machine can count as fenced"
+            if pair
+            else "a disk reverted to a snapshot lacks writes that the node acknowledged"
+        )
+        never = "suspend, save or revert one of the two nodes" if pair else "revert a node to a snapshot"
+        text = f"the nodes are virtual machines ({_listed(virtual)}): {harm}, {LOSS}"
+        yield Finding(NOTE, "virtual-machines", text, f"Never {never}")
+
+
+def _listed(found: list[Resource]) -> str:
+    return ", ".join(f"{device.id}: {device.agent}" for device in found)
+
+
+def _no_device_finding(facts: Facts, node: str, pair: bool) -> Finding:
+    """Return the doctor's finding for a node that cannot be fenced, with the remedy for the most specific cause."""
+
+    def finding(why: str, remedy: str, command: str = "") -> Finding:
+        return Finding(DANGER, "no-fence-device", f"{why}, so there is no failover if {node} dies", remedy, command)
+
+    def is_unsafe(device: Resource) -> bool:
+        """Return whether using the device would replace a missing failover with a risk of losing writes."""
+        is_weak = fence_agents.leaves_running(device, requested_action(facts.cib))
+        return pair and (is_weak or any(one.level == DANGER for one in _unchecked(facts, device, pair)))
+
+    candidates = [one for one in devices(facts.cib) if one.agent != fence_agents.KDUMP and can_target(facts, one, node)]
+    for device in sorted(candidates, key=is_unsafe):
+        if not is_enabled(device):
+            why, remedy = f"the fence device {device.id} is disabled", "Enable it"
+            command = facts.commands.enable_device(device)
+        elif not others_may_use(facts, device, node):
+            why, remedy = f"no other node may use the fence device {device.id} against {node}", "Allow it"
+            command = _allow_command(facts, device, node)
+        else:
+            continue
+        if is_unsafe(device):
+            return finding(why, f"It can report success while {node} still runs, so correct it or add another device")
+        return finding(why, remedy, command)
+    if any(device.agent != fence_agents.KDUMP for device in usable_devices(facts, node).values()):  # so it has levels
+        # No command: one device may not be enough, and a level for the node would hide those for a pattern.
+        return finding(
+            f"no fencing level of {node} has only devices that can turn it off",
+            "Repair a level, or add one with all devices that it takes to turn the node off, such as both power feeds",
+        )
+    return finding(
+        f"no fence device can turn {node} off",
+        "Add one (`stonith_admin --list-installed` shows the agents)",
+        facts.commands.create_device(node),
+    )
+
+
+def _allow_command(facts: Facts, device: Resource, node: str) -> str:
+    """Return the command that lets another node use the device against `node`, or "" if one change is not enough."""
+    others = [other for other in facts.nodes if other != node]
+    if any(one.exclusive for one in locations(facts, device, *facts.nodes)):
+        return ""
+    bans = [one for one in locations(facts, device, *others) if one.score < 0]
+    bans.sort(key=lambda one: not one.id.startswith(MOVE_CONSTRAINT_PREFIXES))
+    return removal_command(facts, device, bans[0]) if bans else facts.commands.allow(device.top, others[0])
+
+
+def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
+    """Yield a finding if a fencing level can succeed while the node keeps running.
+
+    Fencing ends at the first level that succeeds, so every level needs a device that stops food.
+    """
+    requested, working = requested_action(facts.cib), usable_by_level(facts, node)
+    weak = {
+        index: method
+        for index, method in working.items()
+        if all(fence_agents.leaves_running(one, requested) for one in method)
+    }
+    if not weak:
+        return
+    text = (
+        f"{node} can count as fenced while it still runs ({_listed([one for level in weak.values() for one in level])})"
+    )
+    if not pair:
+        yield Finding(
+            NOTE,
+            "node-left-running",
+            f"{text}, {HARMLESS}",
+            "Add power fencing before you shrink the cluster to two members",
+        )
+        return
+    strong = next(
+        (method for index, method in working.items() if index not in weak and not requires_kernel_crash(method)), None
+    )
+    if strong is None:
+        remedy, command = (
+            "Add a device that turns it off, then run the doctor again",
+            facts.commands.create_device(node),
+        )
+    else:
+        added = [device.id for device in strong if not fence_agents.leaves_running(device, requested)]
+        remedy, command = f"Let {', '.join(added)} turn it off as well", _with_devices(facts, node, [*weak], added)
+    yield Finding(DANGER, "node-left-running", f"{text}, {LOSS}", remedy, command)
+
+
+def _with_devices(facts: Facts, node: str, indexes: list[str], added: list[str]) -> str:
+    """Return the commands that add devices to the node's fencing levels with these indexes.
+
+    The existing devices stay, because other resources may need them to protect shared storage.
+    """
+    commands = (
+        facts.commands.level(
+            node, method.number, method.ids + (added if method.number in indexes else []), method.own_id
+        )
+        for method in fencing_methods(facts, node)
+        if not method.own_id or method.number in indexes
+    )
+    return join_commands(*commands)
+
+
+def _unchecked(facts: Facts, device: Resource, pair: bool) -> Iterator[Finding]:
+    """Yield findings for device settings that report success without verifying that the node is off."""
+    level, harm = (DANGER, LOSS) if pair else (NOTE, HARMLESS)
+    requested = requested_action(facts.cib)
+    if fence_agents.cycles(device, requested) and not fence_agents.leaves_running(device, requested):
+        text = f"the fence device {device.id} uses method=cycle and does not check that the node has gone off, {harm}"
+        remedy = "Set method=onoff, which takes longer, and then test the fencing of each node"
+        if device.agent in fence_agents.CYCLE_BY_DEFAULT:  # stopping a cloud instance may outlast the fencing timeout
+            yield Finding(level, "method-cycle", text, f"{remedy}. It may need a longer pcmk_reboot_timeout")
+        else:
+            yield Finding(level, "method-cycle", text, remedy, facts.commands.parameters(device, method="onoff"))
+    text = f"the fence device {device.id} reports success for a machine that it cannot find, {harm}"
+    if device.agent in fence_agents.ALWAYS_MISSING_AS_OFF:
+        remedy = (
+            f"{device.agent} always behaves this way: test the fencing of each node, and again whenever a "
+            "machine is renamed"
+        )
+        yield Finding(NOTE, "missing-as-off", text, remedy)
+    elif names := [name for name in fence_agents.MISSING_AS_OFF if name in device.parameters]:
+        unset = facts.commands.parameters(device, **dict.fromkeys(names, ""))
+        yield Finding(level, "missing-as-off", text, f"Unset {names[0]}, because even `false` can turn it on", unset)

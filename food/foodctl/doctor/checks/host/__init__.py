@@ -1,0 +1,1 @@
+"""The checks that examine this node's operating system."""

@@ -1,0 +1,176 @@
+"""Findings about which side continues after a network partition: quorum, and the fence race of two nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from food.foodctl.doctor.checks import sbd_quorum
+from food.foodctl.doctor.finding import DANGER, LOSS, WARNING, Finding
+from food.foodctl.facts import fence_devices
+from food.foodctl.facts.fence_delays import (
+    PRIORITY_DELAY,
+    PRIORITY_DELAY_S,
+    TIE_DELAY_S,
+    can_priorities_tie,
+    delay_range_s,
+    device_delay_commands,
+    first_level,
+    greatest_lead_s,
+    possible_priority_delay_s,
+    priority_delay_s,
+    priority_weights,
+    tie_winner,
+)
+from food.foodctl.facts.locations import is_pair
+from food.foodctl.facts.model import Facts
+from food.foodctl.pacemaker import instances
+from food.foodctl.pacemaker.cib import Resource, is_false, score
+from food.foodctl.pacemaker.commands import join_commands
+
+# A longer delay before fencing is reported. The remedy leaves SLOW_DEVICE_S, because the device's speed is unknown.
+DELAY_S_MAX, SLOW_DEVICE_S = 20, 15
+
+
+def examine(facts: Facts) -> Iterator[Finding]:
+    two = len(facts.nodes) == 2
+    if facts.cib.option("no-quorum-policy") == "ignore" and len(facts.nodes) > 1:
+        text = "no-quorum-policy is ignore, so a node that is cut off or boots alone fences the healthy ones"
+        if _depends_on_ignoring_quorum(facts):
+            yield Finding(DANGER, "quorum-ignored", text, "Fix the other finding about quorum first, and then unset it")
+        else:
+            yield Finding(DANGER, "quorum-ignored", text, "Unset it", facts.commands.option("no-quorum-policy", ""))
+    yield from _long_delay(facts)
+    if facts.has_quorum_device:
+        if not facts.device_votes:
+            harm = "there is no failover" if two else "the cluster survives the loss of fewer nodes"
+            yield Finding(
+                DANGER if two else WARNING,
+                "quorum-device-silent",
+                f"the quorum device gives {facts.local} no vote, so {harm}",
+                "Check that corosync-qnetd runs on its host and can be reached, and run on every node",
+                "systemctl enable --now corosync-qdevice",
+            )
+    elif two and fence_devices.has_diskless_sbd(facts.cib):
+        yield sbd_quorum.watchdog_only(facts)
+    elif two:
+        yield from _two_node(facts)
+        if not is_false(facts.cib.option("stonith-enabled")):
+            yield from _race(facts)
+    pair = two or any(is_pair(facts, food) for food in facts.foods)
+    if pair and fence_devices.has_sbd_disk(facts.cib) and fence_devices.trusts_watchdog(facts.cib):
+        name = facts.cib.option_name("stonith-watchdog-timeout")
+        text = f"with {name}, a node that is cut off counts as fenced although sbd's disk keeps it running"
+        command = facts.commands.option("stonith-watchdog-timeout", "")
+        yield Finding(DANGER, "watchdog-trusted", f"{text}, {LOSS}", "Unset it", command)
+
+
+def _depends_on_ignoring_quorum(facts: Facts) -> bool:
+    """Return whether the default no-quorum-policy would stop all resources now, or when one of two nodes dies."""
+    has_spare_vote = facts.device_votes if facts.has_quorum_device else facts.has_two_node_quorum
+    return instances.lacks_quorum(facts.cib) or (len(facts.nodes) == 2 and not has_spare_vote)
+
+
+def _two_node(facts: Facts) -> Iterator[Finding]:
+    """Yield a finding if Corosync's quorum options do not suit two nodes without a quorum device.
+
+    There is no command: it would stop every resource, and leave them stopped if a later step failed.
+    """
+    remedy = (
+        "In the quorum section of corosync.conf on both nodes, set `two_node: 1`, and remove auto_tie_breaker and "
+        "wait_for_all. Then stop the cluster on both nodes, which stops all resources, and start it again"
+    )
+    if facts.corosync.get("quorum.auto_tie_breaker") == "1":
+        text = "with auto_tie_breaker, only one of the two nodes can continue alone"
+        yield Finding(DANGER, "no-two-node", text, remedy)
+    elif facts.corosync.get("quorum.two_node") != "1":
+        text = "Corosync has neither two_node nor a quorum device, so one node alone has no quorum"
+        yield Finding(DANGER, "no-two-node", text, remedy)
+    elif facts.corosync.get("quorum.wait_for_all") == "0":
+        text = "wait_for_all is 0, so a node that boots without seeing the other one has quorum and fences it"
+        yield Finding(DANGER, "no-wait-for-all", text, remedy)
+
+
+def _race(facts: Facts) -> Iterator[Finding]:
+    """Yield findings about the fencing delays of a two-node cluster.
+
+    Both nodes keep quorum in a partition, so one must wait before it fences the other.
+    """
+    first = [first_level(facts, node) for node in facts.nodes]
+    if not all(first) or not facts.foods:
+        return
+    lead_s = greatest_lead_s([delay_range_s(level, node) for level, node in zip(first, facts.nodes, strict=True)])
+    priority_s, weights = priority_delay_s(facts.cib), priority_weights(facts.cib)
+    if facts.forecast and not any(facts.forecast.outages.values()):
+        waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
+    else:  # food does not run as it should, so its priority says nothing yet
+        waits = bool(priority_s and weights)
+    # Pacemaker drops the priority's delay when it passes to a fencing level above 1, even if there is no level 1.
+    waits = waits and all("1" in fence_devices.usable_by_level(facts, node) for node in facts.nodes)
+    recipe = _recommended_delay_commands(facts, first, priority_s)
+    if not lead_s and not waits:
+        text = "neither node waits before it fences the other, so a broken link can turn both off"
+        yield Finding(
+            DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins a fence race", recipe
+        )
+    elif not lead_s and can_priorities_tie(facts.cib):
+        text = "a move can give both nodes the same priority, and then neither waits before it fences the other"
+        yield Finding(
+            WARNING, "no-fencing-delay", text, "Add a small fencing delay that breaks the tie in a fence race", recipe
+        )
+    elif priority_s and weights and 2 * lead_s > priority_s:  # the margin that Pacemaker's manual asks for
+        text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
+        yield Finding(
+            WARNING,
+            "competing-delays",
+            text,
+            "Reduce the fence device's own delay, so that priority-fencing-delay decides a fence race",
+            recipe,
+        )
+
+
+def _long_delay(facts: Facts) -> Iterator[Finding]:
+    """Yield a finding if the fencing of a lost node, and so the failover, can be delayed by more than DELAY_S_MAX."""
+    if not facts.foods or len(facts.nodes) < 2 or is_false(facts.cib.option("stonith-enabled")):
+        return
+    first = [first_level(facts, node) for node in facts.nodes]
+    priority_s = possible_priority_delay_s(facts)
+    devices_s = max(delay_range_s(level, node)[1] for level, node in zip(first, facts.nodes, strict=True))
+    delay_s = priority_s + devices_s
+    if delay_s <= DELAY_S_MAX or not all(first):
+        return
+    if len(facts.nodes) == 2 and not facts.has_quorum_device:
+        msgwait_s = max(facts.sbd.msgwait_s.values(), default=0.0)
+        enough_s = max(SLOW_DEVICE_S, int(msgwait_s) + TIE_DELAY_S + 1)  # sbd may take that long to turn a node off
+        if delay_s <= enough_s + TIE_DELAY_S:
+            return
+        remedy = (
+            f"Shorten the delays, but keep {PRIORITY_DELAY} longer than your fence device takes to switch a node off "
+            f"({PRIORITY_DELAY_S} s is enough for a fast one)"
+        )
+        commands = []
+        if devices_s > TIE_DELAY_S:  # otherwise the delay was probably chosen for a slow device, as with --fence-s
+            if not max(2 * TIE_DELAY_S, msgwait_s + TIE_DELAY_S) <= priority_s <= enough_s:
+                commands.append(facts.commands.option(PRIORITY_DELAY, f"{enough_s}s"))
+            commands.append(_recommended_delay_commands(facts, first, enough_s))
+    else:
+        remedy = "Remove the delays, because quorum decides which nodes may fence"
+        commands = [facts.commands.option(PRIORITY_DELAY, "")] if priority_s else []
+        commands += device_delay_commands(facts, first)
+    text = f"fencing can be delayed by {delay_s:g} s, and the loss of a node stops writes for that much longer"
+    yield Finding(WARNING, "long-fencing-delay", text, remedy, join_commands(*commands))
+
+
+def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], priority_s: float) -> str:
+    """Return the shell commands that set the fencing delays recommended for two nodes.
+
+    With them the primary wins a fence race, or one fixed node if the priorities are equal. `first` holds the devices
+    that are tried first against each node, and `priority_s` is the current `priority-fencing-delay`.
+    """
+    commands, food = [], facts.foods[0].resource
+    if priority_s < 2 * TIE_DELAY_S:
+        commands.append(facts.commands.option(PRIORITY_DELAY, f"{PRIORITY_DELAY_S}s"))
+    if not score(food.option("priority")):
+        commands.append(facts.commands.meta(food.id, "priority", "1"))
+    winner = tie_winner(facts)
+    tie = {first[facts.nodes.index(winner)][0].id: f"{winner}:{TIE_DELAY_S}s"}
+    return join_commands(*commands, *device_delay_commands(facts, first, tie))

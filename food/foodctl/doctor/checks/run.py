@@ -1,0 +1,48 @@
+"""Run all of the doctor's checks on the gathered facts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from food.foodctl.doctor.checks import (
+    consensus,
+    failover,
+    failover_s,
+    fencing,
+    health_conditions,
+    installation,
+    management,
+    outage,
+    placement,
+    quorum,
+)
+from food.foodctl.doctor.checks.host import firewall, hardening, sbd
+from food.foodctl.doctor.finding import LEVELS, Finding
+from food.foodctl.facts.gather import parameters_of
+from food.foodctl.facts.locations import is_pair
+from food.foodctl.facts.model import Facts
+
+
+def run_checks(facts: Facts, *, include_host: bool = False) -> list[Finding]:
+    """Return the findings about the cluster, most severe first and without duplicates.
+
+    With `include_host`, also examine this node's operating system.
+    """
+    pair = any(is_pair(facts, food) for food in facts.foods) if facts.foods else len(facts.nodes) == 2
+    general = [*management.examine_cluster(facts), *fencing.examine(facts, pair), *quorum.examine(facts)]
+    found = [*general, *consensus.examine(facts), *(examine_host(facts) if include_host else ())]
+    for food in facts.foods:
+        own = [*management.examine(facts, food), *placement.examine(facts, food)]
+        found = [*outage.examine(facts, food), *found]
+        found += [*own, *failover.examine(facts, food, general + own), *installation.examine(facts, food)]
+        found += [*health_conditions.examine(facts, food), *failover_s.examine(facts, food)]
+    return sorted(dict.fromkeys(found), key=lambda finding: LEVELS.index(finding.level))
+
+
+def examine_host(facts: Facts) -> Iterator[Finding]:
+    """Yield the findings about this node's operating system."""
+    yield from sbd.examine(facts)
+    for food in facts.foods:
+        parameters = parameters_of(food.resource)
+        yield from hardening.examine(facts, food, parameters)
+        yield from firewall.examine(facts, food, parameters)

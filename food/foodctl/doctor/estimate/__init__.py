@@ -1,0 +1,1 @@
+"""The estimate of how long a failover stops writes, and the timeouts that follow from it."""

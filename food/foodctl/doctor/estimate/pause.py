@@ -1,0 +1,247 @@
+"""Estimate how long the loss of each node would stop writes, and name the settings that would shorten that.
+
+This module takes the inputs of pause_model.py from the cluster's facts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from food.foodctl.doctor.estimate.pause_model import UPDATES_PENDING_S, Fencing, Settings, pause_terms
+from food.foodctl.facts import fence_agents, fence_delays, fence_devices, locations
+from food.foodctl.facts.model import Facts, FoodResource, SbdTimeouts, Totem
+from food.foodctl.pacemaker.cib import Cib, Resource, is_false, seconds
+
+QUORUM_DEVICE_TIMEOUT_MS = 10_000  # the default of quorum.device.timeout
+KDUMP_TIMEOUT_S = FENCING_TIMEOUT_S = 60.0  # the defaults of fence_kdump's `timeout` and of stonith-timeout
+
+
+class NoEstimate(Exception):
+    """The time for which a node's loss would stop writes is unknown or unlimited. The message says why."""
+
+
+class Estimate(NamedTuple):
+    """An estimate of how long writes to one food resource would stop if one node lost power now."""
+
+    resource: str
+    node: str
+    primary: bool
+    terms: dict[str, float]
+    plus_fence_device: bool = False  # the time that a fence device takes is not known, and comes on top
+    unknown: str = ""  # why there is no estimate
+
+    @property
+    def seconds(self) -> float | None:
+        return None if self.unknown else round(sum(self.terms.values(), 0.0), 1)
+
+    def as_json(self) -> dict[str, Any]:
+        terms = [{"name": name, "seconds": value} for name, value in self.terms.items()]
+        return self._asdict() | {"seconds": self.seconds, "terms": terms}
+
+    def lines(self) -> list[str]:
+        loss = f"{self.resource}: losing {self.node}{' (the primary)' if self.primary else ''}"
+        if self.unknown:
+            return [f"{loss}: no estimate, because {self.unknown}."]
+        if not self.terms:
+            return [f"{loss} would not stop writes."]
+        device = ", plus your fence device's run time" if self.plus_fence_device else ""
+        terms = " + ".join(f"{name} {value:g}" for name, value in self.terms.items())
+        return [f"{loss} would stop writes for about {self.seconds:.0f} s{device}.", f"  {terms}"]
+
+
+class Advice(NamedTuple):
+    """A recommended change of a cluster setting that would shorten the time for which a node's loss stops writes."""
+
+    setting: str
+    saves_seconds: float
+    text: str
+    command: str  # empty if there is none
+
+    def line(self) -> str:
+        end = f": {self.command}" if self.command else "."
+        return f"{self.setting} would save about {self.saves_seconds:g} s. {self.text}{end}"
+
+
+class Pause(NamedTuple):
+    estimates: list[Estimate]
+    advice: list[Advice]
+
+    def as_json(self) -> dict[str, Any]:
+        return {
+            "estimates": [one.as_json() for one in self.estimates],
+            "advice": [one._asdict() for one in self.advice],
+        }
+
+    def lines(self) -> list[str]:
+        return [*(line for one in self.estimates for line in one.lines()), *(one.line() for one in self.advice)]
+
+
+def estimate_pause(facts: Facts) -> Pause:
+    """Estimate how long the loss of each node would stop writes to each food resource, and suggest faster settings."""
+    estimates = []
+    for food in facts.foods:
+        for node in facts.nodes:
+            estimate = Estimate(food.resource.id, node, node == food.primary, {})
+            try:
+                _check_failover(facts, food, node)
+                if node == food.primary or (node in food.members and locations.is_pair(facts, food)):
+                    waits, has_device = _fencing(facts, food, node)
+                    terms = pause_terms(_settings(facts), waits)
+                    estimate = estimate._replace(terms=terms, plus_fence_device=has_device)
+            except NoEstimate as error:
+                estimate = estimate._replace(unknown=str(error))
+            estimates.append(estimate)
+    return Pause(estimates, list(_advice(facts)) if any(one.terms for one in estimates) else [])
+
+
+def longest_pause_s(facts: Facts, food: FoodResource, fence_device_s: float) -> float:
+    """Return the longest time for which the loss of a member can stop writes, whichever node is the primary by then.
+
+    Each random wait counts with its maximum, and a fence device other than sbd with `fence_device_s`. Raise NoEstimate
+    if the time is unknown for any member.
+    """
+    pauses_s = []
+    for node in food.members or facts.nodes:
+        _check_failover(facts, food, node)
+        waits, has_device = _fencing(facts, food, node, longest=True)
+        terms = pause_terms(_settings(facts), waits, longest=True)
+        pauses_s.append(sum(terms.values()) + (fence_device_s if has_device else 0))
+    return round(max(pauses_s), 2)
+
+
+def _check_failover(facts: Facts, food: FoodResource, node: str) -> None:
+    """Raise NoEstimate unless food serves with all its members, and would recover from the loss of the node."""
+    if not food.primary or food.outage_reason:
+        raise NoEstimate("no primary is acknowledging writes now")
+    if food.silent:
+        raise NoEstimate(f"the member {food.silent[0]} does not answer")
+    if list(food.members) == [node]:
+        raise NoEstimate("the node is the only member, so writes would wait until it returns")
+    if len(facts.nodes) == 2 and (name := _lone_quorum_obstacle(facts)):
+        raise NoEstimate(f"the other node may not be able to continue alone (see the doctor's finding {name})")
+    if facts.forecast is None:
+        raise NoEstimate("Pacemaker's scheduler could not be queried to simulate the loss of the node")
+    for outage in facts.forecast.outages[food.resource.id]:
+        if tuple(outage.event) in ((), ("--node-fail", node)):
+            raise NoEstimate(outage.text)
+
+
+def _lone_quorum_obstacle(facts: Facts) -> str:
+    """Return the name of the finding that says why one node of two may have no quorum alone, or ""."""
+    if facts.has_quorum_device:
+        return "" if facts.device_votes else "quorum-device-silent"
+    if fence_devices.has_diskless_sbd(facts.cib):
+        return "watchdog-only"
+    return "" if facts.has_two_node_quorum else "no-two-node"
+
+
+def _settings(facts: Facts) -> Settings:
+    totem = Totem.of(facts.corosync)
+    if totem is None:
+        raise NoEstimate("the token and consensus timeouts could not be read from Corosync")
+    device_ms = facts.corosync.get("quorum.device.timeout", "")
+    device_s = (int(device_ms) if device_ms.isdecimal() else QUORUM_DEVICE_TIMEOUT_MS) / 1000
+    return Settings(
+        totem.token_ms / 1000,
+        totem.consensus_ms / 1000,
+        device_s if facts.has_quorum_device else 0.0,
+        seconds(facts.cib.option("transition-delay")),
+    )
+
+
+# --- Fencing ---
+
+
+def _fencing(facts: Facts, food: FoodResource, node: str, *, longest: bool = False) -> tuple[Fencing, bool]:
+    """Return the delays that fencing the node would involve, and whether a fence device's own run time comes on top.
+
+    That run time, such as a power switch's, is unknown. With `longest`, the delays are the longest that the node can
+    get in any role. Raise NoEstimate if they cannot be determined.
+    """
+    if is_false(facts.cib.option("stonith-enabled")):
+        if locations.is_pair(facts, food):
+            raise NoEstimate("fencing is off, so writes would wait until the lost node returns")
+        return Fencing(), False
+    levels = fence_devices.usable_by_level(facts, node)
+    if (
+        not fence_devices.has_levels(facts, node)
+        and len({_waits(facts, method, node, longest) for method in levels.values()}) > 1
+    ):
+        raise NoEstimate("the node's fence devices differ in how long they take, and no fencing levels set their order")
+    now_s = facts.forecast.fencing_delays_s.get(node, 0) if facts.forecast else 0
+    priority_s = max(now_s, fence_delays.possible_priority_delay_s(facts)) if longest else now_s
+    # Pacemaker drops the priority's delay when it passes to a level above 1, even if there is no level 1.
+    tried = [Fencing(priority_fencing_delay=priority_s if "1" in levels else 0)]
+    for method in levels.values():
+        tried.append(_waits(facts, method, node, longest))
+        if not fence_devices.requires_kernel_crash(method):
+            has_device = any(device.agent not in fence_agents.SBD for device in method)
+            break
+    else:
+        if not fence_devices.is_fenced_by_watchdog(facts, node):
+            raise NoEstimate("no usable fence device can fence the node")
+        tried.append(Fencing(watchdog_timeout=_watchdog_timeout_s(facts.cib, facts.sbd)))
+        has_device = False
+    return Fencing(*map(sum, zip(*tried, strict=True))), has_device
+
+
+def _waits(facts: Facts, method: list[Resource], node: str, longest: bool) -> Fencing:
+    """Return the delays of one fencing level against the node: device delays, sbd's msgwait and kdump's timeout.
+
+    The devices in `method` run in turn. fence_kdump fails for a node without power, which ends the level. A random
+    delay counts with its median, or with its maximum if `longest` is set.
+    """
+    kdump_s = msgwait_s = delay_s = 0.0
+    for device in method:
+        least_s, most_s = fence_delays.delay_range_s([device], node)
+        delay_s += most_s if longest else (least_s + most_s) / 2
+        if device.agent == fence_agents.KDUMP:
+            kdump_s = _kdump_timeout_s(facts.cib, device)
+            break
+        if device.agent in fence_agents.SBD:
+            if device.id not in facts.sbd.msgwait_s:
+                raise NoEstimate(
+                    f"`sbd dump` cannot read the msgwait timeout from the disks of the fence device {device.id}"
+                )
+            msgwait_s += facts.sbd.msgwait_s[device.id]
+    return Fencing(kdump=kdump_s, device_delay=delay_s, sbd_msgwait=msgwait_s)
+
+
+def _kdump_timeout_s(cib: Cib, device: Resource) -> float:
+    """Return how long fence_kdump waits: its `timeout` parameter, or Pacemaker's fencing timeout if that is shorter."""
+    for_action = seconds(device.parameters.get(f"pcmk_{fence_devices.requested_action(cib)}_timeout"))
+    limit_s = for_action or seconds(cib.option("stonith-timeout")) or FENCING_TIMEOUT_S
+    return min(seconds(device.parameters.get("timeout")) or KDUMP_TIMEOUT_S, limit_s)
+
+
+def _watchdog_timeout_s(cib: Cib, sbd: SbdTimeouts) -> float:
+    """Return stonith-watchdog-timeout. For a negative value, Pacemaker takes twice SBD_WATCHDOG_TIMEOUT."""
+    timeout_s = seconds(cib.option("stonith-watchdog-timeout"))
+    if timeout_s < 0 and not sbd.watchdog_s:
+        name = cib.option_name("stonith-watchdog-timeout")
+        raise NoEstimate(
+            f"{name} is negative, so the fencing time depends on SBD_WATCHDOG_TIMEOUT,"
+            " which was not found in this node's sbd configuration"
+        )
+    return timeout_s if timeout_s > 0 else 2 * sbd.watchdog_s
+
+
+# --- Advice ---
+
+
+def _advice(facts: Facts) -> Iterator[Advice]:
+    """Yield the recommended change to Pacemaker's `transition-delay`, with the seconds that it would save.
+
+    Shorter Corosync timeouts are never suggested, because a brief network outage would then get a node fenced. Nor is a
+    shorter fencing delay: its margin keeps two nodes from turning each other off.
+    """
+    now = _settings(facts)
+    changed = now._replace(transition_delay_s=UPDATES_PENDING_S)
+    before_s, after_s = (sum(pause_terms(settings, Fencing()).values()) for settings in (now, changed))
+    saved_s = round(before_s - after_s, 1)
+    if now.transition_delay_s < UPDATES_PENDING_S:  # a longer one was set for the sake of other resources
+        value = f"{UPDATES_PENDING_S * 1000:.0f}ms"
+        text = f"It also delays every other recovery in the cluster by {value}"
+        # pcs 0.11 refuses a value in milliseconds.
+        yield Advice("transition-delay", saved_s, text, f"crm_attribute --name transition-delay --update {value}")

@@ -1,0 +1,199 @@
+"""Explain why Pacemaker does not run or promote food. A daemon that is not running cannot report that itself.
+
+The doctor, `check`, `status` and `switchover` all use these conditions, so they name the same causes.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator
+
+from food.client.text import printable
+from food.conditions.catalog import Code, Condition
+from food.foodctl.facts.locations import hosts
+from food.foodctl.facts.model import Facts, FoodResource
+from food.foodctl.pacemaker import instances
+from food.foodctl.pacemaker.cib import Resource, is_true
+from food.foodctl.pacemaker.instances import Instance
+
+REASON_CHARS_MAX = 300
+PLAINTEXT = "PLAINTEXT"
+UNSET = "remove that setting"  # if no command can
+WAITING_FOR_PEERS = (Code.ISOLATED, Code.PEER_NOT_SEEN, Code.PEER_MAY_BE_NEWER, Code.PAIRING_LOST)
+
+
+def is_down(facts: Facts, food: FoodResource) -> bool:
+    """Return whether no primary serves requests.
+
+    If this node cannot query the daemons, food counts as down only if Pacemaker shows no promoted instance.
+    """
+    return bool(food.outage_reason) and not (food.unreachable and promoted_nodes(facts, food.resource))
+
+
+def should_serve(facts: Facts, food: FoodResource) -> bool:
+    """Return whether food is expected to be serving: it has run before, and no operator has disabled it.
+
+    It has run if any node is known to have held data. A reinstalled node no longer knows that, so it also counts if a
+    node that does not answer has the permanent promotion score that food sets wherever it runs.
+    """
+    silent = (node for node in facts.nodes if node not in food.versions)
+    has_run = food.had_data or any(f"master-{food.resource.id}" in facts.cib.permanent.get(node, {}) for node in silent)
+    return has_run and not disabled(facts, food.resource)
+
+
+def may_be_failing_over(facts: Facts, food: FoodResource) -> bool:
+    """Return whether food does not serve now, but may do so in a moment without an operator."""
+    is_stuck = instances.lacks_quorum(facts.cib) or disabled(facts, food.resource) or keys_differ(facts, food.resource)
+    return is_down(facts, food) and should_serve(facts, food) and not is_stuck
+
+
+def of_outage(facts: Facts, food: FoodResource) -> list[Condition]:
+    """Return the reasons, as Pacemaker shows them, why food does not serve. Those with risky remedies come last."""
+    cib, resource = facts.cib, food.resource
+    if not instances.has_dc(cib):
+        return [Code.PACEMAKER_STARTING()]
+    if found := no_quorum(facts) or disabled(facts, resource):
+        return [found]
+    causes = [*unmanaged(facts, resource)]
+    is_renamed = not {*food.members} <= {*facts.nodes}  # then any node may hold that member's store
+    for node in food.members if food.members and not is_renamed else hosts(facts, resource):
+        causes += of_node(facts, resource, node)
+    if keys_differ(facts, resource):
+        causes.append(Code.KEYS_DIFFER())
+    elif not food.unreachable:
+        silent = (node for node in promoted_nodes(facts, resource) if node not in food.versions)
+        causes += (Code.PRIMARY_UNREACHABLE(node=node) for node in silent)
+    causes += unfenced(facts)
+    return causes + _last_running_store(facts, food, causes)
+
+
+def _last_running_store(facts: Facts, food: FoodResource, others: list[Condition]) -> list[Condition]:
+    """Return a condition that suggests `foodctl member survive` (continue without the other nodes), or [].
+
+    It applies if exactly one running node has data, it waits for its peers, and the other causes of the outage
+    (`others`) are all offline nodes.
+    """
+    if len(food.with_data) != 1 or {one.code for one in others} != {Code.NODE_OFFLINE}:
+        return []
+    (here,) = food.with_data
+    online = {node for node in facts.nodes if instances.is_online(facts.cib, node)}
+    waits = any(node == here and one.code in WAITING_FOR_PEERS for node, one in food.conditions)
+    if not waits or not online <= food.versions.keys():
+        return []
+    command = shlex.join(["foodctl", "--id", food.resource.id, "member", "survive"])
+    nodes = ", ".join(node for node in facts.nodes if node != here)
+    return [Code.LAST_RUNNING_STORE(here=here, nodes=nodes, command=command)]
+
+
+def of_silent_members(facts: Facts, food: FoodResource) -> list[Condition]:
+    """Return the reasons, as Pacemaker shows them, why some members are down while the primary still serves."""
+    if found := no_quorum(facts):
+        return [found]
+    return [cause for node in food.silent for cause in of_node(facts, food.resource, node)]
+
+
+def against_any_move(facts: Facts, resource: Resource, primary: str) -> list[Condition]:
+    """Return what keeps Pacemaker from moving the promoted role away from the primary, whatever the target."""
+    if found := no_quorum(facts) or disabled(facts, resource):
+        return [found]
+    own = (one for one in of_node(facts, resource, primary) if one.code is Code.NODE_MAINTENANCE)
+    return [*unmanaged(facts, resource), *own, *unfenced(facts)]
+
+
+def no_quorum(facts: Facts) -> Condition | None:
+    """Return a health condition that describes the lost quorum and its remedy, or None unless quorum is lost.
+
+    `pcs quorum unblock` is suggested only with Corosync's `two_node`, because it works only there.
+    """
+    if not instances.lacks_quorum(facts.cib):
+        return None
+    offline = [node for node in facts.nodes if not instances.is_online(facts.cib, node)]
+    if len(offline) == 1 and facts.corosync.get("quorum.two_node") == "1" and not facts.has_quorum_device:
+        return Code.NO_QUORUM_OF_TWO(node=offline[0], command=facts.commands.unblock_quorum(offline[0]))
+    absent = offline + ["the quorum device"] * (facts.has_quorum_device and facts.device_votes is False)
+    found = Code.NO_QUORUM(nodes=", ".join(absent) or "the other nodes")
+    if facts.has_quorum_device or not 1 < len(offline) < len(facts.nodes):
+        return found
+    command = facts.commands.expect_votes(len(facts.nodes) - len(offline))
+    return found.followed_by(Code.QUORUM_CAN_BE_FORCED(nodes=", ".join(offline), command=command), separator=". ")
+
+
+def disabled(facts: Facts, resource: Resource) -> Condition | None:
+    """Return a health condition if target-role or stop-all-resources disables the resource, and otherwise None."""
+    if resource.is_disabled:
+        setting = f"target-role={resource.option('target-role')}"
+        command = facts.commands.unset_meta(resource, "target-role", "Promoted")
+    elif is_true(facts.cib.option("stop-all-resources")):
+        setting, command = "stop-all-resources", facts.commands.option("stop-all-resources", "")
+    else:
+        return None
+    return Code.CLONE_DISABLED(clone=resource.top, setting=setting, command=command or UNSET)
+
+
+def unmanaged(facts: Facts, resource: Resource) -> Iterator[Condition]:
+    """Yield the settings that keep Pacemaker from acting on the resource on any node."""
+    if is_true(facts.cib.option("maintenance-mode")):
+        yield Code.CLUSTER_MAINTENANCE(command=facts.commands.option("maintenance-mode", "false"))
+    for name, default in resource.unmanaged_by():
+        command = facts.commands.unset_meta(resource, name, default)
+        yield Code.CLONE_UNMANAGED(
+            clone=resource.top, setting=f"{name}={resource.option(name)}", command=command or UNSET
+        )
+
+
+def unfenced(facts: Facts) -> list[Condition]:
+    nodes = (node for node in facts.nodes if instances.awaits_fencing(facts.cib, node))
+    return [Code.NODE_UNFENCED(node=node, command=facts.commands.confirm_fencing(node)) for node in nodes]
+
+
+def of_node(facts: Facts, resource: Resource, node: str) -> list[Condition]:
+    """Return what keeps Pacemaker from running or promoting the resource on one node."""
+    if node not in facts.nodes:  # it has left Corosync, which its daemon's peers report
+        return []
+    cib, causes = facts.cib, []
+    if not instances.is_online(cib, node):
+        causes.append(Code.NODE_OFFLINE(node=node))
+    for mode, code in (("standby", Code.NODE_STANDBY), ("maintenance", Code.NODE_MAINTENANCE)):
+        if is_true(cib.attributes(node).get(mode)):
+            causes.append(code(node=node, command=facts.commands.end_mode(node, mode)))
+    if found := failure(facts, resource, node):
+        causes.append(found)
+    if not causes and instances.instance(cib, resource, node) is Instance.STOPPED:
+        causes.append(Code.INSTANCE_STOPPED(node=node))
+    return causes
+
+
+def failure(facts: Facts, resource: Resource, node: str) -> Condition | None:
+    """Return a health condition for a failure that keeps the resource off the node until a cleanup, or None."""
+    hard = instances.hard_failure(facts.cib, resource, node)
+    if hard is None and not instances.reached_fail_limit(facts.cib, resource, node):
+        return None
+    reason = printable(instances.exit_reason(facts.cib, resource, node), REASON_CHARS_MAX)
+    is_missing = hard is not None and hard.get("rc-code") == instances.OCF_ERR_INSTALLED
+    code = Code.NOT_INSTALLED if is_missing else Code.INSTANCE_FAILED
+    command = facts.commands.cleanup(resource.id, node)
+    return code(node=node, reason=f" ({reason})" if reason else "", command=command)
+
+
+def promoted_nodes(facts: Facts, resource: Resource) -> list[str]:
+    return [node for node in facts.nodes if instances.instance(facts.cib, resource, node) is Instance.PROMOTED]
+
+
+def keys_in_use(facts: Facts, resource: Resource) -> tuple[dict[str, str], dict[str, str]]:
+    """Return two dictionaries by node: the ID of its encryption keys, and the file that they come from.
+
+    Both are read from the CIB, because a daemon with different keys does not reply to this node.
+    """
+    names, files = {}, {}
+    for node in facts.nodes:
+        text = facts.cib.attributes(node).get(f"{resource.id}-keys", "")
+        if found := re.fullmatch(r"keys (\w+) from (.+)", text):
+            names[node], files[node] = found[1], found[2]
+        elif text.startswith(PLAINTEXT):
+            names[node] = PLAINTEXT
+    return names, files
+
+
+def keys_differ(facts: Facts, resource: Resource) -> bool:
+    return len({*keys_in_use(facts, resource)[0].values()}) > 1

@@ -1,0 +1,149 @@
+"""Determine which devices and fencing levels Pacemaker would use against a node."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+from xml.etree.ElementTree import Element
+
+from food.foodctl.facts import fence_agents
+from food.foodctl.facts.locations import may_run
+from food.foodctl.facts.model import Facts
+from food.foodctl.pacemaker.cib import Cib, Resource, is_true, seconds
+
+CLASSES = {"digit": "0-9", "alpha": "a-zA-Z", "alnum": "a-zA-Z0-9", "lower": "a-z", "upper": "A-Z"}
+
+
+class FencingMethod(NamedTuple):
+    """The devices that fence a node together: one fencing level, or a single device if the node has no levels."""
+
+    number: str
+    ids: list[str]
+    own_id: str  # the level's ID if it targets only this node, otherwise ""
+
+
+def devices(cib: Cib) -> list[Resource]:
+    return [one for one in cib.resources if one.standard == "stonith"]
+
+
+def has_host_list(device: Resource) -> bool:
+    listed = "pcmk_host_list" in device.parameters or "pcmk_host_map" in device.parameters
+    return device.parameters.get("pcmk_host_check", "static-list" if listed else "").lower() == "static-list"
+
+
+def has_sbd_disk(cib: Cib) -> bool:
+    return any(device.agent in fence_agents.SBD for device in devices(cib))
+
+
+def trusts_watchdog(cib: Cib) -> bool:
+    """Return whether Pacemaker assumes that a lost node has reset itself after stonith-watchdog-timeout.
+
+    A negative timeout also counts: Pacemaker then chooses the duration.
+    """
+    return seconds(cib.option("stonith-watchdog-timeout")) != 0
+
+
+def has_sbd(cib: Cib) -> bool:
+    return is_true(cib.option("have-watchdog")) or trusts_watchdog(cib) or has_sbd_disk(cib)
+
+
+def has_diskless_sbd(cib: Cib) -> bool:
+    return has_sbd(cib) and not has_sbd_disk(cib)
+
+
+def requested_action(cib: Cib) -> str:
+    """Return the fencing action that Pacemaker requests: "off" or "reboot"."""
+    return "off" if cib.option("stonith-action") in ("off", "poweroff") else "reboot"
+
+
+def usable(facts: Facts, node: str) -> list[list[Resource]]:
+    """Return the devices of each fencing level that another node can use against this node."""
+    return list(usable_by_level(facts, node).values())
+
+
+def usable_by_level(facts: Facts, node: str) -> dict[str, list[Resource]]:
+    """Return the devices of each usable fencing level, by its index. Without levels, each device counts as one."""
+    able = usable_devices(facts, node)
+    return {
+        method.number: [able[name] for name in method.ids]
+        for method in fencing_methods(facts, node)
+        if able.keys() >= {*method.ids}
+    }
+
+
+def has_levels(facts: Facts, node: str) -> bool:
+    return any(one.get("target", "").lower() == node.lower() or _selects(facts, one, node) for one in facts.cib.levels)
+
+
+def requires_kernel_crash(method: list[Resource]) -> bool:
+    return any(device.agent == fence_agents.KDUMP for device in method)
+
+
+def is_fenced_by_watchdog(facts: Facts, node: str) -> bool:
+    """Return whether watchdog self-fencing covers the node.
+
+    A fence_watchdog device, if there is one, limits self-fencing to the nodes that it lists.
+    """
+    limits = [one for one in devices(facts.cib) if one.agent == fence_agents.WATCHDOG]
+    allowed = (is_enabled(one) and (not has_host_list(one) or can_target(facts, one, node)) for one in limits)
+    return trusts_watchdog(facts.cib) and all(allowed)
+
+
+def can_target(facts: Facts, device: Resource, node: str) -> bool:
+    """Return whether the device can target the node. If that is unknown, assume that it can."""
+    if has_host_list(device):
+        mapped = (
+            re.split("[:=]", entry)[0] for entry in re.split(r"[;\s]+", device.parameters.get("pcmk_host_map", ""))
+        )
+        names = [*re.split(r"[,;\s]+", device.parameters.get("pcmk_host_list", "")), *mapped]
+        return node.lower() in map(str.lower, names)
+    known_here = node in facts.fencer and is_enabled(device) and may_run(facts, device, facts.local)
+    return not known_here or device.id in facts.fencer[node]
+
+
+def is_enabled(device: Resource) -> bool:
+    return device.option("target-role").lower() != "stopped"
+
+
+def others_may_use(facts: Facts, device: Resource, node: str) -> bool:
+    return any(may_run(facts, device, other) for other in facts.nodes if other != node)
+
+
+def usable_devices(facts: Facts, node: str) -> dict[str, Resource]:
+    """Return the enabled devices, other than the watchdog, that another node can use against this node, by ID."""
+    found = (one for one in devices(facts.cib) if one.agent != fence_agents.WATCHDOG and can_target(facts, one, node))
+    return {one.id: one for one in found if is_enabled(one) and others_may_use(facts, one, node)}
+
+
+def fencing_methods(facts: Facts, node: str) -> list[FencingMethod]:
+    """Return the node's fencing levels in order, or one method per usable device if it has no levels.
+
+    Levels that name the node override those that match it by pattern or attribute.
+    """
+    named = [level for level in facts.cib.levels if level.get("target", "").lower() == node.lower()]
+    levels = named or [level for level in facts.cib.levels if _selects(facts, level, node)]
+    if levels:
+        return sorted(
+            FencingMethod(one.get("index", ""), one.get("devices", "").split(","), one.get("id", "") if named else "")
+            for one in levels
+        )
+    single = sorted(usable_devices(facts, node).values(), key=lambda device: device.agent != fence_agents.KDUMP)
+    return [FencingMethod(str(index), [device.id], "") for index, device in enumerate(single, 1)]
+
+
+def _selects(facts: Facts, level: Element, node: str) -> bool:
+    """Return whether a fencing level applies to the node through its target pattern or target attribute."""
+    if pattern := level.get("target-pattern"):
+        return _matches(pattern, node)
+    value = facts.cib.permanent.get(node, {}).get(level.get("target-attribute", ""))
+    return value is not None and value == level.get("target-value")
+
+
+def _matches(pattern: str, name: str) -> bool:
+    """Return whether a POSIX regular expression matches the name, translating the named classes that Python lacks."""
+    for posix, python in CLASSES.items():
+        pattern = pattern.replace(f"[:{posix}:]", python)
+    try:
+        return re.search(pattern, name) is not None
+    except re.error:
+        return False

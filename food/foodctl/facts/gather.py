@@ -1,0 +1,231 @@
+"""Gather the facts from Pacemaker, Corosync, food's daemons and this node's files. Nothing is changed."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import re
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from xml.etree import ElementTree
+
+from food import __version__
+from food.client.client import Client
+from food.client.compat import predates_codes
+from food.client.errors import FoodError, Unavailable
+from food.client.status import Status
+from food.client.users import ROOT, SHARED
+from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
+from food.foodctl.facts import causes, fence_devices, sbd_config, scheduler
+from food.foodctl.facts.model import Certificates, Facts, FoodResource, food_resources
+from food.foodctl.facts.sbd_config import read_sbd_timeouts
+from food.foodctl.health import probe
+from food.foodctl.members import nodes_with_data
+from food.foodctl.pacemaker.cib import Cib, Resource, score
+from food.foodctl.pacemaker.cli import is_installed, run
+from food.foodctl.parameters import in_effect, on_command_line
+from food.shared.cluster.cmap import parse_cmap
+from food.shared.cluster.pause_threshold import CMAP_PREFIXES
+from food.shared.files.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
+from food.shared.security import x509
+from food.shared.security.pem import CERTIFICATE, read_pem
+from food.shared.wire.status import NodeStatus
+
+DAEMONS_S = 3.0
+FAILOVER_S = 20.0  # food that does not serve for longer has an outage
+POLL_S = 0.5
+BOOTSTRAP_RECORD = (
+    "/etc/food/{}.founded"  # exists on a node that has held data: food/guardian/startup/bootstrap_record.py
+)
+NO_SUCH_ATTRIBUTE_CODES = (
+    1,
+    78,
+    105,
+)  # attrd_updater's exit codes for an attribute that no node has (78 in Pacemaker 2.1.5)
+
+
+def gather_facts(resource: str | None, timeout_s: float | None = None) -> Facts:
+    """Collect the configuration and status that the doctor checks, for the named food resource or for all of them.
+
+    If a resource does not serve, wait for a failover to end, so that a brief one is not reported as an outage. Raises
+    Unavailable, and ValueError for an unknown name.
+    """
+    if os.geteuid() != 0:
+        raise Unavailable("only root can read the cluster's configuration: run `sudo foodctl doctor` on a node")
+    deadline = time.monotonic() + (timeout_s or FAILOVER_S)
+    facts = _read_with_daemons(resource, timeout_s or DAEMONS_S)
+    while any(causes.may_be_failing_over(facts, food) for food in facts.foods) and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+        facts = _read_with_daemons(resource, timeout_s or DAEMONS_S)
+    foods = [food._replace(hidden_failures=hidden_failures(facts.cib, food.resource)) for food in facts.foods]
+    return add_surroundings(dataclasses.replace(facts, foods=foods))
+
+
+def add_surroundings(facts: Facts) -> Facts:
+    """Add the facts that come from the scheduler, the fencer, the quorum device, sbd and corosync.conf."""
+    facts = scheduler.add_forecast(facts)
+    votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
+    facts = dataclasses.replace(facts, sbd=read_sbd_timeouts(facts.cib))
+    with suppress(UnreadableFile):
+        facts = dataclasses.replace(facts, corosync_conf=read_text(COROSYNC_CONF, CONFIG_BYTES_MAX, strict=False))
+    return dataclasses.replace(facts, device_votes=votes, fencer=dict(ask_fencer(facts)))
+
+
+def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:
+    facts = read_cluster_or_explain()
+    known = food_resources(facts.cib)
+    chosen = [one for one in known if resource is None or resource in one.family]
+    if resource is not None and not chosen:
+        raise ValueError(
+            f"{resource} is not a food resource; the cluster's food resources are:"
+            f" {', '.join(one.id for one in known) or 'none'}"
+        )
+    foods = [ask_daemons(one, timeout_s) for one in chosen]
+    if any(food.outage_reason for food in foods):  # those queries took seconds, in which Pacemaker may have acted
+        facts = read_cluster_or_explain()
+    return dataclasses.replace(facts, foods=foods)
+
+
+def read_cluster_or_explain() -> Facts:
+    """Call `read_cluster`, and add a remedy to its error."""
+    try:
+        return read_cluster()
+    except (Unavailable, ElementTree.ParseError) as error:
+        remedy = "Run this on a node where Pacemaker runs, or start the cluster here"
+        with suppress(Unavailable):
+            remedy = sbd_config.explain_failed_start(parse_cmap(run("corosync-cmapctl", "quorum."))) or remedy
+        raise Unavailable(f"the cluster's configuration cannot be read ({error}). {remedy}") from None
+
+
+def read_cluster(timeout_s: float | None = None) -> Facts:
+    """Read the CIB and Corosync's runtime configuration, with a timeout of `timeout_s` seconds for each.
+
+    food's daemons are not queried, so the result lists no food resources yet.
+    """
+    cib = read_cib(timeout_s)
+    corosync = parse_cmap(run("corosync-cmapctl", "quorum.", "nodelist.", *CMAP_PREFIXES, timeout_s=timeout_s))
+    return Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
+
+
+def read_cib(timeout_s: float | None = None) -> Cib:
+    return Cib(ElementTree.fromstring(run("cibadmin", "--query", timeout_s=timeout_s)))
+
+
+def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]] | None:
+    """Return (node, attribute) for each fail count that attrd has and the CIB lacks, or None if a query fails.
+
+    The CIB loses a node's attributes when its controller exits. attrd keeps them, and writes them again later.
+    """
+    intervals_ms = (round(resource.monitor_s(promoted) * 1000) for promoted in (True, False))
+    actions = {"start_0", "stop_0", "promote_0", "demote_0", "asyncmon_0", "monitor_0"}
+    counts: dict[tuple[str, str], int] = {}
+    try:
+        for action in sorted(actions | {f"monitor_{interval_ms}" for interval_ms in intervals_ms}):
+            name = f"fail-count-{resource.id}#{action}"
+            answer = run("attrd_updater", "--query", "--all", "--name", name, accepted=(0, *NO_SUCH_ATTRIBUTE_CODES))
+            counts |= {(node, name): score(value) for node, value in re.findall(r'host="(.*?)" value="(.*?)"', answer)}
+
+        def lacking(cib: Cib) -> set[tuple[str, str]]:
+            return {
+                (node, name) for (node, name), count in counts.items() if count > score(cib.attributes(node).get(name))
+            }
+
+        # The first CIB is older than attrd's answer, so it also lacks a failure that has just happened.
+        return sorted(lacking(cib) and lacking(cib) & lacking(read_cib()))
+    except (Unavailable, ElementTree.ParseError):
+        return None
+
+
+def device_votes(output: str) -> bool:
+    """Return whether corosync-quorumtool's output shows a vote from the quorum device, which it lists as node 0."""
+    return re.search(r"^\s*(?:0x)?0+\s+[1-9]\d*\s+Qdevice", output, re.M) is not None
+
+
+def ask_fencer(facts: Facts) -> Iterator[tuple[str, frozenset[str]]]:
+    """Yield each other node with the IDs of the devices that the local fencer would use against it.
+
+    The fencer queries devices that have no static host list. It does not report which ones can fence its own node.
+    """
+    if all(map(fence_devices.has_host_list, fence_devices.devices(facts.cib))):
+        return
+    for node in facts.nodes:
+        if node != facts.local:
+            try:
+                answer = ElementTree.fromstring(run("stonith_admin", f"--list={node}", "--output-as=xml"))
+            except (Unavailable, ElementTree.ParseError):
+                return  # then the devices are given the benefit of the doubt
+            yield node, frozenset(item.text or "" for item in answer.iter("item"))
+
+
+def ask_daemons(resource: Resource, timeout_s: float) -> FoodResource:
+    """Query the resource's daemons, and combine their status with this node's certificates and settings."""
+
+    def connect() -> Client:
+        endpoints, key_file = resolve_endpoints(None, resource.id, None, quiet=True)
+        return Client(endpoints, timeout_s=timeout_s, node_id=resource.id, key_file=key_file)
+
+    health = probe(connect, everybody=True)
+    food = from_status(resource, health.status)
+    if health.serves and health.status and health.status.primary and health.status.primary.users_on:
+        with suppress(FoodError), connect() as client:  # a failover may have begun since the probe
+            food = food._replace(shared_is_root=ROOT in client.users().users[SHARED].roles)
+    return food._replace(
+        certificates=list(read_certificates(resource)),
+        unprotected_port=unprotected_port(resource),
+        outage_reason="" if health.serves else health.text,
+        had_data=food.had_data or os.path.exists(BOOTSTRAP_RECORD.format(resource.id)),
+    )
+
+
+def from_status(resource: Resource, status: Status | None) -> FoodResource:
+    """Combine a CIB resource with its daemons' status replies: versions, members, primary and health conditions.
+
+    `status` is None if the daemons could not be queried. The result is then marked as unreachable.
+    """
+    if status is None:
+        return FoodResource(resource, {}, unreachable=True)
+    members = [one for one in status.best_informed.stores if one.voting or one.away] if status.best_informed else []
+    answering = {one.node for node in status.nodes.values() for one in node.stores if one.answers}
+    return FoodResource(
+        resource,
+        versions={one.node: one.version or "an older one" for one in status.nodes.values() if one.node},
+        members=sorted({one.node for one in members}),
+        primary=(status.primary.node or "") if status.primary else "",
+        conditions=[(node, one) for node, conditions in status.conditions.items() for one in conditions],
+        silent=sorted({one.node for one in members} - answering),
+        unreachable=bool(status.failed) and not status.nodes,
+        had_data=any(node.member_list or node.had_store for node in status.nodes.values()),
+        with_data=nodes_with_data(status),
+        outdated=sorted(one.node for one in status.nodes.values() if one.node and _has_old_pause_threshold(one)),
+        failover_s=max((one.failover_s or 0 for one in status.nodes.values()), default=0),
+    )
+
+
+def _has_old_pause_threshold(status: NodeStatus) -> bool:
+    """Return whether the node runs food 0.4.0 or older, whose pause threshold (T9) ignores knet's timers."""
+    return predates_codes(status) or (status.version or "").partition("+")[0] == "0.4.0"
+
+
+def parameters_of(resource: Resource) -> dict[str, str]:
+    """Return the resource's effective parameters, including `args`, the unit's options and the configuration file."""
+    for read_parameters in (in_effect, on_command_line):
+        with suppress(ValueError):  # the food-state node attribute reports these errors
+            return read_parameters(resource.id, resource.parameters)
+    return dict(resource.parameters)
+
+
+def unprotected_port(resource: Resource) -> str:
+    parameters = parameters_of(resource)
+    return parameters.get("etcd_port", "") if parameters.get("etcd_local", "open").strip().lower() == "open" else ""
+
+
+def read_certificates(resource: Resource) -> Iterator[Certificates]:
+    parameters = parameters_of(resource)
+    for name in ("etcd_cert", "etcd_ca") if "etcd_port" in parameters else ():
+        if path := parameters.get(name):
+            try:
+                found = Certificates(name, path, x509.expiry_times(read_pem(path, CERTIFICATE)))
+            except ValueError as error:
+                found = Certificates(name, path, (), str(error))
+            yield found

@@ -1,0 +1,149 @@
+"""The types of the facts. gather.py collects them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from food.conditions.catalog import Condition
+from food.foodctl.pacemaker.cib import Cib, Resource
+from food.foodctl.pacemaker.commands import Commands
+from food.shared.cluster.pause_threshold import TOTEM_PREFIX
+
+
+class Certificates(NamedTuple):
+    """The expiry times of the certificates in one PEM file on this node."""
+
+    parameter: str  # the resource parameter that names the file
+    path: str
+    expiries: Sequence[float]  # when each of its certificates expires, in seconds since 1970
+    error: str = ""  # why no certificate could be read
+
+
+class FoodResource(NamedTuple):
+    """A food resource in the CIB, together with the status that its daemons report."""
+
+    resource: Resource
+    versions: Mapping[str, str]  # by node, for the nodes that reply
+    members: Sequence[str] = ()  # including a paired member that is away; empty if unknown
+    primary: str = ""
+    certificates: Sequence[Certificates] = ()
+    unprotected_port: str = ""  # etcd_port, if it serves every local user
+    conditions: Sequence[tuple[str, Condition]] = ()  # each with its node
+    # Node and name of the fail counts that attrd has and the CIB lacks. None if it could not be queried.
+    hidden_failures: Sequence[tuple[str, str]] | None = ()
+    silent: Sequence[str] = ()  # the members that do not answer
+    outage_reason: str = ""  # why it does not serve; empty if it does
+    unreachable: bool = False  # this node lacks the address or the key to query the daemons
+    had_data: bool = False  # some node is known to hold its data, or to have held it
+    with_data: Sequence[str] = ()  # the nodes that answer with a store that is not empty
+    outdated: Sequence[str] = ()  # the nodes that run food 0.4.0 or older, which can miss a short pause (T9)
+    failover_s: int = 0  # the largest value of that parameter that a daemon reports
+    shared_is_root: bool = False  # authentication is enabled, and the user "shared" has the role root
+
+
+class Location(NamedTuple):
+    """The score that one location constraint gives a resource on one node."""
+
+    id: str
+    resource: str
+    node: str
+    score: int
+    promoted: bool  # the constraint applies to the promoted role only
+    exclusive: bool  # the resource runs only on nodes that have such a constraint
+
+
+class Outage(NamedTuple):
+    """A simulated node or daemon failure after which Pacemaker would not bring food back into service."""
+
+    text: str
+    event: Sequence[str]  # the options with which crm_simulate reproduces the failure
+
+
+class Forecast(NamedTuple):
+    """The results of simulating node and daemon failures with Pacemaker's scheduler."""
+
+    outages: Mapping[str, Sequence[Outage]]  # by resource ID
+    fencing_delays_s: Mapping[str, int]  # by node: the priority-fencing-delay that applies before it is fenced
+
+
+class SbdTimeouts(NamedTuple):
+    """The timeouts of sbd that the CIB does not hold."""
+
+    msgwait_s: dict[str, float]  # by the id of the fence device; missing if its disks cannot be read
+    watchdog_s: float = 0.0  # SBD_WATCHDOG_TIMEOUT; 0 if it is not known
+
+
+class Totem(NamedTuple):
+    """The `token` and `consensus` timeouts that Corosync runs with on this node."""
+
+    token_ms: int
+    consensus_ms: int
+
+    @classmethod
+    def of(cls, cmap: Mapping[str, str]) -> Totem | None:
+        values = [cmap.get(TOTEM_PREFIX + name, "") for name in ("token", "consensus")]
+        return cls(*map(int, values)) if all(value.isdecimal() for value in values) else None
+
+    @property
+    def default_consensus_ms(self) -> int:
+        return self.token_ms * 6 // 5
+
+    @property
+    def is_shortened(self) -> bool:
+        return self.consensus_ms < self.token_ms
+
+
+@dataclass(frozen=True)
+class Facts:
+    """Everything that foodctl knows about the cluster and this node."""
+
+    cib: Cib
+    corosync: Mapping[str, str]  # the keys below quorum., nodelist. and runtime.config.totem.
+    foods: Sequence[FoodResource]
+    now: float
+    version: str  # of the food that is installed here
+    device_votes: bool | None = None  # whether a quorum device gives this node its vote; None if that was not queried
+    # By node: which devices this node's fencer would use against it. Needed for devices without a host list.
+    fencer: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    has_pcs: bool = True
+    corosync_conf: str | None = None  # the text of this node's file; None if it was not read
+    # None if the scheduler could not be queried.
+    locations: Sequence[Location] | None = None
+    forecast: Forecast | None = None
+    sbd: SbdTimeouts = field(default_factory=lambda: SbdTimeouts({}))
+
+    @property
+    def commands(self) -> Commands:
+        return Commands(self.cib, self.has_pcs)
+
+    @property
+    def nodes(self) -> list[str]:
+        """The node names in Corosync's node list. The CIB is not used, because it keeps nodes that were removed."""
+        positions = {key.split(".")[2] for key in self.corosync if key.startswith("nodelist.node.")}
+        return [self._name(position) for position in sorted(positions, key=int)]
+
+    @property
+    def local(self) -> str:
+        """The name of this node."""
+        return self._name(self.corosync.get("nodelist.local_node_pos", ""))
+
+    @property
+    def has_quorum_device(self) -> bool:
+        return "quorum.device.model" in self.corosync
+
+    @property
+    def has_two_node_quorum(self) -> bool:
+        """Whether Corosync's `two_node` lets either node continue alone. `auto_tie_breaker` overrides it."""
+        return self.corosync.get("quorum.two_node") == "1" and self.corosync.get("quorum.auto_tie_breaker") != "1"
+
+    def _name(self, position: str) -> str:
+        number, name, address = (
+            self.corosync.get(f"nodelist.node.{position}.{key}", "") for key in ("nodeid", "name", "ring0_addr")
+        )
+        return name or self.cib.names.get(number) or address
+
+
+def food_resources(cib: Cib) -> list[Resource]:
+    return [one for one in cib.resources if (one.provider, one.agent) == ("food", "food")]

@@ -1,0 +1,120 @@
+"""Read sbd's settings from this node's files and from the shared disks.
+
+Debian and Ubuntu keep them in /etc/default/sbd, RHEL and SLES in /etc/sysconfig/sbd. sbd ignores the other file.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import NamedTuple
+
+from food.client.errors import Unavailable
+from food.foodctl.facts import fence_agents, fence_devices
+from food.foodctl.facts.model import SbdTimeouts
+from food.foodctl.pacemaker.cib import Cib, seconds
+from food.foodctl.pacemaker.cli import run
+from food.shared.unit_options import read_statements
+
+USUAL_FILES = ("/etc/default/sbd", "/etc/sysconfig/sbd")
+WATCHDOG_S = 5  # sbd's default, except on s390
+SYNC_TIMEOUT_MS = 30_000  # the default of quorum.device.sync_timeout
+DUMP_S = 5.0  # sbd's own I/O timeout is 3 s
+SYSTEMD_UNITS_S = {"h": 3600, "min": 60, "s": 1}
+
+
+class SbdConfig(NamedTuple):
+    files: list[str]  # those that sbd.service reads; the last one takes precedence
+    settings: dict[str, str]  # as sbd gets them at its next start
+    ignored: dict[str, dict[str, str]]  # by path: the settings in a usual file that sbd.service does not read
+    start_timeout_s: int = 0  # of sbd.service; 0 if there is no limit
+    enabled: bool = True  # whether Pacemaker's unit requires sbd's
+
+    @property
+    def disks(self) -> list[str]:
+        return self._option("d") or re.findall(r"[^;\s]+", self.settings.get("SBD_DEVICE", ""))
+
+    @property
+    def watchdog_s(self) -> int:
+        """The watchdog timeout that applies without a disk."""
+        given = [self.settings.get("SBD_WATCHDOG_TIMEOUT"), *self._option("1")]
+        return int(seconds(given[-1])) or WATCHDOG_S
+
+    def _option(self, letter: str) -> list[str]:
+        """Return the values of an option in SBD_OPTS, which takes precedence over the other settings."""
+        return re.findall(rf"(?<!\S)-{letter}\s*(\S+)", self.settings.get("SBD_OPTS", ""))
+
+
+def read_config() -> SbdConfig | None:
+    """Read sbd's settings from where its systemd unit takes them. Return None if that cannot be determined."""
+    with suppress(Unavailable, ValueError, OSError):
+        properties = "Environment,EnvironmentFiles,TimeoutStartUSec,UnitFileState"
+        unit = run("systemctl", "show", "sbd.service", f"--property={properties}")
+        if files := re.findall(r"^EnvironmentFiles=(.+) \(ignore_errors=\w+\)$", unit, re.M):
+            values = dict(re.findall(r"^(\w+)=(.*)$", unit, re.M))
+            assignments = shlex.split(values.get("Environment", ""))
+            settings = {name: value for name, _, value in (word.partition("=") for word in assignments)}
+            for path in files:
+                settings |= _read_settings(path)
+            ignored = {path: _read_settings(path) for path in USUAL_FILES if path not in files}
+            parts = re.findall(r"(\d+)(?:\.\d+)?(h|min|s)\b", values.get("TimeoutStartUSec", ""))  # 1min 30s
+            timeout_s = sum(int(count) * SYSTEMD_UNITS_S[name] for count, name in parts)
+            return SbdConfig(files, settings, ignored, timeout_s, values.get("UnitFileState") == "enabled")
+    return None
+
+
+def read_disk_timeouts(disks: list[str]) -> dict[str, int]:
+    """Return the timeouts, such as "watchdog" and "msgwait", in the header of the first disk that can be read.
+
+    sbd requires equal headers.
+    """
+    for disk in disks:
+        with suppress(Unavailable):
+            if found := re.findall(r"\((\w+)\) *: *(\d+)", run("sbd", "-d", disk, "dump", timeout_s=DUMP_S)):
+                return {name: int(value) for name, value in found}
+    return {}
+
+
+def read_sbd_timeouts(cib: Cib) -> SbdTimeouts:
+    """Return the timeouts of sbd that the CIB does not hold."""
+    config = read_config() if fence_devices.has_sbd(cib) else None
+    settings = config.settings if config else {}
+    msgwait_s = {}
+    for device in fence_devices.devices(cib):
+        if device.agent in fence_agents.SBD:
+            given = device.parameters.get("devices") or device.parameters.get("sbd_device")
+            disks = re.findall(r"[^,;\s]+", given or settings.get("SBD_DEVICE", ""))
+            if found := read_disk_timeouts(disks).get("msgwait"):
+                msgwait_s[device.id] = float(found)
+    return SbdTimeouts(msgwait_s, seconds(settings.get("SBD_WATCHDOG_TIMEOUT")))
+
+
+def _read_settings(path: str) -> dict[str, str]:
+    statements = read_statements(path)
+    return {name: value for _, name, value in statements if value is not None and re.fullmatch(r"SBD_\w+", name)}
+
+
+def sync_timeout_s(corosync: Mapping[str, str]) -> int:
+    """Return the quorum device's sync_timeout, rounded down as by sbd, or 0 without a quorum device."""
+    if not corosync.get("quorum.device.model"):
+        return 0
+    given = corosync.get("quorum.device.sync_timeout", "")
+    return (int(given) if given.isdecimal() else SYNC_TIMEOUT_MS) // 1000
+
+
+def describe_mismatch(sync_s: int, watchdog_s: int) -> str:
+    return f"the quorum device's sync_timeout ({sync_s} s) exceeds sbd's watchdog timeout ({watchdog_s} s)"
+
+
+def explain_failed_start(corosync: Mapping[str, str]) -> str:
+    """Return why sbd keeps Pacemaker from starting on this node, with the remedy, or "" if no reason is known."""
+    config, sync_s = read_config(), sync_timeout_s(corosync)
+    if not config or not config.enabled or config.disks or sync_s <= config.watchdog_s:
+        return ""
+    # A longer watchdog timeout would let sbd start, but Pacemaker exits if its own timeout in the CIB is then shorter.
+    return (
+        f"sbd keeps Pacemaker from starting, because {describe_mismatch(sync_s, config.watchdog_s)}. On every node,"
+        " remove the quorum device from corosync.conf and reboot. Then run the doctor again"
+    )

@@ -1,0 +1,264 @@
+"""Query Pacemaker's scheduler for where resources may run, and for what it would do after a failure.
+
+The scheduler gets a copy of the CIB in which every node is up and every member is in sync. During a catch-up a failover
+is rightly blocked, and `foodctl check` reports that.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import NamedTuple
+from xml.etree import ElementTree
+from xml.etree.ElementTree import Element, SubElement
+
+from food.client.errors import Unavailable
+from food.foodctl.facts import fence_devices, locations
+from food.foodctl.facts.model import Facts, FoodResource, Forecast, Location, Outage
+from food.foodctl.pacemaker.cib import PROMOTED, Cib, Resource, is_true, score
+from food.foodctl.pacemaker.cli import run
+
+NOT_RUNNING = 7  # the result of a monitor that finds no daemon
+# crm_simulate aborts on a CIB whose feature set is newer than its own, and ignores the fail counts of a CIB that names
+# none. Every Pacemaker from 2.1 on accepts this one.
+FEATURE_SET = "3.10.0"
+FAILED = (Unavailable, OSError, ElementTree.ParseError)
+TRANSITIONS_MAX = 4  # for one change of the configuration; a promote and its followers may each need another
+
+
+class Action(NamedTuple):
+    """An operation that the scheduler plans for a resource on a node."""
+
+    resource: str
+    operation: str
+    node: str
+
+
+class Outcome(NamedTuple):
+    """The result of simulating one event with crm_simulate."""
+
+    graph: Element  # what Pacemaker does first
+    status: Element  # as crm_mon would show it in the end
+
+    def roles(self, resource: Resource) -> dict[str, bool]:
+        """Map each node that runs the resource to whether it is promoted there."""
+        instances = (one for one in self.status.iter("resource") if _is_instance_of(one, resource))
+        return {node.get("name", ""): one.get("role") in PROMOTED for one in instances for node in one.iterfind("node")}
+
+    def recovers(self, resource: Resource, node: str) -> bool:
+        """Return whether the first transition fences the node, or stops or demotes the resource on it.
+
+        A demote is enough, because food's own failure report then leads to the restart.
+        """
+        return any(
+            action.get("operation") == "stonith"
+            or (action.get("operation") in ("stop", "demote") and any(_is_instance_of(one, resource) for one in action))
+            for action in self.graph.iterfind("synapse/action_set/*")
+            if action.get("on_node") == node
+        )
+
+    @property
+    def fencing_delay_s(self) -> int:
+        delays = (score(one.get("CRM_meta_priority_fencing_delay")) for one in self.graph.iter("attributes"))
+        return max(delays, default=0)
+
+
+def _is_instance_of(instance: Element, resource: Resource) -> bool:
+    return instance.get("id", "").partition(":")[0] == resource.id
+
+
+def add_forecast(facts: Facts) -> Facts:
+    """Return the facts with the evaluated location constraints and the failure simulations added.
+
+    Either stays None if Pacemaker's tools fail.
+    """
+    # A CIB has passwords, so only this user may see the copies, and those that crm_simulate makes.
+    with suppress(*FAILED), tempfile.TemporaryDirectory(prefix="foodctl-doctor-") as directory:
+        scheduler = Scheduler(facts, directory)
+        with suppress(*FAILED):
+            facts = dataclasses.replace(facts, locations=scheduler.locations())
+        facts = dataclasses.replace(facts, forecast=scheduler.forecast(facts))
+    return facts
+
+
+class Scheduler:
+    """Runs Pacemaker's scheduler on a private copy of the CIB in `directory`."""
+
+    def __init__(self, facts: Facts, directory: str) -> None:
+        self._facts, self._directory = facts, directory
+        self._cib, self._graph = f"{directory}/cib.xml", f"{directory}/graph.xml"
+        root = copy.deepcopy(facts.cib.root)
+        root.set("crm_feature_set", FEATURE_SET)
+        for node in facts.nodes:
+            set_attribute(root, node, "shutdown", "0")
+            for food in facts.foods:
+                name = f"master-{food.resource.id}"
+                shown = max(score(facts.cib.attributes(node).get(name)), locations.IN_SYNC)
+                set_attribute(root, node, name, str(shown) if node in (food.members or facts.nodes) else "-INFINITY")
+        self._write(root)
+
+    def locations(self) -> list[Location]:
+        """Return the location scores of food, the resources colocated with its primary, and the fence devices.
+
+        There is one `Location` per constraint, resource and node. The scores are obtained from Pacemaker, so that
+        constraints with rules, patterns, tags or resource sets need not be interpreted here.
+        """
+        cib, foods = self._facts.cib, [food.resource for food in self._facts.foods]
+        named = {one.get("rsc") for one in cib.constraints if one.tag == "rsc_location"}
+        followers = (one for food in foods for one in locations.followers(self._facts, food))
+        relevant = (*foods, *followers, *fence_devices.devices(cib)) if named else ()
+        queried = {name for one in relevant for name in one.family if name == one.top or name in named}
+        found = []
+        for name in sorted(queried):  # without --force, it answers for the outermost resource
+            answer = run("crm_resource", "-r", name, "--constraints", "--force", "--output-as=xml", CIB_file=self._cib)
+            for one in ElementTree.fromstring(answer).iterfind("constraints/rsc_location"):
+                if one.get("rsc", "").partition(":")[0] == name:  # and not of a resource that is colocated with it
+                    found.append(locations.read(cib, name, one))
+        return found
+
+    def forecast(self, facts: Facts) -> Forecast:
+        """Simulate the loss of each node and of each daemon, and return the failures that food would not survive."""
+        baseline = self._simulate("--quorum", "true", *(f"--node-up={node}" for node in facts.nodes))
+        root = ElementTree.parse(self._cib).getroot()
+        losses = {node: self._failure(root, node, facts.foods, "--node-fail", node) for node in facts.nodes}
+        outages = {food.resource.id: list(self._outages(facts, food, root, baseline, losses)) for food in facts.foods}
+        return Forecast(outages, {node: loss.fencing_delay_s for node, loss in losses.items()})
+
+    def move(self, resource: Resource, preference: Element, source: str, target: str) -> tuple[bool, bool]:
+        """Simulate a switchover by a temporary location constraint.
+
+        Return whether the constraint would promote the target, and whether the role would stay there after its removal.
+        """
+        self._add(preference)
+        moves = self._simulate().roles(resource).get(target, False)
+        self._end_move(resource, preference, source, target)
+        return moves, self._simulate().roles(resource).get(target, False)
+
+    def actions_of_move(self, resource: Resource, preference: Element, source: str, target: str) -> list[Action]:
+        """Simulate a switchover by a temporary location constraint, and return all actions that it causes."""
+        self._add(preference)
+        actions = self._settle()
+        self._end_move(resource, preference, source, target)
+        return actions + self._settle()
+
+    def actions_of_restart(self, resource: Resource, ban: Element, node: str) -> list[Action]:
+        """Simulate a restart of the resource on a node by a temporary ban, and return all actions that it causes.
+
+        The node has no promotion score until it has started again, as with food. With a score, Pacemaker 2.1.5 would
+        move another node's instance there.
+        """
+        self._add(ban)
+        actions, root, name = self._settle(), self._without(ban), f"master-{resource.id}"
+        for value in ("-INFINITY", Cib(root).attributes(node)[name]):
+            set_attribute(root, node, name, value)
+            self._write(root)
+            actions += self._settle()
+            root = ElementTree.parse(self._cib).getroot()
+        return actions
+
+    def _add(self, constraint: Element) -> None:
+        root = ElementTree.parse(self._cib).getroot()
+        root.findall("configuration/constraints")[0].append(constraint)
+        self._write(root)
+
+    def _without(self, constraint: Element) -> Element:
+        root = ElementTree.parse(self._cib).getroot()
+        constraints = root.findall("configuration/constraints")[0]
+        constraints[:] = [one for one in constraints if one.get("id") != constraint.get("id")]
+        return root
+
+    def _end_move(self, resource: Resource, preference: Element, source: str, target: str) -> None:
+        root = self._without(preference)
+        for node, value in ((source, locations.IN_SYNC), (target, locations.PRIMARY)):
+            set_attribute(root, node, f"master-{resource.id}", str(value))
+        self._write(root)
+
+    def _settle(self) -> list[Action]:
+        """Run transitions until one has only monitors, and return the other actions."""
+        actions: list[Action] = []
+        for _ in range(TRANSITIONS_MAX):
+            self._play("--save-graph", self._graph)
+            planned = [
+                Action(primitive.get("id", "").partition(":")[0], one.get("operation", ""), one.get("on_node", ""))
+                for one in ElementTree.parse(self._graph).iterfind("synapse/action_set/rsc_op")
+                for primitive in one.iterfind("primitive")
+                if one.get("operation") != "monitor"
+            ]
+            if not planned:
+                break
+            actions += planned
+        return actions
+
+    def _outages(
+        self, facts: Facts, food: FoodResource, root: Element, baseline: Outcome, losses: dict[str, Outcome]
+    ) -> Iterator[Outage]:
+        name, size, roles = food.resource.id, locations.size(facts, food), baseline.roles(food.resource)
+
+        def harm(outcome: Outcome, victim: str) -> str:
+            after = outcome.roles(food.resource)
+            left = [after[node] for node in food.members or facts.nodes if node in after and node != victim]
+            if not any(left):
+                return f"Pacemaker would promote {name} on no other node"
+            return f"no majority of {name} would be left" if size > 2 and 2 * len(left) <= size else ""
+
+        if not any(roles.values()):
+            yield Outage(f"Pacemaker promotes {name} on no node", ())
+            return
+        for node in sorted(roles.keys() & losses) if size > 1 else ():
+            if why := harm(losses[node], node):
+                yield Outage(f"if {node} were lost, {why}", ("--node-fail", node))
+            elif is_true(facts.cib.attributes(node).get("maintenance")):
+                continue  # no monitor runs there, and crm_simulate makes an invalid transition of one that fails
+            elif interval_s := food.resource.monitor_s(roles[node]):
+                event = ("--op-inject", f"{name}_monitor_{round(interval_s * 1000)}@{node}={NOT_RUNNING}")
+                outcome = self._failure(root, node, [food], *event)
+                left_dead = "" if outcome.recovers(food.resource, node) else "Pacemaker would not restart it"
+                if why := harm(outcome, node) or left_dead:
+                    yield Outage(f"if the daemon on {node} died, {why}", event)
+
+    def _failure(self, root: Element, victim: str, foods: Iterable[FoodResource], *event: str) -> Outcome:
+        """Simulate a failure, given as crm_simulate options, with food's promotion barred on the node `victim`."""
+        root = copy.deepcopy(root)
+        for food in foods:  # food deletes a dead daemon's score, and then the permanent one counts
+            set_attribute(root, victim, f"master-{food.resource.id}", "-INFINITY")
+        self._write(root)
+        return self._simulate(*event)
+
+    def _simulate(self, *event: str) -> Outcome:
+        """Run crm_simulate with the options in `event`, updating the private CIB copy, and return the result.
+
+        Two transitions are run, because a promote may follow a probe or a restart only in the next one.
+        """
+        self._play("--save-graph", self._graph, *event)
+        answer = ElementTree.fromstring(self._play("--output-as=xml"))
+        statuses = [*answer.iterfind("cluster_status"), *answer.iterfind("revised_cluster_status")]
+        if not statuses:
+            raise Unavailable("failover simulation failed: crm_simulate's XML output has no cluster status")
+        return Outcome(ElementTree.parse(self._graph).getroot(), statuses[-1])
+
+    def _play(self, *options: str) -> str:
+        """Run one transition on the private CIB copy, and return crm_simulate's output."""
+        argv = ("crm_simulate", "--xml-file", self._cib, "--simulate", "--save-output", self._cib, *options)
+        return run(*argv, CIB_shadow_dir=self._directory)
+
+    def _write(self, root: Element) -> None:
+        ElementTree.ElementTree(root).write(self._cib)
+
+
+def set_attribute(root: Element, node: str, name: str, value: str) -> None:
+    """Set a permanent node attribute in a copy of the CIB, replacing any existing value.
+
+    It is permanent because a node that is down has no transient attributes.
+    """
+    own = [
+        one for one in (*root.iterfind("configuration/nodes/*"), *root.iter("node_state")) if one.get("uname") == node
+    ]
+    for pairs in (pairs for one in own for pairs in one.iter("instance_attributes")):
+        pairs[:] = [pair for pair in pairs if pair.get("name") != name]
+    if own and own[0].tag == "node":
+        unique = f"doctor-{own[0].get('id')}-{len(own[0])}"
+        pairs = SubElement(own[0], "instance_attributes", id=unique)
+        SubElement(pairs, "nvpair", id=f"{unique}-value", name=name, value=value)

@@ -1,0 +1,80 @@
+"""Tests for the doctor's findings about the delays before a fencing."""
+
+from __future__ import annotations
+
+import dataclasses
+from xml.etree import ElementTree
+
+import pytest
+from support.misconfigurations import facts_of, recorded
+
+from food.foodctl.doctor.checks import quorum
+from food.foodctl.facts.model import Facts, SbdTimeouts
+
+OLD, NEW = "3.20.1", "3.20.5"  # the feature sets of Pacemaker 3.0.1 and 3.0.2
+
+
+def cluster(priority: str, nodes: str = "n1 n2", feature_set: str = OLD, **device: str) -> Facts:
+    """Return a cluster with this priority-fencing-delay, and these parameters for its only fence device."""
+    names, root = nodes.split(), recorded("only the priority's delay")
+    root.set("crm_feature_set", feature_set)
+    root.find(".//nvpair[@name='priority-fencing-delay']").set("value", priority)
+    root.find(".//nvpair[@name='pcmk_host_list']").set("value", nodes)
+    for name, value in device.items():
+        ElementTree.SubElement(root.find(".//*[@id='fencing-attributes']"), "nvpair", id=name, name=name, value=value)
+    facts = facts_of(root, len(names))
+    keys = {f"nodelist.node.{place}.name": name for place, name in enumerate(names)}
+    return dataclasses.replace(facts, corosync={**facts.corosync, **keys}, locations=None)
+
+
+def commands(facts: Facts) -> dict[str, list[str]]:
+    return {one.name: one.command.split(" && ") for one in quorum.examine(facts)}
+
+
+def test_the_delays_that_crmsh_sets_are_shortened() -> None:
+    assert commands(cluster("60", pcmk_delay_max="30")) == {
+        "long-fencing-delay": [
+            "pcs property set priority-fencing-delay=15s",
+            "pcs stonith update fencing pcmk_delay_max= pcmk_delay_base=n1:1s",
+        ]
+    }
+    assert commands(cluster("15s", pcmk_delay_base="n1:1s")) == {}
+
+
+def test_no_command_shortens_the_delay_that_a_slow_device_needs() -> None:
+    def with_sbd(facts: Facts) -> dict[str, list[str]]:
+        return commands(dataclasses.replace(facts, sbd=SbdTimeouts({"fencing": 30.0})))
+
+    assert commands(cluster("32s", pcmk_delay_base="n1:1s")) == {"long-fencing-delay": [""]}
+    assert with_sbd(cluster("32s", pcmk_delay_base="n1:1s")) == {}
+    shorten, _ = with_sbd(cluster("60", pcmk_delay_max="30"))["long-fencing-delay"]
+    assert shorten == "pcs property set priority-fencing-delay=32s"
+
+
+def test_delays_are_removed_if_quorum_decides() -> None:
+    remove = "pcs stonith update fencing pcmk_delay_max="
+    assert commands(cluster("60", "n1 n2 n3")) == {}
+    assert commands(cluster("60", "n1 n2 n3", pcmk_delay_max="30")) == {"long-fencing-delay": [remove]}
+    facts = cluster("60", pcmk_delay_max="30")
+    facts = dataclasses.replace(facts, corosync={**facts.corosync, "quorum.device.model": "net"}, device_votes=True)
+    assert commands(facts) == {"long-fencing-delay": ["pcs property set priority-fencing-delay=", remove]}
+
+
+@pytest.mark.parametrize(
+    ("device", "breaks_tie"),
+    [
+        ({"pcmk_delay_base": "db:1s"}, [NEW]),
+        ({"pcmk_delay_base": "DB2:1s"}, [OLD, NEW]),
+        ({"pcmk_delay_base": "db:1s;db2:0s"}, [NEW]),
+        ({"pcmk_delay_base": "db2:0s db:1s"}, [OLD, NEW]),
+        ({"pcmk_delay_base": "db2:0s;db2:1s"}, []),
+        ({"pcmk_delay_base": "d:1s"}, []),
+        ({"pcmk_delay_max": "1"}, [NEW]),
+    ],
+)
+@pytest.mark.parametrize("nodes", ["db db2", "db2 db"])
+def test_a_tie_is_broken_as_the_fencer_does_it(nodes: str, device: dict[str, str], breaks_tie: list[str]) -> None:
+    for feature_set in (OLD, NEW):
+        remedy = commands(cluster("0", nodes, feature_set, **device)).get("no-fencing-delay")
+        assert (remedy is None) == (feature_set in breaks_tie)
+        assert remedy is None or remedy[-1].endswith(" pcmk_delay_base=db2:1s")
