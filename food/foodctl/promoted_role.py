@@ -10,14 +10,13 @@ import argparse
 import os
 import tempfile
 import time
-from collections.abc import Iterable
 from dataclasses import replace
 
 from food.client.client import Client
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus
-from food.conditions.catalog import Condition
 from food.foodctl.facts import causes
+from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import read_cib, read_cluster
 from food.foodctl.facts.locations import IN_SYNC, PRIMARY, locations, removal_command
 from food.foodctl.facts.model import Facts, food_resources
@@ -39,18 +38,11 @@ def read_clone(options: argparse.Namespace, purpose: Purpose) -> tuple[Facts, Re
     if os.geteuid() != 0:
         raise Refused(f"only root can change Pacemaker's constraints: run `sudo foodctl {purpose}` on a node")
     facts = read_cluster()
-    clones = [one for one in food_resources(facts.cib) if one.promotable]
-    chosen = [one for one in clones if options.id is None or options.id in one.family]
+    chosen = [resource for resource in food_resources(facts.cib, options.id) if resource.promotable]
     if len(chosen) != 1:
-        raise ValueError(
-            "choose one promotable food clone with --id; the cluster's food clones are:"
-            f" {', '.join(c.id for c in clones) or 'none'}"
-        )
+        clones = ", ".join(resource.id for resource in food_resources(facts.cib) if resource.promotable) or "none"
+        raise ValueError(f"choose one promotable food clone with --id; the cluster's food clones are: {clones}")
     return facts, chosen[0]
-
-
-def joined(conditions: Iterable[Condition]) -> str:
-    return "; ".join(map(str, conditions))
 
 
 def move(client: Client, resource: Resource, purpose: Purpose, source: str, target: str, wait_s: float) -> None:
@@ -76,7 +68,7 @@ def _has_moved(client: Client, resource: Resource, source: str, target: str) -> 
         cib = read_cib()
     except Unavailable:  # if propagated, this would wrongly say that nothing was changed
         return False
-    old, new = (score(cib.attributes(node).get(f"master-{resource.id}")) for node in (source, target))
+    old, new = (score(cib.attributes(node).get(resource.score_attribute)) for node in (source, target))
     return old <= IN_SYNC and new >= PRIMARY
 
 

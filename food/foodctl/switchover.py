@@ -8,10 +8,11 @@ from dataclasses import replace
 from food.client.errors import Refused, Unavailable
 from food.conditions.catalog import Code
 from food.foodctl.facts import causes
+from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import from_status, read_cluster
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
 from food.foodctl.pacemaker.temporary_constraints import Purpose, command_in_progress, delete_leftovers
-from food.foodctl.promoted_role import choose_target, joined, move, read_clone
+from food.foodctl.promoted_role import choose_target, move, read_clone
 
 
 def do_switchover(options: argparse.Namespace) -> int:

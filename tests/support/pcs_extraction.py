@@ -145,7 +145,6 @@ def doctor_commands() -> Iterator[Words]:
     unset = ("no-quorum-policy", "stop-all-resources", "stonith-watchdog-timeout")
     options = {"stonith-enabled": "true", "maintenance-mode": "false", "priority-fencing-delay": "5s"}
     samples = {
-        "only_pcs": [],  # it passes on the caller's commands
         "option": [*options.items(), *((name, "") for name in unset)],
         "end_mode": [("n2", "standby"), ("n2", "maintenance")],
         "confirm_fencing": [("n2",)],

@@ -55,7 +55,7 @@ class Diagnosis:
         self._read()
         if (facts := self._facts) is None:
             return [Code.PACEMAKER_DOWN()] if self._is_pacemaker_down else []
-        chosen = [one for one in food_resources(facts.cib) if self._resource in (None, *one.family)]
+        chosen = food_resources(facts.cib, self._resource)
         if len(chosen) != 1:
             return [found] if (found := causes.no_quorum(facts)) else []
         return (causes.of_silent_members if serves else causes.of_outage)(facts, from_status(chosen[0], status))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from food.client.text import printable
 from food.conditions.catalog import Code, Condition
@@ -38,8 +38,8 @@ def should_serve(facts: Facts, food: FoodResource) -> bool:
     node that does not answer has the permanent promotion score that food sets wherever it runs.
     """
     silent = (node for node in facts.nodes if node not in food.versions)
-    has_run = food.had_data or any(f"master-{food.resource.id}" in facts.cib.permanent.get(node, {}) for node in silent)
-    return has_run and not disabled(facts, food.resource)
+    has_score = any(food.resource.score_attribute in facts.cib.permanent.get(node, {}) for node in silent)
+    return (food.had_data or has_score) and not disabled(facts, food.resource)
 
 
 def may_be_failing_over(facts: Facts, food: FoodResource) -> bool:
@@ -99,6 +99,12 @@ def against_any_move(facts: Facts, resource: Resource, primary: str) -> list[Con
         return [found]
     own = (one for one in of_node(facts, resource, primary) if one.code is Code.NODE_MAINTENANCE)
     return [*unmanaged(facts, resource), *own, *unfenced(facts)]
+
+
+def against_start(facts: Facts, resource: Resource, nodes: Iterable[str]) -> list[Condition]:
+    """Return what would keep Pacemaker from starting the resource on these nodes, whether it runs there now or not."""
+    causes = (cause for node in nodes for cause in of_node(facts, resource, node))
+    return [cause for cause in causes if cause.code is not Code.INSTANCE_STOPPED]
 
 
 def no_quorum(facts: Facts) -> Condition | None:
@@ -197,3 +203,7 @@ def keys_in_use(facts: Facts, resource: Resource) -> tuple[dict[str, str], dict[
 
 def keys_differ(facts: Facts, resource: Resource) -> bool:
     return len({*keys_in_use(facts, resource)[0].values()}) > 1
+
+
+def joined(conditions: Iterable[Condition]) -> str:
+    return "; ".join(map(str, conditions))

@@ -16,6 +16,11 @@ DELAYS = ("pcmk_delay_base", "pcmk_delay_max", "delay")  # the last one is the a
 PRIORITY_DELAY_S, TIE_DELAY_S = 5, 1  # as in the recommended two-node setup
 
 
+def can_race(facts: Facts) -> bool:
+    """Return whether both sides of a partition can keep quorum, and so fence each other."""
+    return len(facts.nodes) == 2 and not facts.has_quorum_device
+
+
 def first_level(facts: Facts, node: str) -> list[Resource]:
     """Return the node's first usable level that needs no kernel crash (fence_kdump), or else its first one, or []."""
     return min(fence_devices.usable(facts, node), key=fence_devices.requires_kernel_crash, default=[])

@@ -11,6 +11,7 @@ from food.foodctl.facts.locations import may_run
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Cib, Resource, is_true, seconds
 
+FENCING_TIMEOUT_S = 60.0  # the default of stonith-timeout
 CLASSES = {"digit": "0-9", "alpha": "a-zA-Z", "alnum": "a-zA-Z0-9", "lower": "a-z", "upper": "A-Z"}
 
 
@@ -49,6 +50,10 @@ def has_sbd(cib: Cib) -> bool:
 
 def has_diskless_sbd(cib: Cib) -> bool:
     return has_sbd(cib) and not has_sbd_disk(cib)
+
+
+def fencing_timeout_s(cib: Cib) -> float:
+    return seconds(cib.option("stonith-timeout")) or FENCING_TIMEOUT_S
 
 
 def requested_action(cib: Cib) -> str:

@@ -35,14 +35,10 @@ from food.shared.wire.status import NodeStatus
 DAEMONS_S = 3.0
 FAILOVER_S = 20.0  # food that does not serve for longer has an outage
 POLL_S = 0.5
-BOOTSTRAP_RECORD = (
-    "/etc/food/{}.founded"  # exists on a node that has held data: food/guardian/startup/bootstrap_record.py
-)
-NO_SUCH_ATTRIBUTE_CODES = (
-    1,
-    78,
-    105,
-)  # attrd_updater's exit codes for an attribute that no node has (78 in Pacemaker 2.1.5)
+# It exists on a node that has held data: food/guardian/startup/bootstrap_record.py
+BOOTSTRAP_RECORD = "/etc/food/{}.founded"
+# attrd_updater's exit codes for an attribute that no node has (78 in Pacemaker 2.1.5)
+NO_SUCH_ATTRIBUTE_CODES = (1, 78, 105)
 
 
 def gather_facts(resource: str | None, timeout_s: float | None = None) -> Facts:
@@ -74,12 +70,11 @@ def add_surroundings(facts: Facts) -> Facts:
 
 def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:
     facts = read_cluster_or_explain()
-    known = food_resources(facts.cib)
-    chosen = [one for one in known if resource is None or resource in one.family]
+    chosen = food_resources(facts.cib, resource)
     if resource is not None and not chosen:
         raise ValueError(
             f"{resource} is not a food resource; the cluster's food resources are:"
-            f" {', '.join(one.id for one in known) or 'none'}"
+            f" {', '.join(food.id for food in food_resources(facts.cib)) or 'none'}"
         )
     foods = [ask_daemons(one, timeout_s) for one in chosen]
     if any(food.outage_reason for food in foods):  # those queries took seconds, in which Pacemaker may have acted

@@ -121,8 +121,12 @@ class Facts:
     @property
     def nodes(self) -> list[str]:
         """The node names in Corosync's node list. The CIB is not used, because it keeps nodes that were removed."""
-        positions = {key.split(".")[2] for key in self.corosync if key.startswith("nodelist.node.")}
-        return [self._name(position) for position in sorted(positions, key=int)]
+        return [self._name(position) for position in self.node_positions]
+
+    @property
+    def node_positions(self) -> list[str]:
+        """The number in the `nodelist.node.N` keys of each of `nodes`."""
+        return sorted({key.split(".")[2] for key in self.corosync if key.startswith("nodelist.node.")}, key=int)
 
     @property
     def local(self) -> str:
@@ -145,5 +149,7 @@ class Facts:
         return name or self.cib.names.get(number) or address
 
 
-def food_resources(cib: Cib) -> list[Resource]:
-    return [one for one in cib.resources if (one.provider, one.agent) == ("food", "food")]
+def food_resources(cib: Cib, name: str | None = None) -> list[Resource]:
+    """Return the food resources: all, or those that `name` selects as their own ID, their group's or their clone's."""
+    foods = (resource for resource in cib.resources if (resource.provider, resource.agent) == ("food", "food"))
+    return [resource for resource in foods if name is None or name in resource.family]

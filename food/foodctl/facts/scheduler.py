@@ -18,7 +18,7 @@ from xml.etree.ElementTree import Element, SubElement
 from food.client.errors import Unavailable
 from food.foodctl.facts import fence_devices, locations
 from food.foodctl.facts.model import Facts, FoodResource, Forecast, Location, Outage
-from food.foodctl.pacemaker.cib import PROMOTED, Cib, Resource, is_true, score
+from food.foodctl.pacemaker.cib import PROMOTED, Cib, Resource, is_true, resource_id, score
 from food.foodctl.pacemaker.cli import run
 
 NOT_RUNNING = 7  # the result of a monitor that finds no daemon
@@ -45,7 +45,7 @@ class Outcome(NamedTuple):
 
     def roles(self, resource: Resource) -> dict[str, bool]:
         """Map each node that runs the resource to whether it is promoted there."""
-        instances = (one for one in self.status.iter("resource") if _is_instance_of(one, resource))
+        instances = (one for one in self.status.iter("resource") if resource_id(one) == resource.id)
         return {node.get("name", ""): one.get("role") in PROMOTED for one in instances for node in one.iterfind("node")}
 
     def recovers(self, resource: Resource, node: str) -> bool:
@@ -53,12 +53,12 @@ class Outcome(NamedTuple):
 
         A demote is enough, because food's own failure report then leads to the restart.
         """
-        return any(
-            action.get("operation") == "stonith"
-            or (action.get("operation") in ("stop", "demote") and any(_is_instance_of(one, resource) for one in action))
-            for action in self.graph.iterfind("synapse/action_set/*")
-            if action.get("on_node") == node
-        )
+        for action in self.graph.iterfind("synapse/action_set/*"):
+            operation, is_own = action.get("operation"), resource.id in map(resource_id, action)
+            ends_instance = operation == "stonith" or (is_own and operation in ("stop", "demote"))
+            if ends_instance and action.get("on_node") == node:
+                return True
+        return False
 
     @property
     def fencing_delay_s(self) -> int:
@@ -66,8 +66,13 @@ class Outcome(NamedTuple):
         return max(delays, default=0)
 
 
-def _is_instance_of(instance: Element, resource: Resource) -> bool:
-    return instance.get("id", "").partition(":")[0] == resource.id
+def read_actions(graph_path: str) -> list[Action]:
+    """Return the operations on resources in a transition graph that crm_simulate has saved."""
+    return [
+        Action(resource_id(primitive), operation.get("operation", ""), operation.get("on_node", ""))
+        for operation in ElementTree.parse(graph_path).iterfind("synapse/action_set/rsc_op")
+        for primitive in operation.iterfind("primitive")
+    ]
 
 
 def add_forecast(facts: Facts) -> Facts:
@@ -95,7 +100,7 @@ class Scheduler:
         for node in facts.nodes:
             set_attribute(root, node, "shutdown", "0")
             for food in facts.foods:
-                name = f"master-{food.resource.id}"
+                name = food.resource.score_attribute
                 shown = max(score(facts.cib.attributes(node).get(name)), locations.IN_SYNC)
                 set_attribute(root, node, name, str(shown) if node in (food.members or facts.nodes) else "-INFINITY")
         self._write(root)
@@ -151,7 +156,7 @@ class Scheduler:
         move another node's instance there.
         """
         self._add(ban)
-        actions, root, name = self._settle(), self._without(ban), f"master-{resource.id}"
+        actions, root, name = self._settle(), self._without(ban), resource.score_attribute
         for value in ("-INFINITY", Cib(root).attributes(node)[name]):
             set_attribute(root, node, name, value)
             self._write(root)
@@ -173,7 +178,7 @@ class Scheduler:
     def _end_move(self, resource: Resource, preference: Element, source: str, target: str) -> None:
         root = self._without(preference)
         for node, value in ((source, locations.IN_SYNC), (target, locations.PRIMARY)):
-            set_attribute(root, node, f"master-{resource.id}", str(value))
+            set_attribute(root, node, resource.score_attribute, str(value))
         self._write(root)
 
     def _settle(self) -> list[Action]:
@@ -181,12 +186,7 @@ class Scheduler:
         actions: list[Action] = []
         for _ in range(TRANSITIONS_MAX):
             self._play("--save-graph", self._graph)
-            planned = [
-                Action(primitive.get("id", "").partition(":")[0], one.get("operation", ""), one.get("on_node", ""))
-                for one in ElementTree.parse(self._graph).iterfind("synapse/action_set/rsc_op")
-                for primitive in one.iterfind("primitive")
-                if one.get("operation") != "monitor"
-            ]
+            planned = [action for action in read_actions(self._graph) if action.operation != "monitor"]
             if not planned:
                 break
             actions += planned
@@ -223,7 +223,7 @@ class Scheduler:
         """Simulate a failure, given as crm_simulate options, with food's promotion barred on the node `victim`."""
         root = copy.deepcopy(root)
         for food in foods:  # food deletes a dead daemon's score, and then the permanent one counts
-            set_attribute(root, victim, f"master-{food.resource.id}", "-INFINITY")
+            set_attribute(root, victim, food.resource.score_attribute, "-INFINITY")
         self._write(root)
         return self._simulate(*event)
 

@@ -33,6 +33,11 @@ def seconds(text: str | None) -> float:
     return float(found[1]) * UNITS_S[(found[2] or "").lower()] if found else 0.0
 
 
+def resource_id(instance: Element) -> str:
+    """Return the ID of the resource that an element is about, without the number of a clone's instance."""
+    return instance.get("id", "").partition(":")[0]
+
+
 @dataclass(frozen=True, repr=False)  # the parameters may contain passwords
 class Resource:
     """A primitive resource, with the settings that it inherits from its template, group, clone and the defaults."""
@@ -56,6 +61,11 @@ class Resource:
     def top(self) -> str:
         """The ID of the outermost clone or group, or else the resource's own. Constraints should name this ID."""
         return self.family[-1]
+
+    @property
+    def score_attribute(self) -> str:
+        """The name of the node attribute that holds the resource's promotion score."""
+        return f"master-{self.id}"
 
     @property
     def is_disabled(self) -> bool:

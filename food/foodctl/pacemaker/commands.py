@@ -1,4 +1,4 @@
-"""Build the shell commands that the doctor suggests as remedies.
+"""Build the shell commands that the doctor suggests as remedies, and that `foodctl setup` runs.
 
 They use pcs if it is installed, and otherwise Pacemaker's own tools, which also work alongside crmsh. Each command has
 the same effect on whichever node it is run.
@@ -58,13 +58,6 @@ class Commands(NamedTuple):
 
     cib: Cib
     has_pcs: bool
-
-    def only_pcs(self, *commands: str) -> str:
-        """Join pcs commands with `&&`, or return "" if pcs is not installed.
-
-        This is for changes that no other tool offers, so the doctor's advice must also describe the change in words.
-        """
-        return join_commands(*commands) if self.has_pcs else ""
 
     def _pcs_or_plain(self, arguments: Sequence[str], *plain: str) -> str:
         """Return the pcs command with these arguments if pcs is installed, and otherwise the `plain` commands."""

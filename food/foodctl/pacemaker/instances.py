@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from xml.etree.ElementTree import Element
 
-from food.foodctl.pacemaker.cib import Cib, Resource, is_false, is_true, score
+from food.foodctl.pacemaker.cib import Cib, Resource, is_false, is_true, resource_id, score
 
 OCF_SUCCESS, OCF_ERR_INSTALLED, OCF_RUNNING_PROMOTED = "0", "5", "8"
 OCF_HARD_ERRORS = ("2", "3", "4", OCF_ERR_INSTALLED, "6")  # they keep a resource off the node until a cleanup
@@ -101,6 +101,6 @@ def _operations(cib: Cib, resource: Resource, node: str) -> list[Element]:
     Pending operations, which have the call ID -1, are left out.
     """
     histories = _node_state(cib, node).iterfind("lrm/lrm_resources/lrm_resource")
-    own = (one for one in histories if one.get("id", "").partition(":")[0] == resource.id)
+    own = (one for one in histories if resource_id(one) == resource.id)
     finished = (one for history in own for one in history if one.get("call-id", "").isdecimal())
     return sorted(finished, key=lambda one: int(one.get("call-id", "")))

@@ -13,6 +13,7 @@ from xml.etree import ElementTree
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.foodctl.confirmation import confirm
+from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import read_cib
 from food.foodctl.facts.model import Facts, food_resources
 from food.foodctl.interface import RESTART_S, SWITCHOVER_S, make_client, print_result
@@ -30,7 +31,7 @@ from food.foodctl.pacemaker.temporary_constraints import (
     is_in_effect,
 )
 from food.foodctl.parameters import is_external
-from food.foodctl.promoted_role import joined, move, read_clone
+from food.foodctl.promoted_role import move, read_clone
 from food.foodctl.restart.plan import choose_successor, describe, in_order, make_plan
 from food.foodctl.restart.view import View, lasting_obstacles
 
@@ -54,7 +55,7 @@ def do_restart(options: argparse.Namespace) -> int:
         view = restart.wait_until_ready()
         if others := sorted(named - {*view.nodes}):
             raise Refused(f"{resource.id} does not run on {', '.join(others)}, but on {', '.join(view.nodes)}")
-        _check_would_start(view, named or view.nodes)
+        view.check_would_start(named or view.nodes)
         plan = make_plan(view, named or view.nodes)
         for line in describe(view, plan):
             warn(line)
@@ -72,11 +73,6 @@ def _node_name(facts: Facts, name: str) -> str:
         if node.lower() == name.lower():
             return node
     raise ValueError(f"{name} is not a node of this cluster: choose among {', '.join(facts.nodes)}")
-
-
-def _check_would_start(view: View, nodes: Collection[str]) -> None:
-    if found := view.start_obstacles(nodes):
-        raise Refused("; ".join(found))
 
 
 def _is_idle(cib: Cib) -> bool:
@@ -107,7 +103,7 @@ class RollingRestart:
         steps: Counter[str] = Counter()
         try:
             while pending := self._pending(view := self.wait_until_ready()):
-                _check_would_start(view, pending)
+                view.check_would_start(pending)
                 node = in_order(view, pending)[0]
                 if steps[node] == STEPS_PER_NODE_MAX:
                     raise Refused(f"{node} still runs its old process after {steps[node]} attempts: see crm_mon -A1")

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from food.client.errors import Refused
+from food.foodctl.facts import fence_devices
 from food.foodctl.facts.gather import parameters_of
 from food.foodctl.facts.scheduler import Action, Scheduler
 from food.foodctl.interface import RESTART_S
@@ -55,7 +56,7 @@ def make_plan(view: View, nodes: Collection[str]) -> Plan:
             _check_restarts_only(view, node, step)
             actions += step
     # The move of a fence device disturbs nothing.
-    ignored = {resource.id, *(one.id for one in view.facts.cib.resources if one.standard == "stonith")}
+    ignored = {resource.id, *(device.id for device in fence_devices.devices(view.facts.cib))}
     return Plan(order, successor, sorted({one.resource for one in actions if one.operation in DISTURBING} - ignored))
 
 

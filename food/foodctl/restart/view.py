@@ -6,15 +6,16 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
 
+from food.client.errors import Refused
 from food.client.status import NodeStatus, Status
 from food.conditions.catalog import Code, Condition
 from food.foodctl.facts import causes
+from food.foodctl.facts.causes import joined
 from food.foodctl.facts.gather import from_status
 from food.foodctl.facts.model import Facts, FoodResource
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import Resource
 from food.foodctl.pacemaker.instances import Instance
-from food.foodctl.promoted_role import joined
 from food.foodctl.status_text import describe_failover_blockers
 
 # With one of these conditions food keeps running on a node, but would not return from a restart.
@@ -27,8 +28,7 @@ def lasting_obstacles(facts: Facts, resource: Resource, nodes: Collection[str]) 
         return []
     if found := causes.no_quorum(facts) or causes.disabled(facts, resource):
         return [found]
-    of_nodes = (cause for node in nodes for cause in causes.of_node(facts, resource, node))
-    return [*causes.unmanaged(facts, resource), *(one for one in of_nodes if one.code is not Code.INSTANCE_STOPPED)]
+    return [*causes.unmanaged(facts, resource), *causes.against_start(facts, resource, nodes)]
 
 
 @dataclass(frozen=True)
@@ -77,10 +77,11 @@ class View:
         names = ("store",) if node == self.food.primary else ("store", "state")
         return {f"{self.resource.id}-{name}": self._attribute(node, name) for name in names}
 
-    def start_obstacles(self, nodes: Collection[str]) -> list[str]:
-        """Return why food would not come back on these nodes, as far as they know."""
-        found = ((node, one) for node, one in self.food.conditions if node in nodes and one.code in FATAL_AT_START)
-        return [f"food would not come back on {node}: {one}" for node, one in found]
+    def check_would_start(self, nodes: Collection[str]) -> None:
+        """Raise Refused if one of these nodes knows that food would not come back on it."""
+        fatal = [(node, one) for node, one in self.food.conditions if node in nodes and one.code in FATAL_AT_START]
+        if fatal:
+            raise Refused("; ".join(f"food would not come back on {node}: {condition}" for node, condition in fatal))
 
     def why_not_back(self, old_processes: Mapping[str, str]) -> str:
         """Return the fault of a restarted node that would spread to the next one without blocking a failover, or ""."""

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from food.foodctl.doctor.estimate.failover_time import FENCE_DEVICE_S
 from food.foodctl.facts import fence_agents, fence_delays, fence_devices
-from food.foodctl.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
+from food.foodctl.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S, can_race
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Resource, score
 from food.foodctl.setup.plan import Change
@@ -32,7 +32,7 @@ def device_delays(facts: Facts, request: Request) -> Iterator[Change]:
     elif fence_delays.greatest_lead_s(ranges) == _tie_s(facts):
         return
     text, base = "Remove a fence device's own delay, because quorum decides which nodes may fence", {}
-    if _can_race(facts):
+    if can_race(facts):
         winner = fence_delays.tie_winner(facts)
         text = f"Let {winner} win a fence race between nodes of equal priority"
         base = {level[0].id: f"{winner}:{TIE_DELAY_S}s" for level in _first_levels(facts, winner)}
@@ -47,7 +47,7 @@ def priority_delay(facts: Facts, request: Request) -> Iterator[Change]:
     ranges, current_s = _ranges(facts), fence_delays.priority_delay_s(facts.cib)
     if not ranges or len(facts.nodes) != 2:
         return
-    if not _can_race(facts):
+    if not can_race(facts):
         if current_s and request.shorten_delay:
             text = "Remove the fencing delay, because the quorum device decides which node may fence"
             yield Change(text, facts.commands.option(PRIORITY_DELAY, ""), whole_cluster=True)
@@ -70,21 +70,21 @@ def notes(facts: Facts, request: Request) -> Iterator[str]:
     if not (ranges := _ranges(facts)):
         return
     if request.fence_s is None and not _has_only_sbd(facts):
-        power_off = f"turn a node off within {POWER_OFF_S} s, and to " * _can_race(facts)
+        power_off = f"turn a node off within {POWER_OFF_S} s, and to " * can_race(facts)
         yield (
             f"The fence device is assumed to {power_off}report success within {FENCE_DEVICE_S} s. If yours is slower, "
             "add --fence-s SECONDS."
         )
-    elif request.fence_s is None and _can_race(facts):
+    elif request.fence_s is None and can_race(facts):
         yield f"sbd is assumed to turn a node off within {_power_off_s(facts, request):g} s, going by its msgwait."
     lead_s = fence_delays.greatest_lead_s(ranges)
-    if _can_race(facts) and fence_delays.can_priorities_tie(facts.cib) and lead_s <= _power_off_s(facts, request):
+    if can_race(facts) and fence_delays.can_priorities_tie(facts.cib) and lead_s <= _power_off_s(facts, request):
         yield (
             "Both nodes can have the same priority, as with two clones whose primaries are on different nodes. Only "
             f"{lead_s:g} s then decide a fence race, so a slower fence device can turn both nodes off."
         )
     longest_s = fence_delays.possible_priority_delay_s(facts) + max(most for _, most in ranges)
-    enough_s = _needed_s(facts, request, TIE_DELAY_S) + TIE_DELAY_S if _can_race(facts) else 0
+    enough_s = _needed_s(facts, request, TIE_DELAY_S) + TIE_DELAY_S if can_race(facts) else 0
     if longest_s > enough_s and not request.shorten_delay:
         enough = "No delay is needed, because quorum decides which nodes may fence"
         if enough_s:
@@ -95,12 +95,8 @@ def notes(facts: Facts, request: Request) -> Iterator[str]:
         )
 
 
-def _can_race(facts: Facts) -> bool:
-    return len(facts.nodes) == 2 and not facts.has_quorum_device
-
-
 def _tie_s(facts: Facts) -> int:
-    return TIE_DELAY_S if _can_race(facts) else 0
+    return TIE_DELAY_S if can_race(facts) else 0
 
 
 def _first_levels(facts: Facts, node: str) -> list[list[Resource]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -10,13 +10,13 @@ from food.client.defaults import default_timeout_s, default_ttl_s
 from food.foodctl.doctor.checks.run import run_checks
 from food.foodctl.doctor.estimate import failover_time
 from food.foodctl.doctor.estimate.pause import NoEstimate
-from food.foodctl.doctor.estimate.pause_model import UPDATES_PENDING_S
+from food.foodctl.doctor.estimate.pause_model import TRANSITION_DELAY, UPDATES_PENDING_S
 from food.foodctl.facts import locations
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker import instances
 from food.foodctl.pacemaker.cib import seconds
 from food.foodctl.pacemaker.commands import Commands
-from food.foodctl.setup.request import Request
+from food.foodctl.setup.request import Request, differences
 
 # The doctor's findings whose remedies only add something that food's clone lacks.
 COMPLETIONS = {
@@ -42,12 +42,13 @@ class Plan(NamedTuple):
         return any(change.restarts for change in self.changes)
 
 
-def clone(facts: Facts, request: Request, parameters: Mapping[str, str]) -> Iterator[Change]:
-    """Yield the creation of the clone with these parameters, or else the change of its parameters."""
-    if not facts.foods:
+def clone(facts: Facts, request: Request) -> Iterator[Change]:
+    """Yield the creation of the clone with the requested parameters, or else the change of its parameters."""
+    resource = facts.foods[0].resource if facts.foods else None
+    parameters = differences(request, resource)
+    if resource is None:
         yield Change(f"Create the clone {request.name}-clone", facts.commands.create_food(request.name, parameters))
     elif parameters:
-        resource = facts.foods[0].resource
         fixed = instances.restarting_parameters(facts.cib, resource)
         restarts = any(name in fixed or not request.declared[name].reloadable for name in parameters)
         text = f"Change {', '.join(parameters)} of {resource.id}"
@@ -62,10 +63,9 @@ def completions(facts: Facts, request: Request) -> Iterator[Change]:
 
 def transition_delay(facts: Facts, request: Request) -> Iterator[Change]:
     if seconds(facts.cib.option("transition-delay")) < UPDATES_PENDING_S:
-        value = f"{UPDATES_PENDING_S * 1000:.0f}ms"
-        command = Commands(facts.cib, has_pcs=False).option("transition-delay", value)  # pcs refuses milliseconds
-        text = f"Delay every recovery by {value}, which saves about 1 s after the loss of a node"
-        yield Change(text, command, whole_cluster=True)
+        commands = Commands(facts.cib, has_pcs=False)  # pcs refuses milliseconds
+        text = f"Delay every recovery by {TRANSITION_DELAY}, which saves about 1 s after the loss of a node"
+        yield Change(text, commands.option("transition-delay", TRANSITION_DELAY), whole_cluster=True)
 
 
 def failover_s(facts: Facts, request: Request) -> Iterator[Change]:

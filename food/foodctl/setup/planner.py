@@ -12,7 +12,7 @@ from food.foodctl.pacemaker.cib import Resource, score
 from food.foodctl.setup import fencing_delay, plan, refusals
 from food.foodctl.setup.draft import Draft
 from food.foodctl.setup.plan import Change, Plan
-from food.foodctl.setup.request import Request, differences, validate
+from food.foodctl.setup.request import Request, validate
 
 Step = Callable[[Facts, Request], Iterable[Change]]
 # In order: the priority's delay depends on the devices' delays.
@@ -38,7 +38,7 @@ class Planner:
     def make_plan(self) -> Plan:
         """Return the plan, whose result the draft then holds. Raises ValueError for invalid parameters, and Refused."""
         creates = not self._facts.foods
-        self._apply(self._clone)
+        self._apply(plan.clone)
         if creates or self._request.parameters:
             validate(self._facts.cib, self._facts.foods[0].resource)
         self._facts = gather.add_surroundings(self._facts)
@@ -53,16 +53,13 @@ class Planner:
             facts, self._changes, [*fencing_delay.notes(facts, request), *plan.failover_notes(facts, request)]
         )
         refusals.check_plan(result, creates=creates)
-        for step in (self._clone, *SETTINGS, plan.failover_s):
+        for step in (plan.clone, *SETTINGS, plan.failover_s):
             for change in step(facts, request):
                 raise Refused(
                     f"nothing was changed: `{change.command}` would have no effect, because another setting overrides "
                     "it. Remove that setting, and run this command again"
                 )
         return result
-
-    def _clone(self, facts: Facts, request: Request) -> Iterable[Change]:
-        return plan.clone(facts, request, differences(request, self._resource()))
 
     def _apply(self, step: Step) -> None:
         """Run a step's changes on the draft with Pacemaker's own tools, and record them in the operator's."""

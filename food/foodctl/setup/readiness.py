@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import time
-from xml.etree import ElementTree
 
 from food.client.client import Client
 from food.client.errors import Unavailable
@@ -54,10 +53,9 @@ class Readiness:
         graph = f"{self._directory}/pending.xml"
         try:
             cli.run("crm_simulate", "--live-check", "--run", "--save-graph", graph, CIB_shadow_dir=self._directory)
-            targets = ElementTree.parse(graph).iterfind("synapse/action_set/rsc_op/primitive")
+            return any(action.resource == self._food.resource.id for action in scheduler.read_actions(graph))
         except scheduler.FAILED:  # for example while the CIB is synchronized
             return True
-        return any(one.get("id", "").partition(":")[0] == self._food.resource.id for one in targets)
 
     def _is_settled(self, health: Health) -> bool:
         assert health.status
@@ -69,8 +67,8 @@ class Readiness:
         """Raise Unavailable if Pacemaker has given up on a node, so that waiting cannot help."""
         facts, resource = gather.read_cluster(), self._food.resource
         nodes = self._food.members or locations.hosts(facts, resource)
-        if failures := [str(found) for node in nodes if (found := causes.failure(facts, resource, node))]:
-            raise Unavailable("; ".join(failures))
+        if failures := [failure for node in nodes if (failure := causes.failure(facts, resource, node))]:
+            raise Unavailable(causes.joined(failures))
 
     def _obstacles(self) -> str:
         health = probe(self._connect, everybody=True)

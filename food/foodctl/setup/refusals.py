@@ -44,13 +44,11 @@ def check_plan(plan: Plan, *, creates: bool) -> None:
     if plan.restarts and failures:
         command = next(change.command for change in plan.changes if change.restarts)
         raise Refused(
-            f"nothing was changed: {'; '.join(map(str, failures))}. If the old parameters are the cause, first change "
+            f"nothing was changed: {causes.joined(failures)}. If the old parameters are the cause, first change "
             f"them yourself, which restarts food on all nodes: {command}"
         )
     if dangers := [finding for finding in run_checks(facts, include_host=True) if finding.level == DANGER]:
         raise Unsafe(dangers)
-    if creates or plan.restarts:
-        found = (cause for node in food.members or hosts for cause in causes.of_node(facts, food.resource, node))
-        if absent := [str(cause) for cause in found if cause.code is not Code.INSTANCE_STOPPED]:
-            start = "the first start" if creates else "a restart"
-            raise Refused(f"nothing was changed: {start} of {food.resource.id} needs every node: {'; '.join(absent)}")
+    if (creates or plan.restarts) and (absent := causes.against_start(facts, food.resource, food.members or hosts)):
+        start = "the first start" if creates else "a restart"
+        raise Refused(f"nothing was changed: {start} of {food.resource.id} needs every node: {causes.joined(absent)}")

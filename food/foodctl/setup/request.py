@@ -67,7 +67,7 @@ def parse_parameters(arguments: Sequence[str], declared: Mapping[str, Declaratio
 
 def choose_name(cib: Cib, given: str | None) -> str:
     """Return the ID of the food resource to complete or to create. `given` is the value of --id."""
-    existing = [one.id for one in food_resources(cib) if given is None or given in one.family]
+    existing = [resource.id for resource in food_resources(cib, given)]
     if len(existing) > 1:
         raise ValueError(f"choose one food resource with --id; the cluster has {', '.join(existing)}")
     if existing:

@@ -9,21 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.foodctl.doctor.finding import DANGER, LOSS, NOTE, Finding
-from food.foodctl.facts import fence_agents
-from food.foodctl.facts.fence_devices import (
-    can_target,
-    devices,
-    fencing_methods,
-    is_enabled,
-    is_fenced_by_watchdog,
-    others_may_use,
-    requested_action,
-    requires_kernel_crash,
-    trusts_watchdog,
-    usable,
-    usable_by_level,
-    usable_devices,
-)
+from food.foodctl.facts import fence_agents, fence_devices
 from food.foodctl.facts.locations import MOVE_CONSTRAINT_PREFIXES, locations, removal_command
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Resource, is_false
@@ -39,7 +25,9 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
             "if one of the two nodes dies, writes wait" if pair else "a node that cannot stop food blocks the failover"
         )
         # With fencing and no device, Pacemaker stops managing every resource. With an unsafe one, writes can be lost.
-        is_ready = (devices(facts.cib) or trusts_watchdog(facts.cib)) and all(one.level != DANGER for one in found)
+        is_ready = (fence_devices.devices(facts.cib) or fence_devices.trusts_watchdog(facts.cib)) and all(
+            one.level != DANGER for one in found
+        )
         yield Finding(
             DANGER,
             "fencing-off",
@@ -53,9 +41,11 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
 def _device_findings(facts: Facts, pair: bool) -> Iterator[Finding]:
     in_use: dict[str, Resource] = {}
     for node in facts.nodes if len(facts.nodes) > 1 else ():
-        methods = usable(facts, node)
+        methods = fence_devices.usable(facts, node)
         in_use |= {device.id: device for method in methods for device in method}
-        if all(requires_kernel_crash(method) for method in methods) and not is_fenced_by_watchdog(facts, node):
+        if all(
+            fence_devices.requires_kernel_crash(method) for method in methods
+        ) and not fence_devices.is_fenced_by_watchdog(facts, node):
             yield _no_device_finding(facts, node, pair)
         yield from _left_running(facts, node, pair)
     for device in in_use.values():
@@ -83,15 +73,19 @@ def _no_device_finding(facts: Facts, node: str, pair: bool) -> Finding:
 
     def is_unsafe(device: Resource) -> bool:
         """Return whether using the device would replace a missing failover with a risk of losing writes."""
-        is_weak = fence_agents.leaves_running(device, requested_action(facts.cib))
+        is_weak = fence_agents.leaves_running(device, fence_devices.requested_action(facts.cib))
         return pair and (is_weak or any(one.level == DANGER for one in _unchecked(facts, device, pair)))
 
-    candidates = [one for one in devices(facts.cib) if one.agent != fence_agents.KDUMP and can_target(facts, one, node)]
+    candidates = [
+        one
+        for one in fence_devices.devices(facts.cib)
+        if one.agent != fence_agents.KDUMP and fence_devices.can_target(facts, one, node)
+    ]
     for device in sorted(candidates, key=is_unsafe):
-        if not is_enabled(device):
+        if not fence_devices.is_enabled(device):
             why, remedy = f"the fence device {device.id} is disabled", "Enable it"
             command = facts.commands.enable_device(device)
-        elif not others_may_use(facts, device, node):
+        elif not fence_devices.others_may_use(facts, device, node):
             why, remedy = f"no other node may use the fence device {device.id} against {node}", "Allow it"
             command = _allow_command(facts, device, node)
         else:
@@ -99,7 +93,9 @@ def _no_device_finding(facts: Facts, node: str, pair: bool) -> Finding:
         if is_unsafe(device):
             return finding(why, f"It can report success while {node} still runs, so correct it or add another device")
         return finding(why, remedy, command)
-    if any(device.agent != fence_agents.KDUMP for device in usable_devices(facts, node).values()):  # so it has levels
+    if any(
+        device.agent != fence_agents.KDUMP for device in fence_devices.usable_devices(facts, node).values()
+    ):  # so it has levels
         # No command: one device may not be enough, and a level for the node would hide those for a pattern.
         return finding(
             f"no fencing level of {node} has only devices that can turn it off",
@@ -127,7 +123,7 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
 
     Fencing ends at the first level that succeeds, so every level needs a device that stops food.
     """
-    requested, working = requested_action(facts.cib), usable_by_level(facts, node)
+    requested, working = fence_devices.requested_action(facts.cib), fence_devices.usable_by_level(facts, node)
     weak = {
         index: method
         for index, method in working.items()
@@ -147,7 +143,12 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
         )
         return
     strong = next(
-        (method for index, method in working.items() if index not in weak and not requires_kernel_crash(method)), None
+        (
+            method
+            for index, method in working.items()
+            if index not in weak and not fence_devices.requires_kernel_crash(method)
+        ),
+        None,
     )
     if strong is None:
         remedy, command = (
@@ -169,7 +170,7 @@ def _with_devices(facts: Facts, node: str, indexes: list[str], added: list[str])
         facts.commands.level(
             node, method.number, method.ids + (added if method.number in indexes else []), method.own_id
         )
-        for method in fencing_methods(facts, node)
+        for method in fence_devices.fencing_methods(facts, node)
         if not method.own_id or method.number in indexes
     )
     return join_commands(*commands)
@@ -178,7 +179,7 @@ def _with_devices(facts: Facts, node: str, indexes: list[str], added: list[str])
 def _unchecked(facts: Facts, device: Resource, pair: bool) -> Iterator[Finding]:
     """Yield findings for device settings that report success without verifying that the node is off."""
     level, harm = (DANGER, LOSS) if pair else (NOTE, HARMLESS)
-    requested = requested_action(facts.cib)
+    requested = fence_devices.requested_action(facts.cib)
     if fence_agents.cycles(device, requested) and not fence_agents.leaves_running(device, requested):
         text = f"the fence device {device.id} uses method=cycle and does not check that the node has gone off, {harm}"
         remedy = "Set method=onoff, which takes longer, and then test the fencing of each node"

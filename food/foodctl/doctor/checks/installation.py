@@ -12,9 +12,10 @@ from food.conditions.catalog import Code
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts.causes import PLAINTEXT, keys_differ, keys_in_use
 from food.foodctl.facts.model import Certificates, Facts, FoodResource
-from food.foodctl.pacemaker.cib import Resource, is_true
+from food.foodctl.pacemaker.cib import Resource
 from food.foodctl.pacemaker.commands import join_commands
 from food.foodctl.pacemaker.instances import Instance, instance
+from food.foodctl.parameters import is_external
 from food.shared.security import x509
 from food.shared.security.encryption_keys import CLUSTER_SECRET
 
@@ -42,7 +43,7 @@ def _restart(facts: Facts, resource: Resource, node: str) -> tuple[str, str]:
 
     With external=true there is no command: the node must be in standby meanwhile, which moves its other resources.
     """
-    if is_true(resource.parameters.get("external")):
+    if is_external(resource.parameters):
         return f"restart food@{resource.id} on {node} while that node is in standby", ""
     return f"restart {resource.id} on {node}", facts.commands.restart(resource.top, node)
 
@@ -53,7 +54,7 @@ def _versions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
         text = f"no daemon of {name} answers, so versions and members were not checked"
         yield Finding(WARNING, "no-answer", text, "To see why no daemon answers", "crm_mon -A1f")
     elif len({*food.versions.values()}) > 1:
-        if is_true(food.resource.parameters.get("external")):
+        if is_external(food.resource.parameters):
             words, command = f"restart food@{name} on each node, as in handbook/guides/outside-pacemaker.md", ""
         else:  # that command refuses a cluster in which a restart would do harm
             words, command = f"restart {name}", shlex.join(["foodctl", "--id", name, "restart"])
@@ -117,7 +118,7 @@ def read_secret_again(facts: Facts, resource: Resource) -> tuple[str, str]:
     A daemon rereads the file whenever key_file changes, even to another spelling of the same path.
     """
     first = "Clients on other machines and users will need new key files. Once the new file is on every node"
-    if is_true(resource.parameters.get("external")):
+    if is_external(resource.parameters):
         return f"{first}, restart food@{resource.id} on all of them", ""
     if path := resource.parameters.get("key_file"):
         path = path.removeprefix("/.") if path.startswith("/./") else f"/.{path}"
@@ -131,7 +132,7 @@ def _open_port(facts: Facts, food: FoodResource) -> Finding:
     name = food.resource.id
     text = f"every local user of a node can read and write every key of {name}, at port {food.unprotected_port}"
     remedy = "Add the users of its clients to the group food on every node. Then"
-    if is_true(food.resource.parameters.get("external")):
+    if is_external(food.resource.parameters):
         remedy += f" add --etcd-local group to the options of food@{name}.service, and restart one node at a time"
         return Finding(WARNING, "etcd-open", text, remedy)
     command = facts.commands.parameters(food.resource, etcd_local="group")

@@ -13,6 +13,7 @@ from food.foodctl.facts.locations import hosts, is_pair
 from food.foodctl.facts.model import Facts, FoodResource
 from food.foodctl.pacemaker.cib import Resource, is_true, seconds
 from food.foodctl.pacemaker.commands import pcs
+from food.foodctl.parameters import is_external
 
 THRESHOLD_MIN = 5  # one failure can add two to the fail count
 # The cluster options that decide whether a failover is safe and possible.
@@ -29,13 +30,7 @@ DECISIVE_OPTIONS = (
 def examine_cluster(facts: Facts) -> Iterator[Finding]:
     if is_true(facts.cib.option("maintenance-mode")):
         text = "the cluster is in maintenance mode, so Pacemaker neither promotes nor fences"
-        yield Finding(
-            DANGER,
-            "maintenance",
-            text,
-            "When the maintenance is done, return control to Pacemaker",
-            facts.commands.option("maintenance-mode", "false"),
-        )
+        yield _maintenance(text, facts.commands.option("maintenance-mode", "false"))
     for name in DECISIVE_OPTIONS:
         for owner, value in facts.cib.options.overrides_by_rule(name).items():
             text = f"the set {owner} has {name}={value} while its rule applies, and the doctor does not evaluate rules"
@@ -56,7 +51,7 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
             # Cloning the group would start its other members, such as an address or a file system, on every node.
             remedy, command = f"Take {resource.id} out of its group, and make it a promotable clone of its own", ""
         else:
-            wrap = facts.commands.only_pcs(pcs("resource", "promotable", resource.top))
+            wrap = pcs("resource", "promotable", resource.top) if facts.has_pcs else ""  # no other tool can
             remedy = "Make the resource a promotable clone"
             command = facts.commands.meta(resource.clone, "promotable", "true") if resource.clone else wrap
         yield Finding(DANGER, "not-promotable", text, remedy, command)
@@ -76,21 +71,19 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
         yield Finding(
             DANGER, "hidden-failure", f"{text} when another node leaves or joins", "Delete the fail count", delete
         )
-    if is_true(resource.parameters.get("external")) and is_pair(facts, food):
+    if is_external(resource.parameters) and is_pair(facts, food):
         yield _external(facts, resource)
+
+
+def _maintenance(text: str, command: str) -> Finding:
+    return Finding(DANGER, "maintenance", text, "When the maintenance is done, return control to Pacemaker", command)
 
 
 def _options(facts: Facts, resource: Resource) -> Iterator[Finding]:
     unset = facts.commands.unset_meta
     for name, default in resource.unmanaged_by():
         text = f"Pacemaker does not manage {resource.id} ({name}={resource.option(name)}), so there is no failover"
-        yield Finding(
-            DANGER,
-            "maintenance",
-            text,
-            "When the maintenance is done, return control to Pacemaker",
-            unset(resource, name, default),
-        )
+        yield _maintenance(text, unset(resource, name, default))
     if resource.is_disabled:
         text = f"{resource.id} has target-role={resource.option('target-role')}, so no node becomes the primary"
         yield Finding(DANGER, "disabled", text, "Enable it", unset(resource, "target-role", "Promoted"))
@@ -131,13 +124,7 @@ def _nodes(facts: Facts, food: FoodResource) -> Iterator[Finding]:
         attributes = facts.cib.attributes(node)
         if is_true(attributes.get("maintenance")):
             text = f"{node} is in maintenance mode, so Pacemaker neither promotes nor demotes {resource.id} there"
-            yield Finding(
-                DANGER,
-                "maintenance",
-                text,
-                "When the maintenance is done, return control to Pacemaker",
-                facts.commands.end_mode(node, "maintenance"),
-            )
+            yield _maintenance(text, facts.commands.end_mode(node, "maintenance"))
         if is_true(attributes.get("standby")):
             text = f"{node} is in standby, so {resource.id} has one copy less and cannot fail over to it"
             remedy = "When the maintenance is done, end the standby"

@@ -6,21 +6,8 @@ from collections.abc import Iterator
 
 from food.foodctl.doctor.checks import sbd_quorum
 from food.foodctl.doctor.finding import DANGER, LOSS, WARNING, Finding
-from food.foodctl.facts import fence_devices
-from food.foodctl.facts.fence_delays import (
-    PRIORITY_DELAY,
-    PRIORITY_DELAY_S,
-    TIE_DELAY_S,
-    can_priorities_tie,
-    delay_range_s,
-    device_delay_commands,
-    first_level,
-    greatest_lead_s,
-    possible_priority_delay_s,
-    priority_delay_s,
-    priority_weights,
-    tie_winner,
-)
+from food.foodctl.facts import fence_delays, fence_devices
+from food.foodctl.facts.fence_delays import PRIORITY_DELAY, PRIORITY_DELAY_S, TIE_DELAY_S
 from food.foodctl.facts.locations import is_pair
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker import instances
@@ -95,11 +82,13 @@ def _race(facts: Facts) -> Iterator[Finding]:
 
     Both nodes keep quorum in a partition, so one must wait before it fences the other.
     """
-    first = [first_level(facts, node) for node in facts.nodes]
+    first = [fence_delays.first_level(facts, node) for node in facts.nodes]
     if not all(first) or not facts.foods:
         return
-    lead_s = greatest_lead_s([delay_range_s(level, node) for level, node in zip(first, facts.nodes, strict=True)])
-    priority_s, weights = priority_delay_s(facts.cib), priority_weights(facts.cib)
+    lead_s = fence_delays.greatest_lead_s(
+        [fence_delays.delay_range_s(level, node) for level, node in zip(first, facts.nodes, strict=True)]
+    )
+    priority_s, weights = fence_delays.priority_delay_s(facts.cib), fence_delays.priority_weights(facts.cib)
     if facts.forecast and not any(facts.forecast.outages.values()):
         waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
     else:  # food does not run as it should, so its priority says nothing yet
@@ -112,33 +101,28 @@ def _race(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins a fence race", recipe
         )
-    elif not lead_s and can_priorities_tie(facts.cib):
+    elif not lead_s and fence_delays.can_priorities_tie(facts.cib):
         text = "a move can give both nodes the same priority, and then neither waits before it fences the other"
         yield Finding(
             WARNING, "no-fencing-delay", text, "Add a small fencing delay that breaks the tie in a fence race", recipe
         )
     elif priority_s and weights and 2 * lead_s > priority_s:  # the margin that Pacemaker's manual asks for
         text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
-        yield Finding(
-            WARNING,
-            "competing-delays",
-            text,
-            "Reduce the fence device's own delay, so that priority-fencing-delay decides a fence race",
-            recipe,
-        )
+        remedy = "Reduce the fence device's own delay, so that priority-fencing-delay decides a fence race"
+        yield Finding(WARNING, "competing-delays", text, remedy, recipe)
 
 
 def _long_delay(facts: Facts) -> Iterator[Finding]:
     """Yield a finding if the fencing of a lost node, and so the failover, can be delayed by more than DELAY_S_MAX."""
     if not facts.foods or len(facts.nodes) < 2 or is_false(facts.cib.option("stonith-enabled")):
         return
-    first = [first_level(facts, node) for node in facts.nodes]
-    priority_s = possible_priority_delay_s(facts)
-    devices_s = max(delay_range_s(level, node)[1] for level, node in zip(first, facts.nodes, strict=True))
+    first = [fence_delays.first_level(facts, node) for node in facts.nodes]
+    priority_s = fence_delays.possible_priority_delay_s(facts)
+    devices_s = max(fence_delays.delay_range_s(level, node)[1] for level, node in zip(first, facts.nodes, strict=True))
     delay_s = priority_s + devices_s
     if delay_s <= DELAY_S_MAX or not all(first):
         return
-    if len(facts.nodes) == 2 and not facts.has_quorum_device:
+    if fence_delays.can_race(facts):
         msgwait_s = max(facts.sbd.msgwait_s.values(), default=0.0)
         enough_s = max(SLOW_DEVICE_S, int(msgwait_s) + TIE_DELAY_S + 1)  # sbd may take that long to turn a node off
         if delay_s <= enough_s + TIE_DELAY_S:
@@ -155,7 +139,7 @@ def _long_delay(facts: Facts) -> Iterator[Finding]:
     else:
         remedy = "Remove the delays, because quorum decides which nodes may fence"
         commands = [facts.commands.option(PRIORITY_DELAY, "")] if priority_s else []
-        commands += device_delay_commands(facts, first)
+        commands += fence_delays.device_delay_commands(facts, first)
     text = f"fencing can be delayed by {delay_s:g} s, and the loss of a node stops writes for that much longer"
     yield Finding(WARNING, "long-fencing-delay", text, remedy, join_commands(*commands))
 
@@ -171,6 +155,6 @@ def _recommended_delay_commands(facts: Facts, first: list[list[Resource]], prior
         commands.append(facts.commands.option(PRIORITY_DELAY, f"{PRIORITY_DELAY_S}s"))
     if not score(food.option("priority")):
         commands.append(facts.commands.meta(food.id, "priority", "1"))
-    winner = tie_winner(facts)
+    winner = fence_delays.tie_winner(facts)
     tie = {first[facts.nodes.index(winner)][0].id: f"{winner}:{TIE_DELAY_S}s"}
-    return join_commands(*commands, *device_delay_commands(facts, first, tie))
+    return join_commands(*commands, *fence_delays.device_delay_commands(facts, first, tie))

@@ -19,7 +19,6 @@ from food.foodctl.pacemaker.commands import join_commands
 
 SYNC_MARGIN_S = 5  # by which a recommended watchdog timeout exceeds sync_timeout, as in crmsh
 WATCHDOG_S = SYNC_TIMEOUT_MS // 1000 + SYNC_MARGIN_S
-FENCING_TIMEOUT_S = 60  # the default of stonith-timeout
 GUIDE = "handbook/guides/two-nodes.md"
 
 
@@ -108,7 +107,7 @@ def _longer_fencing_commands(facts: Facts, watchdog_s: int) -> list[str]:
         return []
     commands, wait_s = [], 2 * watchdog_s
     limit_s = math.ceil(1.2 * wait_s)
-    if (seconds(facts.cib.option("stonith-timeout")) or FENCING_TIMEOUT_S) < limit_s:
+    if fence_devices.fencing_timeout_s(facts.cib) < limit_s:
         commands.append(facts.commands.option("stonith-timeout", f"{limit_s}s"))
     if 0 < seconds(facts.cib.option("stonith-watchdog-timeout")) < wait_s:
         commands.append(facts.commands.option("stonith-watchdog-timeout", f"{wait_s}s"))

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from food.foodctl.doctor.estimate.pause_model import UPDATES_PENDING_S, Fencing, Settings, pause_terms
+from food.foodctl.doctor.estimate.pause_model import TRANSITION_DELAY, UPDATES_PENDING_S, Fencing, Settings, pause_terms
 from food.foodctl.facts import fence_agents, fence_delays, fence_devices, locations
 from food.foodctl.facts.model import Facts, FoodResource, SbdTimeouts, Totem
 from food.foodctl.pacemaker.cib import Cib, Resource, is_false, seconds
 
 QUORUM_DEVICE_TIMEOUT_MS = 10_000  # the default of quorum.device.timeout
-KDUMP_TIMEOUT_S = FENCING_TIMEOUT_S = 60.0  # the defaults of fence_kdump's `timeout` and of stonith-timeout
+KDUMP_TIMEOUT_S = 60.0  # the default of fence_kdump's `timeout`
 
 
 class NoEstimate(Exception):
@@ -211,7 +211,7 @@ def _waits(facts: Facts, method: list[Resource], node: str, longest: bool) -> Fe
 def _kdump_timeout_s(cib: Cib, device: Resource) -> float:
     """Return how long fence_kdump waits: its `timeout` parameter, or Pacemaker's fencing timeout if that is shorter."""
     for_action = seconds(device.parameters.get(f"pcmk_{fence_devices.requested_action(cib)}_timeout"))
-    limit_s = for_action or seconds(cib.option("stonith-timeout")) or FENCING_TIMEOUT_S
+    limit_s = for_action or fence_devices.fencing_timeout_s(cib)
     return min(seconds(device.parameters.get("timeout")) or KDUMP_TIMEOUT_S, limit_s)
 
 
@@ -241,7 +241,7 @@ def _advice(facts: Facts) -> Iterator[Advice]:
     before_s, after_s = (sum(pause_terms(settings, Fencing()).values()) for settings in (now, changed))
     saved_s = round(before_s - after_s, 1)
     if now.transition_delay_s < UPDATES_PENDING_S:  # a longer one was set for the sake of other resources
-        value = f"{UPDATES_PENDING_S * 1000:.0f}ms"
-        text = f"It also delays every other recovery in the cluster by {value}"
+        text = f"It also delays every other recovery in the cluster by {TRANSITION_DELAY}"
         # pcs 0.11 refuses a value in milliseconds.
-        yield Advice("transition-delay", saved_s, text, f"crm_attribute --name transition-delay --update {value}")
+        command = f"crm_attribute --name transition-delay --update {TRANSITION_DELAY}"
+        yield Advice("transition-delay", saved_s, text, command)

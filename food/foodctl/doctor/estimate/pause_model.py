@@ -17,6 +17,7 @@ CONTROLLER_S = 0.3  # to elect a DC, run the scheduler and query the fencers
 # do_pe_invoke_callback() waits this long if CIB updates are pending, as they are after most node losses.
 CONTROLLER_SLEEP_S = 1.0
 UPDATES_PENDING_S = 0.03  # a transition-delay of this length lets them finish first
+TRANSITION_DELAY = f"{UPDATES_PENDING_S * 1000:.0f}ms"  # the value that the doctor and setup recommend
 FOOD_S = 0.15  # from the fencing report to the first acknowledged write
 
 

@@ -107,8 +107,7 @@ def _closed_on(firewall: Firewall, ports: range, link: Link) -> set[int]:
 def _links(facts: Facts, peer: str) -> list[Link]:
     if peer not in facts.nodes:
         return []
-    places = sorted({key.split(".")[2] for key in facts.corosync if key.startswith("nodelist.node.")}, key=int)
-    pattern = rf"nodelist\.node\.{places[facts.nodes.index(peer)]}\.ring\d_addr"
+    pattern = rf"nodelist\.node\.{facts.node_positions[facts.nodes.index(peer)]}\.ring\d_addr"
     return [_sources(host) for key, host in facts.corosync.items() if re.fullmatch(pattern, key)]
 
 
