@@ -237,35 +237,6 @@ class Client(Keys):
                 raise Refused("imports need food 0.2.0 or newer on every member: update food there") from None
             raise
 
-    async def replace_step(self, step: str, *args: Any) -> int:
-        """Run one step of replacing all keys that have no lease.
-
-        `foodctl restore --replace` uses this.
-
-        Args:
-            step: The name of a `replace_` command, without that prefix. wire-protocol.md lists them.
-            *args: The step's arguments.
-
-        Returns:
-            The step's result.
-
-        Raises:
-            Refused: The step is not possible now, or a member is older than food 0.4.1.
-        """
-        return await self._revision(Request("w", f"replace_{step}", args))
-
-    async def replacement_status(self) -> Any:
-        """Return the state of the running or most recent `foodctl restore --replace`, as in wire-protocol.md.
-
-        Raises:
-            PermissionDenied: The caller lacks the role root.
-            Refused: The primary is older than food 0.4.1.
-        """
-        try:
-            return await self._run(Request("r", "replacement", ()))
-        except BadRequest:  # the query is unknown there
-            raise Refused("restore --replace needs food 0.4.1 or newer on every member: upgrade food there") from None
-
     async def change_members(self, number: int, op: str, node: str, store: str, force: bool = False) -> Members:
         """Add a member to the cluster or remove one.
 

@@ -35,11 +35,11 @@ sys.exit(main(sys.argv[1:]))
 """
 KILLED_BEFORE_STEP = """
 import os, sys
-from food import Client
+from food.foodctl.backups import replace
 from food.foodctl.command_line import main
 os.chdir("/var/lib/food")
-send = Client.replace_step
-Client.replace_step = lambda client, step, *args: os._exit(137) if step == sys.argv[1] else send(client, step, *args)
+send = replace._step
+replace._step = lambda client, step, *args: os._exit(137) if step == sys.argv[1] else send(client, step, *args)
 sys.exit(main(sys.argv[2:]))
 """
 

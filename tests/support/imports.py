@@ -9,7 +9,6 @@ from unittest.mock import patch
 
 import msgpack
 
-from food.client.client import Client
 from food.etcd_snapshot.writer import Writer
 
 RAISED = 10**10
@@ -74,12 +73,14 @@ def rows_and_leases(state):
 @contextmanager
 def before_replace_step(wanted, action):
     """Run `action` once, before foodctl in this process sends the step `wanted` of a replacement."""
-    real, actions = Client.replace_step, [action]
+    from food.foodctl.backups import replace  # the core's tests use this module, too, and need not load foodctl
 
-    def replace_step(self, step, *args):
+    real, actions = replace._step, [action]
+
+    def replace_step(client, step, *args):
         if step == wanted and actions:
             actions.pop()()
-        return real(self, step, *args)
+        return real(client, step, *args)
 
-    with patch.object(Client, "replace_step", replace_step):
+    with patch.object(replace, "_step", replace_step):
         yield

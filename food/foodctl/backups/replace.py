@@ -21,7 +21,8 @@ from datetime import UTC, datetime
 from typing import IO, Any
 
 from food.client.client import Client
-from food.client.errors import FoodError, NoSpace, OutcomeUnknown, ProtocolError, Refused, Unavailable
+from food.client.errors import BadRequest, FoodError, NoSpace, OutcomeUnknown, ProtocolError, Refused, Unavailable
+from food.client.retry import Request
 from food.conditions.refusals import Reason
 from food.foodctl.backups import etcd_import, restore_plan
 from food.foodctl.backups.replace_saved import SavedFile, open_saved
@@ -82,7 +83,7 @@ def give_up(options: argparse.Namespace) -> int:
         if seen.is_running and seen.saved_name:
             seen = _load_saved(client, seen, options.above)
         elif seen.is_running:
-            client.replace_step("give_up", seen.attempt)
+            _step(client, "give_up", seen.attempt)
         elif not seen.unreported:
             raise refusal
         elif seen.name != seen.saved_name:
@@ -104,8 +105,20 @@ def _load_saved(client: Client, seen: ReplacementStatus, above: int) -> Replacem
             raise NoSpace(f"{error}. --give-up loads all former keys; to leave some out, run {command}") from None
 
 
+# --- The requests. Only foodctl sends them, so they are not part of the client's public API ---
+
+
+def _step(client: Client, step: str, *args: Any) -> int:
+    """Send the command `replace_STEP`, and return its result. wire-protocol.md lists the steps."""
+    return client._revision(Request("w", f"replace_{step}", args))
+
+
 def _status(client: Client) -> ReplacementStatus:
-    reply = client.replacement_status()
+    """Return the state of the running or most recent replacement. Raise Refused if the primary is too old."""
+    try:
+        reply = client._run(Request("r", "replacement", ()))
+    except BadRequest:  # the query is unknown there
+        raise Refused("restore --replace needs food 0.4.1 or newer on every member: upgrade food there") from None
     fields = reply[: len(STATUS_TYPES)] if type(reply) is list else []  # a newer daemon may append more
     if [*map(type, fields)] != STATUS_TYPES:
         raise ProtocolError("invalid reply to the query for the state of foodctl restore --replace")
@@ -159,14 +172,14 @@ def _run(
     revision = restore_plan.first_revision(source.origin, time.time(), above)
     try:
         with _noting_unfinished(seen):
-            attempt = client.replace_step("begin", seen.attempt, seen.is_running, *source.totals, revision)
+            attempt = _step(client, "begin", seen.attempt, seen.is_running, *source.totals, revision)
     except (OutcomeUnknown, KeyboardInterrupt) as error:
         raise _unfinished_error(error) from None
     try:
         status = _save_once(client, attempt, saved_file)
         _clear(client, attempt, status.keys)
         present = _send(client, attempt, source)
-        return status._replace(revision=client.replace_step("end", attempt)), present
+        return status._replace(revision=_step(client, "end", attempt)), present
     except _Unblocked as unblocked:
         raise unblocked.error from None
     except (FoodError, OSError, KeyboardInterrupt) as error:
@@ -205,10 +218,10 @@ def _save_once(client: Client, attempt: int, saved_file: SavedFile | None) -> Re
     assert saved_file, "a running replacement does not forget its saved file"
     try:
         location, totals = saved_file.write(status.revision)
-        client.replace_step("saved", attempt, status.revision, totals.keys, totals.size, totals.name, location)
+        _step(client, "saved", attempt, status.revision, totals.keys, totals.size, totals.name, location)
     except (FoodError, OSError, KeyboardInterrupt) as error:
         try:
-            client.replace_step("give_up", attempt)  # refused if `saved` took effect after all
+            _step(client, "give_up", attempt)  # refused if `saved` took effect after all
         except FoodError:
             raise error from None
         raise _Unblocked(error) from None
@@ -218,7 +231,7 @@ def _save_once(client: Client, attempt: int, saved_file: SavedFile | None) -> Re
 
 def _clear(client: Client, attempt: int, keys: int) -> None:
     with Progress("deleted", keys) as progress:
-        while left := client.replace_step("clear", attempt):
+        while left := _step(client, "clear", attempt):
             progress.add(keys - left - progress.done)
 
 
@@ -227,7 +240,7 @@ def _send(client: Client, attempt: int, source: Source) -> int:
     tally, present = Tally(), 0
     with Progress("restored", source.totals.keys) as progress:
         for chunk in etcd_import.in_chunks(source.pairs()):
-            present += client.replace_step("rows", attempt, tally.totals.keys, pack(chunk))
+            present += _step(client, "rows", attempt, tally.totals.keys, pack(chunk))
             tally.add(chunk)
             progress.add(len(chunk))
     if tally.totals != source.totals:
@@ -243,7 +256,7 @@ def _report(
     lines = [text, f"the former keys are saved in {saved}"] if saved else [text]
     print_result(options, lines, fields | {"saved": saved or None})
     try:
-        client.replace_step("reported", ended.attempt)
+        _step(client, "reported", ended.attempt)
     except FoodError as error:
         if error.reason != Reason.OTHER_IMPORT:
             warn(f"the next run with this file may take itself for a repetition, and change nothing: {error}")

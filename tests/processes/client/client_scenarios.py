@@ -180,8 +180,6 @@ REQUESTS: dict[str, Callable[[Any, int], Any]] = {
     "users_ever_changed": lambda food, _: food.users_ever_changed(),
     "change_users": lambda food, _: tolerating(Refused, lambda: food.change_users("delete_role", "absent")),
     "import_step": lambda food, _: tolerating(Refused, lambda: food.import_step("end", "absent")),
-    "replace_step": lambda food, _: tolerating(Refused, lambda: food.replace_step("end", 1)),
-    "replacement_status": lambda food, _: food.replacement_status(),
     "change_members": lambda food, _: tolerating(Refused, lambda: food.change_members(99, "remove", "n9", "absent")),
     "found_cluster": lambda food, _: tolerating(Refused, lambda: food.found_cluster(food.endpoint, ["n1"])),
     "survive": lambda food, _: tolerating(Refused, lambda: food.survive(food.endpoint)),
