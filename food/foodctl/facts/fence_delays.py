@@ -54,7 +54,7 @@ def _delay_base(device: Resource, node: str) -> str:
 
 def greatest_lead_s(ranges: list[tuple[float, float]]) -> float:
     """Return by how much the fence devices' own delays can favor a node, given each node's `delay_range_s`."""
-    return max((one[1] - other[0] for one, other in permutations(ranges, 2)), default=0)
+    return max((most - least for (_, most), (least, _) in permutations(ranges, 2)), default=0)
 
 
 def priority_delay_s(cib: Cib) -> int:

@@ -12,7 +12,6 @@ from food.foodctl.facts.model import Facts, FoodResource, Location
 from food.foodctl.pacemaker.cib import INFINITY, PROMOTED, Cib, Resource, is_false, score
 from food.shared.cluster.deliberate_bans import is_deliberate_ban
 
-MOVE_CONSTRAINT_PREFIXES = ("cli-prefer-", "cli-ban-")  # ID prefixes of the constraints that crm_resource creates
 # food's promotion scores, to which Pacemaker adds those of the constraints.
 PRIMARY, IN_SYNC, BEHIND = 1000, 100, 10
 
@@ -56,11 +55,8 @@ def may_run(facts: Facts, resource: Resource, node: str, *, after_clear: bool = 
     only = {one.node for one in facts.locations or () if one.resource in resource.family and one.exclusive}
     if only and node not in only:
         return False
-    scores = [
-        one.score
-        for one in locations(facts, resource, node)
-        if not one.promoted and not (after_clear and one.id.startswith(MOVE_CONSTRAINT_PREFIXES))
-    ]
+    applicable = (one for one in locations(facts, resource, node) if not (after_clear and one.is_from_move))
+    scores = [one.score for one in applicable if not one.promoted]
     if not scores:
         return facts.locations is None or not is_false(facts.cib.option("symmetric-cluster"))
     return -INFINITY not in scores and sum(scores) >= 0
@@ -73,7 +69,7 @@ def removal_command(facts: Facts, resource: Resource, location: Location) -> str
     an opt-in cluster, the constraint may be all that lets the resource run on its node. A deliberate ban stays, too.
     """
     constraint = facts.cib.element(location.id).attrib
-    is_for_one_node = "node" in constraint or location.id.startswith(MOVE_CONSTRAINT_PREFIXES)
+    is_for_one_node = "node" in constraint or location.is_from_move
     without = dataclasses.replace(facts, locations=[one for one in facts.locations or () if one.id != location.id])
     stops = may_run(facts, resource, location.node) and not may_run(without, resource, location.node)
     if constraint.get("rsc") not in resource.family or not is_for_one_node or stops or is_deliberate_ban(location.id):

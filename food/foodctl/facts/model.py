@@ -53,6 +53,11 @@ class Location(NamedTuple):
     promoted: bool  # the constraint applies to the promoted role only
     exclusive: bool  # the resource runs only on nodes that have such a constraint
 
+    @property
+    def is_from_move(self) -> bool:
+        """Whether crm_resource created the constraint, for a move or a ban."""
+        return self.id.startswith(("cli-prefer-", "cli-ban-"))
+
 
 class Outage(NamedTuple):
     """A simulated node or daemon failure after which Pacemaker would not bring food back into service."""

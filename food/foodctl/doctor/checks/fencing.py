@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from food.foodctl.doctor.finding import DANGER, LOSS, NOTE, Finding
 from food.foodctl.facts import fence_agents, fence_devices
-from food.foodctl.facts.locations import MOVE_CONSTRAINT_PREFIXES, locations, removal_command
+from food.foodctl.facts.locations import locations, removal_command
 from food.foodctl.facts.model import Facts
 from food.foodctl.pacemaker.cib import Resource, is_false
 from food.foodctl.pacemaker.commands import join_commands
@@ -25,9 +25,8 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
             "if one of the two nodes dies, writes wait" if pair else "a node that cannot stop food blocks the failover"
         )
         # With fencing and no device, Pacemaker stops managing every resource. With an unsafe one, writes can be lost.
-        is_ready = (fence_devices.devices(facts.cib) or fence_devices.trusts_watchdog(facts.cib)) and all(
-            one.level != DANGER for one in found
-        )
+        can_fence = fence_devices.devices(facts.cib) or fence_devices.trusts_watchdog(facts.cib)
+        is_ready = can_fence and all(one.level != DANGER for one in found)
         yield Finding(
             DANGER,
             "fencing-off",
@@ -114,7 +113,7 @@ def _allow_command(facts: Facts, device: Resource, node: str) -> str:
     if any(one.exclusive for one in locations(facts, device, *facts.nodes)):
         return ""
     bans = [one for one in locations(facts, device, *others) if one.score < 0]
-    bans.sort(key=lambda one: not one.id.startswith(MOVE_CONSTRAINT_PREFIXES))
+    bans.sort(key=lambda one: not one.is_from_move)
     return removal_command(facts, device, bans[0]) if bans else facts.commands.allow(device.top, others[0])
 
 
@@ -131,9 +130,8 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
     }
     if not weak:
         return
-    text = (
-        f"{node} can count as fenced while it still runs ({_listed([one for level in weak.values() for one in level])})"
-    )
+    weak_devices = [device for method in weak.values() for device in method]
+    text = f"{node} can count as fenced while it still runs ({_listed(weak_devices)})"
     if not pair:
         yield Finding(
             NOTE,

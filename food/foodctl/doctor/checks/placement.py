@@ -10,7 +10,6 @@ from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.facts.locations import (
     BEHIND,
     IN_SYNC,
-    MOVE_CONSTRAINT_PREFIXES,
     PRIMARY,
     colocations,
     followers,
@@ -29,7 +28,7 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     for one in (resource, *followers(facts, resource)):
         yield from _left_by_moves(facts, one, resource)
     nodes = sorted({*hosts(facts, resource), *food.members} & {*facts.nodes})
-    found = [one for one in locations(facts, resource, *nodes) if not one.id.startswith(MOVE_CONSTRAINT_PREFIXES)]
+    found = [one for one in locations(facts, resource, *nodes) if not one.is_from_move]
     yield from _preferences(facts, resource, nodes, found)
     yield from _bans(facts, resource, nodes, found)
     yield from _colocated(facts, resource)
@@ -45,7 +44,7 @@ def _by_constraint(found: Iterable[Location]) -> Iterator[tuple[Location, str]]:
 
 def _left_by_moves(facts: Facts, moved: Resource, food: Resource) -> Iterator[Finding]:
     """Yield a finding for each constraint that a move or ban left on food, or on a resource tied to its primary."""
-    found = (one for one in locations(facts, moved, *facts.nodes) if one.id.startswith(MOVE_CONSTRAINT_PREFIXES))
+    found = (one for one in locations(facts, moved, *facts.nodes) if one.is_from_move)
     for one, nodes in _by_constraint(found):
         what = f"the promoted role of {one.resource}" if one.promoted else one.resource
         what += "" if moved is food else f", which is colocated with the primary of {food.id},"
