@@ -81,14 +81,14 @@ def choose_target(facts: Facts, resource: Resource, primary: NodeStatus, named: 
     A node is eligible if it is in sync and a simulation shows that Pacemaker would keep it promoted. Raise Refused,
     with the reasons, if the named node is not eligible, or if no member is.
     """
-    others = [one for one in primary.stores if (one.voting or one.away) and one.node != primary.node]
-    chosen = [one for one in others if named is None or one.node.lower() == named.lower()]
+    others = [member for member in primary.stores if (member.voting or member.away) and member.node != primary.node]
+    chosen = [member for member in others if named is None or member.node.lower() == named.lower()]
     if not chosen:
-        names = ", ".join(one.node for one in others)
+        names = ", ".join(member.node for member in others)
         choice = f"{primary.node} is " + (f"primary, and can hand over to {names}" if names else "the only member")
         raise Refused(f"{named} is not a member: {choice}" if named else choice)
     reasons = []
-    for member in sorted(chosen, key=lambda one: (one.lag or 0, one.node)):
+    for member in sorted(chosen, key=lambda member: (member.lag or 0, member.node)):
         if not (why := _readiness_blocker(member) or _promotion_blocker(facts, resource, primary, member.node)):
             return member.node
         reasons.append(joined(causes.of_node(facts, resource, member.node)) or why)
@@ -121,8 +121,8 @@ def _promotion_blocker(facts: Facts, resource: Resource, primary: NodeStatus, no
         f"Pacemaker would take the role from {node} again at once" if moves else f"Pacemaker would not promote {node}"
     )
     # Constraints that count against this node, or for another one.
-    found = (one for one in locations(facts, resource, *facts.nodes) if one.score)
-    if against := {one.id: one for one in sorted(found) if (one.score < 0) == (one.node == node)}:
-        remove = join_commands(*(removal_command(facts, resource, one) for one in against.values()))
+    scores = (location for location in locations(facts, resource, *facts.nodes) if location.score)
+    if against := {one.id: one for one in sorted(scores) if (one.score < 0) == (one.node == node)}:
+        remove = join_commands(*(removal_command(facts, resource, location) for location in against.values()))
         return f"{text} because of the constraint {', '.join(against)}; unless you need it, {remove or 'change it'}"
     return f"{text}: foodctl doctor examines the constraints, the clone's limits and the node's health"

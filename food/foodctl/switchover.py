@@ -23,8 +23,8 @@ def do_switchover(options: argparse.Namespace) -> int:
         status = client.status(everybody=True)
         primary, food = status.primary, from_status(resource, status)
         if primary is None or primary.node is None:
-            found = causes.of_outage(read_cluster(), food)
-            raise Unavailable(f"there is no primary to move: {joined(found) or 'foodctl status says why'}")
+            reasons = causes.of_outage(read_cluster(), food)
+            raise Unavailable(f"there is no primary to move: {joined(reasons) or 'foodctl status says why'}")
         source = primary.node
         if (options.node or "").lower() == source.lower():
             print_result(options, f"{source} is the primary already", {"primary": source, "former": source})
@@ -34,7 +34,7 @@ def do_switchover(options: argparse.Namespace) -> int:
         if other := command_in_progress(facts.cib, resource):
             raise Refused(f"{other}: wait for it")
         delete_leftovers(facts.cib, resource)
-        food = food._replace(members=[one.node for one in primary.stores if one.voting])
+        food = food._replace(members=[member.node for member in primary.stores if member.voting])
         target = choose_target(replace(read_cluster(), foods=[food]), resource, primary, options.node)
         move(client, resource, Purpose.SWITCHOVER, source, target, wait_s)
     print_result(options, f"{target} is the primary, in place of {source}", {"primary": target, "former": source})

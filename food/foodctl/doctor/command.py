@@ -28,7 +28,7 @@ def do_doctor(options: argparse.Namespace) -> int:
     safe = all(finding.level != DANGER for finding in findings)
     if options.output == "json":
         pause = estimate_pause(facts).as_json()
-        pause["timeouts"] = [one.as_json() for one in application_timeouts(facts)]
+        pause["timeouts"] = [timeouts.as_json() for timeouts in application_timeouts(facts)]
         print_text(json.dumps({"safe": safe, "findings": [finding._asdict() for finding in findings], "pause": pause}))
     else:
         if findings:

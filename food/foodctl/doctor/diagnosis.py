@@ -50,14 +50,14 @@ class Diagnosis:
         The list is empty if nothing is down, or if Pacemaker cannot be read in time.
         """
         members = status.primary.stores if status and status.primary else ()
-        if serves and all(one.answers for one in members if one.voting or one.away):
+        if serves and all(member.answers for member in members if member.voting or member.away):
             return []
         self._read()
         if (facts := self._facts) is None:
             return [Code.PACEMAKER_DOWN()] if self._is_pacemaker_down else []
         chosen = food_resources(facts.cib, self._resource)
         if len(chosen) != 1:
-            return [found] if (found := causes.no_quorum(facts)) else []
+            return [cause] if (cause := causes.no_quorum(facts)) else []
         return (causes.of_silent_members if serves else causes.of_outage)(facts, from_status(chosen[0], status))
 
     def _read(self) -> None:

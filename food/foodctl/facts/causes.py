@@ -53,8 +53,8 @@ def of_outage(facts: Facts, food: FoodResource) -> list[Condition]:
     cib, resource = facts.cib, food.resource
     if not instances.has_dc(cib):
         return [Code.PACEMAKER_STARTING()]
-    if found := no_quorum(facts) or disabled(facts, resource):
-        return [found]
+    if cause := no_quorum(facts) or disabled(facts, resource):
+        return [cause]
     causes = [*unmanaged(facts, resource)]
     is_renamed = not {*food.members} <= {*facts.nodes}  # then any node may hold that member's store
     for node in food.members if food.members and not is_renamed else hosts(facts, resource):
@@ -74,11 +74,11 @@ def _last_running_store(facts: Facts, food: FoodResource, others: list[Condition
     It applies if exactly one running node has data, it waits for its peers, and the other causes of the outage
     (`others`) are all offline nodes.
     """
-    if len(food.with_data) != 1 or {one.code for one in others} != {Code.NODE_OFFLINE}:
+    if len(food.with_data) != 1 or {cause.code for cause in others} != {Code.NODE_OFFLINE}:
         return []
     (here,) = food.with_data
     online = {node for node in facts.nodes if instances.is_online(facts.cib, node)}
-    waits = any(node == here and one.code in WAITING_FOR_PEERS for node, one in food.conditions)
+    waits = any(node == here and condition.code in WAITING_FOR_PEERS for node, condition in food.conditions)
     if not waits or not online <= food.versions.keys():
         return []
     command = shlex.join(["foodctl", "--id", food.resource.id, "member", "survive"])
@@ -88,16 +88,16 @@ def _last_running_store(facts: Facts, food: FoodResource, others: list[Condition
 
 def of_silent_members(facts: Facts, food: FoodResource) -> list[Condition]:
     """Return the reasons, as Pacemaker shows them, why some members are down while the primary still serves."""
-    if found := no_quorum(facts):
-        return [found]
+    if quorum_lost := no_quorum(facts):
+        return [quorum_lost]
     return [cause for node in food.silent for cause in of_node(facts, food.resource, node)]
 
 
 def against_any_move(facts: Facts, resource: Resource, primary: str) -> list[Condition]:
     """Return what keeps Pacemaker from moving the promoted role away from the primary, whatever the target."""
-    if found := no_quorum(facts) or disabled(facts, resource):
-        return [found]
-    own = (one for one in of_node(facts, resource, primary) if one.code is Code.NODE_MAINTENANCE)
+    if cause := no_quorum(facts) or disabled(facts, resource):
+        return [cause]
+    own = (cause for cause in of_node(facts, resource, primary) if cause.code is Code.NODE_MAINTENANCE)
     return [*unmanaged(facts, resource), *own, *unfenced(facts)]
 
 
@@ -118,11 +118,11 @@ def no_quorum(facts: Facts) -> Condition | None:
     if len(offline) == 1 and facts.corosync.get("quorum.two_node") == "1" and not facts.has_quorum_device:
         return Code.NO_QUORUM_OF_TWO(node=offline[0], command=facts.commands.unblock_quorum(offline[0]))
     absent = offline + ["the quorum device"] * (facts.has_quorum_device and facts.device_votes is False)
-    found = Code.NO_QUORUM(nodes=", ".join(absent) or "the other nodes")
+    cause = Code.NO_QUORUM(nodes=", ".join(absent) or "the other nodes")
     if facts.has_quorum_device or not 1 < len(offline) < len(facts.nodes):
-        return found
+        return cause
     command = facts.commands.expect_votes(len(facts.nodes) - len(offline))
-    return found.followed_by(Code.QUORUM_CAN_BE_FORCED(nodes=", ".join(offline), command=command), separator=". ")
+    return cause.followed_by(Code.QUORUM_CAN_BE_FORCED(nodes=", ".join(offline), command=command), separator=". ")
 
 
 def disabled(facts: Facts, resource: Resource) -> Condition | None:
@@ -163,8 +163,8 @@ def of_node(facts: Facts, resource: Resource, node: str) -> list[Condition]:
     for mode, code in (("standby", Code.NODE_STANDBY), ("maintenance", Code.NODE_MAINTENANCE)):
         if is_true(cib.attributes(node).get(mode)):
             causes.append(code(node=node, command=facts.commands.end_mode(node, mode)))
-    if found := failure(facts, resource, node):
-        causes.append(found)
+    if cause := failure(facts, resource, node):
+        causes.append(cause)
     if not causes and instances.instance(cib, resource, node) is Instance.STOPPED:
         causes.append(Code.INSTANCE_STOPPED(node=node))
     return causes
@@ -194,8 +194,8 @@ def keys_in_use(facts: Facts, resource: Resource) -> tuple[dict[str, str], dict[
     names, files = {}, {}
     for node in facts.nodes:
         text = facts.cib.attributes(node).get(f"{resource.id}-keys", "")
-        if found := re.fullmatch(r"keys (\w+) from (.+)", text):
-            names[node], files[node] = found[1], found[2]
+        if match := re.fullmatch(r"keys (\w+) from (.+)", text):
+            names[node], files[node] = match[1], match[2]
         elif text.startswith(PLAINTEXT):
             names[node] = PLAINTEXT
     return names, files

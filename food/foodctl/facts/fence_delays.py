@@ -76,9 +76,9 @@ def priority_weights(cib: Cib) -> list[int]:
     the 1 that Pacemaker adds for a promoted instance. Amounts of 0 are left out.
     """
     weights: Counter[str] = Counter()
-    for one in cib.resources:
-        if priority := score(one.option("priority")):
-            weights[one.top] += int(one.promotable) if one.clone else abs(priority)
+    for resource in cib.resources:
+        if priority := score(resource.option("priority")):
+            weights[resource.top] += int(resource.promotable) if resource.clone else abs(priority)
     return [weight for weight in weights.values() if weight]
 
 

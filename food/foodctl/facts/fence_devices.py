@@ -24,7 +24,7 @@ class FencingMethod(NamedTuple):
 
 
 def devices(cib: Cib) -> list[Resource]:
-    return [one for one in cib.resources if one.standard == "stonith"]
+    return [resource for resource in cib.resources if resource.standard == "stonith"]
 
 
 def has_host_list(device: Resource) -> bool:
@@ -89,7 +89,7 @@ def is_fenced_by_watchdog(facts: Facts, node: str) -> bool:
 
     A fence_watchdog device, if there is one, limits self-fencing to the nodes that it lists.
     """
-    limits = [one for one in devices(facts.cib) if one.agent == fence_agents.WATCHDOG]
+    limits = [device for device in devices(facts.cib) if device.agent == fence_agents.WATCHDOG]
     allowed = (is_enabled(one) and (not has_host_list(one) or can_target(facts, one, node)) for one in limits)
     return trusts_watchdog(facts.cib) and all(allowed)
 
@@ -116,8 +116,10 @@ def others_may_use(facts: Facts, device: Resource, node: str) -> bool:
 
 def usable_devices(facts: Facts, node: str) -> dict[str, Resource]:
     """Return the enabled devices, other than the watchdog, that another node can use against this node, by ID."""
-    found = (one for one in devices(facts.cib) if one.agent != fence_agents.WATCHDOG and can_target(facts, one, node))
-    return {one.id: one for one in found if is_enabled(one) and others_may_use(facts, one, node)}
+    targeting = (
+        one for one in devices(facts.cib) if one.agent != fence_agents.WATCHDOG and can_target(facts, one, node)
+    )
+    return {device.id: device for device in targeting if is_enabled(device) and others_may_use(facts, device, node)}
 
 
 def fencing_methods(facts: Facts, node: str) -> list[FencingMethod]:

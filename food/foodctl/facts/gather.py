@@ -76,7 +76,7 @@ def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:
             f"{resource} is not a food resource; the cluster's food resources are:"
             f" {', '.join(food.id for food in food_resources(facts.cib)) or 'none'}"
         )
-    foods = [ask_daemons(one, timeout_s) for one in chosen]
+    foods = [ask_daemons(food, timeout_s) for food in chosen]
     if any(food.outage_reason for food in foods):  # those queries took seconds, in which Pacemaker may have acted
         facts = read_cluster_or_explain()
     return dataclasses.replace(facts, foods=foods)
@@ -181,19 +181,19 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
     if status is None:
         return FoodResource(resource, {}, unreachable=True)
     members = [one for one in status.best_informed.stores if one.voting or one.away] if status.best_informed else []
-    answering = {one.node for node in status.nodes.values() for one in node.stores if one.answers}
+    answering = {member.node for node in status.nodes.values() for member in node.stores if member.answers}
     return FoodResource(
         resource,
-        versions={one.node: one.version or "an older one" for one in status.nodes.values() if one.node},
-        members=sorted({one.node for one in members}),
+        versions={daemon.node: daemon.version or "an older one" for daemon in status.nodes.values() if daemon.node},
+        members=sorted({member.node for member in members}),
         primary=(status.primary.node or "") if status.primary else "",
-        conditions=[(node, one) for node, conditions in status.conditions.items() for one in conditions],
-        silent=sorted({one.node for one in members} - answering),
+        conditions=[(node, condition) for node, conditions in status.conditions.items() for condition in conditions],
+        silent=sorted({member.node for member in members} - answering),
         unreachable=bool(status.failed) and not status.nodes,
         had_data=any(node.member_list or node.had_store for node in status.nodes.values()),
         with_data=nodes_with_data(status),
         outdated=sorted(one.node for one in status.nodes.values() if one.node and _has_old_pause_threshold(one)),
-        failover_s=max((one.failover_s or 0 for one in status.nodes.values()), default=0),
+        failover_s=max((daemon.failover_s or 0 for daemon in status.nodes.values()), default=0),
     )
 
 
@@ -220,7 +220,7 @@ def read_certificates(resource: Resource) -> Iterator[Certificates]:
     for name in ("etcd_cert", "etcd_ca") if "etcd_port" in parameters else ():
         if path := parameters.get(name):
             try:
-                found = Certificates(name, path, x509.expiry_times(read_pem(path, CERTIFICATE)))
+                certificates = Certificates(name, path, x509.expiry_times(read_pem(path, CERTIFICATE)))
             except ValueError as error:
-                found = Certificates(name, path, (), str(error))
-            yield found
+                certificates = Certificates(name, path, (), str(error))
+            yield certificates

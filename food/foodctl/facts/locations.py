@@ -30,7 +30,7 @@ def read(cib: Cib, resource: str, answer: Element) -> Location:
     That output has only the ID of the constraint or of its rule, so the role is looked up in the CIB.
     """
     name = answer.get("id", "")
-    owners = (one for one in cib.constraints if any(part.get("id") == name for part in one.iter()))
+    owners = (constraint for constraint in cib.constraints if any(part.get("id") == name for part in constraint.iter()))
     constraint = next(owners, answer)
     parts = [constraint, *constraint.iterfind("resource_set"), *constraint.iterfind(f"rule[@id='{name}']")]
     return Location(
@@ -102,7 +102,7 @@ def followers(facts: Facts, food: Resource) -> list[Resource]:
     Pacemaker counts their location preferences when it chooses the primary.
     """
     tied = (one for one in colocations(facts) if one.with_promoted and one.score == INFINITY)
-    names = {one.follower for one in tied if one.leader in food.family}
+    names = {colocation.follower for colocation in tied if colocation.leader in food.family}
     return [one for one in facts.cib.resources if one is not food and names.intersection(one.family)]
 
 
@@ -121,13 +121,13 @@ def _colocation_pairs(constraint: Element) -> Iterator[tuple[str, str, str | Non
     Within a resource set, each resource depends on the previous one. Each set depends on the next set.
     """
     sets = [
-        (one, [ref.get("id", "") for ref in one.iterfind("resource_ref")])
-        for one in constraint.iterfind("resource_set")
+        (resource_set, [ref.get("id", "") for ref in resource_set.iterfind("resource_ref")])
+        for resource_set in constraint.iterfind("resource_set")
     ]
     if not sets:
         yield constraint.get("rsc", ""), constraint.get("with-rsc", ""), constraint.get("with-rsc-role")
-    for one, names in sets:
-        if one.get("sequential") != "false":
-            yield from ((follower, leader, one.get("role")) for leader, follower in itertools.pairwise(names))
-    for (_, followers), (one, leaders) in itertools.pairwise(sets):
-        yield from ((follower, leader, one.get("role")) for follower in followers for leader in leaders)
+    for resource_set, names in sets:
+        if resource_set.get("sequential") != "false":
+            yield from ((follower, leader, resource_set.get("role")) for leader, follower in itertools.pairwise(names))
+    for (_, followers), (resource_set, leaders) in itertools.pairwise(sets):
+        yield from ((follower, leader, resource_set.get("role")) for follower in followers for leader in leaders)

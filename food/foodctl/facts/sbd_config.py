@@ -72,8 +72,8 @@ def read_disk_timeouts(disks: list[str]) -> dict[str, int]:
     """
     for disk in disks:
         with suppress(Unavailable):
-            if found := re.findall(r"\((\w+)\) *: *(\d+)", run("sbd", "-d", disk, "dump", timeout_s=DUMP_S)):
-                return {name: int(value) for name, value in found}
+            if timeouts := re.findall(r"\((\w+)\) *: *(\d+)", run("sbd", "-d", disk, "dump", timeout_s=DUMP_S)):
+                return {name: int(value) for name, value in timeouts}
     return {}
 
 
@@ -86,8 +86,8 @@ def read_sbd_timeouts(cib: Cib) -> SbdTimeouts:
         if device.agent in fence_agents.SBD:
             given = device.parameters.get("devices") or device.parameters.get("sbd_device")
             disks = re.findall(r"[^,;\s]+", given or settings.get("SBD_DEVICE", ""))
-            if found := read_disk_timeouts(disks).get("msgwait"):
-                msgwait_s[device.id] = float(found)
+            if disk_msgwait_s := read_disk_timeouts(disks).get("msgwait"):
+                msgwait_s[device.id] = float(disk_msgwait_s)
     return SbdTimeouts(msgwait_s, seconds(settings.get("SBD_WATCHDOG_TIMEOUT")))
 
 

@@ -45,7 +45,7 @@ class Outcome(NamedTuple):
 
     def roles(self, resource: Resource) -> dict[str, bool]:
         """Map each node that runs the resource to whether it is promoted there."""
-        instances = (one for one in self.status.iter("resource") if resource_id(one) == resource.id)
+        instances = (instance for instance in self.status.iter("resource") if resource_id(instance) == resource.id)
         return {node.get("name", ""): one.get("role") in PROMOTED for one in instances for node in one.iterfind("node")}
 
     def recovers(self, resource: Resource, node: str) -> bool:
@@ -112,17 +112,17 @@ class Scheduler:
         constraints with rules, patterns, tags or resource sets need not be interpreted here.
         """
         cib, foods = self._facts.cib, [food.resource for food in self._facts.foods]
-        named = {one.get("rsc") for one in cib.constraints if one.tag == "rsc_location"}
-        followers = (one for food in foods for one in locations.followers(self._facts, food))
+        named = {constraint.get("rsc") for constraint in cib.constraints if constraint.tag == "rsc_location"}
+        followers = (follower for food in foods for follower in locations.followers(self._facts, food))
         relevant = (*foods, *followers, *fence_devices.devices(cib)) if named else ()
-        queried = {name for one in relevant for name in one.family if name == one.top or name in named}
-        found = []
+        queried = {name for resource in relevant for name in resource.family if name == resource.top or name in named}
+        scores = []
         for name in sorted(queried):  # without --force, it answers for the outermost resource
             answer = run("crm_resource", "-r", name, "--constraints", "--force", "--output-as=xml", CIB_file=self._cib)
-            for one in ElementTree.fromstring(answer).iterfind("constraints/rsc_location"):
-                if one.get("rsc", "").partition(":")[0] == name:  # and not of a resource that is colocated with it
-                    found.append(locations.read(cib, name, one))
-        return found
+            for location in ElementTree.fromstring(answer).iterfind("constraints/rsc_location"):
+                if location.get("rsc", "").partition(":")[0] == name:  # and not of a resource that is colocated with it
+                    scores.append(locations.read(cib, name, location))
+        return scores
 
     def forecast(self, facts: Facts) -> Forecast:
         """Simulate the loss of each node and of each daemon, and return the failures that food would not survive."""
@@ -256,7 +256,7 @@ def set_attribute(root: Element, node: str, name: str, value: str) -> None:
     own = [
         one for one in (*root.iterfind("configuration/nodes/*"), *root.iter("node_state")) if one.get("uname") == node
     ]
-    for pairs in (pairs for one in own for pairs in one.iter("instance_attributes")):
+    for pairs in (pairs for element in own for pairs in element.iter("instance_attributes")):
         pairs[:] = [pair for pair in pairs if pair.get("name") != name]
     if own and own[0].tag == "node":
         unique = f"doctor-{own[0].get('id')}-{len(own[0])}"

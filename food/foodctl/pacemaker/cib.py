@@ -29,8 +29,8 @@ def seconds(text: str | None) -> float:
     """Parse a duration such as 5, 5s, 500ms or PT1M30S into seconds. Invalid text counts as 0."""
     if iso := ISO_DURATION.fullmatch(text or ""):
         return sum(float(count or 0) * unit_s for count, unit_s in zip(iso.groups(), ISO_UNITS_S, strict=True))
-    found = DURATION.fullmatch(text or "")
-    return float(found[1]) * UNITS_S[(found[2] or "").lower()] if found else 0.0
+    match = DURATION.fullmatch(text or "")
+    return float(match[1]) * UNITS_S[(match[2] or "").lower()] if match else 0.0
 
 
 def resource_id(instance: Element) -> str:
@@ -92,12 +92,12 @@ class Resource:
 
     def monitors(self, promoted: bool) -> list[dict[str, str]]:
         """Return the recurring monitor operations of the promoted or unpromoted role, including disabled ones."""
-        found = (one for one in self.operations if one.get("name") == "monitor" and seconds(one.get("interval")))
-        return [one for one in found if (one.get("role") in PROMOTED) == promoted]
+        recurring = (op for op in self.operations if op.get("name") == "monitor" and seconds(op.get("interval")))
+        return [op for op in recurring if (op.get("role") in PROMOTED) == promoted]
 
     def monitor_s(self, promoted: bool) -> float:
         """Return the interval of the role's first enabled monitor, or 0 if there is none."""
-        enabled = (one for one in self.monitors(promoted) if not is_false(one.get("enabled")))
+        enabled = (op for op in self.monitors(promoted) if not is_false(op.get("enabled")))
         return seconds(next(enabled, {}).get("interval"))
 
 
@@ -113,8 +113,8 @@ class Cib:
         self._referenced_ids = {
             tag.get("id", ""): [one.get("id", "") for one in tag] for tag in root.iterfind("configuration/tags/tag")
         }
-        for one in root.iterfind("configuration/resources//primitive[@template]"):
-            self._referenced_ids.setdefault(one.get("template", ""), []).append(one.get("id", ""))
+        for primitive in root.iterfind("configuration/resources//primitive[@template]"):
+            self._referenced_ids.setdefault(primitive.get("template", ""), []).append(primitive.get("id", ""))
         self.constraints = root.findall("configuration/constraints/*")
         self.levels = root.findall("configuration/fencing-topology/fencing-level")
         nodes = root.findall("configuration/nodes/node")
@@ -158,8 +158,10 @@ class Cib:
 
         Bundle nodes are omitted, because Pacemaker keeps other resources off them by itself.
         """
-        found = {one.id for one in self.resources if (one.provider, one.agent) == ("pacemaker", "remote")}
-        return found | {one.option("remote-node") for one in self.resources if one.option("remote-node")}
+        remotes = {one.id for one in self.resources if (one.provider, one.agent) == ("pacemaker", "remote")}
+        return remotes | {
+            resource.option("remote-node") for resource in self.resources if resource.option("remote-node")
+        }
 
     def element(self, name: str) -> Element:
         """Return the element of the configuration with this ID, or an empty one."""
@@ -174,18 +176,18 @@ class Cib:
 
     def _nvset(self, element: Element) -> NvSet:
         element = self._resolved(element)
-        found = NvSet(element.attrib, has_rule=element.find("rule") is not None)
+        nvset = NvSet(element.attrib, has_rule=element.find("rule") is not None)
         for pair in element.iterfind("nvpair"):
-            found.add(self._resolved(pair).attrib | pair.attrib)
-        return found
+            nvset.add(self._resolved(pair).attrib | pair.attrib)
+        return nvset
 
     def _merge_nvpairs(self, sets: Iterable[Element]) -> dict[str, str]:
         """Merge nvpair sets into one dictionary, skipping sets that have a rule."""
-        found: dict[str, str] = {}
-        for one in by_precedence([*map(self._nvset, sets)]):
-            if not one.has_rule:
-                found = one.values | found
-        return found
+        merged: dict[str, str] = {}
+        for nvset in by_precedence([*map(self._nvset, sets)]):
+            if not nvset.has_rule:
+                merged = nvset.values | merged
+        return merged
 
     def _resources(self, elements: Iterable[Element], ancestors: list[Element]) -> Iterator[Resource]:
         for element in elements:
@@ -208,9 +210,9 @@ class Cib:
         for source in reversed([*own, *ancestors, *self.root.findall("configuration/rsc_defaults")]):
             parameters |= self._merge_nvpairs(source.findall("instance_attributes"))
         for_operations = self._merge_nvpairs(self.root.findall("configuration/op_defaults/meta_attributes"))
-        clone = next((one for one in ancestors if one.tag != "group"), Element("none"))
+        clone = next((ancestor for ancestor in ancestors if ancestor.tag != "group"), Element("none"))
         return Resource(
-            family=tuple(one.get("id", "") for one in (element, *ancestors)),
+            family=tuple(part.get("id", "") for part in (element, *ancestors)),
             standard=own[-1].get("class", ""),
             provider=own[-1].get("provider", ""),
             agent=own[-1].get("type", ""),

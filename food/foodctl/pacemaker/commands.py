@@ -71,7 +71,7 @@ class Commands(NamedTuple):
         """
         element = self.cib.element(owner)
         sets, template = element.findall(tag), self.cib.element(element.get("template", ""))
-        is_indirect = any(part.tag == "rule" or part.get("id-ref") for one in sets for part in one.iter())
+        is_indirect = any(part.tag == "rule" or part.get("id-ref") for nvset in sets for part in nvset.iter())
         if is_indirect or any(pair.get("name") in names for pair in template.iterfind(f"{tag}/nvpair")):
             return ""
         if len(sets) > 1 or element.get("template"):
@@ -134,7 +134,7 @@ class Commands(NamedTuple):
 
     def meta(self, owner: str, name: str, value: str) -> str:
         """Return the command that sets a meta attribute on the resource, group or clone `owner`."""
-        is_inner = any(owner in one.family[:-1] for one in self.cib.resources)
+        is_inner = any(owner in resource.family[:-1] for resource in self.cib.resources)
         exactly = ["--force"] * bool(value and is_inner)  # or crm_resource would set it on the clone
         plain = crm_resource(owner, "--meta", *_change(name, value), *exactly)
         return self._edit(owner, "meta_attributes", [name], ("resource", "meta", owner, f"{name}={value}"), plain)

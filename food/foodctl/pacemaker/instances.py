@@ -63,7 +63,7 @@ def hard_failure(cib: Cib, resource: Resource, node: str) -> Element | None:
     """
     if instance(cib, resource, node) is not Instance.STOPPED:  # the failure has expired
         return None
-    return next((one for one in _operations(cib, resource, node) if one.get("rc-code") in OCF_HARD_ERRORS), None)
+    return next((op for op in _operations(cib, resource, node) if op.get("rc-code") in OCF_HARD_ERRORS), None)
 
 
 def reached_fail_limit(cib: Cib, resource: Resource, node: str) -> bool:
@@ -73,17 +73,17 @@ def reached_fail_limit(cib: Cib, resource: Resource, node: str) -> bool:
 
 def exit_reason(cib: Cib, resource: Resource, node: str) -> str:
     """Return the agent's explanation of its latest failure on the node, or ""."""
-    return next(filter(None, (one.get("exit-reason") for one in reversed(_operations(cib, resource, node)))), "")
+    return next(filter(None, (op.get("exit-reason") for op in reversed(_operations(cib, resource, node)))), "")
 
 
 def restarting_parameters(cib: Cib, resource: Resource) -> set[str]:
     """Return the parameters that the running instances cannot reload, according to the agents that started them."""
-    operations = (one for node in cib.names.values() for one in _operations(cib, resource, node))
-    return {name for one in operations for name in one.get("op-force-restart", "").split()}
+    operations = (op for node in cib.names.values() for op in _operations(cib, resource, node))
+    return {name for op in operations for name in op.get("op-force-restart", "").split()}
 
 
 def _node_state(cib: Cib, node: str) -> Element:
-    states = (one for one in cib.root.iterfind("status/node_state") if one.get("uname") == node)
+    states = (state for state in cib.root.iterfind("status/node_state") if state.get("uname") == node)
     return next(states, Element("node_state"))
 
 
@@ -101,6 +101,6 @@ def _operations(cib: Cib, resource: Resource, node: str) -> list[Element]:
     Pending operations, which have the call ID -1, are left out.
     """
     histories = _node_state(cib, node).iterfind("lrm/lrm_resources/lrm_resource")
-    own = (one for one in histories if resource_id(one) == resource.id)
-    finished = (one for history in own for one in history if one.get("call-id", "").isdecimal())
-    return sorted(finished, key=lambda one: int(one.get("call-id", "")))
+    own = (history for history in histories if resource_id(history) == resource.id)
+    finished = (op for history in own for op in history if op.get("call-id", "").isdecimal())
+    return sorted(finished, key=lambda op: int(op.get("call-id", "")))

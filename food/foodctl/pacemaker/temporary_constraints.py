@@ -88,7 +88,7 @@ def _expiry(cib: Cib, resource: Resource, purpose: Purpose) -> str:
 def is_in_effect(cib: Cib, resource: Resource, purpose: Purpose) -> bool:
     """Return whether the command has a constraint whose rule applies now."""
     expressions = cib.element(_name(resource, purpose)).iter("expression")
-    expected = {one.get("attribute", ""): one.get("value", "") for one in expressions}
+    expected = {expression.get("attribute", ""): expression.get("value", "") for expression in expressions}
     attributes = cib.attributes(expected.pop("#uname", ""))
     return _expiry(cib, resource, purpose) > _date(0) and expected.items() <= attributes.items()
 

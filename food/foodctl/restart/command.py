@@ -80,7 +80,7 @@ def _is_idle(cib: Cib) -> bool:
     if not (dc := cib.names.get(cib.root.get("dc-uuid", ""))):
         return False
     answer = ElementTree.fromstring(cli.run("crmadmin", "--status", dc, "--output-as=xml", timeout_s=DC_TIMEOUT_S))
-    return any(one.get("state") == "S_IDLE" for one in answer.iter())
+    return any(element.get("state") == "S_IDLE" for element in answer.iter())
 
 
 class RollingRestart:
@@ -174,8 +174,8 @@ class RollingRestart:
         return cib
 
     def _check_lasting_obstacles(self, nodes: Collection[str]) -> None:
-        if found := lasting_obstacles(self._facts, self._resource, sorted(nodes)):
-            raise Refused(f"the cluster is not ready: {joined(found)}")
+        if obstacles := lasting_obstacles(self._facts, self._resource, sorted(nodes)):
+            raise Refused(f"the cluster is not ready: {joined(obstacles)}")
 
     def _wait(self, why_wait: Callable[[], str]) -> None:
         """Call `why_wait` until it returns "". Raise Refused with its last reason when the time is up."""

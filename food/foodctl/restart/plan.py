@@ -62,7 +62,7 @@ def make_plan(view: View, nodes: Collection[str]) -> Plan:
 
 def _check_restarts_only(view: View, node: str, actions: list[Action]) -> None:
     """Raise Refused unless the actions stop and start food on this node, and on no other."""
-    own = {(one.operation, one.node) for one in actions if one.resource == view.resource.id}
+    own = {(action.operation, action.node) for action in actions if action.resource == view.resource.id}
     top = view.resource.top
     if others := sorted({where for operation, where in own if operation == "start"} - {*view.nodes}):
         raise Refused(

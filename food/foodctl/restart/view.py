@@ -26,8 +26,8 @@ def lasting_obstacles(facts: Facts, resource: Resource, nodes: Collection[str]) 
     """Return the reasons against a restart that are not worth waiting for, such as a standby or a failed start."""
     if not instances.has_dc(facts.cib):  # the CIB's status is out of date
         return []
-    if found := causes.no_quorum(facts) or causes.disabled(facts, resource):
-        return [found]
+    if cause := causes.no_quorum(facts) or causes.disabled(facts, resource):
+        return [cause]
     return [*causes.unmanaged(facts, resource), *causes.against_start(facts, resource, nodes)]
 
 
@@ -47,7 +47,7 @@ class View:
     @cached_property
     def daemons(self) -> dict[str, NodeStatus]:
         """The status of each daemon that answers, by node."""
-        return {one.node: one for one in self.status.nodes.values() if one.node}
+        return {daemon.node: daemon for daemon in self.status.nodes.values() if daemon.node}
 
     @property
     def nodes(self) -> list[str]:
@@ -86,8 +86,8 @@ class View:
     def why_not_back(self, old_processes: Mapping[str, str]) -> str:
         """Return the fault of a restarted node that would spread to the next one without blocking a failover, or ""."""
         restarted = (node for node, old in old_processes.items() if self.process(node) != old)
-        faults = ((node, one) for node in restarted for one in self.status.conditions.get(node, ()))
-        return next((f"{node}: {one}" for node, one in faults if one.code is Code.GATEWAY_DOWN), "")
+        faults = ((node, condition) for node in restarted for condition in self.status.conditions.get(node, ()))
+        return next((f"{node}: {condition}" for node, condition in faults if condition.code is Code.GATEWAY_DOWN), "")
 
     def why_not_ready(self, nodes: Collection[str]) -> str:
         """Return why no step may begin now, or "" if one may. food must run on `nodes`."""
@@ -118,7 +118,7 @@ class View:
         if self._attribute(node, "store") != self.process(node) or not self._attribute(node, "state"):
             return f"Pacemaker lacks the node attributes of food on {node}"
         # For a moment, the primary's word may still be about the node's previous process.
-        own = next((one for one in self.daemons[node].stores if one.store == self.daemons[node].store), None)
+        own = next((member for member in self.daemons[node].stores if member.store == self.daemons[node].store), None)
         return f"{node} is not in sync ({own.state})" if own and own.voting and not own.in_sync else ""
 
     def _is_started(self, node: str) -> bool:

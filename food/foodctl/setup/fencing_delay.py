@@ -108,12 +108,12 @@ def _first_levels(facts: Facts, node: str) -> list[list[Resource]]:
 
 def _ranges(facts: Facts) -> list[tuple[float, float]]:
     """Return the devices' shortest and longest delay for each node, or [] if some node has no fence device."""
-    found = []
+    by_node = []
     for node in facts.nodes:
         if not (ranges := [fence_delays.delay_range_s(level, node) for level in _first_levels(facts, node)]):
             return []
-        found.append((min(least for least, _ in ranges), max(most for _, most in ranges)))
-    return found
+        by_node.append((min(least for least, _ in ranges), max(most for _, most in ranges)))
+    return by_node
 
 
 def _first_devices(facts: Facts) -> list[Resource]:
@@ -126,7 +126,7 @@ def _has_only_sbd(facts: Facts) -> bool:
 
 def _power_off_s(facts: Facts, request: Request) -> float:
     """Return how long the slowest fence device takes to turn a node off."""
-    return request.fence_s or max(facts.sbd.msgwait_s.get(one.id, POWER_OFF_S) for one in _first_devices(facts))
+    return request.fence_s or max(facts.sbd.msgwait_s.get(device.id, POWER_OFF_S) for device in _first_devices(facts))
 
 
 def _needed_s(facts: Facts, request: Request, lead_s: float) -> int:

@@ -60,7 +60,7 @@ class Readiness:
     def _is_settled(self, health: Health) -> bool:
         assert health.status
         outdated = gather.from_status(self._food.resource, health.status).outdated  # they report no failover_s
-        reported = {one.failover_s or 0 for one in health.status.nodes.values() if one.node not in outdated}
+        reported = {daemon.failover_s or 0 for daemon in health.status.nodes.values() if daemon.node not in outdated}
         return health.level == OK and reported <= {failover_s_in_effect(self._food)}
 
     def _check_failures(self) -> None:
@@ -73,9 +73,9 @@ class Readiness:
     def _obstacles(self) -> str:
         health = probe(self._connect, everybody=True)
         food = gather.from_status(self._food.resource, health.status)
-        found = (causes.of_silent_members if health.serves else causes.of_outage)(gather.read_cluster(), food)
+        reasons = (causes.of_silent_members if health.serves else causes.of_outage)(gather.read_cluster(), food)
         busy = ["Pacemaker still has actions to run for it, which crm_mon -A1 shows"] * self._is_pacemaker_busy()
-        return "; ".join([health.text, *map(str, found), *busy])
+        return "; ".join([health.text, *map(str, reasons), *busy])
 
     def _connect(self) -> Client:
         endpoints, key_file = self._endpoints

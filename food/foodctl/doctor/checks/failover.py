@@ -55,7 +55,7 @@ def examine(facts: Facts, food: FoodResource, others: Sequence[Finding]) -> Iter
         return
     for text, event in facts.forecast.outages[food.resource.id][:1]:
         remedies = list(_remedies(facts, food))
-        if not remedies and not any(one.level == DANGER and one.name in EXPLAINING for one in others):
+        if not remedies and not any(finding.level == DANGER and finding.name in EXPLAINING for finding in others):
             show = shlex.join(["crm_simulate", "--live-check", "--run", "--show-scores", *event])
             remedies = [("Look for the cause in the scheduler's plan", show)]
         yield from (Finding(DANGER, "no-failover", text, *remedy) for remedy in remedies)
@@ -63,10 +63,10 @@ def examine(facts: Facts, food: FoodResource, others: Sequence[Finding]) -> Iter
 
 def _remedies(facts: Facts, food: FoodResource) -> Iterator[tuple[str, str]]:
     resource, cib, commands = food.resource, facts.cib, facts.commands
-    for one in resource.operations:
-        if one.get("name") == "monitor" and one.get("on-fail") in ("block", "ignore", "stop"):
-            restart = commands.update_operation(one.get("id", ""), "on-fail", "restart")
-            yield f"Replace on-fail={one['on-fail']} of the monitor {one.get('id')}", restart
+    for op in resource.operations:
+        if op.get("name") == "monitor" and op.get("on-fail") in ("block", "ignore", "stop"):
+            restart = commands.update_operation(op.get("id", ""), "on-fail", "restart")
+            yield f"Replace on-fail={op['on-fail']} of the monitor {op.get('id')}", restart
     for name, least in (LIMITS | {"clone-max": len(food.members)}).items():
         if resource.option(name) and score(resource.option(name)) < max(least, 1):
             # Without clone-max, food would also start on the nodes that the operator has left out.

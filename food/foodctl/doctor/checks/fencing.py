@@ -19,14 +19,14 @@ HARMLESS = "which is safe for food unless it has exactly two members"
 
 
 def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
-    found = list(_device_findings(facts, pair))
+    device_findings = list(_device_findings(facts, pair))
     if is_false(facts.cib.option("stonith-enabled")):
         harm = (
             "if one of the two nodes dies, writes wait" if pair else "a node that cannot stop food blocks the failover"
         )
         # With fencing and no device, Pacemaker stops managing every resource. With an unsafe one, writes can be lost.
         can_fence = fence_devices.devices(facts.cib) or fence_devices.trusts_watchdog(facts.cib)
-        is_ready = can_fence and all(one.level != DANGER for one in found)
+        is_ready = can_fence and all(finding.level != DANGER for finding in device_findings)
         yield Finding(
             DANGER,
             "fencing-off",
@@ -34,7 +34,7 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
             "Once every node has a working fence device, turn fencing on, which fences any node that is lost now",
             facts.commands.option("stonith-enabled", "true") if is_ready else "",
         )
-    yield from found
+    yield from device_findings
 
 
 def _device_findings(facts: Facts, pair: bool) -> Iterator[Finding]:
@@ -60,8 +60,8 @@ def _device_findings(facts: Facts, pair: bool) -> Iterator[Finding]:
         yield Finding(NOTE, "virtual-machines", text, f"Never {never}")
 
 
-def _listed(found: list[Resource]) -> str:
-    return ", ".join(f"{device.id}: {device.agent}" for device in found)
+def _listed(devices: list[Resource]) -> str:
+    return ", ".join(f"{device.id}: {device.agent}" for device in devices)
 
 
 def _no_device_finding(facts: Facts, node: str, pair: bool) -> Finding:
@@ -73,12 +73,12 @@ def _no_device_finding(facts: Facts, node: str, pair: bool) -> Finding:
     def is_unsafe(device: Resource) -> bool:
         """Return whether using the device would replace a missing failover with a risk of losing writes."""
         is_weak = fence_agents.leaves_running(device, fence_devices.requested_action(facts.cib))
-        return pair and (is_weak or any(one.level == DANGER for one in _unchecked(facts, device, pair)))
+        return pair and (is_weak or any(finding.level == DANGER for finding in _unchecked(facts, device, pair)))
 
     candidates = [
-        one
-        for one in fence_devices.devices(facts.cib)
-        if one.agent != fence_agents.KDUMP and fence_devices.can_target(facts, one, node)
+        device
+        for device in fence_devices.devices(facts.cib)
+        if device.agent != fence_agents.KDUMP and fence_devices.can_target(facts, device, node)
     ]
     for device in sorted(candidates, key=is_unsafe):
         if not fence_devices.is_enabled(device):
@@ -110,10 +110,10 @@ def _no_device_finding(facts: Facts, node: str, pair: bool) -> Finding:
 def _allow_command(facts: Facts, device: Resource, node: str) -> str:
     """Return the command that lets another node use the device against `node`, or "" if one change is not enough."""
     others = [other for other in facts.nodes if other != node]
-    if any(one.exclusive for one in locations(facts, device, *facts.nodes)):
+    if any(location.exclusive for location in locations(facts, device, *facts.nodes)):
         return ""
-    bans = [one for one in locations(facts, device, *others) if one.score < 0]
-    bans.sort(key=lambda one: not one.is_from_move)
+    bans = [location for location in locations(facts, device, *others) if location.score < 0]
+    bans.sort(key=lambda location: not location.is_from_move)
     return removal_command(facts, device, bans[0]) if bans else facts.commands.allow(device.top, others[0])
 
 
@@ -126,7 +126,7 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
     weak = {
         index: method
         for index, method in working.items()
-        if all(fence_agents.leaves_running(one, requested) for one in method)
+        if all(fence_agents.leaves_running(device, requested) for device in method)
     }
     if not weak:
         return

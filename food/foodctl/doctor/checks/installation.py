@@ -26,7 +26,7 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     if food.unprotected_port:
         yield _open_port(facts, food)
     # An unfinished restore may have granted itself that role, and needs it to go on.
-    if food.shared_is_root and all(one.code is not Code.RESTORE_UNFINISHED for _, one in food.conditions):
+    if food.shared_is_root and all(condition.code is not Code.RESTORE_UNFINISHED for _, condition in food.conditions):
         yield _shared_is_root(food.resource.id)
     for certificates in food.certificates:
         yield from _certificates(certificates, facts.now)

@@ -47,7 +47,7 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     resource = food.resource
     if not resource.promotable:
         text = f"{resource.top} is not a promotable clone, so no node becomes the primary"
-        if any(one.top == resource.top and one.id != resource.id for one in facts.cib.resources):
+        if any(other.top == resource.top and other.id != resource.id for other in facts.cib.resources):
             # Cloning the group would start its other members, such as an address or a file system, on every node.
             remedy, command = f"Take {resource.id} out of its group, and make it a promotable clone of its own", ""
         else:
@@ -102,7 +102,7 @@ def _options(facts: Facts, resource: Resource) -> Iterator[Finding]:
 
 def _monitors(facts: Facts, resource: Resource) -> Iterator[Finding]:
     """Yield a finding for each role that has no enabled monitor."""
-    taken = {seconds(one.get("interval")) for one in resource.operations}  # each monitor needs a unique interval
+    taken = {seconds(op.get("interval")) for op in resource.operations}  # each monitor needs a unique interval
     for role, promoted in (("Promoted", True), ("Unpromoted", False)):
         if resource.monitor_s(promoted):
             continue

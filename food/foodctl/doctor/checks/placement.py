@@ -25,77 +25,77 @@ from food.shared.cluster.deliberate_bans import is_deliberate_ban
 
 def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     resource = food.resource
-    for one in (resource, *followers(facts, resource)):
-        yield from _left_by_moves(facts, one, resource)
+    for moved in (resource, *followers(facts, resource)):
+        yield from _left_by_moves(facts, moved, resource)
     nodes = sorted({*hosts(facts, resource), *food.members} & {*facts.nodes})
-    found = [one for one in locations(facts, resource, *nodes) if not one.is_from_move]
-    yield from _preferences(facts, resource, nodes, found)
-    yield from _bans(facts, resource, nodes, found)
+    scores = [location for location in locations(facts, resource, *nodes) if not location.is_from_move]
+    yield from _preferences(facts, resource, nodes, scores)
+    yield from _bans(facts, resource, nodes, scores)
     yield from _colocated(facts, resource)
     yield from _remote_nodes(facts, resource)
 
 
-def _by_constraint(found: Iterable[Location]) -> Iterator[tuple[Location, str]]:
+def _by_constraint(scores: Iterable[Location]) -> Iterator[tuple[Location, str]]:
     """Group location scores by constraint, and yield each group's first entry and comma-separated node names."""
-    for _, same in itertools.groupby(sorted(found), key=lambda one: one.id):
+    for _, same in itertools.groupby(sorted(scores), key=lambda location: location.id):
         group = list(same)
-        yield group[0], ", ".join(dict.fromkeys(one.node for one in group))
+        yield group[0], ", ".join(dict.fromkeys(location.node for location in group))
 
 
 def _left_by_moves(facts: Facts, moved: Resource, food: Resource) -> Iterator[Finding]:
     """Yield a finding for each constraint that a move or ban left on food, or on a resource tied to its primary."""
-    found = (one for one in locations(facts, moved, *facts.nodes) if one.is_from_move)
-    for one, nodes in _by_constraint(found):
-        what = f"the promoted role of {one.resource}" if one.promoted else one.resource
+    scores = (location for location in locations(facts, moved, *facts.nodes) if location.is_from_move)
+    for location, nodes in _by_constraint(scores):
+        what = f"the promoted role of {location.resource}" if location.promoted else location.resource
         what += "" if moved is food else f", which is colocated with the primary of {food.id},"
-        if one.score < 0:
-            text = f"a move or ban has left the constraint {one.id}, so {what} cannot fail over to {nodes}"
+        if location.score < 0:
+            text = f"a move or ban has left the constraint {location.id}, so {what} cannot fail over to {nodes}"
         else:
             text = (
-                f"a move has left the constraint {one.id}, so {what} goes back to {nodes} even if that node "
+                f"a move has left the constraint {location.id}, so {what} goes back to {nodes} even if that node "
                 "is not in sync"
             )
-        remove = removal_command(facts, moved, one)
+        remove = removal_command(facts, moved, location)
         remedy = "Remove it" if remove else "Replace it with a constraint that has the score 0"
         yield Finding(DANGER, "left-by-move", text, remedy, remove)
 
 
-def _preferences(facts: Facts, resource: Resource, nodes: list[str], found: list[Location]) -> Iterator[Finding]:
+def _preferences(facts: Facts, resource: Resource, nodes: list[str], scores: list[Location]) -> Iterator[Finding]:
     """Yield findings for location constraints that prefer some nodes over others.
 
     Equal scores on all nodes are no preference: a cluster with symmetric-cluster=false needs them.
     """
-    totals = {node: sum(max(one.score, 0) for one in found if one.node == node) for node in nodes}
+    totals = {node: sum(max(location.score, 0) for location in scores if location.node == node) for node in nodes}
     least = min(totals.values(), default=0)
-    for one, names in _by_constraint(one for one in found if one.score > 0 and totals[one.node] > least):
-        strong = totals[one.node] - least >= PRIMARY - IN_SYNC
+    for location, names in _by_constraint(one for one in scores if one.score > 0 and totals[one.node] > least):
+        strong = totals[location.node] - least >= PRIMARY - IN_SYNC
         harm = "take the role from a healthy primary" if strong else "promote a node that is not in sync"
-        remove = removal_command(facts, resource, one)
+        remove = removal_command(facts, resource, location)
         change = "Remove this constraint" if remove else f"Change this one so that {resource.top} gets the score 0"
         yield Finding(
             DANGER if strong else WARNING,
             "preference",
-            f"the constraint {one.id} prefers {names} for {resource.top}, so Pacemaker may {harm}",
+            f"the constraint {location.id} prefers {names} for {resource.top}, so Pacemaker may {harm}",
             f"To prefer a node, give the others a score of -5 for the promoted role. {change}",
             remove,
         )
 
 
-def _bans(facts: Facts, resource: Resource, nodes: list[str], found: list[Location]) -> Iterator[Finding]:
+def _bans(facts: Facts, resource: Resource, nodes: list[str], scores: list[Location]) -> Iterator[Finding]:
     """Yield findings for constraints that keep the resource, or its promoted role, off one of `nodes`.
 
     `nodes` are the members and the nodes meant to run food. A ban from any other node is harmless.
     """
     stopped = {node for node in nodes if not may_run(facts, resource, node, after_clear=True)}
-    bans = [one for one in found if (one.score <= -BEHIND if one.promoted else one.score < 0 and one.node in stopped)]
+    bans = [one for one in scores if (one.score <= -BEHIND if one.promoted else one.score < 0 and one.node in stopped)]
     if failover.level(facts, resource) == WARNING:  # every failover still works
-        bans = [one for one in bans if not (one.promoted and is_deliberate_ban(one.id))]
-    for one, names in _by_constraint(bans):
-        if one.promoted:
-            text = f"the constraint {one.id} can keep Pacemaker from promoting {resource.top} on {names}"
+        bans = [location for location in bans if not (location.promoted and is_deliberate_ban(location.id))]
+    for location, names in _by_constraint(bans):
+        if location.promoted:
+            text = f"the constraint {location.id} can keep Pacemaker from promoting {resource.top} on {names}"
         else:
-            text = f"the constraint {one.id} keeps {resource.top} off {names}, where food has a member"
-        remove = removal_command(facts, resource, one)
+            text = f"the constraint {location.id} keeps {resource.top} off {names}, where food has a member"
+        remove = removal_command(facts, resource, location)
         change = "remove the constraint" if remove else f"exempt {resource.top} on {names} from the constraint"
         yield Finding(failover.level(facts, resource), "ban", text, f"Unless the ban is intended, {change}", remove)
 
@@ -106,16 +106,16 @@ def _colocated(facts: Facts, resource: Resource) -> Iterator[Finding]:
     Following a clone that runs everywhere, such as that of food's file system, is allowed. There is no command,
     because deleting the constraint would separate resources that belong together, such as the primary and its address.
     """
-    cloned = {name for one in facts.cib.resources if one.clone for name in one.family}
-    for one in colocations(facts):
-        everywhere = one.leader in cloned and not one.with_promoted and one.score > 0
-        if one.follower in resource.family and one.leader not in resource.family and not everywhere:
+    cloned = {name for other in facts.cib.resources if other.clone for name in other.family}
+    for colocation in colocations(facts):
+        everywhere = colocation.leader in cloned and not colocation.with_promoted and colocation.score > 0
+        if colocation.follower in resource.family and colocation.leader not in resource.family and not everywhere:
             yield Finding(
-                DANGER if abs(one.score) >= PRIMARY - IN_SYNC else WARNING,
+                DANGER if abs(colocation.score) >= PRIMARY - IN_SYNC else WARNING,
                 "colocation",
-                f"the constraint {one.id} places {resource.top} according to where {one.leader} runs, "
+                f"the constraint {colocation.id} places {resource.top} according to where {colocation.leader} runs, "
                 "so Pacemaker may demote a healthy primary or promote nobody",
-                f"Reverse it, so that {one.leader} is placed according to the promoted role of {resource.top}",
+                f"Reverse it, so that {colocation.leader} is placed according to the promoted role of {resource.top}",
             )
 
 

@@ -19,7 +19,7 @@ DELAY_S_MAX, SLOW_DEVICE_S = 20, 15
 
 
 def examine(facts: Facts) -> Iterator[Finding]:
-    two = len(facts.nodes) == 2
+    has_two_nodes = len(facts.nodes) == 2
     if facts.cib.option("no-quorum-policy") == "ignore" and len(facts.nodes) > 1:
         text = "no-quorum-policy is ignore, so a node that is cut off or boots alone fences the healthy ones"
         if _depends_on_ignoring_quorum(facts):
@@ -29,21 +29,21 @@ def examine(facts: Facts) -> Iterator[Finding]:
     yield from _long_delay(facts)
     if facts.has_quorum_device:
         if not facts.device_votes:
-            harm = "there is no failover" if two else "the cluster survives the loss of fewer nodes"
+            harm = "there is no failover" if has_two_nodes else "the cluster survives the loss of fewer nodes"
             yield Finding(
-                DANGER if two else WARNING,
+                DANGER if has_two_nodes else WARNING,
                 "quorum-device-silent",
                 f"the quorum device gives {facts.local} no vote, so {harm}",
                 "Check that corosync-qnetd runs on its host and can be reached, and run on every node",
                 "systemctl enable --now corosync-qdevice",
             )
-    elif two and fence_devices.has_diskless_sbd(facts.cib):
+    elif has_two_nodes and fence_devices.has_diskless_sbd(facts.cib):
         yield sbd_quorum.watchdog_only(facts)
-    elif two:
+    elif has_two_nodes:
         yield from _two_node(facts)
         if not is_false(facts.cib.option("stonith-enabled")):
             yield from _race(facts)
-    pair = two or any(is_pair(facts, food) for food in facts.foods)
+    pair = has_two_nodes or any(is_pair(facts, food) for food in facts.foods)
     if pair and fence_devices.has_sbd_disk(facts.cib) and fence_devices.trusts_watchdog(facts.cib):
         name = facts.cib.option_name("stonith-watchdog-timeout")
         text = f"with {name}, a node that is cut off counts as fenced although sbd's disk keeps it running"

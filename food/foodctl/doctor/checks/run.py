@@ -30,13 +30,13 @@ def run_checks(facts: Facts, *, include_host: bool = False) -> list[Finding]:
     """
     pair = any(is_pair(facts, food) for food in facts.foods) if facts.foods else len(facts.nodes) == 2
     general = [*management.examine_cluster(facts), *fencing.examine(facts, pair), *quorum.examine(facts)]
-    found = [*general, *consensus.examine(facts), *(examine_host(facts) if include_host else ())]
+    findings = [*general, *consensus.examine(facts), *(examine_host(facts) if include_host else ())]
     for food in facts.foods:
         own = [*management.examine(facts, food), *placement.examine(facts, food)]
-        found = [*outage.examine(facts, food), *found]
-        found += [*own, *failover.examine(facts, food, general + own), *installation.examine(facts, food)]
-        found += [*health_conditions.examine(facts, food), *failover_s.examine(facts, food)]
-    return sorted(dict.fromkeys(found), key=lambda finding: LEVELS.index(finding.level))
+        findings = [*outage.examine(facts, food), *findings]
+        findings += [*own, *failover.examine(facts, food, general + own), *installation.examine(facts, food)]
+        findings += [*health_conditions.examine(facts, food), *failover_s.examine(facts, food)]
+    return sorted(dict.fromkeys(findings), key=lambda finding: LEVELS.index(finding.level))
 
 
 def examine_host(facts: Facts) -> Iterator[Finding]:

@@ -69,12 +69,12 @@ class Pause(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         return {
-            "estimates": [one.as_json() for one in self.estimates],
-            "advice": [one._asdict() for one in self.advice],
+            "estimates": [estimate.as_json() for estimate in self.estimates],
+            "advice": [advice._asdict() for advice in self.advice],
         }
 
     def lines(self) -> list[str]:
-        return [*(line for one in self.estimates for line in one.lines()), *(one.line() for one in self.advice)]
+        return [*(line for one in self.estimates for line in one.lines()), *(advice.line() for advice in self.advice)]
 
 
 def estimate_pause(facts: Facts) -> Pause:
@@ -92,7 +92,7 @@ def estimate_pause(facts: Facts) -> Pause:
             except NoEstimate as error:
                 estimate = estimate._replace(unknown=str(error))
             estimates.append(estimate)
-    return Pause(estimates, list(_advice(facts)) if any(one.terms for one in estimates) else [])
+    return Pause(estimates, list(_advice(facts)) if any(estimate.terms for estimate in estimates) else [])
 
 
 def longest_pause_s(facts: Facts, food: FoodResource, fence_device_s: float) -> float:

@@ -31,12 +31,12 @@ def _blocked_ports(facts: Facts, food: FoodResource, parameters: Mapping[str, st
     with suppress(UnknownFirewall):
         runtime = Firewall()
         permanent = Firewall(runtime)
-        name, known = food.resource.id, _known_ports(facts, food, parameters)
-        if first := known.pop("port", None):
+        name, by_parameter = food.resource.id, _known_ports(facts, food, parameters)
+        if first := by_parameter.pop("port", None):
             ports = range(first, first + 3)
             links = {peer: _links(facts, peer) for peer in food.members or facts.nodes if peer != facts.local}
             yield from _blocked_peers(facts, name, ports, links, runtime, permanent)
-        for parameter, port in known.items():
+        for parameter, port in by_parameter.items():
             is_closed = runtime.closed([port], None)
             if is_closed or permanent.closed([port], None):
                 when = "" if is_closed else " after its next reload or a reboot"
