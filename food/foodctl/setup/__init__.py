@@ -1,6 +1,6 @@
 """`foodctl setup`: create or complete the clone, with the cluster settings that make it safe.
 
-Begin with command.py. plan.py, fencing_delay.py and refusals.py do no I/O: they evaluate the doctor's `Facts`.
+Begin with command.py. plan.py, fencing_delay.py and refusals.py do no I/O: they evaluate the `Facts`.
 planner.py tries the changes on a copy of the CIB (draft.py), which the doctor's checks then examine.
 
 Invariants:
